@@ -34,7 +34,7 @@ That key keeps a cluster at its current version of the state machine, so that se
 downgraded. The variable exists because releases up to 0.4.0 reject a configuration with that key.
 """
 BOOLEAN_VALUES = {"1": True, "true": True, "yes": True, "0": False, "false": False, "no": False}
-"""The values that the environment variable HOLD_VARIABLE may have, and what each means."""
+"""The valid values of HOLD_VERSION_VARIABLE."""
 
 WILDCARD_ADDRESSES = {4: "0.0.0.0", 6: "::"}  # noqa: S104 - only if the user asks for it
 """The wildcard address of each version of IP."""
@@ -71,8 +71,11 @@ class ServerOptions:
     log_format: str = "text"
     """Either "text" or "json"."""
     is_quiet: bool = False
+    """Whether to print no protocol events."""
     is_brief: bool = False
+    """Whether the start-up banner omits the strategies."""
     is_verbose: bool = False
+    """Whether to print all protocol events, including those of an idle cluster."""
     takes_faults: bool = False
     """
     Whether standard input tells the server which network faults to simulate, for experiments.
@@ -89,11 +92,11 @@ class ServerOptions:
     members admit it again.
     """
     shares_directory: bool = False
-    """Whether all servers keep their state in *directory*, so that the first may found for all."""
+    """Whether all servers store their state in *directory*, so the first can bootstrap them all."""
     rescues_state: Callable[[], bool] = lambda: True
-    """Tells whether to write the state from memory to a new directory, if its file is deleted."""
+    """Returns whether to write the state from memory to a new directory, if its file is deleted."""
     protects_database_0: bool = False
-    """Whether a small database 0 takes writes although the other databases fill the cluster."""
+    """Whether a small database 0 accepts writes even if other databases have used up the quota."""
     owns_process: bool = False
     """
     Whether the server has its process to itself; False if it is embedded in another program.
@@ -104,9 +107,8 @@ class ServerOptions:
 
     def __post_init__(self) -> None:
         """Fill in a missing *storage*: the format of the existing state file, or the default."""
-        object.__setattr__(
-            self, "storage", self.storage or detect_storage_kind(self.directory, self.uid)
-        )
+        storage = self.storage or detect_storage_kind(self.directory, self.uid)
+        object.__setattr__(self, "storage", storage)
 
     @property
     def peer_address(self) -> Address:
@@ -122,7 +124,8 @@ class ServerOptions:
         peers = tuple(
             server.peer.host for uid, server in self.config.servers.items() if uid != self.uid
         )
-        listen, versions = ip_address(self.listen), _ip_versions(configured.host, peers)
+        listen = ip_address(self.listen)
+        versions = _ip_versions(configured.host, peers)
         if listen.version in versions or not versions:
             return replace(configured, host=self.listen)
         if listen.is_unspecified:
@@ -143,7 +146,9 @@ class ServerOptions:
     def metrics_address(self) -> Address | None:
         """Where the server serves metrics; the command line overrides the configuration."""
         configured = self.config.server(self.uid).metrics
-        return self.metrics or (None if configured is None else self._listen_address(configured))
+        if self.metrics:
+            return self.metrics
+        return None if configured is None else self._listen_address(configured)
 
     @property
     def is_https(self) -> bool:
@@ -168,7 +173,7 @@ class ServerOptions:
         """
         The names of the strategies (optional protocol features) that the server runs.
 
-        The ``without`` option cannot remove those that are listed in KEEPS_UP.
+        The ``without`` option cannot remove those that are listed in REQUIRED_STRATEGIES.
         """
         without = tuple(name for name in self.without if name not in REQUIRED_STRATEGIES)
         return strategy_names(master=self.is_master, without=without, extra=self.extra)
@@ -184,16 +189,17 @@ class ServerOptions:
             return address
         # If `listen` is 0.0.0.0, use the host of `peer_address`. That host is "::" if the peers use
         # IPv6, and a TCP socket on "::" accepts IPv4 connections too.
-        is_wildcard = self.listen == WILDCARD_ADDRESSES[4]
-        return replace(address, host=self.peer_address.host if is_wildcard else self.listen)
+        if self.listen == WILDCARD_ADDRESSES[4]:
+            return replace(address, host=self.peer_address.host)
+        return replace(address, host=self.listen)
 
 
 def external_ip_versions(hosts: Iterable[str]) -> frozenset[int]:
-    """Return the versions of IP of the first of the *hosts* that has an address beyond loopback."""
+    """Return the IP versions of the first of the *hosts* that has a non-loopback address."""
     for host in hosts:
-        if versions := frozenset(
-            address.version for address in _resolve(host) if not address.is_loopback
-        ):
+        addresses = _resolve(host)
+        versions = frozenset(address.version for address in addresses if not address.is_loopback)
+        if versions:
             return versions
     return frozenset()
 
@@ -203,17 +209,16 @@ def _ip_versions(host: str, peers: tuple[str, ...]) -> frozenset[int]:
     """Return the versions of IP by which the *peers* reach *host*; empty if that is unknown."""
     local_addresses = _resolve(host)
     # A line such as Debian's "127.0.1.1 hostname" hides the address that the peers know.
-    if any(address.is_loopback for address in local_addresses) and (
-        versions := external_ip_versions(peers)
-    ):
-        return versions
+    if any(address.is_loopback for address in local_addresses):
+        versions = external_ip_versions(peers)
+        if versions:
+            return versions
     return frozenset(address.version for address in local_addresses)
 
 
 def _resolve(host: str) -> list[IPv4Address | IPv6Address]:
     try:
-        return [
-            ip_address(socket_address[0]) for *_, socket_address in socket.getaddrinfo(host, None)
-        ]
+        results = socket.getaddrinfo(host, None)
+        return [ip_address(socket_address[0]) for *_, socket_address in results]
     except OSError:
         return []

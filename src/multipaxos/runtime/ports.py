@@ -28,7 +28,7 @@ class LockedByOtherProcessError(StorageError):
 
 
 class StorageOptionError(StorageError):
-    """The state does not suit the server's options. The message names them as commands do."""
+    """The state does not match the server's options. The message uses their command-line names."""
 
 
 class NotStartedError(MultipaxosError):
@@ -43,7 +43,7 @@ class Messenger(Protocol):
 
 
 class Storage(Protocol):
-    """Stores one server's durable state, and the log entries that the cluster has agreed on."""
+    """Stores one server's durable state, and the links that the cluster has agreed on."""
 
     @property
     def saves(self) -> int:
@@ -65,7 +65,7 @@ class Storage(Protocol):
         """
 
     def note_slow_link(self, seconds: float) -> None:
-        """Note that a log entry took *seconds* to apply, as it will whenever it is replayed."""
+        """Record that a link took *seconds* to apply, as it will whenever it is replayed."""
 
     def check(self) -> None:
         """
@@ -75,7 +75,7 @@ class Storage(Protocol):
         """
 
     def history(self, count: int) -> list[DecidedLink]:
-        """Return the last *count* entries of the stored log, oldest first."""
+        """Return the last *count* stored links, oldest first."""
 
     def close(self) -> None:
         """Release the files and the lock."""
@@ -124,13 +124,13 @@ class DriverHost:
     on_halt: Callable[[str], None]
     """Receives the reason if the driver stops by itself."""
     on_changes: Callable[[Changes | AppliedCommands], None] = lambda _: None
-    """Receives the changes that each log entry makes, so that watching clients can be notified."""
+    """Receives the changes that each link makes, so that watching clients can be notified."""
     on_warning: Callable[[str], None] = lambda _: None
-    """Receives a sentence for the operator."""
+    """Receives a warning for the operator."""
     on_learned: Callable[[Link], None] = lambda _: None
-    """Receives each log entry as it is applied. The entry has not been saved yet at that point."""
+    """Receives each link as it is applied, before it is saved."""
     on_cluster_config: Callable[[Charter], None] = lambda _: None
-    """Called with the cluster's members and rules, before any message is sent to a new member."""
+    """Receives the cluster's members and settings, before any message is sent to a new member."""
     on_exception: Callable[[], None] = lambda: None
     """Called when an exception stops the driver; the exception still propagates."""
     on_idle: Callable[[], None] = lambda: None

@@ -57,10 +57,10 @@ class LifecycleListener(Protocol):
         """Raise NotStartedError if the *server*, which has sent nothing yet, must not start."""
 
     def on_started(self, server: Server) -> None:
-        """Take note of the *server*, which has started."""
+        """React to the start of *server*."""
 
     def on_failed(self, reason: str, *, is_permanent: bool) -> None:
-        """Take note that the server could not start, or has halted. A restart may not help."""
+        """React to a failed start or a halt. If *is_permanent*, a restart will not help."""
 
 
 def run_server(options: ServerOptions, listener: LifecycleListener | None = None) -> int:
@@ -102,11 +102,11 @@ class _Process:
         self.service_manager = ServiceManager(os.environ, os.getpid(), self._warn)
         self.options = replace(options, owns_process=True)
         self.reactor: Any = import_reactor()
-        self.console = (
-            JsonConsole(sys.stdout)
-            if isinstance(sys.stdout, JsonLines)
-            else ConsoleSink(sys.stdout)
-        )
+        self.console: JsonConsole | ConsoleSink
+        if isinstance(sys.stdout, JsonLines):
+            self.console = JsonConsole(sys.stdout)
+        else:
+            self.console = ConsoleSink(sys.stdout)
         self.exit_code = EXIT_STOPPED
         self._is_draining = False
         self._is_stopped = False
@@ -183,13 +183,13 @@ class _Process:
     def halt(self, reason: str) -> None:
         arm_exit_watchdog()
         path = self.options.state_path
-        location = (
-            "" if str(path) in reason else f" (Its state: {path}, as {self.options.storage}.)"
-        )
+        if str(path) not in reason:
+            reason += f" (Its state: {path}, as {self.options.storage}.)"
         # Only a service manager needs to be told not to restart the server. Everybody else gets the
         # documented exit code, EXIT_HALTED.
         is_permanent = self.service_manager.is_present and self._is_halted_permanently
-        self.fail(f"{reason}{location}", EXIT_HALTED_PERMANENTLY if is_permanent else EXIT_HALTED)
+        exit_code = EXIT_HALTED_PERMANENTLY if is_permanent else EXIT_HALTED
+        self.fail(reason, exit_code)
         self.stop()
 
     def fail(self, reason: str, exit_code: int) -> int:
@@ -245,18 +245,15 @@ class _Process:
         server_config = self.options.config.server(self.options.uid)
         print_line = self.console.print
         cluster = self.options.config.cluster
-        print_line(
-            Text(
-                f"server {server_config.uid} of cluster {cluster}, process {os.getpid()}",
-                style="bold",
-            )
-        )
+        title = f"server {server_config.uid} of cluster {cluster}, process {os.getpid()}"
+        print_line(Text(title, style="bold"))
         if not self.options.is_brief:
             stack = strategy_lines(describe_strategies(type(server.replica)), self.console.console)
-            # The protocol is composed of mixins. List them if all output is wanted, or if the user
-            # has added a mixin and needs to see where it comes in the order.
+            # The protocol is composed of mixins (strategies). List them if all output is wanted, or
+            # if the user has added a mixin and needs to see where it comes in the order.
             shows_stack = self._prints_all or self.options.extra
-            for line in stack if shows_stack else [verbose_hint()]:
+            lines = stack if shows_stack else [verbose_hint()]
+            for line in lines:
                 print_line(line)
         location = f"{self.options.directory} ({self.options.storage})"
         print_line(Text(f"  state: {location}, {status.describe_position(server.replica)}"))
@@ -272,7 +269,8 @@ class _Process:
 
 
 def _describe_listen_addresses(options: ServerOptions) -> str:
-    clients = f"{'TCP' if options.config.tls is None else 'TLS'} {options.client_address}"
+    client_transport = "TCP" if options.config.tls is None else "TLS"
+    clients = f"{client_transport} {options.client_address}"
     location = f"UDP+TCP {options.peer_address} for servers, {clients} for clients"
     if options.metrics_address is None:
         return location

@@ -2,17 +2,20 @@
 Detects that a server's disk was replaced by an older copy.
 
 Such a server has forgotten votes (Paxos promises and acceptances), and must not vote as if nothing
-had happened. A server's *life* lasts from the creation of its stored state until that state is
-lost. A *run* lasts from a start of its process until the process ends. Each life and each run has a
-random id.
+had happened.
 
-Every message that a server sends carries a *save count*: the ids of its life and run, and the
-number of times that it has saved its state to disk. Its peers remember the highest count of each
-run, and send these counts back when the server asks for them. If another run of the same life
-completed more saves than the disk shows, the disk is old, and the server begins a new life.
+Every message carries its sender's save count, which has three parts:
+
+- The incarnation id (``birth``): a random id that changes when the server loses its stored state.
+- The run id: a random id that changes whenever the server's process starts.
+- The number of times that the server has saved its state to disk.
+
+Peers remember the highest count of each run, and return these counts (``IAmAt.stamps``) in reply to
+a probe (``WhereAreYou``). If another run of the same incarnation completed more saves than the disk
+shows, the disk was rolled back, and the server begins a new incarnation.
 
 The check never raises a false alarm, because a save is counted only once it is durable, and the
-counts of the current run are ignored. But the check can miss an old copy: the peers that heard a
+counts of the current run are ignored. But the check can miss a rollback: the peers that received a
 higher count may be down, or may have restarted since.
 """
 
@@ -30,20 +33,11 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.configuration.advice import JOIN_CLUSTER_NAME
 
 PROCESS_RUNS_MAX = 16
-"""
-The number of save counts that are remembered per peer: one for each of the peer's latest runs.
-
-A run lasts from a start of the peer's process until that process ends.
-"""
+"""The number of save counts remembered per peer: one for each of its latest process runs."""
 
 
 SaveCount: TypeAlias = tuple[str, str, int]
-"""
-How often a server has saved its state, as a tuple: (life id, run id, number of saves).
-
-The life id changes when the server loses its stored state. The run id changes whenever the server's
-process starts.
-"""
+"""How often a server has saved its state: (incarnation id, run id, number of saves)."""
 
 
 class RollbackDetector:
@@ -74,12 +68,12 @@ class RollbackDetector:
         self.wait_seconds = wait_seconds
         self.save_count = None if replica.memoryless else (replica.birth, run_id, saves)
         """The :data:`SaveCount` to attach to outgoing messages; None if the server has no state."""
-        # If the stored state holds no votes, `self.count` is None. Check the disk anyway, as if it
-        # showed zero saves. A server sends no count while its state is that empty, so any count
-        # that a peer has heard for this stored state proves that the disk is old.
-        disk_count = (
-            None if replica.saved is None else self.save_count or (replica.birth, run_id, 0)
-        )
+        # If the stored state holds no votes (the replica is `memoryless`), `save_count` is None.
+        # Check the disk anyway, as if it showed zero saves. A server sends no count while its state
+        # is empty, so any count that a peer has received for this incarnation proves a rollback.
+        disk_count: SaveCount | None = None
+        if replica.saved is not None:
+            disk_count = self.save_count or (replica.birth, run_id, 0)
         self.unverified_count = None if is_restored else disk_count
         """
         The :data:`SaveCount` that the disk showed when this process started.
@@ -97,7 +91,7 @@ class RollbackDetector:
         self._peer_counts: dict[PeerID, dict[tuple[str, str], SaveCount]] = defaultdict(dict)
         """For each peer, the highest save count received from each run of the peer's process."""
         self._probed_at: dict[PeerID, float] = {}
-        """When each peer was last asked; infinite once it has answered."""
+        """When each peer was last probed; infinite once it has replied."""
 
     # -- sending and remembering counts ------------------------------------------------------------
 
@@ -112,7 +106,7 @@ class RollbackDetector:
         """
         Add this server's save count to the outgoing *envelope*.
 
-        An IAmAt message also gets the save counts that this server has heard from the receiver. The
+        An IAmAt message also gets the receiver's save counts that this server has recorded. The
         receiver uses them to check its own disk.
         """
         if type(envelope.message) is IAmAt:
@@ -127,7 +121,8 @@ class RollbackDetector:
         """Remember the counts on the incoming *envelopes*."""
         for envelope in envelopes:
             if count := envelope.save_count:
-                peer_counts, run_id = self._peer_counts[envelope.sender], count[:2]
+                peer_counts = self._peer_counts[envelope.sender]
+                run_id = count[:2]
                 if run_id not in peer_counts:
                     peer_counts[run_id] = count
                     if len(peer_counts) > PROCESS_RUNS_MAX:
@@ -143,28 +138,29 @@ class RollbackDetector:
             if type(envelope.message) is IAmAt:
                 self._probed_at[envelope.sender] = inf
                 if any(map(self._proves_rollback, envelope.message.stamps)):
-                    self.unverified_count, self.detected_by = None, envelope.sender
+                    self.unverified_count = None
+                    self.detected_by = envelope.sender
 
     @property
     def awaits_replies(self) -> bool:
-        """Whether some peer has yet to say if the disk is old."""
+        """Whether the check still waits for some peer's reply."""
         return any(map(self.awaits_reply_from, self._replica.peers))
 
     def awaits_reply_from(self, uid: PeerID) -> bool:
-        """Tell whether the disk must still be checked, and the peer *uid* has yet to answer."""
-        # `self.count` is None if the server has no state. Such a server need not wait for answers
+        """Return whether the disk must still be checked, and the peer *uid* has yet to answer."""
+        # `save_count` is None if the server has no state. Such a server need not wait for replies
         # here, because it will query all peers anyway before it joins the cluster.
         return bool(self.unverified_count and self.save_count) and self._probed_at.get(uid) != inf
 
     def is_probe_due(self, uid: PeerID, now: float) -> bool:
-        """Tell whether it is time to ask the peer *uid* again for the save counts it has heard."""
+        """Return whether it is time to probe the peer *uid* again."""
         return now >= self._probed_at.get(uid, -inf) + self._replica.settings.rejoin_seconds
 
     def make_probe(self, uid: PeerID, now: float) -> Envelope:
         """
-        Return a message that asks the peer *uid* which save counts it has heard from this server.
+        Return a probe that asks the peer *uid* which save counts it has received from this server.
 
-        Record *now* as the time at which the peer was last asked.
+        Record *now* as the time at which the peer was last probed.
         """
         self._probed_at[uid] = now
         probe = WhereAreYou(birth=self._replica.birth, release=RELEASE, asked_at=now)
@@ -173,10 +169,8 @@ class RollbackDetector:
     def _proves_rollback(self, count: SaveCount) -> bool:
         if self.unverified_count is None:
             return False
-        (incarnation, run_id, saves), (local_incarnation, local_run_id, disk_saves) = (
-            count,
-            self.unverified_count,
-        )
+        incarnation, run_id, saves = count
+        local_incarnation, local_run_id, disk_saves = self.unverified_count
         return (
             incarnation == local_incarnation == self._replica.birth
             and run_id != local_run_id
@@ -185,14 +179,16 @@ class RollbackDetector:
 
     def report(self) -> None:
         """Record in the trace that the disk is an old copy, and warn the operator."""
-        replica, detected_by, self.detected_by = self._replica, self.detected_by, None
+        replica = self._replica
+        detected_by = self.detected_by
+        self.detected_by = None
         if detected_by == replica.uid:
-            cause, advice = "it was started with --restored", "Leave that out at the next start"
+            cause = "it was started with --restored"
+            advice = "Leave that out at the next start"
         else:
             cause = f"{detected_by} has heard of a later save"
-            option = (
-                "" if replica.membership.cluster == JOIN_CLUSTER_NAME else "with --restored, or "
-            )
+            has_restored_option = replica.membership.cluster != JOIN_CLUSTER_NAME
+            option = "with --restored, or " if has_restored_option else ""
             advice = (
                 f"This is not always noticed: start such a server {option}without state. To copy "
                 "the data of the cluster, use 'multipaxos backup'"
@@ -200,7 +196,7 @@ class RollbackDetector:
         text = f"its state is an older copy, of link {self._startup_link}: {cause}"
         replica.note(EventKind.FORGOT, text, witness=detected_by, voted=self._startup_link)
         replica.warn(
-            f"an older copy of its state was put back, of link {self._startup_link}: {cause}. It has "
-            "forgotten how it voted since, so it takes the state from the others, and votes again "
-            f"when they have admitted it. {advice}"
+            f"an older copy of its state was put back, of link {self._startup_link}: {cause}. "
+            "It has forgotten how it voted since, so it takes the state from the others, and votes "
+            f"again when they have admitted it. {advice}"
         )

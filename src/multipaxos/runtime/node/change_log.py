@@ -1,7 +1,7 @@
 """
-Recent changes of the state, kept for *watchers*: clients that follow the changes of keys.
+Keeps the recent changes of the state for clients that watch keys.
 
-A change's *position* is the number of its link and its zero-based index within that link. Positions
+A change's position is the number of its link and its zero-based index within that link. Positions
 are the same on all servers, so a watcher can resume on another server.
 """
 
@@ -35,26 +35,22 @@ ARGUMENTS_PER_CHANGE = 8
 
 KeyListener: TypeAlias = Callable[[Changes | AppliedCommands, Collection[str] | None], None]
 """
-A callback that is called after each entry of the replicated log is applied.
+A callback that is called after each link is applied.
 
-It is also called when the server skips log entries by copying a peer's state. Its second argument
-is the keys that appear in the log entry's commands, or None if any key may have changed.
+It is also called when the server skips links by copying a peer's state. Its second argument is the
+keys that appear in the link's commands, or None if any key may have changed.
 """
 WakeCallback: TypeAlias = Callable[[int, int], None]
 """
-A callback that wakes a watcher after an entry of the replicated log has been applied.
+A callback that wakes a watcher after a link has been applied.
 
-Its first argument is the sequence number of the first change that the entry made. Its second
+Its first argument is the sequence number of the first change that the link made. Its second
 argument is the number of watchers that are woken together.
 """
 
 
 class ChangePosition(NamedTuple):
-    """
-    Where a change occurred in the replicated log.
-
-    *link* is the number of the log entry. *offset* is the index of the change within that entry.
-    """
+    """Where a change occurred: the number of its link, and its index within that link."""
 
     link: int
     offset: int
@@ -78,18 +74,18 @@ class LoggedChange:
 
 
 class ChangesMissingError(Exception):
-    """Some requested changes are unavailable. The message names the last log entry affected."""
+    """Some requested changes are unavailable. The message names the last link affected."""
 
 
 def is_watched(changed_key: str | None, key: str | None, prefix: str, database: int = 0) -> bool:
     """
-    Tell whether a watch on *key* or *prefix* in *database* covers the key *changed_key*.
+    Return whether a watch on *key* or *prefix* in *database* covers the key *changed_key*.
 
     *changed_key* is the key's name as it is stored, which includes its database.
     """
-    key_database, changed_key = (
-        (0, None) if changed_key is None else split_qualified_key(changed_key)
-    )
+    key_database = 0
+    if changed_key is not None:
+        key_database, changed_key = split_qualified_key(changed_key)
     if key_database != database:
         return False
     if prefix and changed_key is not None:
@@ -101,28 +97,28 @@ class ChangeLog:
     """
     Keeps recent changes, and wakes watchers when new ones arrive.
 
-    Changes are made by *links*, the entries of the replicated log. To *examine* a link is to
-    compute its changes. That costs as much as applying the link, so it is put off until somebody
-    asks for the changes.
+    Computing a link's changes costs as much as applying the link, so it is deferred until the
+    changes are requested.
 
-    Each change has a sequence number as well as a position in the replicated log. Sequence numbers
-    count from this server's start, so they differ between servers.
+    Each change has a sequence number as well as a position in the chain. Sequence numbers count
+    from this server's start, so they differ between servers.
     """
 
     def __init__(
         self, instance: int, free_memory: Callable[[State], None] = lambda _: None
     ) -> None:
         """
-        Create an empty change log that starts at entry number *instance* of the replicated log.
+        Create an empty change log that starts at link number *instance*.
 
-        When FLUSHDB or FLUSHALL drops a large database, *free_memory* is called to release its memory.
+        When FLUSHDB or FLUSHALL drops a large database, *free_memory* is called to release its
+        memory.
         """
         self._free_memory = free_memory
         self._complete_after = ChangePosition(instance - 1, END_OF_LINK)
         """The log has every change after this position. Earlier changes may be missing."""
         self._pending: deque[tuple[AppliedCommands, int, int]] = deque()
         """
-        The applied log entries whose changes have not been computed yet.
+        The applied links whose changes have not been computed yet.
 
         Each comes with two estimates: the number of its changes, and their size in characters.
         """
@@ -140,9 +136,9 @@ class ChangeLog:
         Watchers that are not limited to a single key are listed under None.
         """
         self._listeners: dict[object, Callable[[Changes], None]] = {}
-        """The callbacks that receive the changes of each log entry as soon as it is applied."""
+        """The callbacks that receive the changes of each link as soon as it is applied."""
         self.key_listeners: tuple[KeyListener, ...] = ()
-        """The callbacks that need to know which keys a log entry touches, but not their values."""
+        """The callbacks that need to know which keys a link touches, but not their values."""
         self.open_watches: set[object] = set()
         """
         The open watches that need every change, including those that lag behind at the moment.
@@ -151,26 +147,23 @@ class ChangeLog:
 
     def record(self, event: Changes | AppliedCommands) -> None:
         """
-        Record that an entry of the replicated log was applied.
+        Record that a link was applied.
 
-        *event* may instead say that the server has skipped entries by copying a peer's state. In
-        that case, record that their changes are missing.
+        *event* may instead report that the server has skipped links by installing a peer's
+        snapshot. In that case, record that their changes are missing.
         """
         keys = event.keys
         if keys is None and isinstance(event, AppliedCommands) and not event.flushed_databases:
             keys = event.machine.keys_of_all(event.commands)
         for listener in self.key_listeners:
             listener(event, keys)
-        if (
-            keys is None
-            and isinstance(event, AppliedCommands)
-            and (large := _databases_if_large(_flushed_databases(event)))
-        ):
-            for entries in large:
+        if keys is None and isinstance(event, AppliedCommands):
+            large_databases = _databases_if_large(_flushed_databases(event))
+            for entries in large_databases:
                 self._free_memory(entries)
-            # The flush has deleted more keys than the change log can hold. Unless a listener needs
+            # A large flush deletes more keys than the change log can hold. Unless a listener needs
             # these changes, do not compute them, and just record that they are missing.
-            if not self._listeners:
+            if large_databases and not self._listeners:
                 event = Changes(link=event.link, changes=None)
         if isinstance(event, Changes):
             if event.changes is None:
@@ -253,9 +246,9 @@ class ChangeLog:
 
     def applied_after(self, link: int) -> list[AppliedCommands] | None:
         """
-        Return the applied entries of the replicated log that follow entry number *link*.
+        Return the applied commands of each link after number *link*.
 
-        Return None if any of them is no longer kept. An entry is dropped once its changes have been
+        Return None if any of them is no longer kept. A link is dropped once its changes have been
         computed, or to save memory.
         """
         if link < max(self._last_computed_link, self._complete_after.link):
@@ -266,11 +259,11 @@ class ChangeLog:
         self, owner: object, action: WakeCallback | None, key: str | None = None
     ) -> None:
         """
-        Register *action* to be called after each log entry that changes *key*.
+        Register *action* to be called after each link that changes *key*.
 
-        If *key* is None, *action* is called after every log entry. *owner* identifies the watcher.
-        Pass None as *action* to unregister the watcher. A watcher of one key does not slow down
-        changes to other keys.
+        If *key* is None, *action* is called after every link. *owner* identifies the watcher. Pass
+        None as *action* to unregister the watcher. A watcher of one key does not slow down changes
+        to other keys.
         """
         if action is not None:
             self._wake_callbacks.setdefault(key, {})[owner] = action
@@ -292,9 +285,9 @@ class ChangeLog:
 
     def _defer(self, applied: AppliedCommands, keys: Iterable[str] | None) -> None:
         """
-        Queue an applied log entry, so that its changes can be computed later.
+        Queue an applied link, so that its changes can be computed later.
 
-        If the queue grows too large, drop its oldest entries.
+        If the queue grows too large, drop its oldest links.
         """
         commands = applied.commands
         # Limit the number of changes as well as their size, because each change keeps about a
@@ -302,9 +295,8 @@ class ChangeLog:
         count = max(len(commands), sum(map(len, commands)) // ARGUMENTS_PER_CHANGE)
         characters = sum(map(count_characters, commands)) if count <= CHANGES_MAX else 0
         if not applied.has_only_small_overwrites and count <= CHANGES_MAX:
-            characters = max(
-                characters, _overwritten_size(applied, keys) + applied.replaced_page_bytes
-            )
+            replaced_size = _overwritten_size(applied, keys) + applied.replaced_page_bytes
+            characters = max(characters, replaced_size)
         if applied.precomputed_changes:
             characters += sum(
                 len(value)
@@ -323,7 +315,7 @@ class ChangeLog:
             self._record_gap(dropped.link)
 
     def _compute_all(self) -> Changes:
-        """Compute the changes of all queued log entries, and return the last entry's changes."""
+        """Compute the changes of all queued links, and return the last link's changes."""
         newest = Changes(link=0, changes=())
         while self._pending:
             newest = self._compute_oldest()
@@ -334,7 +326,8 @@ class ChangeLog:
         applied, count, characters = self._pending.popleft()
         self._pending_changes -= count
         self._pending_characters -= characters
-        self._store(changes := Changes(link=applied.link, changes=_compute_changes(applied)))
+        changes = Changes(link=applied.link, changes=_compute_changes(applied))
+        self._store(changes)
         return changes
 
     def _store(self, changes: Changes) -> None:
@@ -350,11 +343,12 @@ class ChangeLog:
                 self._append(LoggedChange(ChangePosition(changes.link, offset), key, value))
 
     def _record_gap(self, link: int) -> None:
-        """Drop all changes, and record that they are missing up to log entry number *link*."""
+        """Drop all changes, and record that they are missing up to link number *link*."""
         # Skip one sequence number, so that even an up-to-date watcher notices the gap.
         self._first_number += len(self._changes) + 1
         self._changes.clear()
-        self._characters, self._complete_after = 0, ChangePosition(link, END_OF_LINK)
+        self._characters = 0
+        self._complete_after = ChangePosition(link, END_OF_LINK)
 
     def _notify(self, event: Changes) -> None:
         for listener in tuple(self._listeners.values()):
@@ -362,9 +356,9 @@ class ChangeLog:
         if event.changes is None:
             self._wake_watchers(self._wake_callbacks, self.next_number - 1)
         else:
-            changes = (
-                event.changes if len(self._wake_callbacks) > (None in self._wake_callbacks) else ()
-            )
+            # Scan the changes only if some watcher is registered under a specific key.
+            has_key_watchers = len(self._wake_callbacks) > (None in self._wake_callbacks)
+            changes = event.changes if has_key_watchers else ()
             keys = {None, *filter(self._wake_callbacks.__contains__, map(itemgetter(0), changes))}
             self._wake_watchers(keys, self.next_number - len(event.changes))
 
@@ -391,27 +385,28 @@ class ChangeLog:
 
 def attach_changes(applied: AppliedCommands) -> AppliedCommands:
     """
-    Return a copy of the log entry *applied* that includes its computed changes.
+    Return a copy of the link *applied* that includes its computed changes.
 
-    If the entry has flushed too many keys to list, return it unchanged. Any thread may call this.
+    If the link has flushed too many keys to list, return it unchanged. Any thread may call this.
     """
-    is_gap = applied.keys is None and _databases_if_large(_flushed_databases(applied))
-    return applied if is_gap else applied._replace(precomputed_changes=_compute_changes(applied))
+    if applied.keys is None and _databases_if_large(_flushed_databases(applied)):
+        return applied
+    return applied._replace(precomputed_changes=_compute_changes(applied))
 
 
 def _compute_changes(applied: AppliedCommands) -> tuple[Change, ...]:
     if applied.precomputed_changes is not None:
         return applied.precomputed_changes
     machine = applied.machine.at(applied.time)
-    changes: tuple[Change, ...] = upgrade_output(
-        machine, changes_of(applied.commands, applied.before, machine, applied.after)
-    )
+    raw_changes = changes_of(applied.commands, applied.before, machine, applied.after)
+    # Convert the values from an older state machine version's encoding to the current encoding.
+    changes: tuple[Change, ...] = upgrade_output(machine, raw_changes)
     return changes
 
 
 def _overwritten_size(applied: AppliedCommands, keys: Iterable[str] | None) -> int:
     """
-    Return the size of the old data that the log entry *applied* may have replaced.
+    Return the size of the old data that the link *applied* may have replaced.
 
     Count the old values of *keys*. If *keys* is None, count all values in the flushed databases.
     """
@@ -419,35 +414,34 @@ def _overwritten_size(applied: AppliedCommands, keys: Iterable[str] | None) -> i
     if type(before) is not Map or not applied.machine.is_keyed:
         return 0
     if keys is None:
-        return sum(
-            sum(map(_size_of_entry, entries.values())) for entries in _flushed_databases(applied)
-        )
+        databases = _flushed_databases(applied)
+        return sum(sum(map(_size_of_entry, entries.values())) for entries in databases)
     return sum(map(_size_of_entry, map(flatten_databases(before).get, keys)))
 
 
 def _flushed_databases(applied: AppliedCommands) -> list[Entries]:
-    """Return the former contents of the databases that the log entry *applied* has flushed."""
-    # The older machines have only one database.
-    return [
-        isolate_database(applied.before, number) for number in applied.flushed_databases or (0,)
-    ]
+    """Return the former contents of the databases that the link *applied* has flushed."""
+    # Older versions of the state machine have only database 0.
+    numbers = applied.flushed_databases or (0,)
+    return [isolate_database(applied.before, number) for number in numbers]
 
 
 def _size_of_entry(entry: State) -> int:
-    """Estimate the size of *entry*. For a long text, count characters to avoid encoding it."""
+    """Estimate the size of *entry*. For a long string, count characters to avoid encoding it."""
     value = entry[0] if type(entry) is tuple and entry else entry
-    return (
-        len(value)
-        if type(value) is str and len(value) > SHORT_VALUE_CHARACTERS_MAX
-        else size_of(entry)
-    )
+    if type(value) is str and len(value) > SHORT_VALUE_CHARACTERS_MAX:
+        return len(value)
+    return size_of(entry)
 
 
 def _databases_if_large(databases: list[Entries]) -> list[Entries]:
     """Return the non-empty *databases* if together they have over CHANGES_MAX keys; else []."""
-    return [*filter(None, databases)] if sum(map(len, databases)) > CHANGES_MAX else []
+    if sum(map(len, databases)) > CHANGES_MAX:
+        return [*filter(None, databases)]
+    return []
 
 
 def _change_size(change: LoggedChange) -> int:
     value = change.value
-    return len(change.key or "") + (len(value) if isinstance(value, str | tuple) else 8)
+    value_size = len(value) if isinstance(value, str | tuple) else 8
+    return len(change.key or "") + value_size

@@ -50,7 +50,6 @@ class ClockRates:
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
-        """Compare the peers' clocks with this server's clock, which *now* reads."""
         self._now = now
         self._samples: dict[str, deque[Sample]] = {}
         """For each peer, one sample for each recent window, oldest first."""
@@ -74,15 +73,16 @@ class ClockRates:
         """
         Return how much faster our clock runs than each peer's: 0.01 means 1 %.
 
-        Peers with too few samples are omitted, and so are those that have long been gone.
+        Peers with too few samples, or without recent samples, are omitted.
         """
-        drift_by_peer, cutoff = {}, self._now() - 2 * WINDOWS_KEPT * WINDOW_SECONDS
+        drift_by_peer = {}
+        cutoff = self._now() - 2 * WINDOWS_KEPT * WINDOW_SECONDS
         for uid, samples in self._samples.items():
             # Compare the oldest window with the last finished one; the current window may have only
             # slow replies so far. The two are minutes apart, so network delay has little effect.
             if len(samples) >= WINDOWS_MIN and samples[-1].window_start > cutoff:
-                first, last = samples[0], samples[-2]
-                drift_by_peer[uid] = (last.offset - first.offset) / (
-                    last.received_at - first.received_at
-                )
+                first = samples[0]
+                last = samples[-2]
+                elapsed_seconds = last.received_at - first.received_at
+                drift_by_peer[uid] = (last.offset - first.offset) / elapsed_seconds
         return drift_by_peer

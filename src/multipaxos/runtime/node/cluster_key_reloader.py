@@ -13,11 +13,13 @@ class ClusterKeyReloader(FileReloader[PeerEncryption]):
     """
     Polls the cluster's key file, and passes changed keys to :class:`PeerEncryption`.
 
-    ``PeerEncryption`` encrypts the messages between servers. It also tracks which keys the peers have used
-    in the current period of time, and each poll tells it to start a new period.
+    ``PeerEncryption`` encrypts the messages between servers. For key rotation, it also tracks which
+    keys the peers have recently used, and each poll starts a new tracking period.
     """
 
-    setting, description, poll_seconds = "cluster_key_file", "keys", 1.0
+    setting = "cluster_key_file"
+    description = "keys"
+    poll_seconds = 1.0
 
     @override
     def _load(self, path: Path | None, *, is_first: bool) -> None:

@@ -1,17 +1,15 @@
 """
-Decides whether a server is healthy: a majority answers it, and it is not stuck behind its peers.
+Decides whether a server is healthy: a majority replies to it, and it is not stuck behind its peers.
 
-A server that is not healthy is called *cut off*. All code that reports health or acts on it asks
-:class:`ConnectivityMonitor`.
+All code that reports health or acts on it uses :class:`ConnectivityMonitor`. An unhealthy server is
+reported as "cut off".
 
-Hearing from a peer does not prove contact, because a route may be cut in one direction only.
-Silence does not disprove it, because an idle cluster is silent too.
+A message from a peer does not prove connectivity, because a partition may be one-way. Silence does
+not disprove it, because an idle cluster is silent too.
 
-So a server keeps probing its peers with ``WhereAreYou``, which every release understands, and
-counts only their answers (``IAmAt``). An answer's age is counted from when its probe was sent, so a
-replayed answer proves nothing new.
-
-A *poll* is the periodic check in which the probes are sent.
+So in a periodic poll, a server probes its peers with ``WhereAreYou``, which every release
+understands, and counts only their replies (``IAmAt``). A reply's age is measured from when its
+probe was sent, so a replayed reply proves nothing new.
 """
 
 from collections import Counter, deque
@@ -33,7 +31,7 @@ is probed at every poll until it answers. We count polls rather than seconds, be
 was paused has sent no probes meanwhile, and must not blame its peers for their silence.
 """
 UNANSWERED_PROBES_MAX = 3
-"""A peer counts as gone once it has left this many probes in a row unanswered."""
+"""A peer counts as unresponsive once it has left this many probes in a row unanswered."""
 TIMEOUT_POLLS = PROBE_INTERVAL_POLLS + UNANSWERED_PROBES_MAX
 """
 The number of polls (periodic checks) for which a problem must last to make a server unhealthy.
@@ -51,10 +49,10 @@ class ProbeReply:
     received_at: float
     """When the answer arrived."""
     incarnation_id: str
-    """Identifies the peer's incarnation. It changes if the peer loses its state."""
+    """The reply's ``birth`` field. It changes if the peer loses its state."""
     chain_id: str
     instance: int
-    """The number of the log entry that the peer was working on."""
+    """The number of the link that the peer was working on."""
 
 
 class ConnectivityMonitor:
@@ -79,12 +77,16 @@ class ConnectivityMonitor:
         """
         Monitor *replica*. *now* returns the current time.
 
-        *send_probe* sends a probe to a peer. *request_catch_up* asks a peer for the links that we have missed.
-        *advice_for* returns what the log should append about a silent peer.
+        *send_probe* sends a probe to a peer. *request_catch_up* asks a peer for the links that we
+        have missed. *advice_for* returns a hint to append to the log line about an unresponsive
+        peer.
         """
         self.why_cut_off: str | None = None
-        """Why the server is unhealthy: NO_MAJORITY, STALLED or OUTSIDER. None if it is healthy."""
-        self._replica, self._now, self._send_probe, self._log = replica, now, send_probe, log
+        """Why the server is unhealthy: NO_MAJORITY, STALLED or NOT_A_MEMBER. None if healthy."""
+        self._replica = replica
+        self._now = now
+        self._send_probe = send_probe
+        self._log = log
         self._request_catch_up = request_catch_up
         self._advice_for = advice_for
         self._last_healthy_at = now()
@@ -95,7 +97,7 @@ class ConnectivityMonitor:
         self._polled_at: deque[float] = deque(maxlen=TIMEOUT_POLLS)
         """The times of the last polls."""
         self._logged_unresponsive: set[PeerID] = set()
-        """The peers that were last logged as gone."""
+        """The peers that were last logged as unresponsive."""
         self._has_had_majority = False
         """Whether a majority has answered at any time since the start."""
         self._silent_polls: Counter[PeerID] = Counter()
@@ -104,34 +106,38 @@ class ConnectivityMonitor:
         """The number of polls since the master's lease was last renewed."""
         self._polls_since_master_link = 0
         """
-        The number of polls since the last log entry that names a master.
+        The number of polls since the last link that names a master.
 
-        Unlike ``_polls_since_renewal``, it is not reset by a renewal that needs no log entry.
+        Unlike ``_polls_since_renewal``, it is not reset by a renewal that needs no link.
         """
         self._stalled_polls = 0
         """The number of polls in a row at which this server was behind and had not advanced."""
         self._last_master_link = replica.snapshot.master
-        self._renewed_at, self._instance = replica.renewed_at, replica.instance
+        self._renewed_at = replica.renewed_at
+        self._instance = replica.instance
 
     # -- events ------------------------------------------------------------------------------------
 
     def record_reply(self, envelope: Envelope) -> None:
         """If *envelope* holds a peer's answer to a probe, record it. Ignore outdated answers."""
-        message, previous = envelope.message, self._replies.get(envelope.sender)
-        if not isinstance(message, IAmAt) or (probed_at := message.asked_at) is None:
+        message = envelope.message
+        previous = self._replies.get(envelope.sender)
+        if not isinstance(message, IAmAt) or message.asked_at is None:
             return
-        if probed_at > previous.probed_at if previous else probed_at >= self._started_at:
-            self._replies[envelope.sender] = ProbeReply(
-                probed_at=probed_at,
-                received_at=self._now(),
-                incarnation_id=message.birth,
-                chain_id=envelope.chain_id,
-                instance=envelope.instance,
-            )
-            self._silent_polls[envelope.sender] = sum(
-                polled_at > probed_at for polled_at in self._polled_at
-            )
-            self._update_health()
+        probed_at = message.asked_at
+        is_new = probed_at > previous.probed_at if previous else probed_at >= self._started_at
+        if not is_new:
+            return
+        self._replies[envelope.sender] = ProbeReply(
+            probed_at=probed_at,
+            received_at=self._now(),
+            incarnation_id=message.birth,
+            chain_id=envelope.chain_id,
+            instance=envelope.instance,
+        )
+        polls_since_probe = sum(polled_at > probed_at for polled_at in self._polled_at)
+        self._silent_polls[envelope.sender] = polls_since_probe
+        self._update_health()
 
     def membership_changed(self) -> None:
         """
@@ -146,7 +152,7 @@ class ConnectivityMonitor:
 
     def poll(self) -> None:
         """
-        Decide anew whether this server is cut off, and probe the peers that are due.
+        Reevaluate whether this server is cut off, and probe the peers that are due.
 
         A server that is stuck behind its peers also asks for the links that it has missed. The
         server calls this every *retransmit_seconds*.
@@ -157,17 +163,14 @@ class ConnectivityMonitor:
         is_renewed = replica.renewed_at != self._renewed_at
         self._polls_since_renewal = 1 if is_renewed else self._polls_since_renewal + 1
         self._has_had_majority |= is_renewed
-        previous_master_link, self._last_master_link = (
-            self._last_master_link,
-            replica.snapshot.master,
-        )
-        self._polls_since_master_link = (
-            self._polls_since_master_link + 1
-            if previous_master_link == self._last_master_link
-            else 0
-        )
+        if replica.snapshot.master == self._last_master_link:
+            self._polls_since_master_link += 1
+        else:
+            self._polls_since_master_link = 0
+        self._last_master_link = replica.snapshot.master
         self._stalled_polls = self._stalled_polls + 1 if self._is_stuck_behind() else 0
-        self._renewed_at, self._instance = replica.renewed_at, replica.instance
+        self._renewed_at = replica.renewed_at
+        self._instance = replica.instance
         self._update_health()
         if replica.chain_id:
             self._log_peers()
@@ -176,7 +179,7 @@ class ConnectivityMonitor:
             if polls >= PROBE_INTERVAL_POLLS or uid not in self._replies:
                 self._send_probe(uid)
 
-    # -- findings ----------------------------------------------------------------------------------
+    # -- queries -----------------------------------------------------------------------------------
 
     @property
     def cut_off_seconds(self) -> float:
@@ -189,9 +192,12 @@ class ConnectivityMonitor:
 
         A server that has just started is reported as lacking a majority until one has answered.
         """
-        replica, responsive = self._replica, self.responsive_voters()
+        replica = self._replica
+        responsive = self.responsive_voters()
         has_seen_majority = self._has_had_majority or replica.quorums.can_decide(responsive)
-        reason = self.why_cut_off or (None if has_seen_majority else NO_MAJORITY)
+        reason = self.why_cut_off
+        if not reason and not has_seen_majority:
+            reason = NO_MAJORITY
         if reason != NO_MAJORITY:
             return reason
         absent = ", ".join(uid for uid in replica.voters if uid not in responsive)
@@ -203,7 +209,8 @@ class ConnectivityMonitor:
 
         A peer that has lost its state since it became a voting member does not count.
         """
-        replica, charter = self._replica, self._replica.snapshot.charter
+        replica = self._replica
+        charter = replica.snapshot.charter  # The replicated membership.
         responsive = [
             uid
             for uid, reply in self._current_replies().items()
@@ -214,16 +221,15 @@ class ConnectivityMonitor:
 
     def voters_without_state(self) -> list[PeerID]:
         """
-        Return the voters that have lost their state, if the other voters are no quorum.
+        Return the voters that have lost their state, if the other voters do not form a quorum.
 
-        Only a quorum can give them a new vote, so nothing will ever be decided again.
+        Only a quorum can readmit them, so nothing will ever be decided again.
         """
-        replica, charter = self._replica, self._replica.snapshot.charter
+        replica = self._replica
+        charter = replica.snapshot.charter
         replies = self._current_replies()
-        # A peer that is ahead may know that these servers have their votes again.
-        if charter is None or any(
-            peer_reply.instance > replica.instance for peer_reply in replies.values()
-        ):
+        # A peer that is ahead may know that these servers have been readmitted.
+        if charter is None or any(reply.instance > replica.instance for reply in replies.values()):
             return []
         incarnations = {uid: reply.incarnation_id for uid, reply in replies.items()}
         incarnations[replica.uid] = replica.birth
@@ -232,14 +238,15 @@ class ConnectivityMonitor:
             for voter in replica.voters
             if voter in incarnations and not charter.has_voter(voter, incarnations[voter])
         ]
-        return [] if replica.quorums.can_decide({*replica.voters} - {*lost}) else lost
+        intact_voters = set(replica.voters) - set(lost)
+        return [] if replica.quorums.can_decide(intact_voters) else lost
 
     def unresponsive_peers(self) -> set[PeerID]:
         """Return the peers that have left the last probes unanswered."""
         return {uid for uid, polls in self._silent_polls.items() if polls >= TIMEOUT_POLLS}
 
     def has_master_behind_partition(self) -> bool:
-        """Tell whether the master does not answer us, but peers still relay its lease renewals."""
+        """Return whether the master is unresponsive, but peers still relay its lease renewals."""
         is_unresponsive = self._silent_polls[self._replica.master or ""] >= TIMEOUT_POLLS
         return is_unresponsive and self._polls_since_master_link < PROBE_INTERVAL_POLLS
 
@@ -275,7 +282,7 @@ class ConnectivityMonitor:
             self._request_catch_up(max(replies, key=lambda uid: replies[uid].instance))
 
     def _is_stuck_behind(self) -> bool:
-        """Tell whether a peer is ahead, and this server has not advanced since the last poll."""
+        """Return whether a peer is ahead, and this server has not advanced since the last poll."""
         instance = self._replica.instance
         is_behind = any(reply.instance > instance for reply in self._current_replies().values())
         return is_behind and instance == self._instance and not self._replica.is_applying
@@ -284,7 +291,7 @@ class ConnectivityMonitor:
         """
         Return the newest answer of each peer that still responds.
 
-        Omit any peer whose replicated log has a different id from this server's.
+        Omit any peer whose chain has a different id from this server's.
         """
         replica = self._replica
         return {
@@ -299,13 +306,13 @@ class ConnectivityMonitor:
         unresponsive = self.unresponsive_peers()
         for uid in sorted(unresponsive - self._logged_unresponsive):
             reply = self._replies.get(uid)
-            last_seen = (
-                f"last did {self._now() - reply.received_at:.0f} s ago" if reply else "never has"
-            )
+            if reply:
+                last_seen = f"last did {self._now() - reply.received_at:.0f} s ago"
+            else:
+                last_seen = "never has"
             text = f"{uid} does not answer, and {last_seen}{self._advice_for(uid)}"
             self._log.warning_event("peer gone", text, peer=uid)
-        for uid in sorted(
-            self._logged_unresponsive.intersection(self._silent_polls) - unresponsive
-        ):
+        recovered = self._logged_unresponsive.intersection(self._silent_polls) - unresponsive
+        for uid in sorted(recovered):
             self._log.info_event("peer back", f"{uid} answers again", peer=uid)
         self._logged_unresponsive = unresponsive

@@ -1,12 +1,10 @@
 """
-Estimates what a request will cost, for :mod:`.admission`.
+Estimates what a request will cost, for admission control (:mod:`.admission`).
 
 Most commands cost the same whatever the state is, so their names are enough. For the others, the
 server does a dry run: it applies the request to its own immutable state, and discards the outcome.
 An estimate decides only when a request is proposed, and whether it is proposed at all, so the
 servers' estimates need not agree.
-
-The other servers are its *followers*.
 """
 
 from collections import Counter
@@ -81,12 +79,12 @@ class CostEstimate(NamedTuple):
     """
     How much of the reserve the request may use, as fractions.
 
-    The reserve is extra space beyond the state's size limit; see :mod:`.quota_reserve`. A pipeline has
-    one fraction for each command, and any other request has a single fraction. The tuple is empty
-    unless the state is nearly full.
+    The reserve is extra space beyond the state's size limit; see :mod:`.quota_reserve`. A pipeline
+    has one fraction for each command, and any other request has a single fraction. The tuple is
+    empty unless the state is nearly full.
     """
     is_complete: bool = True
-    """False if the request is too long for a quick dry run, or if the dry run was cut short."""
+    """False if the request is too large for a quick dry run, or if the dry run was cut short."""
     memory_bytes: int = 0
     """The bytes of memory that a command held when the dry run was cut short."""
 
@@ -135,7 +133,8 @@ def estimate_cost(
         estimate = abandonable_context(lambda: stopwatch() > deadline).run(measure)
     state = replica.snapshot.value
     characters = _element_characters(state, commands)
-    characters += _fetched_characters(state, commands) if is_follower else 0
+    if is_follower:
+        characters += _fetched_characters(state, commands)
     cost = estimate.cost + SEND_COST_PER_CHARACTER * characters
     return estimate._replace(cost=cost) if characters else estimate
 
@@ -150,34 +149,40 @@ def prepare_dry_run(
     protected_bytes: int = 0,
 ) -> Callable[[], CostEstimate]:
     """
-    Return a function that measures the cost of *request* by trying it on the present state.
+    Return a function that measures the cost of *request* by a dry run on the current state.
 
-    Any thread may call that function. It gives up after *cost_max* units of work, if a command
-    holds more than *memory_bytes_max* bytes, or when its caller aborts it through ``abandoning``. If
-    *computes_reserve* is true, it also computes :attr:`CostEstimate.reserve_fractions`: how far the request may exceed
-    the quota. Database 0 may always grow to *protected_bytes*.
+    Any thread may call that function. It gives up if the cost exceeds *cost_max*, if a command
+    holds more than *memory_bytes_max* bytes, or when it is aborted through ``abandonable_context``.
+
+    If *computes_reserve* is true, it also computes :attr:`CostEstimate.reserve_fractions`: how far
+    the request may exceed the quota. Database 0 may always grow to *protected_bytes*.
     """
-    outer_machine, initial_state = replica.machine, replica.snapshot.tally()
+    outer_machine = replica.machine  # The wrapper that handles pipelines and transactions.
+    initial_state = replica.snapshot.tally()  # The state, with its size counters.
     machine = cast("KeyedMachine", unwrap_machine(outer_machine.at(replica.time_to_read_at())))
 
     def measure() -> CostEstimate:
         if request[0] in PIPELINE_NAMES and outer_machine.refusal(request) is not None:
             return NO_COST
-        before, cost, growth, reserve_fractions = initial_state, 0, 0, list[float]()
+        before = initial_state
+        cost = 0
+        growth = 0
+        reserve_fractions: list[float] = []
         # To find how far the request may exceed the quota, split it as the quota check does: a
         # pipeline into its single commands, while a transaction stays whole.
-        for step in outer_machine.steps(request) if computes_reserve else (request,):
+        steps = outer_machine.steps(request) if computes_reserve else (request,)
+        for step in steps:
             keyspace = machine.keyspace_of(before.state, before)
-            keyspace.cost_max, keyspace.memory_bytes_max = cost_max - cost, memory_bytes_max
+            keyspace.cost_max = cost_max - cost
+            keyspace.memory_bytes_max = memory_bytes_max
             try:
                 run_request(machine, keyspace, step)
                 if computes_reserve:
                     step_keys = outer_machine.keys_of_all([step]) or ()
-                    reserve_fractions.append(
-                        reserve_fraction(
-                            before, keyspace, commands_of(step), step_keys, protected_bytes
-                        )
+                    fraction = reserve_fraction(
+                        before, keyspace, commands_of(step), step_keys, protected_bytes
                     )
+                    reserve_fractions.append(fraction)
                     before = sized_state_after(machine, before, keyspace)
             except (TooCostlyError, AbandonedError):
                 return CostEstimate(
@@ -188,12 +193,11 @@ def prepare_dry_run(
                 )
             except Exception as error:  # noqa: BLE001 - a bug must fail only this command
                 report_bug(error)
-                reserve_fractions += [NO_RESERVE] * computes_reserve
-                continue  # The real run will fail this step too, and go on with the others.
-            cost, growth = (
-                cost + keyspace.total_cost,
-                growth + keyspace.growth_bytes - keyspace.quota_exempt_bytes,
-            )
+                if computes_reserve:
+                    reserve_fractions.append(NO_RESERVE)
+                continue  # The real run will fail this step too, and continue with the next.
+            cost += keyspace.total_cost
+            growth += keyspace.growth_bytes - keyspace.quota_exempt_bytes
         return CostEstimate(cost, growth, tuple(reserve_fractions))
 
     return measure
@@ -213,14 +217,15 @@ def _element_characters(state: State, commands: Iterable[Command]) -> int:
     total = 0
     for (key, database), count in counts.items():
         raw_header = value_at_time(0, database_entries(state, database).get(key))
-        # Skip collections whose elements cannot be long. *text* is the collection's header, which
-        # is stored under its key. The elements may be long in two cases:
+        if not raw_header:
+            continue
+        # Skip collections whose elements cannot be long. A collection's header is stored under its
+        # key. The elements may be long in two cases:
         # - The header is long. A small collection keeps its elements inside the header.
         # - The header ends with a space, which means that the elements are stored separately.
-        is_large = raw_header and (
-            SEND_COST_PER_CHARACTER * len(raw_header) > CHEAP_COST_MAX or raw_header[-1] == " "
-        )
-        if raw_header and is_large and raw_header.startswith(HEADER_PREFIX):
+        has_long_header = SEND_COST_PER_CHARACTER * len(raw_header) > CHEAP_COST_MAX
+        is_large = has_long_header or raw_header[-1] == " "
+        if is_large and raw_header.startswith(HEADER_PREFIX):
             header = CollectionHeader.parse(raw_header)
             total += count * (header.characters // header.record_count)
     return total
@@ -231,7 +236,8 @@ def _fetched_characters(state: State, commands: Iterable[Command]) -> int:
     total = 0
     for command in commands:
         if command[0] in _STRING_READS:
-            entries = database_entries(state, split_database(command)[1])
+            _, database = split_database(command)
+            entries = database_entries(state, database)
             for key in command[1:]:
                 total += len(value_at_time(0, entries.get(key)) or "")
     return total

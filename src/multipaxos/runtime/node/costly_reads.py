@@ -1,7 +1,7 @@
 """
-Long reads, which a server answers from its own state instead of forwarding them to the master.
+Runs costly reads on a server's own state, instead of forwarding them to the master.
 
-These are the reads that visit all keys, are costly, or fetch long values.
+These are the reads that visit all keys, need much processor time, or fetch large values.
 """
 
 from collections.abc import Callable, Collection
@@ -39,9 +39,9 @@ MAY_BE_LOCAL = SCANNING_COMMANDS | {pipelines.READ_PIPELINE, pipelines.PRESENT}
 """The names of the reads that a server may have to answer from its own state."""
 READ_BARRIER: Command = pipelines.pack((), reads=True)
 """
-The read barrier: an empty read, which finds out how far the replicated log has advanced.
+The read barrier: an empty read, which finds out how far the chain has advanced.
 
-Its answer gives the number of a log entry. The state after that entry includes every write that was
+Its answer gives the number of a link. The state after that link includes every write that was
 acknowledged before the barrier was submitted.
 """
 SCAN_ORDER_CACHE_SECONDS = 60.0
@@ -50,19 +50,19 @@ SCAN_ORDER_CACHE_SECONDS = 60.0
 
 class CostlyReads:
     """
-    Answers long reads from this server's own state, even if the server is a follower.
+    Answers costly reads from this server's own state, even if the server is a follower.
 
-    First the server submits a *read barrier*: an empty read, whose answer says how far the
-    replicated log has advanced. The server waits until it has applied the log up to that point. Its
-    state then includes every write that was acknowledged before the long read arrived, so the read
-    is linearizable. Raft calls this a read index (Ongaro, Consensus, 2014, 6.4).
+    First the server submits a *read barrier*: an empty read, whose answer says how far the chain
+    has advanced. The server waits until it has applied the chain up to that point. Its state then
+    includes every write that was acknowledged before the costly read arrived, so the read is
+    linearizable. Raft calls this a read index (Ongaro, Consensus, 2014, 6.4).
 
     The read then runs in short time slices or in a thread. States are immutable, so the read keeps
-    using the same state while further log entries are applied.
+    using the same state while further links are applied.
 
-    A read is first given little work, so that none holds up the others for long. One that needs
-    more starts again without that limit. Such reads run one at a time, because each may take a
-    large part of the server's memory.
+    A read first runs with a low cost limit, so that it cannot delay other reads for long. A read
+    that exceeds the limit restarts without it. Such reads run one at a time, because each may take
+    a large part of the server's memory.
     """
 
     def __init__(
@@ -86,24 +86,24 @@ class CostlyReads:
         self._after_barrier = after_barrier
         self._time_slicer = time_slicer
         self._unlimited_queue = TimeSlicer(clock, jobs_max=1)
-        """The queue of the reads that run without a limit on their work."""
+        """The queue of the reads that run without a cost limit."""
         self._unlimited_read_lock = Lock()
-        """Held by the thread of such a read, because stale reads come through other queues."""
+        """Serializes reads without a cost limit, because stale reads use other queues."""
         self._bytes_max = int(READ_FRACTION * memory_limit_bytes())
         self._clock = clock
         self._change_log = change_log
         self._scan_orders: dict[int, ScanIndex] = {}
         """The order of the keys in each database that is being scanned."""
         self._drop_timer = Timeout()
-        """The timer that drops the cache of sorted keys after ORDER_SECONDS without a SCAN."""
+        """Drops the cache of sorted keys after SCAN_ORDER_CACHE_SECONDS without a SCAN."""
 
     def must_run_locally(self, command: Command) -> bool:
         """
-        Tell whether *command* must always be answered from this server's own state.
+        Return whether *command* must always be answered from this server's own state.
 
-        That is true of commands that visit all keys. It is also true of the read that starts a
-        WATCH, which must see the state between two entries of the replicated log. If that read went
-        through the log, it could see a state in which an entry is only partly applied.
+        That is true of commands that visit all keys. It is also true of PRESENT, the read that
+        starts a WATCH, which must see the state between two links. If that read went through the
+        chain, it could see a state in which a link is only partly applied.
         """
         if command[0] == pipelines.PRESENT:
             return self._replica.newest_machine.is_built_in
@@ -121,28 +121,26 @@ class CostlyReads:
         Run *command* once this server has applied every write that was acknowledged so far.
 
         Return a function that cancels the command. If *is_quick* is true, the command runs in one
-        step instead of in time slices. If it takes long, its result is NOT_BRIEF.
+        step instead of in time slices. If it takes long, its result is READ_TOO_SLOW.
         """
         if is_quick or command[0] == pipelines.PRESENT:
             return self._run_after_barrier(
                 on_outcome, lambda: on_outcome(self.read_now(command, limits_cost=True))
             )
         steps = self._read_in_steps(command, None)
-        return self._run_after_barrier(
-            on_outcome, partial(self._time_slicer.begin, steps, on_outcome)
-        )
+        read = partial(self._time_slicer.begin, steps, on_outcome)
+        return self._run_after_barrier(on_outcome, read)
 
     def begin_unlimited(self, command: Command, on_outcome: OnOutcome) -> Callable[[], None]:
-        """Do what :meth:`begin` does, for a *command* that has turned out not to be brief."""
+        """Like :meth:`begin`, but for a *command* that has exceeded the cost limit."""
         steps = self._read_in_steps(command, self._bytes_max)
-        return self._run_after_barrier(
-            on_outcome, partial(self._unlimited_queue.begin, steps, on_outcome)
-        )
+        read = partial(self._unlimited_queue.begin, steps, on_outcome)
+        return self._run_after_barrier(on_outcome, read)
 
     def _run_after_barrier(
         self, on_failure: OnOutcome, read: Callable[[], Callable[[], None] | None]
     ) -> Callable[[], None]:
-        """Call *read* after a barrier. It may return a function that cancels it, as this does."""
+        """Call *read* after a barrier. Return a cancel function; *read* may return its own."""
         cancel: Callable[[], None]
 
         def on_barrier(outcome: Outcome) -> None:
@@ -153,22 +151,24 @@ class CostlyReads:
                 on_failure(outcome)
 
         cancel = self._after_barrier(on_barrier)
-        return lambda: cancel()  # noqa: PLW0108 - confirmed() may replace cancel
+        return lambda: cancel()  # noqa: PLW0108 - on_barrier() may replace cancel
 
     def read_now(self, command: Command, *, limits_cost: bool = False) -> Chosen:
-        """Read from the local state, however stale it is. If *limits_cost*, give up on a long read."""
-        replica, time = self._replica, self._replica.time_to_read_at()
-        machine = (
-            for_quick_reads(replica.machine, time) if limits_cost else replica.machine.at(time)
-        )
-        _, result = apply_safely(
-            machine, replica.snapshot.value, downgrade_command(machine, command)
-        )
+        """Read from the local state, however stale. If *limits_cost*, abort a costly read."""
+        replica = self._replica
+        time = replica.time_to_read_at()
+        if limits_cost:
+            machine = for_quick_reads(replica.machine, time)
+        else:
+            machine = replica.machine.at(time)
+        # The cluster may run an older version of the state machine, which has another encoding.
+        converted = downgrade_command(machine, command)
+        _, result = apply_safely(machine, replica.snapshot.value, converted)
         return Chosen(link=replica.instance - 1, result=upgrade_output(machine, result))
 
     def read_in_steps(self, command: Command) -> Steps[Chosen]:
         """
-        Read from the local state, however stale it is, and yield between pieces of the work.
+        Read from the local state, however stale it is, and yield between steps of the work.
 
         The state is the one at the time when the generator is first advanced.
         """
@@ -178,26 +178,27 @@ class CostlyReads:
         return outcome
 
     def _read_in_steps(self, command: Command, bytes_max: int | None) -> Steps[Chosen]:
-        """Read briefly; or if *bytes_max* is given, for any time and with that much memory."""
+        """Read with a cost limit, or with only a memory limit if *bytes_max* is given."""
         replica = self._replica
-        state, link = replica.snapshot.value, replica.instance - 1
+        state = replica.snapshot.value
+        link = replica.instance - 1
         outer_machine = for_quick_reads(replica.machine, replica.time_to_read_at())
-        machine, converted = (
-            unwrap_machine(outer_machine),
-            downgrade_command(outer_machine, command),
-        )
+        machine = unwrap_machine(outer_machine)
+        converted = downgrade_command(outer_machine, command)
         if not isinstance(machine, KeyedMachine):
-            # A state machine without keys cannot read in pieces, so apply the command in one step.
-            return Chosen(link=link, result=apply_safely(replica.machine, state, command)[1])
+            # A state machine without keys cannot read incrementally.
+            _, result = apply_safely(replica.machine, state, command)
+            return Chosen(link=link, result=result)
         commands = pipelines.commands_of(command)
         names = {subcommand[0] for subcommand in commands}
         if bytes_max is not None:
             steps = read_incrementally(machine, state, converted, {}, bytes_max)
-            result = (yield from in_thread(partial(self._finish_exclusively, steps)))()
+            get_result = yield from in_thread(partial(self._finish_exclusively, steps))
+            result = get_result()
         elif SCANNING_COMMANDS.isdisjoint(names):
-            _, result = (
-                yield from in_thread(partial(apply_safely, outer_machine, state, converted))
-            )()
+            apply = partial(apply_safely, outer_machine, state, converted)
+            get_state_and_result = yield from in_thread(apply)
+            _, result = get_state_and_result()
         elif (EXPENSIVE_COMMANDS - SCANNING_COMMANDS).isdisjoint(names):
             scanned_databases = {
                 split_database(subcommand)[1] for subcommand in commands if subcommand[0] == "SCAN"
@@ -207,11 +208,9 @@ class CostlyReads:
             }
             result = yield from read_incrementally(machine, state, converted, orders)
         else:  # A costly command cannot be paused, so it needs a thread.
-            result = (
-                yield from in_thread(
-                    partial(run_to_completion, read_incrementally(machine, state, converted, {}))
-                )
-            )()
+            steps = read_incrementally(machine, state, converted, {})
+            get_result = yield from in_thread(partial(run_to_completion, steps))
+            result = get_result()
         return Chosen(link=link, result=upgrade_output(machine, result))
 
     def _finish_exclusively(self, steps: Steps[Result]) -> Result:
@@ -232,7 +231,7 @@ class CostlyReads:
 
     def _add_keys(self, _event: object, keys: Collection[str] | None) -> None:
         if keys is None or len(keys) > CHUNK_ITEMS:
-            self._drop_scan_orders()  # The next scan orders the keys anew, a few at a time.
+            self._drop_scan_orders()  # The next scan sorts the keys again, incrementally.
             return
         database_keys = [*map(split_qualified_key, keys)]
         for scanned_database, order in self._scan_orders.items():
@@ -241,7 +240,8 @@ class CostlyReads:
             self._drop_scan_orders()
 
     def _drop_scan_orders(self) -> None:
-        log, self._scan_orders = self._change_log, {}
+        log = self._change_log
+        self._scan_orders = {}
         log.key_listeners = tuple(
             listener for listener in log.key_listeners if listener != self._add_keys
         )

@@ -1,4 +1,4 @@
-"""Reloads a file while the server runs, such as that with the cluster's encryption keys."""
+"""The base class for reloading a file, such as the cluster's key file, while the server runs."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -71,7 +71,8 @@ class FileReloader(ABC, Generic[T]):
             self._path = path
             self._last_error = self.reload_error = ""
         except (ConfigError, OSError) as error:
-            previous_error, self._last_error = self._last_error, str(error)
+            previous_error = self._last_error
+            self._last_error = str(error)
             if previous_error == self._last_error != self.reload_error:
                 self.reload_error = self._last_error
                 self._warn(f"keeps its current {self.description}: {error}")
@@ -83,5 +84,6 @@ class FileReloader(ABC, Generic[T]):
         text = self._config_path.read_bytes()
         if text != self._config_text:
             config = load_config(self._config_path, reads_password=False)
-            self._configured_path, self._config_text = getattr(config, self.setting), text
+            self._configured_path = getattr(config, self.setting)
+            self._config_text = text
         return self._configured_path

@@ -39,10 +39,9 @@ without interruption.
 
 
 class RecentCounts(Generic[T]):
-    """Tells how much the ever-growing *counts* have grown in the last few minutes."""
+    """Measures how much the monotonic *counts* have increased in the last few minutes."""
 
     def __init__(self, counts: Counter[T], now: Callable[[], float]) -> None:
-        """Start the first time window now. *now* returns the current time."""
         self.counts = counts
         self._now = now
         self._at_previous_window = self._at_this_window = Counter(counts)
@@ -53,10 +52,8 @@ class RecentCounts(Generic[T]):
     def poll(self) -> None:
         """Begin the next window if it is time; to be called every second or so."""
         if self._now() - self._window_start >= WINDOW_SECONDS:
-            self._at_previous_window, self._at_this_window = (
-                self._at_this_window,
-                Counter(self.counts),
-            )
+            self._at_previous_window = self._at_this_window
+            self._at_this_window = Counter(self.counts)
             self._window_start = self._now()
 
     def recent_increase(self) -> Counter[T]:
@@ -68,15 +65,14 @@ class Health:
     """
     Measures a server's lag, its peers' clock drift, its slow saves and the messages it refuses.
 
-    The lag is measured in seconds: how long this server has been trying to reach a log entry that a
-    peer already had. Counting the missing entries would say little, because a busy cluster decides
+    The lag is measured in seconds: how long this server has been trying to reach a link that a peer
+    already had. Counting the missing links would mean little, because a busy cluster decides
     thousands of them in a second.
     """
 
     def __init__(
         self, replica: BaseReplicatedValue, messenger: PeerMessenger, now: Callable[[], float]
     ) -> None:
-        """Watch *replica*, and the messages that *messenger* refuses."""
         self.clock_rates = ClockRates(now)
         self.saves = RecentCounts(Counter[bool](), now)
         """The number of recent saves that were slow (True), and of those that were not (False)."""
@@ -91,23 +87,22 @@ class Health:
         self._now = now
         self._chain_id = replica.chain_id
         self._highest_peer_link = 0
-        """The highest entry number that any peer has reported for this server's replicated log."""
+        """The highest link number that any peer has reported for this server's chain."""
         self._catch_up_target = 0
         """
-        The number of the log entry that this server must reach to have caught up.
+        The number of the link that this server must reach to have caught up.
 
-        Whenever the server has reached this target, the current value of *_newest* becomes the next
-        target.
+        Whenever the server has reached this target, *_highest_peer_link* becomes the next target.
         """
         self._target_set_at = now()
         self.undecided_seconds = 0.0
-        """How long this server has tried to decide its present link, while it heard a majority."""
+        """How long this server has tried to decide its current link, with a majority reachable."""
         self._undecided_link: int | None = None
         self._undecided_since = now()
 
     def record_position(self, envelope: Envelope, clock: float | None = None) -> None:
         """
-        Record which log entry the sender of *envelope* has reached.
+        Record which link the sender of *envelope* has reached.
 
         *clock* is the sender's clock reading, if known. It is used to estimate the clock drift.
         """
@@ -117,12 +112,15 @@ class Health:
             self.clock_rates.record_reading(envelope.sender, clock)
 
     def poll(self) -> None:
-        """Update the readings; to be called every second or so."""
+        """Update the measurements; to be called every second or so."""
         replica = self._replica
         if replica.chain_id != self._chain_id:
-            self._chain_id, self._highest_peer_link, self._catch_up_target = replica.chain_id, 0, 0
+            self._chain_id = replica.chain_id
+            self._highest_peer_link = 0
+            self._catch_up_target = 0
         if replica.instance >= self._catch_up_target:
-            self._catch_up_target, self._target_set_at = self._highest_peer_link, self._now()
+            self._catch_up_target = self._highest_peer_link
+            self._target_set_at = self._now()
         self.saves.poll()
         self.refused.poll()
         for refusal in self.refused.counts - self._refusals_seen:
@@ -132,17 +130,17 @@ class Health:
     def check_progress(self, *, reaches_majority: bool) -> None:
         """Update :attr:`undecided_seconds`; to be called every second or so."""
         replica = self._replica
-        has_work = replica.paxos.wish is not None or len(replica.queue) > 0
-        link = (
-            replica.instance if has_work and reaches_majority and not replica.is_applying else None
-        )
+        has_own_proposal = replica.paxos.wish is not None
+        has_work = has_own_proposal or len(replica.queue) > 0
+        should_progress = has_work and reaches_majority and not replica.is_applying
+        link = replica.instance if should_progress else None
         if link is None or link != self._undecided_link:
             self._undecided_link = link
             self._undecided_since = self._now()
         self.undecided_seconds = self._now() - self._undecided_since
 
     def peers_of_other_chains(self) -> list[ProbingPeer]:
-        """Return the servers that have contacted this one but have a different replicated log."""
+        """Return the servers that have contacted this one but have a different chain."""
         local_chain_id = self._replica.chain_id
         peers = [
             sender
@@ -154,21 +152,20 @@ class Health:
     def non_members(self) -> list[ProbingPeer]:
         """Return the servers that have contacted this one but are not members of the cluster."""
         replica = self._replica
-        peers = () if replica.is_outsider else self._probing_peers.recent()
-        return [peer for peer in peers if not replica.lists(peer.uid)]
+        if replica.is_outsider:  # This server is not a member itself.
+            return []
+        return [peer for peer in self._probing_peers.recent() if not replica.lists(peer.uid)]
 
     def has_recently_refused(self, refusal: DropReason) -> bool:
-        """Tell whether messages were recently refused for the reason *refusal*."""
+        """Return whether messages were recently refused for the reason *refusal*."""
         return self._now() - self._refused_at.get(refusal, -inf) < RECENT_REFUSAL_SECONDS
 
     @property
     def behind_seconds(self) -> float:
         """How long this server has been trying to catch up with a peer; 0 if it is not behind."""
-        return (
-            self._now() - self._target_set_at
-            if self._replica.instance < self._catch_up_target
-            else 0.0
-        )
+        if self._replica.instance < self._catch_up_target:
+            return self._now() - self._target_set_at
+        return 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -184,11 +181,10 @@ def disk_space_at(state_path: Path) -> DiskSpace | None:
     """Return the disk space at *state_path*; None if it is unknown."""
     try:
         disk = shutil.disk_usage(state_path.parent)
-        # Count the state file and its companions: SQLite's write-ahead log, or a new state file
-        # that is being written.
-        state_bytes = sum(
-            path.stat().st_size for path in state_path.parent.glob(f"{state_path.name}*")
-        )
+        # Count the state file and its auxiliary files: SQLite's write-ahead log, or a new state
+        # file that is being written.
+        paths = state_path.parent.glob(f"{state_path.name}*")
+        state_bytes = sum(path.stat().st_size for path in paths)
     except OSError:
         return None
     return DiskSpace(free_bytes=disk.free, size_bytes=disk.total, state_bytes=state_bytes)

@@ -25,14 +25,15 @@ class InternalErrors:
     """Observes the internal errors of this process, from :meth:`start` until :meth:`stop`."""
 
     def __init__(self, uid: str | None, now: Callable[[], float]) -> None:
-        """Log for the server *uid*, or for a proxy if that is None. *now* tells the time."""
+        """Log on behalf of the server *uid*, or of a proxy if *uid* is None."""
         self.count = 0
         """
         The number of internal errors so far.
 
-        A request may count twice if the server first tries it out to estimate its cost.
+        A request may count twice if the server first does a dry run to estimate its cost.
         """
-        self._uid, self._now = uid, now
+        self._uid = uid
+        self._now = now
         self._last_error_at = -inf
         self._logged_at: dict[object, float] = {}
         """Maps an exception type and the line that raised it to the time it was last logged."""
@@ -61,10 +62,8 @@ class InternalErrors:
             if now - self._logged_at.get(origin, -inf) < REPEAT_SECONDS:
                 return
             self._logged_at[origin] = now
-        traceback = "\n".join(
-            traceback_line[:LINE_CHARACTERS_MAX]
-            for traceback_line in format_traceback(error).splitlines()
-        )
+        traceback_lines = format_traceback(error).splitlines()
+        traceback = "\n".join(line[:LINE_CHARACTERS_MAX] for line in traceback_lines)
         text = "has failed a request because of a bug in multipaxos; please report it"
         fields = {"traceback": traceback}
         extra = {"server": self._uid, "event": "internal error", "text": text, "fields": fields}

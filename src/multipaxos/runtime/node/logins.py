@@ -1,4 +1,4 @@
-"""Decides who a client is, by its password or its certificate, and revokes logins."""
+"""Authenticates a server's clients by password or certificate, and revokes logins."""
 
 import secrets
 import threading
@@ -34,12 +34,7 @@ MISMATCHES_MAX = 4096
 """The maximum number of wrong passwords that are remembered, so as not to hash them again."""
 
 SHARED_PASSWORD: AuthMethod = "client_password_file", ""
-"""
-The *proof* that is recorded for a client that has logged in with the shared password.
-
-A proof names the credential with which a client has logged in. The shared password is the one in
-``client_password_file``.
-"""
+"""The credential of a client that has logged in with the password in ``client_password_file``."""
 
 
 class Logins:
@@ -47,8 +42,8 @@ class Logins:
     Checks passwords and certificates against the users' file and the shared password.
 
     Hashing a password is slow, so the result is cached. Only one password is hashed at a time. The
-    waiting login attempts are queued by host and user, and the queues take turns. So a flood of
-    wrong passwords delays other people's logins only by the time of a few hashes.
+    waiting login attempts are queued by host and user, and the queues are served round-robin. So a
+    flood of wrong passwords delays other logins only by the time of a few hashes.
     """
 
     def __init__(self, config: Config, reactor: Reactor, log: OperatorLog) -> None:
@@ -69,18 +64,15 @@ class Logins:
         """How many wrong passwords were offered."""
         self.on_revoked: Callable[[], None] = lambda: None
         """Called after the users have changed, so that revoked connections can close."""
-        self._shared_passwords = (
-            [] if password is None else [*map(str.encode, whitespace_variants(password))]
-        )
+        self._shared_passwords: list[bytes] = []
+        if password is not None:
+            self._shared_passwords = [*map(str.encode, whitespace_variants(password))]
         self._reactor = reactor
         self._log = log
         self._logins: dict[tuple[str, AuthMethod], Login] = {}
         """The logins handed out so far, by user name and credential. Connections share them."""
         self._digest_key = secrets.token_bytes(32)
-        """
-        A random key for the *quick digests*: cheap keyed hashes, which are remembered instead of
-        passwords.
-        """
+        """A random key for the cheap keyed digests that are cached instead of passwords."""
         self._matched: dict[str, bytes] = {}
         """Maps each hash from the users' file to a cheap digest of the password that matched it."""
         self._mismatches: set[tuple[str, bytes]] = set()
@@ -100,15 +92,17 @@ class Logins:
     def set_users(self, users: Users, *, is_from_chain: bool = False) -> None:
         """Switch to *users*. Revoke each login that has lost a right or its credential."""
         changes = [] if self.users is None else changes_between(self.users, users)
-        self.users, self.digest = users, users_digest(users)
-        source = " from the chain" * is_from_chain
+        self.users = users
+        self.digest = users_digest(users)
+        source = " from the chain" if is_from_chain else ""
         text = "; ".join([f"loaded the users' file {self.digest}{source}", *changes])
         self._log.info_event("users", text, digest=self.digest)
         if self._shared_passwords and DEFAULT_USER in users:
             warning = f"ignores the user {DEFAULT_USER} while it has a client_password_file"
             self._log.warning_event("users", warning, digest=self.digest)
         for key, login in tuple(self._logins.items()):
-            old_rights, login.rights = login.rights, self._look_up_rights(*key)
+            old_rights = login.rights
+            login.rights = self._look_up_rights(*key)
             if login.rights is NO_RIGHTS or login.rights.refusal_of_rights(old_rights):
                 self._logins.pop(key).is_revoked = True
         self.on_revoked()
@@ -129,9 +123,10 @@ class Logins:
 
         *certificate* is the common name in the client's TLS certificate, if it has one.
         """
-        for name, user in (self.users or {}).items() if certificate is not None else ():
-            if certificate in user.certificates:
-                return self._login(name, ("certificate", certificate)) or UNAUTHENTICATED
+        if certificate is not None:
+            for name, user in (self.users or {}).items():
+                if certificate in user.certificates:
+                    return self._login(name, ("certificate", certificate)) or UNAUTHENTICATED
         return self._login(DEFAULT_USER, NO_AUTH_REQUIRED) or UNAUTHENTICATED
 
     def check(self, attempt: LoginAttempt) -> None:
@@ -148,11 +143,15 @@ class Logins:
             self._hash_next()
 
     def withdraw(self, attempt: LoginAttempt) -> bool:
-        """Forget *attempt*; tell whether it was waiting for its verdict."""
-        if (delayed := self._delayed.get(_queue_key(attempt))) and delayed[1].pop(attempt, None):
-            return True
-        queue = self._waiting.get(_queue_key(attempt), deque())
-        if is_waiting := attempt in queue:
+        """Cancel *attempt*; return whether it was still waiting for its reply."""
+        key = _queue_key(attempt)
+        if key in self._delayed:
+            _, delayed_attempts = self._delayed[key]
+            if delayed_attempts.pop(attempt, None):
+                return True
+        queue = self._waiting.get(key, deque())
+        is_waiting = attempt in queue
+        if is_waiting:
             queue.remove(attempt)
         return is_waiting
 
@@ -165,11 +164,8 @@ class Logins:
     def _look_up_rights(self, name: str, credential: AuthMethod) -> Rights:
         needs_no_password = self.users is None and not self._shared_passwords
         if name == DEFAULT_USER and (needs_no_password or self._shared_passwords):
-            return (
-                ALL_RIGHTS
-                if credential == (NO_AUTH_REQUIRED if needs_no_password else SHARED_PASSWORD)
-                else NO_RIGHTS
-            )
+            required = NO_AUTH_REQUIRED if needs_no_password else SHARED_PASSWORD
+            return ALL_RIGHTS if credential == required else NO_RIGHTS
         match credential, (self.users or {}).get(name):
             case ("hash", stored_hash), User() as user if stored_hash in user.passwords:
                 return Rights.from_user(name, user)
@@ -179,7 +175,8 @@ class Logins:
                 return NO_RIGHTS
 
     def _stored_hashes(self, attempt: LoginAttempt) -> tuple[str, ...]:
-        return (self.users or {}).get(attempt.user, User()).passwords[::-1]
+        user = (self.users or {}).get(attempt.user, User())
+        return user.passwords[::-1]
 
     def _quick_digest(self, attempt: LoginAttempt) -> bytes:
         # scrypt ignores trailing zero bytes in a password, so strip them here as well. Otherwise
@@ -188,7 +185,7 @@ class Logins:
         return blake2b(attempt.password.rstrip(b"\0"), key=self._digest_key).digest()
 
     def _matching_credential(self, attempt: LoginAttempt) -> AuthMethod:
-        """Return the credential that the password of *attempt* is known to match, or NO_PROOF."""
+        """Return the credential that the password is known to match, or NO_AUTH_REQUIRED."""
         if attempt.user == DEFAULT_USER and any(
             compare_digest(attempt.password, password) for password in self._shared_passwords
         ):
@@ -202,11 +199,9 @@ class Logins:
     def _hash_to_compute(self, attempt: LoginAttempt) -> str | None:
         """Return a stored hash that the attempt's password must still be tested against, if any."""
         quick_digest = self._quick_digest(attempt)
-        for stored_hash in (
-            self._stored_hashes(attempt)
-            if self._matching_credential(attempt) == NO_AUTH_REQUIRED
-            else ()
-        ):
+        if self._matching_credential(attempt) != NO_AUTH_REQUIRED:
+            return None
+        for stored_hash in self._stored_hashes(attempt):
             if (
                 stored_hash not in self._matched
                 and (stored_hash, quick_digest) not in self._mismatches
@@ -228,17 +223,18 @@ class Logins:
     def _delay(self, attempt: LoginAttempt, credential: AuthMethod) -> None:
         key = _queue_key(attempt)
         if key not in self._delayed:
-            self._delayed[key] = (timer := Timeout()), {}
+            timer = Timeout()
+            self._delayed[key] = timer, {}
             timer.set(self._reactor, DELAY_SECONDS, partial(self._reply_to_next, key))
-        self._delayed[key][1][attempt] = credential
+        _, attempts = self._delayed[key]
+        attempts[attempt] = credential
 
     def _reply_to_next(self, key: tuple[str, str]) -> None:
         """Answer the oldest attempt in the queue *key*, and all others with the same password."""
         timer, attempts = self._delayed[key]
         oldest_password = next((attempt.password for attempt in attempts), b"")
-        for attempt in [
-            delayed for delayed in attempts if compare_digest(delayed.password, oldest_password)
-        ]:
+        due = [attempt for attempt in attempts if compare_digest(attempt.password, oldest_password)]
+        for attempt in due:
             if credential := attempts.pop(attempt, None):
                 self._reply(attempt, credential)
         if attempts:
@@ -261,13 +257,13 @@ class Logins:
             queue = self._waiting.pop(queue_key)
             if not queue:
                 continue
-            self._waiting[queue_key] = queue
-            if (stored_hash := self._hash_to_compute(queue[0])) is None:
+            self._waiting[queue_key] = queue  # Move it to the back, for round-robin order.
+            oldest = queue[0]
+            stored_hash = self._hash_to_compute(oldest)
+            if stored_hash is None:
                 self._decide(queue.popleft())
             else:
-                threading.Thread(
-                    target=self._hash, args=(queue[0], stored_hash), daemon=True
-                ).start()
+                threading.Thread(target=self._hash, args=(oldest, stored_hash), daemon=True).start()
                 self._is_hashing = True
 
     def _hash(self, attempt: LoginAttempt, stored_hash: str) -> None:

@@ -1,9 +1,11 @@
 """
 One server of the cluster: connects the consensus protocol to the disk, the peers and the clients.
 
-A server is *cut off* if no majority answers it, or if it stays behind; see :mod:`.connectivity`.
+:class:`Node` is all of a server except the sockets for its clients, which a subclass adds. It wires
+together the replica (the protocol, without I/O) and the driver, which performs the replica's I/O.
 
-A *node* is a server without the sockets for its clients.
+A server is reported as "cut off" if it cannot reach a majority, or stays behind its peers; see
+:mod:`.connectivity`.
 """
 
 import json
@@ -112,27 +114,29 @@ class Node:
         """
         Put the parts together; nothing happens before :meth:`start`.
 
-        *observer* writes the trace, a record of the protocol's events. The argument *driver_observer* is
-        None unless the server has metrics. In that case it is a second observer, which passes each
-        event to both the trace and the metrics.
+        *observer* writes the trace, a record of the protocol's events. The argument
+        *driver_observer* is None unless the server has metrics. In that case it is a second
+        observer, which passes each event to both the trace and the metrics.
 
         *on_halt* receives the reason if the server stops by itself. *warn* receives warnings for
         the operator.
         """
         self.options = options
         self.config = options.config
-        self.uid, self.cluster = options.uid, options.config.cluster
+        self.uid = options.uid
+        self.cluster = options.config.cluster
         self.value_bytes_max = options.config.value_bytes_max
         self.machine = replica.newest_machine
         self.storage = storage
         self.observer = observer
         self.clock = clock
         self.reactor = reactor
-        # For each peer, the id of its replicated log and the entry number in its first message.
+        # For each peer, the id of its chain and the link number in its first message.
         self.first_peer_positions: dict[str, PeerPosition] = {}
         self.warn = warn
         self.is_unoptimized = SHORTCUTS in options.without  # As with --plain: no optimizations.
-        self._saves_seen, self._saved_at = storage.saves, clock.seconds()
+        self._saves_seen = storage.saves
+        self._saved_at = clock.seconds()
         self.replica = replica
         self.log = OperatorLog(replica, clock.seconds)
         self.internal_errors = InternalErrors(self.uid, clock.seconds)
@@ -166,17 +170,17 @@ class Node:
             self.config, self.messenger.encryption, reactor, warn
         )
         self.logins = Logins(self.config, reactor, self.log)
-        self.fault_injector = (
-            FaultyMessenger(self.messenger, reactor.callLater, replica.rng, observer.dropped)
-            if options.takes_faults
-            else None
-        )
+        self.fault_injector: FaultyMessenger | None = None
+        if options.takes_faults:
+            self.fault_injector = FaultyMessenger(
+                self.messenger, reactor.callLater, replica.rng, observer.dropped
+            )
         self.certificate = certificate
         # Creating event objects takes time, so the protocol does it only if they are observed.
         if driver_observer is None and observer.sinks:
             driver_observer = observer
         replica.is_watched = driver_observer is not None
-        if isinstance(replica, Express):
+        if isinstance(replica, Express):  # The protocol's optimized fast path.
             replica.events_are_only_counted = replica.is_watched and not observer.sinks
         self.change_log = ChangeLog(self.replica.instance, partial(free_gradually, reactor))
         self.time_slicer = TimeSlicer(reactor)
@@ -215,10 +219,8 @@ class Node:
             driver_observer,
         )
         self.messenger.on_large_message = self.driver.expect_slow_save
-        self.messenger.accepts_large_request, self.messenger.preprocess = (
-            self._accepts_large_request,
-            self._preprocess_large_message,
-        )
+        self.messenger.accepts_large_request = self._accepts_large_request
+        self.messenger.preprocess = self._preprocess_large_message
         self._link_thread = replica.background = SlowLinkThread(
             self.driver, self.change_log, reactor, clock.seconds
         )
@@ -243,6 +245,11 @@ class Node:
         The simulator overrides this method.
         """
         options = self.options
+        wait_seconds = self.config.settings.rejoin_seconds
+        if options.transport == "tcp":
+            # Wait longer for the peers' replies: a peer that failed to connect while this server
+            # was down backs off before it tries again.
+            wait_seconds += RETRY_SECONDS_MAX
         return Driver(
             self.replica,
             host=host,
@@ -255,10 +262,7 @@ class Node:
                 self.replica,
                 run_id=os.urandom(6).hex(),
                 saves=self.storage.saves,
-                # Over TCP, wait longer for the peers' answers: a peer that failed to connect while
-                # this server was down pauses before it tries again.
-                wait_seconds=self.config.settings.rejoin_seconds
-                + RETRY_SECONDS_MAX * (options.transport == "tcp"),
+                wait_seconds=wait_seconds,
                 is_restored=options.is_restored,
             ),
         )
@@ -281,7 +285,8 @@ class Node:
             },
         )
         self.observer.started(memory=self.replica.saved is not None)
-        self.log.report_start(has_crashed=self._set_running_flag(is_running=True))
+        has_crashed = self._set_running_flag(is_running=True)
+        self.log.report_start(has_crashed=has_crashed)
         self.internal_errors.start()
         self.driver.start()
         self.key_reloader.start()
@@ -324,7 +329,7 @@ class Node:
     def record_save(self, seconds: float) -> None:
         """Count a save that took *seconds*, and log it if it was slow."""
         is_slow = seconds > SLOW_SAVE_SECONDS and not (
-            # Do not blame the disk while a thread is busy with a large log entry or message.
+            # Do not blame the disk while a thread is busy with a large link or message.
             self.replica.is_applying or self.messenger.large_messages.busy_seconds() > 0
         )
         self._save_counts[is_slow] += 1
@@ -334,7 +339,7 @@ class Node:
             self.driver.expect_slow_save()
 
     def link_learned(self, link: Link) -> None:
-        """React to *link*, a newly decided entry of the replicated log."""
+        """React to the newly decided *link*."""
         if type(link) is Updates:
             for update in link.updates:
                 if update.command[0] == TRANSACTION:
@@ -357,11 +362,11 @@ class Node:
     def close_ports(self) -> None:
         """Disconnect all clients: the server is stopping. Does nothing by default."""
 
-    # -- what the client port and the monitor ask --------------------------------------------------
+    # -- the interface for the client port and for monitoring --------------------------------------
 
     @property
     def instance(self) -> int:
-        """The number of the log entry that is being decided."""
+        """The number of the link that is being decided."""
         return self.replica.instance
 
     @property
@@ -372,7 +377,9 @@ class Node:
 
     def read_stale(self, command: Command) -> Chosen | None:
         """Read from this server's own state; return None while it has no state yet."""
-        return None if self.replica.memoryless else self.requests.costly_reads.read_now(command)
+        if self.replica.memoryless:
+            return None
+        return self.requests.costly_reads.read_now(command)
 
     def stale_read_steps(self, command: Command) -> Steps[Chosen] | None:
         """
@@ -381,17 +388,19 @@ class Node:
         Return None if *command* is quick, or if the server has no state yet. The caller then uses
         :meth:`read_stale`.
         """
-        long_reads = self.requests.costly_reads
-        is_long = long_reads.must_run_locally(command) or not self.requests.admission.is_cheap(
-            command
-        )
-        return (
-            long_reads.read_in_steps(command) if is_long and not self.replica.memoryless else None
-        )
+        costly_reads = self.requests.costly_reads
+        admission = self.requests.admission
+        is_costly = costly_reads.must_run_locally(command) or not admission.is_cheap(command)
+        if is_costly and not self.replica.memoryless:
+            return costly_reads.read_in_steps(command)
+        return None
 
     def status(self) -> str:
         """Return the server's status as JSON."""
         refused = self.messenger.refused
+        charter = self.replica.snapshot.charter  # The replicated membership and settings.
+        headroom = self.requests.admission.headroom
+        faults = "off" if self.fault_injector is None else self.fault_injector.faults.to_dict()
         return json.dumps(
             {
                 **status.replica_status(self.replica, self.driver.seconds_left),
@@ -407,19 +416,16 @@ class Node:
                 "cluster_keys": fingerprints_of(self.messenger.encryption.keys),
                 "users": self.logins.digest,
                 "users_file": self.users_reloader.local_digest,
-                **status.membership_status(self.replica.snapshot.charter, self.addresses()),
-                **status.size_status(
-                    self.replica, self.requests.admission.headroom.state_bytes_max
-                ),
-                "fault_layer": "off"
-                if self.fault_injector is None
-                else self.fault_injector.faults.to_dict(),
+                **status.membership_status(charter, self.addresses()),
+                **status.size_status(self.replica, headroom.state_bytes_max),
+                "fault_layer": faults,
                 "alarms": self.alarms(),
             }
         )
 
     def alarms(self) -> dict[str, str]:
         """Return the description of each active alarm, by name."""
+        expires_at = None if self.certificate is None else self.certificate.expires_at
         return dict(
             active_alarms(
                 self.replica,
@@ -427,9 +433,7 @@ class Node:
                 why_not_ready=self.why_not_ready(),
                 reload_errors=self.reload_errors(),
                 has_internal_error=self.internal_errors.are_recent,
-                certificate_expires_at=None
-                if self.certificate is None
-                else self.certificate.expires_at,
+                certificate_expires_at=expires_at,
                 state_bytes_max=self.requests.admission.headroom.state_bytes_max,
                 state_path=self.options.state_path,
             )
@@ -451,18 +455,15 @@ class Node:
 
     def force_new_cluster(self, chain_id: str) -> str:
         """
-        Start a new replicated log with this server as its only member, and return the log's id.
+        Start a new chain with this server as its only member, and return the chain's id.
 
-        *chain_id* must be the id of this server's current log, and a majority of the current
-        members must be unreachable. Otherwise this raises CannotGoOnError.
+        *chain_id* must be the id of this server's current chain, and a majority of the current
+        members must be unreachable. Otherwise this raises RecoveryRefusedError.
         """
         replica = self.replica
         if not replica.chain_id or chain_id != replica.chain_id:
-            raise RecoveryRefusedError(
-                f"server {self.uid} keeps "
-                + (f"chain {replica.chain_id}" if replica.chain_id else "no chain")
-                + f", not {chain_id}"
-            )
+            current = f"chain {replica.chain_id}" if replica.chain_id else "no chain"
+            raise RecoveryRefusedError(f"server {self.uid} keeps {current}, not {chain_id}")
         if self.driver.is_starting:
             raise StillProbingError("it has just started")
         self._probe_all_peers()
@@ -490,7 +491,7 @@ class Node:
         return None
 
     def history(self, count: int) -> str:
-        """Return the newest *count* stored log entries as JSON, or as many as fit in a reply."""
+        """Return the newest *count* stored links as JSON, or as many as fit in a reply."""
         self.driver.wait_for_save()
         return status.history(self._newest_links, count)
 
@@ -517,7 +518,8 @@ class Node:
 
     def addresses(self) -> dict[PeerID, ServerAddresses]:
         """Return each server's addresses, where known."""
-        charter, address_book = self.replica.snapshot.charter, self.messenger.address_book
+        charter = self.replica.snapshot.charter
+        address_book = self.messenger.address_book
         return status.addresses(charter, self.config, address_book.address_of)
 
     def reload_errors(self) -> tuple[str, ...]:
@@ -541,7 +543,7 @@ class Node:
         return status.why_not_ready(self.replica, why_unhealthy, self.first_peer_positions)
 
     def firewall_advice(self, *unresponsive: PeerID) -> str:
-        """Return a clause that names the ports needed to hear the *silent* peers, if any."""
+        """Return a clause that names the ports needed to reach the *unresponsive* peers, if any."""
         if not unresponsive:
             return ""
         local_address = self.config.server(self.uid).peer
@@ -564,7 +566,7 @@ class Node:
     # -- internals ---------------------------------------------------------------------------------
 
     def _set_running_flag(self, *, is_running: bool) -> bool:
-        """Record on disk whether the server runs; tell whether it was marked as running before."""
+        """Record on disk whether the server is running; return the flag's previous value."""
         return isinstance(self.storage, FileStorage) and self.storage.mark(is_running=is_running)
 
     def _ages(self, times: dict[str, float]) -> dict[str, float | None]:
@@ -595,7 +597,8 @@ class Node:
             isinstance(self.storage, LogStorage) and self.storage.is_writing_checkpoint
         )
         if self._saves_seen != self.storage.saves:
-            self._saves_seen, self._saved_at = self.storage.saves, self.clock.seconds()
+            self._saves_seen = self.storage.saves
+            self._saved_at = self.clock.seconds()
         if is_checkpointing or self.clock.seconds() - self._saved_at >= DISK_PROBE_SECONDS:
             self.driver.probe_disk()
 
@@ -616,7 +619,8 @@ class Node:
         self.log.report_chain()
         needs_operator = bool(self.connectivity.voters_without_state())
         why_not_ready = self.why_not_ready()
-        if why_not_ready and not self.replica.chain_id:  # Later, each silent peer gets a warning.
+        # Once the server has a chain, each unresponsive peer gets a warning of its own instead.
+        if why_not_ready and not self.replica.chain_id:
             why_not_ready += self.firewall_advice(*self.connectivity.unresponsive_peers())
         self.log.report_readiness(why_not_ready, needs_operator=needs_operator)
         is_stuck = self.health.undecided_seconds >= UNDECIDED_SECONDS
@@ -626,9 +630,9 @@ class Node:
 
     def _accepts_large_request(self, size: int) -> bool:
         """
-        Tell whether to accept a long forwarded request of *size* bytes.
+        Return whether to accept a large forwarded request of *size* bytes.
 
-        While memory is short, only one long request is queued at a time. The peers forward the
+        While memory is short, only one large request is queued at a time. The peers forward the
         others again later.
         """
         queued = [*self.replica.queue.values()]  # Copy it: this runs in another thread.
@@ -637,11 +641,13 @@ class Node:
 
     def _preprocess_large_message(self, envelope: Envelope) -> None:
         """
-        Parse and measure the requests in a long message, to spare the event loop that work.
+        Parse and measure the requests in a large message, to spare the event loop that work.
 
         This runs in the thread that has decoded the message.
         """
-        for update in envelope.message.updates if isinstance(envelope.message, Forward) else ():
+        if not isinstance(envelope.message, Forward):
+            return
+        for update in envelope.message.updates:
             if update.command[0] == SCRIPT and self.replica.evaluator is not None:
                 self.replica.evaluator.prepare(update.command)
             else:
@@ -663,13 +669,14 @@ class Node:
         """
         Record what *envelope* reveals about its sender.
 
-        That is the sender's position in the replicated log. Some messages also reveal the sender's
-        clock reading or software release.
+        That is the sender's position in the chain. Some messages also reveal the sender's clock
+        reading or software release.
 
         This method is called for a peer's first message, for each probe (``WhereAreYou``), and for
         each answer to a probe (``IAmAt``).
         """
-        sender, message = envelope.sender, envelope.message
+        sender = envelope.sender
+        message = envelope.message
         self.first_peer_positions.setdefault(sender, (envelope.chain_id, envelope.instance))
         if isinstance(message, IAmAt):
             self.connectivity.record_reply(envelope)
@@ -682,7 +689,7 @@ class Node:
             commands.receive(envelope)
 
     def _send_notice(self, uid: PeerID, notice: ChainMessage) -> None:
-        """Send *uid* a message that is no part of the protocol."""
+        """Send *uid* a message that is not part of the consensus protocol."""
         envelope = Envelope(
             cluster=self.cluster,
             chain_id=self.replica.chain_id,
@@ -703,7 +710,8 @@ class Node:
         self.driver.run(self.replica.ask_around)
 
     def _newest_links(self, count: int) -> list[DecidedLink]:
-        # Include the log entries that are decided but not saved yet, because a client may already
-        # know of them. This server saves them only with its next Paxos vote.
+        # Include the links that are decided but not saved yet, because a client may already know of
+        # them. This server saves them only with its next Paxos vote.
         links = [*self.storage.history(count), *self.replica.unsaved_links]
-        return links[max(0, len(links) - min(count, self.config.history_max)) :]
+        count = min(count, self.config.history_max)
+        return links[max(0, len(links) - count) :]

@@ -43,11 +43,11 @@ class OperatorLog:
     """
 
     def __init__(self, replica: BaseReplicatedValue, now: Callable[[], float]) -> None:
-        """Log on behalf of *replica*. *now* returns the current time, for rate limiting."""
         self._replica = replica
         self._now = now
         self._chain = ""
         self._charter: Charter | None = None
+        """The last logged membership and replicated settings (``rules``)."""
         self._master: str | None = None
         self._readiness: str | None = None
         """
@@ -79,34 +79,37 @@ class OperatorLog:
 
         If *has_crashed* is true, also log that the previous run ended in a crash.
         """
-        version_clause = ", and holds the chain at its version" * self._replica.holds_version
-        self.info_event(
-            "start", f"starts with release {release()}{version_clause}", release=release()
-        )
+        text = f"starts with release {release()}"
+        if self._replica.holds_version:  # It defers upgrades of the state machine's version.
+            text += ", and holds the chain at its version"
+        self.info_event("start", text, release=release())
         if has_crashed:
             # This is not a warning, because a program that embeds a server may simply exit.
             self.info_event("crash", "starts after a crash: its last run ended without a stop")
         if (backup := self._replica.backup) is not None:
             text = f"will restore a backup of chain {backup.chain_id}, taken {backup.taken_at}"
-            text += ", as a copy" * backup.is_copy
+            if backup.is_copy:
+                text += ", as a copy"
             self.info_event("restore", text, chain=backup.chain_id)
         self.report_chain()
 
     def report_chain(self, *, lease_seconds: float | None = None) -> None:
         """
-        Log any change of the master, the members, the cluster's rules or the replicated log's id.
+        Log any change of the master, the members, the replicated settings or the chain's id.
 
         Right after an election, *lease_seconds* is the time that remained of the previous master's
         lease.
         """
         replica = self._replica
-        if replica.founding is not None and replica.chain_id != self._chain:
-            self._chain, predecessor = replica.chain_id, predecessor_of(replica.founding)
-            origin = (
-                f", which was restored or recovered from chain {predecessor}" if predecessor else ""
-            )
+        first_link = replica.founding
+        if first_link is not None and replica.chain_id != self._chain:
+            self._chain = replica.chain_id
+            origin = ""
+            if predecessor := predecessor_of(first_link):
+                origin = f", which was restored or recovered from chain {predecessor}"
             self.info_event("chain", f"keeps chain {self._chain}{origin}", chain=self._chain)
-        old, new = self._charter, replica.snapshot.charter
+        old = self._charter
+        new = replica.snapshot.charter
         if new is not None and new != old:
             self._charter = new
             self._log_members(old, new)
@@ -119,13 +122,14 @@ class OperatorLog:
         Log any change in whether the server is ready to take part in decisions.
 
         If the server is not ready, log the reason, and log again when the reason changes. That is a
-        warning if the server was ready before, or if waiting *is hopeless*.
+        warning if the server was ready before, or if *needs_operator* is true.
         """
-        # Ignore numbers when comparing reasons, because log entry numbers change all the time.
+        # Ignore numbers when comparing reasons, because link numbers change all the time.
         readiness = re.sub(r"\b\d+\b", "", why_not_ready or "")
         if readiness == self._readiness:
             return
-        was_ready, self._readiness = self._readiness == "", readiness
+        was_ready = self._readiness == ""
+        self._readiness = readiness
         if why_not_ready is None:
             self.info_event("serving", "takes part in decisions")
         else:
@@ -154,9 +158,12 @@ class OperatorLog:
         """
         if protocol != self._releases.get(uid, RELEASE):
             self._releases[uid] = protocol
-            relative_age = (
-                "an older" if protocol < RELEASE else "a newer" if protocol > RELEASE else "this"
-            )
+            if protocol < RELEASE:
+                relative_age = "an older"
+            elif protocol > RELEASE:
+                relative_age = "a newer"
+            else:
+                relative_age = "this"
             text = f"{uid} runs {relative_age} release, with protocol {protocol}"
             self.info_event("peer release", text, peer=uid, protocol=protocol)
 
@@ -177,17 +184,16 @@ class OperatorLog:
         self._slow_saves += 1
         if self._now() - self._slow_logged_at >= SLOW_SAVE_LOG_INTERVAL_SECONDS:
             unlogged_count = self._slow_saves - 1
-            suffix = (
-                f", and {unlogged_count} more were slow since the last such line"
-                if unlogged_count
-                else ""
-            )
-            text = f"has a slow disk: a save took {seconds:.1f} s{suffix}"
+            text = f"has a slow disk: a save took {seconds:.1f} s"
+            if unlogged_count:
+                text += f", and {unlogged_count} more were slow since the last such line"
             self.warning_event("slow disk", text, seconds=round(seconds, 3))
-            self._slow_logged_at, self._slow_saves = self._now(), 0
+            self._slow_logged_at = self._now()
+            self._slow_saves = 0
 
     def _log_master(self, lease_seconds: float | None) -> None:
-        old, self._master = self._master, self._replica.master
+        old = self._master
+        self._master = self._replica.master
         reason = None if old is None else self._why_replaced(old, lease_seconds)
         instead = f", instead of {old}: {reason}" if reason else ""
         text = f"the master is {self._master or 'nobody'}{instead}"
@@ -195,7 +201,7 @@ class OperatorLog:
 
     def _why_replaced(self, old: str, lease_seconds: float | None) -> str:
         """
-        Say why *old* is no longer master.
+        Return why *old* is no longer master.
 
         If its lease still had time to run, it must have handed over.
         """
@@ -203,7 +209,8 @@ class OperatorLog:
         if old not in replica.voters:
             return f"{old} was removed"
         has_won = lease_seconds is not None and replica.master == replica.uid
-        if lease_seconds is None or (self._readiness != "" and not has_won):
+        was_ready = self._readiness == ""
+        if lease_seconds is None or not (was_ready or has_won):
             return "this server missed the change"
         if old == replica.uid:
             has_handed_over = replica.is_handing_over
@@ -234,11 +241,13 @@ class OperatorLog:
             self.info_event("rules", f"the rules are {summary}", rules=settings, link=new.since)
             return
         for name, old_value in asdict(old.rules).items():
-            if old_value != settings[name]:
-                text = f"the rule {name} changed from {old_value} to {settings[name]} (link {new.since})"
+            new_value = settings[name]
+            if old_value != new_value:
+                text = f"the rule {name} changed from {old_value} to {new_value} (link {new.since})"
                 self.info_event("rules", text, rules=settings, link=new.since)
 
     def _log(self, level: int, event: str, text: str, fields: Mapping[str, object]) -> None:
-        uid, text = self._replica.uid, printable(text)
+        uid = self._replica.uid
+        text = printable(text)
         extra = {"server": uid, "event": event, "text": text, "fields": fields}
         LOGGER.log(level, "server %s: %s", uid, text, extra=extra)

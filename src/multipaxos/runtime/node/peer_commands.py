@@ -1,9 +1,10 @@
 """
-Keeps a command of a user's state machine out of the chain while a member lacks it.
+Refuses a command of a user-defined state machine until all members support it.
 
 A deployment may add a command without a new version. A server with the old code would treat it as
 invalid, and if such servers are the majority, an acknowledged write would be lost. So the servers
-tell each other their commands whenever they probe each other.
+exchange their command signatures (``forms``) with each probe (``WhereAreYou``) and reply
+(``IAmAt``).
 """
 
 from collections.abc import Callable, Iterator
@@ -21,7 +22,7 @@ from multipaxos.runtime.codec.notices import KNOWN_COMMANDS_RELEASE, CommandSign
 
 
 class PeerCommands:
-    """What the peers of *replica* have said of their commands since this server started."""
+    """The commands that the peers of *replica* have reported since this server started."""
 
     def __init__(
         self,
@@ -29,24 +30,25 @@ class PeerCommands:
         send: Callable[[PeerID, KnownCommands], None],
         unresponsive_peers: Callable[[], set[PeerID]],
     ) -> None:
-        self._replica, self._send, self._unresponsive_peers = replica, send, unresponsive_peers
-        self._local_commands = KnownCommands(
-            forms=tuple(_command_signatures(replica.newest_machine))
-        )
+        self._replica = replica
+        self._send = send
+        self._unresponsive_peers = unresponsive_peers
+        signatures = tuple(_command_signatures(replica.newest_machine))
+        self._local_commands = KnownCommands(forms=signatures)
         self._commands_by_peer: dict[PeerID, KnownCommands] = {}
         self._waiting: dict[Callable[[], None], None] = {}
 
     def receive(self, envelope: Envelope) -> None:
-        """Note a peer's commands, or answer its greeting with ours."""
+        """Record a peer's commands, or send ours in response to a member's probe or reply."""
         match message := envelope.message:
+            case KnownCommands() if message == self._local_commands:
+                # Share the object, so that refusal() can compare by identity.
+                self._commands_by_peer[envelope.sender] = self._local_commands
             case KnownCommands():
-                self._commands_by_peer[envelope.sender] = (
-                    self._local_commands if message == self._local_commands else message
-                )
+                self._commands_by_peer[envelope.sender] = message
             case WhereAreYou() | IAmAt() if message.release < KNOWN_COMMANDS_RELEASE:
-                self._commands_by_peer[envelope.sender] = (
-                    self._local_commands
-                )  # An older release cannot say.
+                # An older release cannot report its commands, so assume that they equal ours.
+                self._commands_by_peer[envelope.sender] = self._local_commands
             case WhereAreYou() | IAmAt() if self._replica.lists(envelope.sender):
                 self._send(envelope.sender, self._local_commands)
         while self._waiting and self.are_known():
@@ -55,16 +57,16 @@ class PeerCommands:
             resume()
 
     def are_known(self) -> bool:
-        """Tell whether a quorum has told its commands, or at least every peer that we can reach."""
+        """Return whether a quorum, or at least every reachable peer, has reported its commands."""
         replica = self._replica
         reported = {replica.uid, *self._commands_by_peer}
-        return (
-            replica.is_outsider
-            or replica.quorums.can_decide(reported.intersection(replica.voters))
-            or bool(
-                self._commands_by_peer and {*replica.peers} <= reported | self._unresponsive_peers()
-            )
-        )
+        if replica.is_outsider:  # This server is not a member.
+            return True
+        if replica.quorums.can_decide(reported.intersection(replica.voters)):
+            return True
+        if not self._commands_by_peer:
+            return False
+        return set(replica.peers) <= reported | self._unresponsive_peers()
 
     def when_known(self, resume: Callable[[], None]) -> Callable[[], None]:
         """Call *resume* once :meth:`are_known` holds; return a function that cancels that."""
@@ -76,22 +78,20 @@ class PeerCommands:
         version = self._replica.machine.version
         for uid in self._replica.peers:
             peer_commands = self._commands_by_peer.get(uid, self._local_commands)
-            if _switches_to_known_version(
-                self._local_commands, request
-            ) and not _switches_to_known_version(peer_commands, request):
+            is_valid_switch = _switches_to_known_version(self._local_commands, request)
+            if is_valid_switch and not _switches_to_known_version(peer_commands, request):
                 return Refused(
                     reason=f"the state machine of server {uid} lacks version {request[-1]}: "
                     f"deploy the same code on all members first, or remove {uid}"
                 )
+            if peer_commands is self._local_commands:
+                continue
             # A server that lacks the whole version stops, and so applies nothing wrongly.
-            if peer_commands is self._local_commands or all(
-                signature[0] != version for signature in peer_commands.forms
-            ):
+            if all(peer_version != version for peer_version, *_ in peer_commands.forms):
                 continue
             for command in commands_of(request):
-                if _supports(self._local_commands, version, command) and not _supports(
-                    peer_commands, version, command
-                ):
+                is_valid_here = _supports(self._local_commands, version, command)
+                if is_valid_here and not _supports(peer_commands, version, command):
                     return Refused(
                         reason=f"the state machine of server {uid} lacks {command[0]}, or this "
                         f"form of it: deploy the same code on all members first, or remove {uid}"
@@ -107,9 +107,9 @@ def _command_signatures(machine: StateMachine) -> Iterator[CommandSignature]:
 
 
 def _switches_to_known_version(commands: KnownCommands, request: Command) -> bool:
-    """Tell whether *request* is a switch to one of the *commands* versions."""
+    """Return whether *request* switches the state machine to a version listed in *commands*."""
     is_switch = request[:3] == (MULTIPAXOS, "RULES", "SET") and request[-2] == "machine_version"
-    return is_switch and any(str(signature[0]) == request[-1] for signature in commands.forms)
+    return is_switch and any(str(version) == request[-1] for version, *_ in commands.forms)
 
 
 def _supports(commands: KnownCommands, version: int, command: Command) -> bool:

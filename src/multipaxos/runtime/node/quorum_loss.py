@@ -1,4 +1,4 @@
-"""Checks that the majority is gone, before ``multipaxos recover`` lets a server go on alone."""
+"""Checks that the quorum is lost, before ``multipaxos recover`` forces a new one-server cluster."""
 
 from collections.abc import Callable, Collection, Mapping
 from math import inf
@@ -17,14 +17,14 @@ A request that comes more than this long after the round began starts a new roun
 
 
 class RecoveryRefusedError(Exception):
-    """The server refuses to continue alone; the message says why."""
+    """The server refuses to force a new cluster; the message says why."""
 
 
 class StillProbingError(RecoveryRefusedError):
     """The server is still looking for other members, so a later request may succeed."""
 
     def __init__(self, detail: str) -> None:
-        # Commands up to release 0.8 recognize the error by these words.
+        # The command-line tool up to release 0.8 recognizes the error by this prefix.
         super().__init__(f"it asks the other members first: {detail}")
 
 
@@ -51,7 +51,7 @@ class QuorumLossCheck:
 
     def require_quorum_lost(self) -> None:
         """
-        Raise CannotGoOnError unless the majority is gone.
+        Raise RecoveryRefusedError unless the majority is gone.
 
         The error is raised if enough members for a quorum are still sending messages. It is also
         raised if this server has not yet listened long enough to know.
@@ -75,19 +75,26 @@ class QuorumLossCheck:
 
 
 def describe_live_quorum(responsive: Collection[PeerID], *, voters: Collection[PeerID]) -> str:
-    """Say that the members that are *responsive* need no recovery."""
-    responsive_names, voter_names = ", ".join(sorted(responsive)), ", ".join(sorted(voters))
+    """Return a message that explains that the *responsive* members need no recovery."""
+    responsive_names = ", ".join(sorted(responsive))
+    voter_names = ", ".join(sorted(voters))
     if len(voters) == 1:
-        return f"{responsive_names} answers and is the only member, which is enough to continue without loss"
+        return (
+            f"{responsive_names} answers and is the only member, "
+            "which is enough to continue without loss"
+        )
     return f"{responsive_names} answer, which is enough of {voter_names} to continue without loss"
 
 
 def member_link_number(replica: BaseReplicatedValue, uid: PeerID) -> int | None:
-    """Return the number of the log entry that member *uid* last worked on; None if unknown."""
+    """Return the number of the link that member *uid* last worked on; None if unknown."""
     if uid == replica.uid:
         return replica.instance if replica.is_member else None
-    charter, position = replica.snapshot.charter, replica.whereabouts.get(uid)
-    is_known = (
-        charter is not None and position is not None and charter.has_voter(uid, position.birth)
-    )
-    return position.may_have_voted_on if is_known and position is not None else None
+    membership = replica.snapshot.charter
+    position = replica.whereabouts.get(uid)  # The peer's last reported position.
+    if membership is None or position is None:
+        return None
+    incarnation_id = position.birth
+    if not membership.has_voter(uid, incarnation_id):
+        return None
+    return position.may_have_voted_on

@@ -6,13 +6,13 @@ taken, and stores a result. If producers could fill all space, workers could not
 producers must be stopped earlier.
 
 A request does not say whether a producer or a worker has sent it. The server that receives it
-guesses that from a *dry run*: it applies the request and discards the result. It then decides which
-fraction of the reserve the request may use. That fraction is the request's *share*.
+infers that from a dry run: it applies the request and discards the result. It then decides which
+fraction of the reserve the request may use.
 
-The server writes the share into the request, and the state machine only compares sizes. The guess
-can therefore change with any release, for example to recognize another library. It begins with the
-rules of version 7, which are frozen because old links are replayed with them. So make any change in
-:func:`reserve_fraction`, on top of those rules. docs/quota.md has the rule for users.
+The server writes that limit into the request, and the state machine only compares sizes. The
+heuristic can therefore change with any release, for example to recognize another library. It builds
+on the rules of state machine version 7, which are frozen because old links are replayed with them.
+So make any change in :func:`reserve_fraction`, on top of those rules. See also docs/quota.md.
 """
 
 from collections.abc import Sequence
@@ -37,14 +37,14 @@ from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.version_gates import SinceVersion
 
 NO_RESERVE = 0.0
-"""The share of the reserve for a producer's write."""
+"""The fraction of the reserve for a producer's write."""
 HALF_RESERVE = 0.5
-"""The share of the reserve for a write that may be a producer's or a worker's."""
+"""The fraction of the reserve for a write that may be a producer's or a worker's."""
 FULL_RESERVE = 1.0
-"""The share of the reserve for a worker's write."""
+"""The fraction of the reserve for a worker's write."""
 UNLIMITED_RESERVE = 2.0**20
 """
-The share for a write that leaves database 0 small, if the server protects that database.
+The fraction for a write that leaves database 0 small, if the server guarantees that database space.
 
 The other databases may have used up the reserve, or far more if a limit was lowered.
 """
@@ -59,6 +59,7 @@ A small quota needs a larger reserve because workers finish a short queue before
 results expire, so all those results must fit at once.
 """
 SCHEDULE_RECORD_CHARACTERS_MAX = 4096
+"""The longest value that is recognized as the record of a scheduled job's last run."""
 
 
 def reserve_fraction(
@@ -80,12 +81,14 @@ def reserve_fraction(
         if size < protected_bytes:
             return UNLIMITED_RESERVE
     if _records_scheduled_run(commands):
-        return FULL_RESERVE  # The job may be the one that cleans up.
+        return FULL_RESERVE  # The scheduled job may free space.
     stage = classify_task_stage(before.state, after, commands, keys)
-    movement = classify_queue_effect(before.state, after, keys)
-    if stage in (TaskStage.IN_FLIGHT, TaskStage.RESULT) or movement is QueueEffect.ADVANCES_TASK:
+    effect = classify_queue_effect(before.state, after, keys)
+    if stage in (TaskStage.IN_FLIGHT, TaskStage.RESULT) or effect is QueueEffect.ADVANCES_TASK:
         return FULL_RESERVE
-    return NO_RESERVE if stage is TaskStage.NEW and movement is QueueEffect.ADDS else HALF_RESERVE
+    if stage is TaskStage.NEW and effect is QueueEffect.ADDS:
+        return NO_RESERVE
+    return HALF_RESERVE
 
 
 def _writes_only_database_0(after: DatabaseSelection, keys: Sequence[str]) -> bool:
@@ -110,14 +113,13 @@ def annotate_with_reserve(
     That number is a fraction of the reserve. If *request* is a pipeline, *fractions* holds one
     fraction for each of its commands. Otherwise *fractions* holds a single fraction.
     """
-    if not (
-        any(fractions) and quota_mib and machine.version >= SinceVersion.EXPLICIT_QUOTA_RESERVE
-    ):
+    if not any(fractions) or not quota_mib or machine.version < SinceVersion.EXPLICIT_QUOTA_RESERVE:
         return request
     reserve_bytes = max(quota_mib, RESERVE_MIB_MIN) * MIB
-    # For a transaction, `shares` holds a single fraction. Only the first write is marked with it,
-    # but it applies to the whole transaction.
-    remaining, is_pipeline = iter(fractions), request[0] == PIPELINE
+    # A transaction has a single fraction. Only the first write is annotated with it, but it applies
+    # to the whole transaction.
+    remaining = iter(fractions)
+    is_pipeline = request[0] == PIPELINE
     keyed_machine = cast("KeyedMachine", unwrap_machine(machine))
 
     def annotate(command: Command) -> Command:
@@ -131,7 +133,8 @@ def annotate_with_reserve(
             injected._replace(reserve_bytes=int(fraction * reserve_bytes)),
         )
 
-    return measure_if_large(
-        map_commands(request, annotate) if request[0] in PIPELINE_NAMES else annotate(request),
-        machine,
-    )
+    if request[0] in PIPELINE_NAMES:
+        annotated = map_commands(request, annotate)
+    else:
+        annotated = annotate(request)
+    return measure_if_large(annotated, machine)

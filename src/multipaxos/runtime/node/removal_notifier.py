@@ -1,8 +1,8 @@
 """
-Decides which former servers are sent a bulletin: a notice that they are no longer members.
+Decides when to send removal notices to former members of the cluster.
 
-A bulletin is signed. It tells a server that it was removed, or that its chain (its replicated log)
-was replaced by a new one; see :mod:`multipaxos.runtime.peers.removal_notices`.
+A removal notice is a signed message that informs a server that it was removed, or that its chain
+was replaced by a new chain; see :mod:`multipaxos.runtime.peers.removal_notices`.
 """
 
 from collections.abc import Callable
@@ -30,7 +30,7 @@ the sender writes.
 """
 REPLIES_MAX = 16
 """
-The maximum number of bulletins sent as replies between two calls of :meth:`RemovalNotifier.poll`.
+The maximum number of notices sent as replies between two calls of :meth:`RemovalNotifier.poll`.
 
 The limit keeps this server from amplifying stray traffic.
 """
@@ -38,13 +38,13 @@ The limit keeps this server from amplifying stray traffic.
 
 class RemovalNotifier:
     """
-    Sends bulletins to servers that are no longer members of this server's cluster.
+    Sends removal notices to servers that are no longer members of this server's cluster.
 
-    Usually a bulletin is sent in reply to a message that was refused.
+    Usually a removal notice is sent in reply to a message that was refused.
 
     That is not enough after a restore or a recovery, which starts a new cluster. The old servers
     may know none of the new addresses, so no message from them arrives. The new cluster therefore
-    also sends bulletins, unasked, to the former servers that the operator has listed.
+    also sends removal notices, unasked, to the former servers that the operator has listed.
     """
 
     def __init__(
@@ -55,16 +55,19 @@ class RemovalNotifier:
         config: Config,
         warn: Callable[[str], None],
     ) -> None:
-        """Keep the arguments. *warn* receives a warning if the list of former servers is faulty."""
-        self._replica, self._messenger, self._config, self._warn = replica, messenger, config, warn
+        """*warn* receives a warning if the list of former servers is invalid."""
+        self._replica = replica
+        self._messenger = messenger
+        self._config = config
+        self._warn = warn
         self._connectivity = connectivity
         self._replied_to: set[SocketAddress] = set()
-        """The addresses that were sent a bulletin as a reply since :meth:`poll` last ran."""
+        """The addresses that were sent a removal notice as a reply since :meth:`poll` last ran."""
         self._last_warning = ""
         """The last warning, which is not repeated."""
 
     def on_message_refused(self, refusal: DropReason, source: SocketAddress) -> None:
-        """Send a bulletin to *source* if *refusal* suggests that it is a former member."""
+        """Send a removal notice to *source* if *refusal* suggests that it is a former member."""
         may_have_old_key = (
             refusal is DropReason.UNKNOWN_KEY and self._messenger.encryption.retired_secrets
         )
@@ -75,13 +78,14 @@ class RemovalNotifier:
 
     def poll(self) -> None:
         """
-        Send bulletins to the listed former servers, if this cluster has replaced an earlier one.
+        Notify the listed former servers, if this cluster has replaced an earlier cluster.
 
         Call this method about once a second.
         """
         self._replied_to.clear()
         address_book = self._messenger.address_book
-        if not predecessor_of(self._replica.founding) or self._config.path is None:
+        first_link = self._replica.founding
+        if not predecessor_of(first_link) or self._config.path is None:
             return
         try:
             address_book.set_former_members(tuple(read_former_servers(self._config.path)))
@@ -93,16 +97,16 @@ class RemovalNotifier:
             self._send_notice(address)
 
     def _send_notice(self, address: SocketAddress) -> None:
-        """Send a bulletin to *address*, unless a current member has that address."""
-        address_book, encryption = self._messenger.address_book, self._messenger.encryption
+        """Send a removal notice to *address*, unless a current member has that address."""
+        address_book = self._messenger.address_book
+        encryption = self._messenger.encryption
         lacks_majority = self._connectivity.why_cut_off == NO_MAJORITY
         notice = build_notice(self._replica, lacks_majority=lacks_majority)
-        charter = self._replica.snapshot.charter
-        if notice is None or charter is None:
+        membership = self._replica.snapshot.charter
+        if notice is None or membership is None:
             return
-        if all(address not in address_book.destinations(member.uid) for member in charter.members):
-            secrets = [
-                *(key.removal_notice_secret for key in encryption.keys if key),
-                *encryption.retired_secrets,
-            ]
-            self._messenger.send_removal_notice(sign_notice(notice, secrets), address)
+        if any(address in address_book.destinations(member.uid) for member in membership.members):
+            return
+        secrets = [key.removal_notice_secret for key in encryption.keys if key]
+        secrets += encryption.retired_secrets
+        self._messenger.send_removal_notice(sign_notice(notice, secrets), address)

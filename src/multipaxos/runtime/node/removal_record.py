@@ -1,11 +1,11 @@
 """
-Remembers that a server was removed from its cluster, or that its chain was replaced.
+Persists that a server was removed from its cluster, or that its chain was replaced.
 
-A recovery or a restore replaces it by a new one.
+A recovery or a restore replaces the chain by a successor chain.
 
-A server learns this news from a peer. It stores the news, because that peer may be unreachable at
-the server's next start. The news has a file of its own, so the state file stays unchanged, and
-deleting the extra file makes the server forget the news.
+A server learns these facts from a peer. It stores them, because that peer may be unreachable at the
+server's next start. The record has a file of its own, so the state file stays unchanged, and an
+operator can discard the record by deleting that file.
 """
 
 from collections.abc import Callable
@@ -27,16 +27,16 @@ class _RemovalRecord(msgspec.Struct, frozen=True):
 
     chain: str
     """
-    The id of this server's replicated log at the time when the file was written.
+    The id of this server's chain at the time when the file was written.
 
-    If the server has a different log by now, the file is ignored.
+    If the server has a different chain by now, the file is ignored.
     """
     superseded_by: SuccessorChain | None
-    """The replicated log that has replaced this server's log, if any."""
+    """The chain that has replaced this server's chain, if any."""
     unlisted_at: int
-    """The number of a log entry at which this server is known to be no longer a member."""
+    """The number of a link at which this server is known to be no longer a member."""
     told_by: str = "a server"
-    """The name or the address of the server that has told of *superseded_by*."""
+    """The name or the address of the server that has reported *superseded_by*."""
 
 
 class RemovalRecordFile:
@@ -46,11 +46,12 @@ class RemovalRecordFile:
         self, replica: BaseReplicatedValue, directory: Path, warn: Callable[[str], None]
     ) -> None:
         """
-        Read the file, if there is one, and pass its news to *replica*, which has not started yet.
+        Read the file, if it exists, and apply its record to *replica*, which has not started yet.
 
         Raises StorageError if the file is unreadable. *warn* is used to report a failed write.
         """
-        self._replica, self._warn = replica, warn
+        self._replica = replica
+        self._warn = warn
         self._path = directory.absolute() / f"{replica.uid}.dismissed"
         record = self._read() if replica.chain_id else None
         if record is not None and record.chain == replica.chain_id:
@@ -61,30 +62,32 @@ class RemovalRecordFile:
         self._saved = replica.superseded_by, replica.unlisted_at
 
     def save(self) -> None:
-        """Write the file if the server has heard something new."""
+        """Write the file if the record has changed."""
         replica = self._replica
         current = replica.superseded_by, replica.unlisted_at
         if current == self._saved:
             return
         self._saved = current
+        record = _RemovalRecord(replica.chain_id, *current, replica.told_by)
         try:
             with atomic_file(self._path) as file:
-                file.write(
-                    msgspec.json.encode(_RemovalRecord(replica.chain_id, *current, replica.told_by))
-                )
+                file.write(msgspec.json.encode(record))
         except OSError as error:
             self._warn(f"cannot write {self._path}: {error.strerror}. Do not start it again")
 
     def log_if_superseded(
         self, log: OperatorLog, address_of: Callable[[str], Address | None]
     ) -> None:
-        """If the server has stopped for a successor, log who told it to, and how to undo that."""
-        successor, reporter = self._replica.superseded_by, self._replica.told_by
+        """If the chain was replaced, log which server reported that, and how to undo it."""
+        successor = self._replica.superseded_by
+        reporter = self._replica.told_by
         if successor is not None:
-            location = f" at {address}" if (address := address_of(reporter)) else ""
+            address = address_of(reporter)
+            location = f" at {address}" if address else ""
             text = (
-                f"stops because {reporter}{location} said that chain {successor.chain_id} has replaced "
-                f"this one. To undo that, stop all servers of that chain, delete {self._path}, and "
+                f"stops because {reporter}{location} said that chain {successor.chain_id} "
+                "has replaced this one. "
+                f"To undo that, stop all servers of that chain, delete {self._path}, and "
                 "start this server again. Clients that have used that chain refuse this one, so "
                 "then back this one up, and restore the backup"
             )

@@ -1,4 +1,4 @@
-"""Passes the requests of a server's clients to the protocol, and their outcomes back."""
+"""Passes client requests to a server's consensus protocol, and their outcomes back."""
 
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -29,7 +29,7 @@ from multipaxos.trace.events import TraceObserver
 FULL_QUEUE_POLL_SECONDS = 0.002
 """The seconds to wait before checking whether the protocol's full request queue has room again."""
 BARRIER_POLL_SECONDS = 0.005
-"""The seconds between checks of whether this server has applied a log entry that it waits for."""
+"""The seconds between checks of whether this server has applied a link that it waits for."""
 
 ABANDONED = Unknown(reason="the client stopped waiting before the answer came")
 
@@ -45,7 +45,7 @@ class ServerRequests:
 
     driver: Driver
     """
-    The server's driver. This attribute must be set before the first request arrives.
+    Runs the protocol and performs its I/O. Must be set before the first request arrives.
 
     The driver cannot be passed to the constructor: it is created after this object, because it
     needs this object's :meth:`answer` method.
@@ -78,7 +78,7 @@ class ServerRequests:
         )
         self.barrier_client = InternalClient("look", self, clock)
         """
-        The submitter of read barriers.
+        The internal client that submits read barriers. "look" is only the prefix of its client id.
 
         A barrier is an empty read. It completes once this server has applied every write that was
         acknowledged before the barrier was submitted.
@@ -93,7 +93,9 @@ class ServerRequests:
             on_outcome=self._finish,
             flush=self.flush,
         )
-        self._replica, self._clock, self._value_bytes_max = replica, clock, value_bytes_max
+        self._replica = replica
+        self._clock = clock
+        self._value_bytes_max = value_bytes_max
         self._callbacks: dict[RequestID, list[OnOutcome]] = {}
         """The callbacks that wait for each request. A retry of a request adds a second callback."""
         self._batch: list[Request] = []
@@ -101,7 +103,7 @@ class ServerRequests:
         self._reads: dict[RequestID, Command] = {}
         """The reads that were admitted, and that the protocol has yet to answer."""
         self._is_flush_scheduled = False
-        """Whether a flush is scheduled for the next turn of the reactor."""
+        """Whether a flush is scheduled for the next iteration of the event loop."""
         self._poll_timer = Timeout()
         self._trace = trace
         self._traced: dict[RequestID, Command] = {}
@@ -137,13 +139,14 @@ class ServerRequests:
 
     def flush(self) -> None:
         """
-        Hand the gathered requests to the protocol, unless the state is being saved to disk.
+        Hand the batched requests to the protocol, unless the state is being saved to disk.
 
         In that case, :meth:`resume` hands the requests over when the save has finished.
         """
         if self.driver.is_saving or not self._batch:
             return
-        requests, self._batch = self._batch, []
+        requests = self._batch
+        self._batch = []
         self.driver.run(self._replica.propose_updates, requests)
 
     def resume(self) -> None:
@@ -157,7 +160,7 @@ class ServerRequests:
 
     def is_ready(self, *, for_reads: bool) -> bool:
         """
-        Tell whether the protocol can accept more requests now.
+        Return whether the protocol can accept more requests now.
 
         If it cannot, this object calls its ``on_ready`` callback when it is time to try again.
         """
@@ -166,19 +169,18 @@ class ServerRequests:
             # The master can always accept a read, which is neither queued nor saved to disk.
             return True
         batch_size = len(self._batch)
-        if len(replica.queue) + batch_size >= replica.queue_max and not replica.has_room(
-            batch_size
-        ):
+        may_be_full = len(replica.queue) + batch_size >= replica.queue_max
+        if may_be_full and not replica.has_room(batch_size):
             self._poll_timer.set(self._clock, FULL_QUEUE_POLL_SECONDS, self.resume)
             return False
         return not self.driver.is_saving
 
     def is_blocked_by_script(self, request_id: RequestID) -> bool:
-        """Tell whether a request waits for a slow script."""
+        """Return whether a request waits for a slow script."""
         return request_id in self._replica.held or self.admission.is_blocked_by_script(request_id)
 
     def mark_blocked_by_script(self, request_ids: Iterable[RequestID]) -> None:
-        """Let other requests start in place of these, which wait for a slow script."""
+        """Mark requests as blocked by a slow script, so that other requests can be admitted."""
         if not self.driver.halted:
             for update in filter(None, map(self._replica.queue.get, request_ids)):
                 self.admission.block_on_script(update.request_id, update.command)
@@ -193,8 +195,9 @@ class ServerRequests:
         return self.barrier_client.submit(READ_BARRIER, on_outcome)
 
     def answer(self, answer: Answer) -> None:
-        """Pass an *answer* of the protocol on to those who wait for it."""
-        outcome, machine = answer.outcome, self._replica.machine
+        """Pass an *answer* of the protocol to the callbacks that wait for it."""
+        outcome = answer.outcome
+        machine = self._replica.machine
         if machine.version < NEWEST_VERSION and isinstance(outcome, Chosen):
             outcome = Chosen(link=outcome.link, result=upgrade_output(machine, outcome.result))
         if self._reads and (read := self._reads.pop(answer.request_id, None)):
@@ -239,14 +242,15 @@ class ServerRequests:
         Try to cancel a write by submitting a no-op under the same request id.
 
         Withdrawing the write is not enough, because other servers may hold copies of it. The
-        servers apply whichever of the two reaches the replicated log first, and the outcome tells
-        which that was.
+        servers apply whichever of the two reaches the chain first, and the outcome tells which that
+        was.
         """
         self.submit(request_id, NOOP_REQUEST, lambda _: None, since=since)
 
     def _add_to_batch(self, request: Request) -> None:
         """Keep *request* for the next flush, unless it can be answered or refused at once."""
-        replica, (request_id, command, _) = self._replica, request
+        replica = self._replica
+        request_id, command, _ = request
         machine = replica.machine
         is_read = machine.is_read(command)
         if is_read and not predates_base64(machine):
@@ -255,6 +259,8 @@ class ServerRequests:
                 outcome = Chosen(link=replica.instance - 1, result=results[request_id])
                 self._finish(request_id, outcome)
                 return
+        # Older servers may be present if the state machine's version is old, or if there is no
+        # charter (the replicated membership and settings) yet.
         if machine.version < NEWEST_VERSION or replica.snapshot.charter is None:
             compatible = to_compatible_request(replica, request, self._value_bytes_max)
             if isinstance(compatible, Refused):
@@ -286,12 +292,12 @@ class InternalClient:
     """
     Submits the server's own requests, as if the server were a client.
 
-    The outcome of a successful request includes the number of a log entry. Such an outcome is
-    reported only after this server has applied that entry.
+    The outcome of a successful request includes the number of a link. Such an outcome is reported
+    only after this server has applied that link.
     """
 
     def __init__(self, name: str, requests: ServerRequests, clock: Scheduler) -> None:
-        """Take a random client id that begins with *name*."""
+        """Generate a random client id that begins with *name*."""
         self.client_id = new_client_id(name)
         self._requests = requests
         self._clock = clock
@@ -304,7 +310,8 @@ class InternalClient:
 
         Return a function that cancels the request.
         """
-        request_id, timer = RequestID(self.client_id, next(self._sequence_numbers)), Timeout()
+        request_id = RequestID(self.client_id, next(self._sequence_numbers))
+        timer = Timeout()
         self._unanswered.add(request_id)
 
         def on_answer(outcome: Outcome) -> None:
@@ -318,7 +325,7 @@ class InternalClient:
             if driver.halted:
                 return
             if isinstance(outcome, Chosen) and driver.replica.instance <= outcome.link:
-                # The outcome came from a peer, and refers to a log entry that this server has not
+                # The outcome came from a peer, and refers to a link that this server has not
                 # applied yet. Check again shortly.
                 timer.set(self._clock, BARRIER_POLL_SECONDS, partial(report_when_applied, outcome))
             else:

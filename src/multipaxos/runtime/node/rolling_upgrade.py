@@ -26,7 +26,11 @@ ERASES_VALKEY = Refused(reason=FLUSH_WOULD_ERASE_VALKEY)
 
 
 def erases_valkey(replica: BaseReplicatedValue, request: Command) -> bool:
-    """Tell whether *request* has a flush that would not spare a stored Valkey yet."""
+    """
+    Return whether *request* has a flush that would erase a Valkey server's data in this cluster.
+
+    Newer versions of the state machine preserve that data during a flush.
+    """
     machine = unwrap_machine(replica.machine)
     return (
         ("FLUSHDB" in request or FLUSHALL in request)
@@ -42,7 +46,9 @@ def to_compatible_request(
 ) -> Request | Refused:
     """Return *request* in a form that all members of the cluster understand, or a refusal."""
     request_id, command, since = request
-    if replica.founding is not None and replica.snapshot.charter is None:
+    has_joined = replica.founding is not None  # It knows the chain's first link.
+    has_replicated_membership = replica.snapshot.charter is not None
+    if has_joined and not has_replicated_membership:
         # The cluster may still have servers of release 0.1.0, which reject a command that carries a
         # size limit. Drop the limit if this server has added it. If the client has asked for a
         # limit of its own, refuse the request.
@@ -50,11 +56,11 @@ def to_compatible_request(
             return SIZE_LIMIT_UNSUPPORTED
         command = without_append_limits(command)
     if replica.newest_machine.is_built_in:
-        if replica.founding is None or not supports_fingerprints(replica.machine):
+        if not has_joined or not supports_fingerprints(replica.machine):
             command = with_durations(command)
         # Until this server has joined the cluster, it does not know the version of the state
         # machine. So it writes binary values in escaped form, which every version accepts.
-        if replica.founding is None:
+        if not has_joined:
             command = _escape_binary_values(command)
         elif replica.machine.version < SinceVersion.VALUE_LIMITS:
             command = downgrade_command(replica.machine, command)
@@ -70,4 +76,4 @@ def _escape_binary_values(command: Command) -> Command:
     """
     if any(argument.startswith(DATABASE_MARKER) for argument in command):
         return command
-    return (*map(as_text, without_size_limits(command)),)
+    return tuple(map(as_text, without_size_limits(command)))

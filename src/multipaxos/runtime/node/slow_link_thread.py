@@ -38,9 +38,12 @@ class SlowLinkThread:
         """
         Apply links for *driver*. *now* returns the time by the driver's clock.
 
-        The links get their own job queue (:class:`TimeSlicer`), so they never wait behind long reads.
+        The links get their own job queue (:class:`TimeSlicer`), so they never wait behind costly
+        reads.
         """
-        self._driver, self._time_slicer, self._now = driver, TimeSlicer(clock), now
+        self._driver = driver
+        self._time_slicer = TimeSlicer(clock)
+        self._now = now
         self._change_log = change_log
         self._time_limited_context = abandonable_context(
             lambda: self._event_seconds() > INLINE_SECONDS_MAX
@@ -48,7 +51,7 @@ class SlowLinkThread:
         """
         The ``contextvars.Context`` in which commands are applied on the event loop.
 
-        In it, a slow command is aborted once the current event has taken over PATIENCE_SECONDS.
+        In it, a slow command is aborted once the current event has taken over INLINE_SECONDS_MAX.
         """
         self.cancel: Callable[[], None] = lambda: None
         """Aborts the work of the thread, if there is any."""
@@ -70,7 +73,7 @@ class SlowLinkThread:
         except AbandonedError:
             return None
         # If clients watch keys, the changed keys must be computed next, which takes as long as
-        # applying the link did. So give up if more than half of PATIENCE_SECONDS has passed.
+        # applying the link did. So give up if more than half of INLINE_SECONDS_MAX has passed.
         if self._change_log.open_watches and self._event_seconds() > INLINE_SECONDS_MAX / 2:
             return None
         return result
@@ -83,7 +86,8 @@ class SlowLinkThread:
         """
 
         def apply() -> LinkEffect:
-            started_at, effect = thread_time(), work()
+            started_at = thread_time()
+            effect = work()
             self._driver.storage.note_slow_link(thread_time() - started_at)
             # Finding out which keys the link has changed means applying its commands again, so do
             # that in this thread too. After a very slow link, do it even if no client watches keys
@@ -97,9 +101,8 @@ class SlowLinkThread:
             event(effect)
 
         self._driver.expect_slow_save()
-        self.cancel = self._time_slicer.begin(
-            in_thread(apply), partial(self._driver.finish_slow_link, end)
-        )
+        on_done = partial(self._driver.finish_slow_link, end)
+        self.cancel = self._time_slicer.begin(in_thread(apply), on_done)
 
     def _event_seconds(self) -> float:
         return self._now() - self._driver.event_started_at

@@ -1,4 +1,10 @@
-"""The reports that a server gives about itself: its status, members, readiness and history."""
+"""
+The reports that a server gives about itself: its status, members, readiness and history.
+
+The members come from the charter, the replicated record of the membership and the settings
+(``rules``). A member's ``birth`` is its incarnation id, which is empty until the member may vote.
+``founding`` is the chain's first link.
+"""
 
 import json
 from collections.abc import Callable, Mapping, Sequence
@@ -23,10 +29,10 @@ from multipaxos.runtime.peers.address_book import PeerPosition
 from multipaxos.trace import plain, quoted
 
 HISTORY_BYTES_MAX = 16 * 2**20
-"""The maximum size, in bytes, of a reply that lists the latest log entries."""
+"""The maximum size, in bytes, of a reply that lists the latest links."""
 HISTORY_INITIAL_LINKS = 256
 """
-The number of log entries that are loaded in the first attempt to build a history reply.
+The number of links that are loaded in the first attempt to build a history reply.
 
 If more were requested, and the reply is still within its size limit, more are loaded.
 """
@@ -55,8 +61,7 @@ def addresses(
     """
     Return each server's addresses.
 
-    The addresses come from *config*, or from *charter*, the replicated record of the cluster's
-    members.
+    The addresses come from *config* or from *charter*.
 
     If both list a server, the addresses in *charter* are chosen only if its peer address is the one
     in use. ``peer_in_use(uid)`` returns the address to which messages for that server are actually
@@ -66,7 +71,9 @@ def addresses(
         uid: ServerAddresses(peer=server.peer, client=server.client)
         for uid, server in config.servers.items()
     }
-    for member in () if charter is None else charter.members:
+    if charter is None:
+        return by_server
+    for member in charter.members:
         replicated = ServerAddresses(
             peer=address_or_none(member.peer), client=address_or_none(member.client)
         )
@@ -82,6 +89,12 @@ def replica_status(
 ) -> dict[str, object]:
     """Return the part of the status that *replica* knows; *seconds_left* queries its timers."""
     acceptor = replica.paxos.state
+    summary = None
+    if not is_out_of_cluster(replica):
+        summary = replica.machine.summary(replica.snapshot.value)
+    awaited_peers: list[PeerID] = []
+    if not (replica.chain_id or _is_rejected_by_members(replica)):
+        awaited_peers = list(replica.waits_for())
     return {
         "uid": replica.uid,
         "cluster": replica.membership.cluster,
@@ -92,24 +105,20 @@ def replica_status(
         "release": release(),
         "machine_version": replica.newest_machine.version,
         "holds_version": replica.holds_version,
-        "value": None
-        if is_out_of_cluster(replica)
-        else replica.machine.summary(replica.snapshot.value),
+        "value": summary,
         "has_keys": isinstance(replica.snapshot.value, Map),
         "master": replica.master,
         "lease": _lease_status(replica, seconds_left),
         "promised": _format_proposal(acceptor.promised_id),
         "accepted": _format_proposal(acceptor.accepted_id),
         "queue_length": len(replica.queue),
-        "waits_for": []
-        if replica.chain_id or _is_rejected_by_members(replica)
-        else [*replica.waits_for()],
+        "waits_for": awaited_peers,
         "sits_out": _may_not_vote_yet(replica),
     }
 
 
 def size_status(replica: BaseReplicatedValue, state_bytes_max: int) -> dict[str, object]:
-    """Return the size of the state, what the server has memory for, and the stored Valkeys."""
+    """Return the state's size, in total and in parts, and the largest size that fits in memory."""
     return {
         "quota_used_bytes": replica.snapshot.tally().bytes,
         "memory_for_state_bytes": state_bytes_max,
@@ -127,7 +136,7 @@ def database_sizes(replica: BaseReplicatedValue) -> dict[int, int]:
 
 
 def stored_valkeys(replica: BaseReplicatedValue) -> list[dict[str, Any]]:
-    """Return the name, the database and the size of each stored Valkey."""
+    """Return the name, database and size of each Valkey server's data stored in this cluster."""
     sized_state = replica.snapshot.tally()
     indexes = {
         number: sized_state.key_index_of(number).valkeys
@@ -195,7 +204,7 @@ def membership_status(
 
 def is_out_of_cluster(replica: BaseReplicatedValue) -> bool:
     """
-    Tell whether the server is not a member of the cluster, or holds a log that has been replaced.
+    Return whether the server is not a member of the cluster, or its chain has been replaced.
 
     Such a server must not reveal any data: nobody updates its file of user accounts any more, so
     the server may still accept revoked passwords.
@@ -219,19 +228,18 @@ def phase(replica: BaseReplicatedValue) -> str:
 
 
 def _may_not_vote_yet(replica: BaseReplicatedValue) -> bool:
-    """Tell whether the server is a member that may not vote yet."""
+    """Return whether the server is a member that may not vote yet."""
     return bool(replica.chain_id) and replica.is_member and replica.instance < replica.votes_from
 
 
 def _is_rejected_by_members(replica: BaseReplicatedValue) -> bool:
     """
-    Tell whether the server has not joined the cluster yet, and is being turned away.
+    Return whether the server has not joined the cluster yet, and is being turned away.
 
     It is turned away if some members have answered it, and none of them lists it as a voter.
     """
-    positions = [
-        position for position in replica.whereabouts.values() if position.founding is not None
-    ]
+    reported_positions = replica.whereabouts.values()
+    positions = [position for position in reported_positions if position.founding is not None]
     is_unlisted = bool(positions) and all(position.excludes(replica.uid) for position in positions)
     return is_unlisted and not replica.chain_id
 
@@ -244,8 +252,8 @@ def why_not_ready(
     """
     Describe what the server is waiting for; return None if it is ready.
 
-    *first_peer_positions* maps each peer to the position (log id and entry number) that the peer reported
-    in the first message that this server process received from it.
+    *first_peer_positions* maps each peer to the position (chain id and link number) in the first
+    message that this server process received from it.
     """
     reason = _why_not_voting(replica) or why_unhealthy
     if reason is not None:
@@ -260,7 +268,7 @@ def _why_not_voting(replica: BaseReplicatedValue) -> str | None:
     if replica.is_outsider or _is_rejected_by_members(replica):
         is_removed = phase(replica) == "removed"
         return "it was removed from the cluster" if is_removed else NOT_A_MEMBER_YET
-    if replica.memoryless:
+    if replica.memoryless:  # It has no stored state.
         awaited_peers = ", ".join(replica.waits_for())
         return f"it has no memory yet, and is waiting for {awaited_peers or 'the others'}"
     if not replica.chain_id:
@@ -279,13 +287,13 @@ def _catch_up_target(
     replica: BaseReplicatedValue, first_peer_positions: Mapping[PeerID, PeerPosition]
 ) -> int:
     """
-    Return the number of the log entry that this server must reach to count as caught up.
+    Return the number of the link that this server must reach to count as caught up.
 
     Until this server has caught up, it is not safe to stop another server.
 
-    Each peer reports an entry number in the first message that this server process receives from
-    it. The result is the highest of those numbers. Once a majority has reported, every entry that
-    was decided before this process started has a lower number, because any two majorities overlap.
+    Each peer reports a link number in the first message that this server process receives from it.
+    The result is the highest of those numbers. Once a majority has reported, every link that was
+    decided before this process started has a lower number, because any two majorities overlap.
     """
     links = (link for chain, link in first_peer_positions.values() if chain == replica.chain_id)
     return max(links, default=0)
@@ -309,10 +317,10 @@ def _describe_value(replica: BaseReplicatedValue) -> str:
 
 def history(load_newest: Callable[[int], Sequence[DecidedLink]], count: int) -> str:
     """
-    Return the latest log entries as JSON: the number and the content of each.
+    Return the latest links as JSON: the number and the content of each.
 
-    The content has the same format as in a trace file. ``newest(n)`` loads the latest n entries.
-    At most *count* entries are returned, and fewer if their size would exceed HISTORY_BYTES_MAX.
+    The content has the same format as in a trace file. ``load_newest(n)`` loads the latest n links.
+    At most *count* links are returned, and fewer if their size would exceed HISTORY_BYTES_MAX.
     """
     load_count = min(count, HISTORY_INITIAL_LINKS)
     while True:
@@ -320,11 +328,8 @@ def history(load_newest: Callable[[int], Sequence[DecidedLink]], count: int) -> 
         encoded = [
             json.dumps({"link": decided.number, "holds": plain(decided.link)}) for decided in links
         ]
-        if (
-            sum(map(len, encoded)) > HISTORY_BYTES_MAX
-            or len(links) < load_count
-            or load_count >= count
-        ):
+        is_full = sum(map(len, encoded)) > HISTORY_BYTES_MAX
+        if is_full or len(links) < load_count or load_count >= count:
             break
         load_count = min(count, 4 * load_count)
     while len(encoded) > 1 and sum(map(len, encoded)) > HISTORY_BYTES_MAX:
@@ -335,6 +340,7 @@ def history(load_newest: Callable[[int], Sequence[DecidedLink]], count: int) -> 
 def _lease_status(
     replica: BaseReplicatedValue, seconds_left: Callable[[Timer], float]
 ) -> dict[str, object] | None:
+    # The master holds the lease. A follower "respects" it, by waiting for it to expire.
     kind = "respected" if replica.lease is None else "held"
     seconds = seconds_left(replica.lease or Timer.FOREIGN_LEASE)
     return {"kind": kind, "seconds_left": round(seconds, 3)} if seconds > 0 else None

@@ -1,8 +1,9 @@
 """
-Renews the time of day in requests that have waited.
+Refreshes the wall-clock timestamps in requests that have waited to be proposed.
 
-A command such as ``SET key value PXAT date`` carries the time at which it arrived, and its key
-lives for the difference from when it is proposed. So any wait in between would move the expiry.
+A command such as ``SET key value PXAT expiry`` carries the time at which it arrived. Its key's TTL
+is the expiry time minus that timestamp, and starts when the command is proposed. So with a stale
+timestamp, the key would expire late.
 """
 
 from collections.abc import Iterable
@@ -17,18 +18,20 @@ from multipaxos.system.clock import wall_milliseconds
 
 
 def refresh_timestamp(machine: StateMachine, command: Command) -> Command:
-    """Return *command* with the present time, unless it is too long to rebuild on the loop."""
+    """Return *command* with the current time, unless rebuilding it would stall the event loop."""
     if type(command) is LargeRequest or NOW_KEYWORD not in command:
         return command
     if any(condition[0] == AT_TIME for condition in split_request(command).conditions):
-        return command  # It runs at the time that its script has seen.
+        return command  # A script's writes must be applied at the time that the script saw.
     return machine.dated(command, wall_milliseconds())
 
 
 def refresh_queued_timestamps(
     replica: BaseReplicatedValue, request_ids: Iterable[RequestID]
 ) -> None:
-    """Renew the time in those of the requests that *replica* has queued."""
-    for update in [*filter(None, map(replica.queue.get, request_ids))]:
-        if (command := refresh_timestamp(replica.machine, update.command)) is not update.command:
+    """Refresh the timestamp of each request in *request_ids* that *replica* has queued."""
+    queued_updates = list(filter(None, map(replica.queue.get, request_ids)))
+    for update in queued_updates:
+        command = refresh_timestamp(replica.machine, update.command)
+        if command is not update.command:
             replica.queue[update.request_id] = replace(update, command=command)

@@ -1,9 +1,9 @@
 """
-Gives a server the newest users: those of its own file, or those that the chain has.
+Reloads a server's file of user accounts, and replicates the newest version through the chain.
 
-The *chain* is the replicated log, and its *charter* holds the members, the rules and the users. A
-server whose file is newer than the chain's uses it at once, even without a majority, and proposes
-it. So all servers end up with the newest file that any of them has.
+The chain's charter (the replicated cluster configuration) holds a copy of the users' file. A server
+whose local file is newer uses it at once, even without a majority, and proposes it. So all servers
+end up with the newest file that any of them has.
 """
 
 from collections.abc import Callable
@@ -27,7 +27,7 @@ from multipaxos.runtime.node.requests import InternalClient, ServerRequests
 
 class UsersReloader(FileReloader[Logins]):
     """
-    Polls the users' file, passes the newest users to :class:`Logins`, and shares them.
+    Polls the users' file, passes the newest users to :class:`Logins`, and replicates them.
 
     A change takes effect only when two polls in a row find the same text. Otherwise a half-copied
     file that happens to be valid would revoke the users in its missing half.
@@ -35,7 +35,9 @@ class UsersReloader(FileReloader[Logins]):
     A server without a users' file ignores the chain's users, so that logins can be switched off.
     """
 
-    setting, description, poll_seconds = "users_file", "users", 0.75
+    setting = "users_file"
+    description = "users"
+    poll_seconds = 0.75
 
     def __init__(
         self,
@@ -48,16 +50,18 @@ class UsersReloader(FileReloader[Logins]):
         requests: ServerRequests,
     ) -> None:
         """Load the file that *config* names, or raise ConfigError."""
-        self._replica, self._client = replica, InternalClient("users", requests, scheduler)
+        self._replica = replica
+        self._client = InternalClient("users", requests, scheduler)
         self._local_users: Edition | None = None
+        """The local file, with the version information that orders it against other copies."""
         self._loaded_text: str | None = None
-        """The text of *_own*."""
+        """The text of *_local_users*."""
         self._last_polled_text: str | None = None
         """The text that the previous poll has found."""
         self._active_digest = ""
-        """The digest of the users that it has passed on last."""
+        """The digest of the users that were last passed to :class:`Logins`."""
         self._ignored_digest = ""
-        """The digest of the own file, if the log has said that it is older than the chain's."""
+        """The local file's digest, once a warning has reported that the file is outdated."""
         self._cancel_proposal: Callable[[], None] | None = None
         self._reconcile_timer = Timeout()
         super().__init__(config, logins, scheduler, warn)
@@ -68,7 +72,7 @@ class UsersReloader(FileReloader[Logins]):
         return None if self._local_users is None else self._local_users.file.digest
 
     def cluster_config_changed(self) -> None:
-        """Look at the chain's users as soon as the protocol has finished its event."""
+        """Check the replicated users as soon as the protocol has handled its current event."""
         if self._local_users is not None:
             self._reconcile_timer.set(self._scheduler, 0, self._reconcile)
 
@@ -84,10 +88,12 @@ class UsersReloader(FileReloader[Logins]):
 
     @override
     def _load(self, path: Path | None, *, is_first: bool) -> None:
-        previous_text, self._last_polled_text = self._last_polled_text, None
+        previous_text = self._last_polled_text
+        self._last_polled_text = None
         if path is None:
             return
-        text = self._last_polled_text = read_text_and_users(path, self.setting)[0]
+        text, _ = read_text_and_users(path, self.setting)
+        self._last_polled_text = text
         if text != self._loaded_text and (is_first or text == previous_text):
             modified_at = max(0, path.stat().st_mtime_ns // 10**6)
             local = edition_of(text, modified_at)
@@ -96,13 +102,14 @@ class UsersReloader(FileReloader[Logins]):
                 and self._replicated_users
                 and local.file.digest != self.local_digest
             ):
-                # It has changed just now, whatever the clock of its host says.
+                # The file has just changed, so it is newer even if this host's clock is behind.
                 local = edition_of(text, max(modified_at, self._replicated_users.changed_at + 1))
             elif self._local_users:
                 # A new comment does not make old users newer.
                 local = edition_of(text, self._local_users.file.changed_at)
                 local = replace(local, written_at=self._local_users.written_at)
-            self._local_users, self._loaded_text = local, text
+            self._local_users = local
+            self._loaded_text = text
             self._withdraw_proposal()
             self._use_newest(local)
 
@@ -113,10 +120,12 @@ class UsersReloader(FileReloader[Logins]):
 
     def _reconcile(self) -> None:
         """Use the newest users, and propose them if the chain lacks them."""
-        local, charter = self._local_users, self._replica.snapshot.charter
+        local = self._local_users
+        charter = self._replica.snapshot.charter
         if local is None or charter is None:
             return
         if charter.users is not None and charter.users.digest == local.file.digest:
+            # Zero marks these users as replicated.
             local = self._local_users = replace(local, written_at=0)
         self._use_newest(local)
         if not local.is_newer_than(charter.users):
@@ -129,7 +138,9 @@ class UsersReloader(FileReloader[Logins]):
 
     def _use_newest(self, local: Edition) -> None:
         replicated = self._replicated_users
-        newest = local.file if replicated is None or local.is_newer_than(replicated) else replicated
+        newest = local.file
+        if replicated is not None and not local.is_newer_than(replicated):
+            newest = replicated
         is_ignored = newest.digest != local.file.digest
         if newest.digest != self._active_digest:
             self._active_digest = newest.digest
@@ -143,19 +154,21 @@ class UsersReloader(FileReloader[Logins]):
         self._ignored_digest = local.file.digest if is_ignored else ""
 
     def _withdraw_proposal(self) -> None:
-        """Forget the proposal. The next poll makes another one if need be."""
-        cancel, self._cancel_proposal = self._cancel_proposal, None
+        """Cancel the pending proposal. The next poll proposes again if necessary."""
+        cancel = self._cancel_proposal
+        self._cancel_proposal = None
         if cancel is not None:
             cancel()
 
     def _may_replicate(self, charter: Charter) -> bool:
-        """Tell whether all members can read users in the chain, and none may go back."""
+        """Return whether all members support replicated users, and none may be downgraded."""
         replica = self._replica
         if not replica.is_member:
             return False
         if replica.machine.is_built_in:
             return charter.rules.machine_version >= SinceVersion.SHARED_USERS
-        # The version of a user's own machine says nothing about the servers' releases.
+        # A user-defined state machine's version implies nothing about the servers' releases, so
+        # check the release in each peer's last position report.
         positions = [
             replica.whereabouts.get(member.uid)
             for member in charter.members

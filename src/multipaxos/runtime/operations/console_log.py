@@ -21,7 +21,7 @@ def start_console_log(name: str, log_format: str) -> None:
     """
     Print the log of the server or proxy *name* from now on, and never block on a full pipe.
 
-    *log_format* is "text" or "json". It holds for all other output of the process too.
+    *log_format* is "text" or "json". It applies to all other output of the process too.
     """
     if log_format == "json":
         make_output_nonblocking(
@@ -38,7 +38,8 @@ def start_console_log(name: str, log_format: str) -> None:
 class _Printer(logging.Handler):
     @override
     def emit(self, record: logging.LogRecord) -> None:
-        level, attributes = record.levelname.lower(), vars(record)
+        level = record.levelname.lower()
+        attributes = vars(record)
         # A record without an event is a free-form error message. It may span lines, and goes to
         # standard error.
         stream = sys.stdout if "event" in attributes else sys.stderr

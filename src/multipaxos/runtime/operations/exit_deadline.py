@@ -18,7 +18,7 @@ def arm_exit_watchdog() -> None:
     or signal handler can delay it. The traceback that it prints goes to /dev/null, because writing
     to a full pipe would block.
     """
-    # If the system has run out of file descriptors or threads, go on without the watchdog.
+    # If the system has run out of file descriptors or threads, continue without the watchdog.
     with suppress(OSError, RuntimeError):
         devnull = os.open(os.devnull, os.O_WRONLY)
         faulthandler.dump_traceback_later(EXIT_SECONDS_MAX, file=devnull, exit=True)

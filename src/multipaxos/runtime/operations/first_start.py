@@ -1,11 +1,14 @@
 """
-Lets the first server of the built-in cluster found it for all three, so that any two can decide.
+Bootstraps the built-in three-server cluster from its first server, so that any two can decide.
 
-Founding normally needs every server, because a server without state may have voted and forgotten
-it. But servers that share a directory can see that none of them has any state. The first server
-then leaves a *ticket* for each, which holds link 0. A server that finds its ticket starts as if it
-had been down since link 0. It deletes the ticket before it saves anything, so it can never start
-that life twice (VotesNotForgotten).
+Bootstrapping normally needs every server, because a server without state may have voted and
+forgotten it. But servers that share a directory can see that none of them has any state. The first
+server then writes a bootstrap file for each server. The file holds link 0 (``Founding``), which
+defines the initial members, their incarnation ids (``birth``) and the settings (``rules``).
+
+A server that finds its bootstrap file starts as if it had been down since link 0. It deletes the
+file before it saves anything, so it can never start that incarnation twice (the invariant
+VotesNotForgotten).
 """
 
 import os
@@ -29,13 +32,13 @@ from multipaxos.system.native import native
 BOOTSTRAP_SUFFIX = ".first"
 BACKUP_SUFFIXES = frozenset({REPLACE_SUFFIX, COPY_SUFFIX})
 PROBE_SECONDS = 5.0
-"""Windows tries a closed port for two seconds before it reports the refusal."""
+"""The connect timeout. Windows retries a closed port for two seconds before it gives up."""
 
 
 def save_first_state(
     options: ServerOptions, make_empty_replica: Callable[[], BaseReplicatedValue], storage: Storage
 ) -> None:
-    """Give a server without state the state from its ticket, if it has or may write a ticket."""
+    """Initialize a server without state from its bootstrap file, if it has one or may write it."""
     bootstrap_file = options.directory / f"{options.uid}{BOOTSTRAP_SUFFIX}"
     if not (options.shares_directory or os.path.lexists(bootstrap_file)):
         return
@@ -53,7 +56,8 @@ def _use_bootstrap_file(
     storage: Storage,
 ) -> None:
     suffixes = {path.suffix for path in options.directory.iterdir()}
-    is_empty, has_backup = suffixes.isdisjoint(SUFFIXES.values()), bool(suffixes & BACKUP_SUFFIXES)
+    is_empty = suffixes.isdisjoint(SUFFIXES.values())
+    has_backup = bool(suffixes & BACKUP_SUFFIXES)
     if is_empty and options.shares_directory and not (has_backup or _is_any_running(options)):
         _write_bootstrap_files(options, empty_replica)
     elif is_empty or has_backup:
@@ -70,7 +74,7 @@ def _use_bootstrap_file(
 
 
 def _is_any_running(options: ServerOptions) -> bool:
-    """Tell whether a server runs with another directory, and so may have a state after all."""
+    """Return whether a server is running with another directory, and so may have state."""
     for server in options.config.servers.values():
         with suppress(ConnectionRefusedError), socket.socket() as probe:
             probe.settimeout(PROBE_SECONDS)
@@ -81,10 +85,11 @@ def _is_any_running(options: ServerOptions) -> bool:
 
 
 def _write_bootstrap_files(options: ServerOptions, empty_replica: BaseReplicatedValue) -> None:
+    random_id = empty_replica.draw_name
     first_link = Founding(
-        chain_id=empty_replica.draw_name(),
+        chain_id=random_id(),
         machine_kind=empty_replica.machine.kind,
-        founders=tuple((uid, empty_replica.draw_name()) for uid in sorted(options.config.servers)),
+        founders=tuple((uid, random_id()) for uid in sorted(options.config.servers)),
         rules=empty_replica.first_rules(),
     )
     for uid in options.config.servers:

@@ -78,9 +78,8 @@ class JsonLines(io.TextIOBase):
         fields: Mapping[str, object] | None = None,
     ) -> None:
         """Write one JSON log line with the kind of *event*, its *text* and any extra *fields*."""
-        self._stream.write(
-            format_json_line(self._server, level or self._level, event, text, fields or {})
-        )
+        line = format_json_line(self._server, level or self._level, event, text, fields or {})
+        self._stream.write(line)
         self._stream.flush()
 
     @override
@@ -93,7 +92,8 @@ class JsonLines(io.TextIOBase):
     @override
     def flush(self) -> None:
         """Log the buffered text as one message, even if it has several lines."""
-        message, self._buffer = self._buffer.strip("\n"), ""
+        message = self._buffer.strip("\n")
+        self._buffer = ""
         if message.strip():
             self.log(MESSAGE_EVENT, message)
 
@@ -120,12 +120,11 @@ class JsonConsole:
     """
     Logs trace events as JSON lines.
 
-    It is used in place of :class:`~multipaxos.trace.ConsoleSink` once :func:`switch_output_to_json` has
-    switched the output to JSON.
+    It is used in place of :class:`~multipaxos.trace.ConsoleSink` once :func:`switch_output_to_json`
+    has switched the output to JSON.
     """
 
     def __init__(self, lines: JsonLines) -> None:
-        """Use the stream *lines* for all output."""
         self._lines = lines
         self.console = Console(file=io.StringIO())
 

@@ -46,7 +46,7 @@ def make_output_nonblocking(format_notice: Callable[[str], str] = "... {}\n".for
     Make writes to standard output and standard error non-blocking in this process.
 
     This covers everything that Python writes there: prints, warnings, logs and tracebacks. At exit,
-    the process waits up to END_SECONDS_MAX for the output to drain.
+    the process waits up to DRAIN_SECONDS_MAX for the output to drain.
 
     If too much output piles up, the oldest lines are replaced by a notice that says how many were
     dropped. *format_notice* formats that notice.
@@ -58,20 +58,20 @@ def make_output_nonblocking(format_notice: Callable[[str], str] = "... {}\n".for
         return  # The streams have been replaced; leave them to their owner.
     stderr_output = LogOutput(stderr_fd, format_notice=format_notice)
     # If both streams have the same destination, they share one buffer, which keeps their order.
-    is_same_file = not IS_WINDOWS and os.path.sameopenfile(
-        stdout_fd, stderr_fd
-    )  # There, all pipes look alike.
-    stdout_output = (
-        stderr_output
-        if is_same_file
-        else LogOutput(stdout_fd, on_error=_report_lost_output, format_notice=format_notice)
-    )
+    # On Windows, that cannot be checked, because all pipes look alike.
+    if not IS_WINDOWS and os.path.sameopenfile(stdout_fd, stderr_fd):
+        stdout_output = stderr_output
+    else:
+        stdout_output = LogOutput(
+            stdout_fd, on_error=_report_lost_output, format_notice=format_notice
+        )
     for stream in original_streams:
         stream.flush()
-    sys.stdout, sys.stderr = (
-        _wrap_as_text(stdout_output, like=original_streams[0]),
-        _wrap_as_text(stderr_output, like=original_streams[1]),
-    )
+    original_stdout, original_stderr = original_streams
+    stdout = _wrap_as_text(stdout_output, like=original_stdout)
+    stderr = _wrap_as_text(stderr_output, like=original_stderr)
+    sys.stdout = stdout
+    sys.stderr = stderr
     atexit.register(_drain_at_exit, (stdout_output, stderr_output), original_streams)
 
 
@@ -175,7 +175,8 @@ class LogOutput(io.RawIOBase):
         while True:
             block = self._next_block()
             while block:
-                block = block[self._write_some(block) :]
+                written = self._write_some(block)
+                block = block[written:]
             time.sleep(BATCH_DELAY_SECONDS)
 
     def _next_block(self) -> bytes:
@@ -228,9 +229,10 @@ class LogOutput(io.RawIOBase):
     # -- the buffer --------------------------------------------------------------------------------
 
     def _drop_oldest(self) -> None:
-        self._why_dropped = (
-            "nobody read them in time" if self._error is None else str(self._error.strerror)
-        )
+        if self._error is None:
+            self._why_dropped = "nobody read them in time"
+        else:
+            self._why_dropped = str(self._error.strerror)
         is_mid_line = False
         while self._buffer and (is_mid_line or self._buffered_bytes > self._buffered_bytes_max):
             oldest = self._pop_oldest()
@@ -243,7 +245,8 @@ class LogOutput(io.RawIOBase):
         return oldest
 
     def _dropped_lines_notice(self) -> bytes:
-        dropped, self._dropped_lines = self._dropped_lines, 0
+        dropped = self._dropped_lines
+        self._dropped_lines = 0
         if dropped == 0:
             return b""
         lines = "one line is" if dropped == 1 else f"{dropped:,} lines are"

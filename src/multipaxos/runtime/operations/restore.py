@@ -1,8 +1,4 @@
-"""
-Reads a backup file from the server's state directory, and starts a new replicated log from it.
-
-A restore always begins a new chain.
-"""
+"""Reads a backup from the server's state directory. A restore always starts a new chain."""
 
 import os
 from collections.abc import Iterable, Iterator
@@ -28,10 +24,13 @@ from multipaxos.runtime.storage.backup_file import (
 from multipaxos.system.clock import wall_milliseconds
 from multipaxos.system.memory import RESTORED_FRACTION, memory_limit_bytes
 
-REPLACE_SUFFIX, COPY_SUFFIX = ".backup", ".copy"
+REPLACE_SUFFIX = ".backup"
+"""The suffix of a backup whose restored chain replaces the original chain."""
+COPY_SUFFIX = ".copy"
 """
-The suffix of the backup in a state directory says what it is for: to replace its chain, or to copy
-it. An earlier release knows only the first, so it never takes a copy for a replacement.
+The suffix of a backup that is restored as an independent copy of the original chain.
+
+Earlier releases know only REPLACE_SUFFIX, so they never mistake a copy for a replacement.
 """
 
 
@@ -45,18 +44,17 @@ def load_backup_file(
     path: Path, machine: StateMachine, *, holds_version: bool = False
 ) -> Backup | None:
     """
-    Read the backup at *path*, and return the initial state of a new replicated log.
+    Read the backup at *path*, and return the initial state of a new chain.
 
-    Return None if there is no such file. *machine* and *holds_version* determine which version of the
-    state machine the state gets; see :func:`load_backup`.
+    Return None if there is no such file. *machine* and *holds_version* determine which version of
+    the state machine the state gets; see :func:`load_backup`.
     """
     if not os.path.lexists(path):
         return None
     try:
         with open_backup(path) as reader:
-            backup = load_backup(
-                reader, machine, 1000 * wall_milliseconds(), holds_version=holds_version
-            )
+            now_microseconds = 1000 * wall_milliseconds()
+            backup = load_backup(reader, machine, now_microseconds, holds_version=holds_version)
             return replace(backup, is_copy=path.suffix == COPY_SUFFIX)
     except (BackupError, OSError) as error:
         raise NotStartedError(
@@ -72,12 +70,12 @@ def load_backup(
     holds_version: bool = False,
 ) -> Backup:
     """
-    Read the backup from *reader*, and return the initial state of a new replicated log.
+    Read the backup from *reader*, and return the initial state of a new chain.
 
     The state is upgraded to the newest version of the state machine *machine*. It keeps the version
     that it has in the backup only if all of these are true:
 
-    - *holds_version* is true.
+    - *holds_version* is true: the operator has pinned the version, to allow a downgrade.
     - The state machine is a built-in one.
     - The backup has version 3 or later.
 
@@ -119,7 +117,8 @@ def _entries_that_fit(reader: BackupReader) -> Iterator[Entry]:
     """Yield the backup's entries; raise BackupError before they would fill the memory."""
     memory = memory_limit_bytes()
     for entries in reader.entries():
-        if reader.bytes_read + ENTRY_BYTES * reader.header.entries > RESTORED_FRACTION * memory:
+        estimated_bytes = reader.bytes_read + ENTRY_BYTES * reader.header.entries
+        if estimated_bytes > RESTORED_FRACTION * memory:
             raise BackupError(f"it is too large for this server's {memory // MIB} MiB of memory")
         yield from entries
 
@@ -128,7 +127,7 @@ def build_state(entries: Iterable[Entry]) -> State:
     """Build the state from a backup's *entries*."""
     builder = StateBuilder()
     for key, value in entries:
-        if key is None:
+        if key is None:  # A state machine without keys has a single entry.
             return freeze(value)
         builder.put(key, value if type(value) is str else freeze(value))
     return builder.finish()

@@ -57,9 +57,9 @@ class ServiceManager:
         self.heartbeat_seconds = HEARTBEAT_SECONDS
         watchdog_timeout = environment.get("WATCHDOG_USEC", "").lstrip("0")
         if watchdog_timeout.isdecimal() and environment.get("WATCHDOG_PID", str(pid)) == str(pid):
-            self.heartbeat_seconds = min(
-                HEARTBEAT_SECONDS, int(watchdog_timeout) / 1e6 / HEARTBEATS_PER_TIMEOUT
-            )
+            timeout_seconds = int(watchdog_timeout) / 1e6
+            interval_seconds = timeout_seconds / HEARTBEATS_PER_TIMEOUT
+            self.heartbeat_seconds = min(HEARTBEAT_SECONDS, interval_seconds)
         self._server: Node | None = None
         """The server; None while it is still loading its state."""
         self._loop_has_run = False
@@ -101,7 +101,8 @@ class ServiceManager:
         forward them.
         """
         if self.is_present:
-            reason, seconds = why_not_ready(), min(CHECK_SECONDS, self.heartbeat_seconds)
+            reason = why_not_ready()
+            seconds = min(CHECK_SECONDS, self.heartbeat_seconds)
             self._notify("READY=1", "WATCHDOG=1")
             self.set_status("Serving." if reason is None else f"Not ready: {reason}.")
             reactor.callLater(seconds, lambda: self.monitor_proxy(why_not_ready, reactor))
@@ -119,7 +120,10 @@ class ServiceManager:
         """Send a heartbeat, unless the server is hung."""
         is_waiting_for_disk = self._server is None or self._server.driver.is_saving
         if self._loop_has_run or is_waiting_for_disk:
-            self._notify("WATCHDOG=1", *(() if self._is_ready else (EXTEND_TIMEOUT,)))
+            if self._is_ready:
+                self._notify("WATCHDOG=1")
+            else:
+                self._notify("WATCHDOG=1", EXTEND_TIMEOUT)
         if self._server is not None and is_waiting_for_disk and not self._loop_has_run:
             self.set_status("Waiting for a slow disk.")
         self._loop_has_run = False
@@ -136,12 +140,13 @@ class ServiceManager:
             self._is_ready = self._notify("READY=1")
         if self._checks % CHECKS_PER_ALARM_REFRESH == 0:
             self._alarms = "".join(f" It {alarm}." for alarm in server.alarms().values())
-        # Reset the count while the server is not ready, so that the alarms are refreshed as soon as
-        # it becomes ready.
-        self._checks = self._checks + 1 if reason is None else 0
-        self.set_status(
-            _serving_status(server) + self._alarms if reason is None else f"Not ready: {reason}."
-        )
+        if reason is None:
+            self._checks += 1
+            self.set_status(_serving_status(server) + self._alarms)
+        else:
+            # Reset the count, so that the alarms are refreshed as soon as the server is ready.
+            self._checks = 0
+            self.set_status(f"Not ready: {reason}.")
         seconds = min(CHECK_SECONDS, self.heartbeat_seconds / 2)
         reactor.callLater(seconds, lambda: self._check(server, reactor))
 
@@ -150,7 +155,9 @@ class ServiceManager:
         if not self.is_present:
             return False
         # In Linux's abstract namespace, a leading @ stands for the NUL character.
-        address = "\0" * self._address.startswith("@") + self._address.removeprefix("@")
+        address = self._address
+        if address.startswith("@"):
+            address = "\0" + address.removeprefix("@")
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
                 manager.sendto("\n".join(lines).encode(), socket.MSG_DONTWAIT, address)

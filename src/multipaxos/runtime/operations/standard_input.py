@@ -39,9 +39,8 @@ def watch_stdin(
         # another file.
         if sys.stdin is not None:
             with suppress(OSError):  # An error, such as a terminal's hangup, ends the input.
-                for line in split_lines(
-                    iter(partial(os.read, sys.stdin.fileno(), BLOCK_BYTES), b"")
-                ):
+                read_block = partial(os.read, sys.stdin.fileno(), BLOCK_BYTES)
+                for line in split_lines(iter(read_block, b"")):
                     reactor.callFromThread(partial(handle_line, line, on_line, warn))
         reactor.callFromThread(on_eof)
 

@@ -1,4 +1,4 @@
-"""Warnings about settings that may be unintended, for whoever starts a server."""
+"""Warnings that a server prints at start-up about settings that may be unintended."""
 
 from collections.abc import Iterator
 from ipaddress import ip_address
@@ -13,7 +13,7 @@ from multipaxos.runtime.peers.resolver import look_up_listen_address
 
 def why_unreachable(config: Config, uid: str) -> str | None:
     """
-    Say why servers on other machines cannot reach the server *uid*.
+    Return why servers on other machines cannot reach the server *uid*.
 
     Return None if they can reach it, or if all servers run on this machine.
 
@@ -32,7 +32,7 @@ def why_unreachable(config: Config, uid: str) -> str | None:
     if not _is_loopback(ip):
         return None
     setting = f"servers.{uid}.peer in the configuration"
-    if config.cluster == JOIN_CLUSTER_NAME:
+    if config.cluster == JOIN_CLUSTER_NAME:  # Started by join(), which takes a list of addresses.
         setting = "its entry in the list of replicas"
     if ip == local_address.host:
         return (
@@ -40,15 +40,16 @@ def why_unreachable(config: Config, uid: str) -> str | None:
             f"{setting} to an address that they can reach"
         )
     return (
-        f"{local_address.host} is {ip} here, which only this machine can reach: if other servers run "
-        f"elsewhere, change the address of {local_address.host} in /etc/hosts, or set {setting} to an "
-        "address that they can reach"
+        f"{local_address.host} is {ip} here, which only this machine can reach: if other servers "
+        f"run elsewhere, change the address of {local_address.host} in /etc/hosts, or set "
+        f"{setting} to an address that they can reach"
     )
 
 
 def security_warning(options: ServerOptions) -> str | None:
     """Describe what an attacker could do to a server with these *options*, or return None."""
-    config, remedies = options.config, {}
+    config = options.config
+    remedies = {}  # Maps each possible attack to the setting that prevents it.
     has_peers = len(config.servers) > 1
     if config.cluster_key_file is None and has_peers and _is_reachable(options.peer_address):
         remedies["pose as another server"] = "cluster_key_file"
@@ -61,13 +62,14 @@ def security_warning(options: ServerOptions) -> str | None:
             remedies["read the password on its way"] = "[tls]"
     if not remedies:
         return None
-    attacks, settings = " and ".join(remedies), " and ".join(remedies.values())
+    attacks = " and ".join(remedies)
+    settings = " and ".join(remedies.values())
     return f"anybody in its network can {attacks}: set {settings} in the configuration"
 
 
 def configuration_drift(config: Config, charter: Charter | None) -> Iterator[str]:
     """
-    Describe how *config* differs from *charter*, the replicated record of members and rules.
+    Describe how *config* differs from *charter*, the replicated members and settings (``rules``).
 
     Where they differ, the charter applies.
     """
@@ -85,7 +87,10 @@ def configuration_drift(config: Config, charter: Charter | None) -> Iterator[str
         if not server.peer and server.uid not in config.servers
     ]
     if without_address:
-        yield f"the addresses of {', '.join(without_address)} are unknown: list them in the configuration, too"
+        yield (
+            f"the addresses of {', '.join(without_address)} are unknown: "
+            "list them in the configuration, too"
+        )
     for member in charter.members:
         configured_server = config.servers.get(member.uid)
         replicated_addresses = (address_or_none(member.peer), address_or_none(member.client))
@@ -95,15 +100,17 @@ def configuration_drift(config: Config, charter: Charter | None) -> Iterator[str
             and replicated_addresses != (configured_server.peer, configured_server.client)
         ):
             yield (
-                f"the configuration has {member.uid} at {configured_server.peer} and {configured_server.client}; the "
+                f"the configuration has {member.uid} at {configured_server.peer} and "
+                f"{configured_server.client}; the "
                 f"chain has it at {member.peer} and {member.client}, which counts unless it "
                 "answers only at the configured peer address"
             )
-    configured, replicated = config.settings.sessions_max, charter.rules.sessions_max
+    configured = config.settings.sessions_max
+    replicated = charter.rules.sessions_max
     if configured != replicated:
         yield (
-            f"settings.sessions_max is {configured}; the chain remembers {replicated} clients, and the "
-            "chain's number counts ('multipaxos rules' changes it)"
+            f"settings.sessions_max is {configured}; the chain remembers {replicated} clients, "
+            "and the chain's number counts ('multipaxos rules' changes it)"
         )
 
 

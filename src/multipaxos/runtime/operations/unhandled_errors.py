@@ -1,4 +1,4 @@
-"""Lets a server or a proxy hear of each exception that Twisted has caught."""
+"""Stops a server or a proxy when Twisted reports an unhandled exception."""
 
 from collections.abc import Callable
 from traceback import walk_tb
@@ -23,7 +23,7 @@ def stop_on_unhandled_errors(stop: Callable[[BaseException | None], None]) -> No
     """
     Call *stop* with each unexpected exception that Twisted reports, or with None if it has none.
 
-    The process cannot go on then, because an event is left half done. Call this before the reactor
+    The process cannot continue, because an event is left half done. Call this before the reactor
     does anything: without an observer, Twisted writes its log to the original standard error.
     """
 
@@ -44,7 +44,7 @@ def stop_on_unhandled_errors(stop: Callable[[BaseException | None], None]) -> No
 
 
 def _is_socket_setup_error(error: BaseException) -> bool:
-    """Tell whether Twisted met *error* while it set up a socket, and outside our code."""
+    """Return whether *error* was raised while Twisted set up a socket, outside our code."""
     functions = [
         f"{frame.f_globals.get('__name__')}.{frame.f_code.co_qualname}"
         for frame, _ in walk_tb(error.__traceback__)

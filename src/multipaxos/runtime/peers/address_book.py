@@ -1,7 +1,7 @@
 """
 Tracks the network addresses of the other servers.
 
-Addresses come from the configuration, from the replicated log, and from incoming messages.
+Addresses come from the configuration, from the chain, and from incoming messages.
 """
 
 from collections.abc import Callable, Mapping
@@ -28,23 +28,23 @@ class AddressBook:
     """
     Decides to which address a server's messages are sent, and from which they are accepted.
 
-    A server can have two addresses: one in the replicated log, and one in the configuration
-    (*configured*). They differ if an operator has moved the server and its data to a new address,
-    and has edited the configuration. Messages go to both addresses until a message from that server
-    arrives. From then on, they go to the address from which its latest message came.
+    A server can have two addresses: one in the chain, and one in the configuration (*configured*).
+    They differ if an operator has moved the server and its data to a new address, and has edited
+    the configuration. Messages go to both addresses until a message from that server arrives. From
+    then on, they go to the address from which its latest message came.
 
     There are two exceptions:
 
-    - If a server was added to the cluster and does not vote yet, only its address in the log is
+    - If a server was added to the cluster and does not vote yet, only its address in the chain is
       used.
-    - Suppose that a server has sent a message from its address in the log. If a sender with the
+    - Suppose that a server has sent a message from its address in the chain. If a sender with the
       same name and no stored state then appears at the configured address, it is refused.
 
-    Both the log and the configuration can be out of date, because the membership may have changed
+    Both the chain and the configuration can be out of date, because the membership may have changed
     while this server was down, or this server may have lost its disk. So a message from an unknown
-    name or address is considered if its sender (a *stranger*) may have newer information.
-    :meth:`accepts_unknown_source` decides that by comparing the sender's position in the log with this
-    server's, which the callback *position* returns.
+    name or address is considered if its sender may have newer information.
+    :meth:`accepts_unknown_source` decides that by comparing the sender's position in the chain with
+    this server's, which the callback *position* returns.
     """
 
     def __init__(
@@ -57,19 +57,19 @@ class AddressBook:
         """
         The addresses of the servers that were members before a recovery or a restore.
 
-        These servers are sent nothing but notices that their replicated log has been replaced; see
+        These servers are sent nothing but notices that their chain has been replaced; see
         :mod:`.removal_notices`.
         """
         self._position = position
         self._joining: set[PeerID] = set()
         """The servers that have been added to the cluster, but do not vote yet."""
         self._last_source: dict[PeerID, Address] = {}
-        """The address from which each peer was last heard."""
+        """The source address of each peer's latest message."""
         self._confirmed: set[PeerID] = set()
-        """The peers that have been heard at the address that the chain records."""
+        """The peers that have sent a message from the address that the chain records."""
         self._unknown_peers: dict[PeerID, SocketAddress] = {}
         """
-        The source address of each sender whose name or address is unknown (a *stranger*).
+        The source address of each sender whose name or address is unknown.
 
         It is cleared whenever the cluster's membership changes.
         """
@@ -86,7 +86,7 @@ class AddressBook:
         """
         Take the members' addresses from *charter*, the chain's record of its members.
 
-        A removed member keeps its address here, so that it can be told of its removal.
+        A removed member keeps its address here, so that it can be notified of its removal.
         """
         addresses = {
             server.uid: address_or_none(server.peer)
@@ -100,6 +100,7 @@ class AddressBook:
         }
         self._replicated |= changed
         self._update_resolver()
+        # A member has no incarnation id (birth) until it may vote.
         self._joining = {member.uid for member in charter.members if not member.birth}
         self._confirmed -= changed.keys()
         for uid in changed.keys() | self._joining:
@@ -157,7 +158,7 @@ class AddressBook:
 
     def accepts_known_source(self, envelope: Envelope, host: str, port: int | None) -> bool:
         """
-        Tell whether *host* and *port* are a known address of the sender of *envelope*.
+        Return whether *host* and *port* are a known address of the sender of *envelope*.
 
         A *port* of None matches any port. A matching address is remembered as the one in use.
         """
@@ -186,15 +187,15 @@ class AddressBook:
 
     def accepts_unknown_source(self, envelope: Envelope, host: str, port: int | None) -> bool:
         """
-        Tell whether a sender at an unknown address may have newer information than this server.
+        Return whether a sender at an unknown address may have newer information than this server.
 
         If so, remember the sender's address.
 
-        The sender must have a replicated log, and one of these must be true:
+        The sender must have a chain, and one of these must be true:
 
-        - This server has no log.
+        - This server has no chain.
         - This server knows no address for the sender's name.
-        - The sender has the same log as this server, and is further ahead in it.
+        - The sender has the same chain as this server, and is further ahead in it.
 
         *port* is None for most messages over TCP. Such a message is accepted only if the port is
         known from an earlier message of the same sender and host.
@@ -216,7 +217,7 @@ class AddressBook:
         return True
 
     def is_known_host(self, host: str) -> bool:
-        """Tell whether *host* is that of a peer, or of an unknown sender that answered a probe."""
+        """Return whether *host* belongs to a peer, or to an unknown sender that was verified."""
         verified = tuple(
             address
             for uid, address in self._unknown_peers.items()
@@ -231,7 +232,6 @@ class AddressBook:
 
         A server that was added and does not vote yet gets only the first of them.
         """
-        addresses = [
-            source[uid] for source in (self._replicated, self._configured) if uid in source
-        ]
+        sources = (self._replicated, self._configured)
+        addresses = [source[uid] for source in sources if uid in source]
         return addresses[:1] if uid in self._joining else addresses

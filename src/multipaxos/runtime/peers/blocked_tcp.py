@@ -1,7 +1,7 @@
 """
 Detects that a firewall blocks TCP connections to a peer, although it lets UDP datagrams through.
 
-Short messages such as heartbeats would reach that peer, but long ones never would. Every server
+Small messages such as heartbeats would reach that peer, but large ones never would. Every server
 would look healthy while writes wait for ever.
 
 To make the fault visible, all messages for such a peer are sent by TCP until a connection succeeds.
@@ -53,26 +53,28 @@ class BlockedTcpDetector:
         Called as ``on_change(peer, last_error)`` when TCP to a peer is found to be blocked, and as
         ``on_change(peer, None)`` when TCP works again.
         """
-        self._last_heard, self._now, self._retransmit_seconds = last_heard, now, retransmit_seconds
+        self._last_heard = last_heard
+        self._now = now
+        self._retransmit_seconds = retransmit_seconds
         self._failing_since: dict[str, float] = {}
         """For each peer that still sends datagrams, the time when connections began to fail."""
 
     def record_failure(self, peer: str, error: str) -> None:
-        """Note that an attempt to connect to *peer* has failed."""
-        now, since = self._now(), self._failing_since.get(peer, -inf)
-        if now - self._last_heard.get(peer, -inf) > SILENT_INTERVALS_MAX * self._retransmit_seconds:
+        """Record that an attempt to connect to *peer* has failed."""
+        now = self._now()
+        failing_seconds = now - self._failing_since.get(peer, -inf)
+        silent_seconds = now - self._last_heard.get(peer, -inf)
+        failing_seconds_min = FAILING_INTERVALS_MIN * self._retransmit_seconds
+        if silent_seconds > SILENT_INTERVALS_MAX * self._retransmit_seconds:
             self._failing_since.pop(peer, None)
-        elif now - since > FORGET_SECONDS:
+        elif failing_seconds > FORGET_SECONDS:
             self._failing_since[peer] = now
-        elif (
-            now - since >= FAILING_INTERVALS_MIN * self._retransmit_seconds
-            and peer not in self.peers
-        ):
+        elif failing_seconds >= failing_seconds_min and peer not in self.peers:
             self.peers.add(peer)
             self.on_change(peer, error)
 
     def record_success(self, peer: str) -> None:
-        """Note that an attempt to connect to *peer* has succeeded."""
+        """Record that an attempt to connect to *peer* has succeeded."""
         self._failing_since.pop(peer, None)
         if peer in self.peers:
             self.peers.remove(peer)

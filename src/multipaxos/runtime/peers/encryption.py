@@ -1,13 +1,13 @@
 """
-Encrypts and authenticates (*seals*) the messages between servers, with the cluster's key.
+Encrypts and authenticates the messages between servers, with the cluster's key.
 
-A sealed message is::
+An encrypted message ("sealed", in error messages) is::
 
-    MPX1 | name of the key, 4 bytes | nonce, 12 bytes | text, encrypted | tag, 16 bytes
+    MPX1 | key fingerprint, 4 bytes | nonce, 12 bytes | ciphertext | tag, 16 bytes
 
 The cipher's associated data consists of the cluster's name and the receiver's name. The receiver
-knows both before it decrypts, whereas the sender's name is inside the encrypted text. A message
-must thus be sealed separately for each receiver. That costs nothing extra, because each text is
+knows both before it decrypts, whereas the sender's name is inside the ciphertext. A message must
+thus be encrypted separately for each receiver. That costs nothing extra, because each message is
 already addressed to a single receiver.
 
 The cipher is AES-256-GCM-SIV (RFC 8452), so random nonces are safe for any number of messages. If a
@@ -26,32 +26,31 @@ from multipaxos.configuration.cluster_key import FINGERPRINT_BYTES, NO_KEY, Clus
 from multipaxos.runtime.peers.receiving import DropReason, MessageDroppedError
 
 ENCRYPTED_PREFIX = b"MPX1"
-"""The prefix of a sealed message. No JSON text starts with these bytes."""
+"""The prefix of an encrypted message. No JSON text starts with these bytes."""
 NONCE_BYTES = 12
 TAG_BYTES = 16
 _HEADER_BYTES = len(ENCRYPTED_PREFIX) + FINGERPRINT_BYTES
 _CIPHERTEXT_OFFSET = _HEADER_BYTES + NONCE_BYTES
 ENCRYPTION_OVERHEAD_BYTES = _CIPHERTEXT_OFFSET + TAG_BYTES
-"""The size overhead of a seal."""
 KEY_PROBE_BYTES_MAX = 65_507
 """
 The size, in bytes, of the largest message that is used to test whether a peer has a newer key.
 
-The test is made during key rotation: an extra copy of the message is sealed with each newer key.
+The test is made during key rotation: an extra copy of the message is encrypted with each newer key.
 """
 
 
 class PeerEncryption:
     """
-    Seals this server's outgoing messages, and decrypts and verifies its incoming ones.
+    Encrypts this server's outgoing messages, and decrypts and verifies its incoming messages.
 
     *uid* is the name of this server, and *cluster* is the name of its cluster.
 
-    During key rotation, servers get a new key at different times. So each message is sealed with
+    During key rotation, servers get a new key at different times. So each message is encrypted with
     the newest key that its receiver has been seen to use.
 
     To find out whether a peer has a newer key, this server sends it extra copies of one message,
-    one sealed with each newer key. That happens about once a second (once after each call of
+    one encrypted with each newer key. That happens about once a second (once after each call of
     :meth:`start_period`).
 
     - A peer that has such a key receives a duplicate, and uses that key for its replies.
@@ -61,7 +60,6 @@ class PeerEncryption:
     """
 
     def __init__(self, cluster: str, uid: str, keys: ClusterKeys = NO_KEY) -> None:
-        """Begin with *keys*."""
         self._cluster = cluster
         self._local_associated_data = self._associated_data(uid)
         self._peer_keys: dict[str, ClusterKey | None] = {}
@@ -72,13 +70,10 @@ class PeerEncryption:
         """
         The peers that we have tested for a newer key since the last call of :meth:`start_period`.
 
-        The test is to send an extra copy of a message, sealed with the newer key.
+        The test is to send an extra copy of a message, encrypted with the newer key.
         """
         self.retired_secrets: tuple[bytes, ...] = ()
-        """
-        The secrets of earlier keys. They are used only to sign notices to removed servers: see
-        ``bulletins``.
-        """
+        """The secrets of earlier keys, used only for signing; see :mod:`.removal_notices`."""
         self.set_keys(keys)
 
     def set_keys(self, keys: ClusterKeys) -> None:
@@ -86,14 +81,14 @@ class PeerEncryption:
         self._ciphers = _make_ciphers(keys)
         self.keys = keys
         self.overhead_bytes = 0 if keys == NO_KEY else ENCRYPTION_OVERHEAD_BYTES
-        """How much longer a seal makes a message; 0 if there is no key."""
+        """The bytes that encryption adds to a message; 0 if there is no key."""
 
     def start_period(self) -> None:
         """
         Update which key is used for each peer. This is called about once a second.
 
         A peer may have gone back to an older key. If it has used no newer one since the previous
-        call, messages to it are sealed with the older key again. After this call, each peer may
+        call, messages to it are encrypted with the older key again. After this call, each peer may
         also be tested once more for whether it has a newer key.
         """
         self._peer_keys |= self._peer_keys_this_period
@@ -102,9 +97,9 @@ class PeerEncryption:
 
     def encrypt(self, plaintext: bytes, receiver: str) -> list[bytes]:
         """
-        Seal *plaintext* for *receiver*, and return the sealed messages to send: usually just one.
+        Encrypt *plaintext* for *receiver*, and return the messages to send: usually just one.
 
-        During key rotation, the list may hold extra copies of a short text. They are sealed with
+        During key rotation, the list may hold extra copies of a small message, encrypted with
         newer keys, to find out whether the receiver has those keys yet.
         """
         keys = self.keys
@@ -126,25 +121,25 @@ class PeerEncryption:
 
     def decrypt(self, message: bytes) -> tuple[bytes, ClusterKey | None]:
         """
-        Decrypt *message*; return its text and the key that sealed it (None if it was not sealed).
+        Decrypt *message*; return its plaintext and its key (None if it was not encrypted).
 
-        Raises RefusedError if the seal is invalid, or if a seal is required and there is none.
+        Raises MessageDroppedError if decryption fails, or if the message lacks required encryption.
         """
         if not message.startswith(ENCRYPTED_PREFIX):
             if self.keys[0] is None:
                 return message, None
             raise MessageDroppedError(DropReason.UNENCRYPTED, "a message without a seal")
-        key_name = message[len(ENCRYPTED_PREFIX) : _HEADER_BYTES]
-        if key_name not in self._ciphers:
-            reason = f"a message sealed with key {key_name.hex()}, which this server does not have"
+        fingerprint = message[len(ENCRYPTED_PREFIX) : _HEADER_BYTES]
+        if fingerprint not in self._ciphers:
+            reason = (
+                f"a message sealed with key {fingerprint.hex()}, which this server does not have"
+            )
             raise MessageDroppedError(DropReason.UNKNOWN_KEY, reason)
         from cryptography.exceptions import InvalidTag  # noqa: PLC0415 - slow import
 
-        key, cipher = self._ciphers[key_name]
-        nonce, ciphertext = (
-            message[_HEADER_BYTES:_CIPHERTEXT_OFFSET],
-            memoryview(message)[_CIPHERTEXT_OFFSET:],
-        )
+        key, cipher = self._ciphers[fingerprint]
+        nonce = message[_HEADER_BYTES:_CIPHERTEXT_OFFSET]
+        ciphertext = memoryview(message)[_CIPHERTEXT_OFFSET:]
         try:
             return cipher.decrypt(nonce, ciphertext, self._local_associated_data), key
         except (InvalidTag, ValueError):  # ValueError: the nonce is truncated.
@@ -154,30 +149,29 @@ class PeerEncryption:
             raise MessageDroppedError(DropReason.DECRYPTION_FAILED, reason) from None
 
     def record_peer_key(self, sender: str, key: ClusterKey | None) -> None:
-        """Note that *sender* has used *key*."""
+        """Record that *sender* has used *key*."""
         if len(self.keys) > 1:
+            index = self._key_index(key)
             for peer_keys in (self._peer_keys, self._peer_keys_this_period):
-                if sender not in peer_keys or self._key_index(peer_keys[sender]) < self._key_index(
-                    key
-                ):
+                if sender not in peer_keys or self._key_index(peer_keys[sender]) < index:
                     peer_keys[sender] = key
 
     def _key_index(self, key: ClusterKey | None) -> int:
         return self.keys.index(key) if key in self.keys else 0
 
     def _encrypt_with_key(self, plaintext: bytes, receiver: str, key: ClusterKey) -> bytes:
-        key_name, nonce = bytes.fromhex(key.fingerprint), os.urandom(NONCE_BYTES)
-        ciphertext: bytes = self._ciphers[key_name][1].encrypt(
-            nonce, plaintext, self._associated_data(receiver)
-        )
-        return b"".join((ENCRYPTED_PREFIX, key_name, nonce, ciphertext))
+        fingerprint = bytes.fromhex(key.fingerprint)
+        nonce = os.urandom(NONCE_BYTES)
+        _, cipher = self._ciphers[fingerprint]
+        ciphertext: bytes = cipher.encrypt(nonce, plaintext, self._associated_data(receiver))
+        return b"".join((ENCRYPTED_PREFIX, fingerprint, nonce, ciphertext))
 
     def _associated_data(self, receiver: str) -> bytes:
         return f"{self._cluster}/{receiver}".encode()
 
 
 def _make_ciphers(keys: ClusterKeys) -> dict[bytes, tuple[ClusterKey, Any]]:
-    """Map the name of each key, as bytes, to that key and its cipher."""
+    """Map the fingerprint of each key, as bytes, to that key and its cipher."""
     if keys == NO_KEY:
         return {}
     from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415 - slow import

@@ -65,7 +65,7 @@ def parse_faults(line: str | bytes, servers: Collection[str]) -> NetworkFaults:
 
 
 def faults_from_json(decoded: Any, servers: Collection[str]) -> NetworkFaults:
-    """Convert *decoded*, a decoded JSON object, to faults. Raises FaultLineError if it is invalid."""
+    """Convert a *decoded* JSON object to faults. Raises FaultLineError if it is invalid."""
     if not (isinstance(decoded, dict) and decoded.keys() <= FIELDS):
         raise FaultLineError(f"the object may only have {', '.join(sorted(FIELDS))}")
     return NetworkFaults(

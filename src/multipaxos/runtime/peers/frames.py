@@ -19,7 +19,7 @@ UNFRAGMENTED_BYTES = 1232
 
 ACK_BYTE = b"\x06"
 """
-The only byte that a receiver sends on a connection, while messages arrive from a peer's host.
+The byte that a receiver periodically sends back while a known peer's messages arrive.
 
 An open connection proves nothing, because a firewall or a proxy may pass only the handshake.
 """
@@ -52,12 +52,11 @@ class FrameReader:
     """
 
     def __init__(self) -> None:
-        """Start with an empty buffer."""
         self._buffer = bytearray()
         """The bytes that have been received and not consumed yet."""
         self._large_buffer = BytesIO()
         """
-        The part of a long message that has arrived so far.
+        The part of a large message that has arrived so far.
 
         It has a buffer of its own, so that the complete message can be returned without copying it.
         """
@@ -70,7 +69,10 @@ class FrameReader:
     @property
     def announced_bytes(self) -> int:
         """The length of the next message; 0 until that is known."""
-        return _LENGTH.unpack_from(self._buffer)[0] if len(self._buffer) >= _LENGTH.size else 0
+        if len(self._buffer) < _LENGTH.size:
+            return 0
+        length: int = _LENGTH.unpack_from(self._buffer)[0]
+        return length
 
     def feed(self, received: bytes) -> None:
         """Add the bytes that were *received*."""
@@ -99,11 +101,13 @@ class FrameReader:
         return message
 
     def _next_large_message(self, length: int) -> bytes | None:
-        body_range = slice(_LENGTH.size, _LENGTH.size + length - self._large_buffer.tell())
+        missing_bytes = length - self._large_buffer.tell()
+        body_range = slice(_LENGTH.size, _LENGTH.size + missing_bytes)
         self._large_buffer.write(self._buffer[body_range])
         del self._buffer[body_range]
         if self._large_buffer.tell() < length:
             return None
         del self._buffer[: _LENGTH.size]
-        message, self._large_buffer = self._large_buffer.getvalue(), BytesIO()
+        message = self._large_buffer.getvalue()
+        self._large_buffer = BytesIO()
         return message

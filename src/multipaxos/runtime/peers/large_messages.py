@@ -1,4 +1,4 @@
-"""Encodes and decodes long messages in a thread, and estimates how long they keep peers busy."""
+"""Encodes and decodes large messages in a thread, and estimates how long they keep peers busy."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -19,12 +19,10 @@ BYTES_PER_SECOND = 8 * 2**20
 """A low estimate of how fast a server decodes, saves and applies a message."""
 ARGUMENT_COST_BYTES = 64
 """The cost of processing one argument of a command, expressed as an equivalent number of bytes."""
-ANNOUNCE_INTERVAL_SECONDS, GRACE_SECONDS = 0.25, 2.0
-"""
-While a long message is being encoded, its receiver is told so every ANNOUNCE_SECONDS.
-
-After each announcement, the receiver tolerates silence for ANNOUNCED_SECONDS.
-"""
+ANNOUNCE_INTERVAL_SECONDS = 0.25
+"""How often a receiver is notified that a large message is still being encoded for it."""
+GRACE_SECONDS = 2.0
+"""How long a receiver tolerates silence after a large message was announced."""
 PENDING_BYTES_MAX = 256 * 2**20
 """The most bytes of messages that may wait to be encoded or decoded. Further ones are dropped."""
 
@@ -33,48 +31,50 @@ def processing_cost(payload: bytes) -> int:
     """
     Estimate the cost of processing the message *payload*, expressed as a number of bytes.
 
-    The cost is the message's length. If that length exceeds BATCH_BYTES, WORD_BYTES is added for
-    each command argument in the message.
+    The cost is the message's length. If that length exceeds BATCH_BYTES_MAX, ARGUMENT_COST_BYTES is
+    added for each command argument in the message.
     """
-    return len(payload) + (
-        ARGUMENT_COST_BYTES * count_arguments(payload) if len(payload) > BATCH_BYTES_MAX else 0
-    )
+    if len(payload) > BATCH_BYTES_MAX:
+        return len(payload) + ARGUMENT_COST_BYTES * count_arguments(payload)
+    return len(payload)
 
 
 def is_large(payload: bytes) -> bool:
-    """Tell whether processing the message *payload* would block the event loop for too long."""
+    """Return whether processing the message *payload* would block the event loop for too long."""
     return len(payload) > LARGE_MESSAGE_BYTES or processing_cost(payload) > LARGE_MESSAGE_BYTES
 
 
 class LargeMessageAnnouncer:
     """
-    Tells peers of the long messages that are being encoded for them.
+    Notifies peers of the large messages that are being encoded for them.
 
-    While the cluster's leader encodes and saves a long log entry, it sends no heartbeat. Without an
-    announcement, its peers would take it for dead.
+    While the master encodes and saves a large link, it sends no heartbeat. Without an announcement,
+    its peers would assume that it has failed.
     """
 
     def __init__(self, clock: Scheduler, send: Callable[[Envelope], None]) -> None:
-        """Send the announcements through *send*."""
         self.pending: list[Envelope] = []
         """The envelopes that are being encoded."""
-        self._clock, self._send, self._timer = clock, send, Timeout()
+        self._clock = clock
+        self._send = send
+        self._timer = Timeout()
 
     def add(self, envelope: Envelope) -> None:
         """
-        Tell the receiver of *envelope* that a long message is on its way.
+        Notify the receiver of *envelope* that a large message is on its way.
 
-        The announcement is repeated until the caller removes *envelope* from ``self.coming``.
+        The announcement is repeated until the caller removes *envelope* from :attr:`pending`.
         """
         self.pending.append(envelope)
         self._announce()
 
     def close(self) -> None:
-        """Announce nothing more."""
+        """Stop announcing."""
         self._timer.cancel()
 
     def _announce(self) -> None:
-        for envelope in {pending.receiver: pending for pending in self.pending}.values():
+        latest_by_receiver = {envelope.receiver: envelope for envelope in self.pending}
+        for envelope in latest_by_receiver.values():
             self._send(replace(envelope, message=LongMessageComing()))
         if self.pending:
             self._timer.set(self._clock, ANNOUNCE_INTERVAL_SECONDS, self._announce)
@@ -82,18 +82,17 @@ class LargeMessageAnnouncer:
 
 class LargeMessages:
     """
-    Encodes and decodes long messages, and estimates how long they keep the peers busy.
+    Encodes and decodes large messages, and estimates how long they keep the peers busy.
 
-    A long message occupies its sender and its receivers for longer than the protocol's timeouts. So
-    the protocol extends its timeouts by the estimate. Otherwise it would keep repeating the message
-    or starting elections, which only adds to the work.
+    A large message occupies its sender and its receivers for longer than the protocol's timeouts.
+    So the protocol extends its timeouts by the estimate. Otherwise it would keep repeating the
+    message or starting elections, which only adds to the work.
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
-        """Use the function *now* as the clock."""
         self._now = now
         self._busy_until = 0.0
-        """The estimated time at which the peers will have processed all known long messages."""
+        """The estimated time at which the peers will have processed all known large messages."""
         self._conversions: TimeSlicer | None = None
         self._pending_bytes = 0
         """The total size of the messages whose encoding or decoding has not finished yet."""
@@ -102,14 +101,16 @@ class LargeMessages:
         """
         Start accepting messages to encode or decode.
 
-        They are processed one at a time. That keeps them in order. It also means that a log entry
-        is encoded only once, even if it goes to several peers.
+        They are processed one at a time. That keeps them in order. It also means that a link is
+        encoded only once, even if it goes to several peers.
         """
         self._conversions = TimeSlicer(clock, jobs_max=1)
 
     def close(self) -> None:
         """Drop the messages that are waiting to be encoded or decoded, and accept no more."""
-        conversions, self._conversions, self._pending_bytes = self._conversions, None, 0
+        conversions = self._conversions
+        self._conversions = None
+        self._pending_bytes = 0
         if conversions is not None:
             conversions.cancel_all()
 
@@ -137,19 +138,17 @@ class LargeMessages:
         return True
 
     def record_in_transit(self, size: int) -> None:
-        """Record that a message of *size* bytes is in transit. A short one is ignored."""
+        """Record that a message of *size* bytes is in transit. Ignore small messages."""
         if size > LARGE_MESSAGE_BYTES:
             self._busy_until = max(self._busy_until, self._now() + size / BYTES_PER_SECOND)
 
     def record_announcement(self) -> None:
-        """Record that a peer has announced a long message."""
+        """Record that a peer has announced a large message."""
         self._busy_until = max(self._busy_until, self._now() + GRACE_SECONDS)
 
     def busy_seconds(self) -> float:
         """Return how much longer the peers may be busy; zero or less if they are not."""
         seconds_left = self._busy_until - self._now()
-        return (
-            max(seconds_left, LARGE_MESSAGE_BYTES / BYTES_PER_SECOND)
-            if self._pending_bytes
-            else seconds_left
-        )
+        if self._pending_bytes:
+            return max(seconds_left, LARGE_MESSAGE_BYTES / BYTES_PER_SECOND)
+        return seconds_left

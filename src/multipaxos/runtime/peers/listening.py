@@ -30,4 +30,6 @@ def listen_tcp(reactor: Reactor, address: Address, factory: Any, keepalive: Keep
 def describe_listen_error(error: OSError | CannotListenError) -> str:
     """Return the operating system's reason why listening failed."""
     cause = error.socketError if isinstance(error, CannotListenError) else error
-    return (cause.strerror if isinstance(cause, OSError) else None) or str(cause)
+    if isinstance(cause, OSError) and cause.strerror:
+        return cause.strerror
+    return str(cause)

@@ -75,7 +75,7 @@ The size of the buffer into which one datagram is read, in bytes.
 It exceeds the size of any valid datagram, so an oversized one is detected instead of truncated.
 """
 READ_BATCH_MAX = 64
-"""The limit on datagrams read per reactor turn, so that other sockets are not starved."""
+"""The limit on datagrams read per event loop iteration, so that other sockets are not starved."""
 
 _QUEUE_FULL_REASON = "a long message was dropped, because too many others wait here"
 _FORWARD_PREFIX = b'{"type":"forward"'
@@ -105,8 +105,8 @@ class PeerMessenger:
     If *tcp_only* is true, no datagrams are sent. They are still accepted, so the servers need not
     agree on this setting.
 
-    Long messages are encoded, encrypted, decrypted and decoded in a thread, so shorter messages may
-    overtake them.
+    Large messages are encoded, encrypted, decrypted and decoded in a thread, so smaller messages
+    may overtake them.
 
     Several checks keep out stray messages:
 
@@ -116,10 +116,10 @@ class PeerMessenger:
     - ``address_book`` must accept its source address.
 
     Two callbacks help to check a sender at an unknown address. *position* returns how far this
-    server is in the replicated log, and *send_probe* sends that sender a WhereAreYou probe.
+    server is in the chain, and *send_probe* sends that sender a WhereAreYou probe.
 
-    If the cluster has a key, authenticated encryption (``seals``) keeps out attackers: a message
-    that fails authentication is not even parsed.
+    If the cluster has a key, authenticated encryption keeps out attackers: a message that fails
+    authentication is not even parsed.
 
     A refused message never raises an error or stops the server. *on_refused* is called with the
     reason and the address.
@@ -161,28 +161,28 @@ class PeerMessenger:
             self.last_heard, now, config.settings.retransmit_seconds
         )
         self.on_large_message: Callable[[], None] = lambda: None
-        """Called just before a long message is encoded, and just before one is delivered."""
+        """Called just before a large message is encoded, and just before one is delivered."""
         self._announcer: LargeMessageAnnouncer | None = None
         self.accepts_large_request: Callable[[int], bool] = lambda _: True
         """
-        A callback that decides whether to accept a long client request that a peer has forwarded.
+        A callback that decides whether to accept a large client request that a peer has forwarded.
 
         It gets the request's size. If it returns False, the request is dropped without being
         decoded.
         """
         self.preprocess: Callable[[Envelope], None] = lambda _: None
         """
-        Called with each long message right after decoding, still in the background thread. It can
+        Called with each large message right after decoding, still in the background thread. It can
         do slow work there that would otherwise block the event loop.
         """
         self.probing_peers = ProbingPeers(now, position)
         self.on_removal_notice: Callable[[RemovalNotice, str], None] = lambda *_: None
-        """Called with each bulletin (such as "this server was removed") and its source address."""
+        """Called with each verified removal notice and its source address."""
         self.on_datagram_refused: Callable[[DropReason, SocketAddress], None] = lambda *_: None
         """
         Called with the reason and the source when a datagram is refused.
 
-        It is not called for malformed datagrams, for bulletins, or for messages over TCP.
+        It is not called for malformed datagrams, for removal notices, or for messages over TCP.
         """
         self.refused: Counter[DropReason] = Counter()
         """How many messages were refused or could not be sent, by reason."""
@@ -240,6 +240,7 @@ class PeerMessenger:
             type(envelope.message) in _PROBE_TYPES
             or receiver not in self._probes.peers_with_save_counts
         ):
+            # This also strips the save count (for rollback detection), which old releases reject.
             envelope = self._probes.add_nonce(envelope)
         try:
             payload = self._encoder.encode(envelope, fail_if_slow=True)
@@ -279,7 +280,8 @@ class PeerMessenger:
         if announcer is None or envelope in announcer.pending:
             return
         # Give the thread a copy of the encryption keys, because they may change while it runs.
-        receiver, encryption = envelope.receiver, copy(self.encryption)
+        receiver = envelope.receiver
+        encryption = copy(self.encryption)
 
         def convert() -> tuple[bytes, list[bytes], int]:
             payload = encoded or Encoder().encode(envelope)
@@ -296,9 +298,8 @@ class PeerMessenger:
                 self._route(payload, envelope, encrypted)
 
         self.on_large_message()
-        if self.large_messages.convert_in_thread(
-            len(encoded) or LARGE_MESSAGE_BYTES, convert, send
-        ):
+        size = len(encoded) or LARGE_MESSAGE_BYTES
+        if self.large_messages.convert_in_thread(size, convert, send):
             announcer.add(envelope)
         else:
             self.report_drop(DropReason.QUEUE_FULL, _QUEUE_FULL_REASON, receiver)
@@ -317,9 +318,8 @@ class PeerMessenger:
             reason = f"cannot reach {receiver}: {self.address_book.why_unreachable(receiver)}"
             self.report_drop(DropReason.UNREACHABLE, reason, receiver)
         elif fits_datagram and receiver not in self.blocked_tcp.peers:
-            if size > UNFRAGMENTED_BYTES and self._stream_sender.try_send(
-                payload, receiver, addresses
-            ):
+            would_fragment = size > UNFRAGMENTED_BYTES
+            if would_fragment and self._stream_sender.try_send(payload, receiver, addresses):
                 return
             for datagram in self.encryption.encrypt(payload, receiver):
                 for address in addresses:
@@ -372,7 +372,8 @@ class PeerMessenger:
             cost = processing_cost(payload)
             if payload.startswith(_FORWARD_PREFIX) and not self.accepts_large_request(cost):
                 raise MessageDroppedError(DropReason.QUEUE_FULL, _QUEUE_FULL_REASON)
-            self.preprocess(envelope := decode_envelope(payload, self._custom_messages))
+            envelope = decode_envelope(payload, self._custom_messages)
+            self.preprocess(envelope)
             return envelope, key, cost
 
         def deliver(converted: Callable[[], tuple[Envelope, ClusterKey | None, int]]) -> None:
@@ -406,9 +407,10 @@ class PeerMessenger:
         self.refused[drop_reason] += 1
         if drop_reason is DropReason.WRONG_ADDRESS:
             self.address_book.resolver.refresh_soon()
-        formatted_address = (
-            address if isinstance(address, str) else str(Address(host=address[0], port=address[1]))
-        )
+        if isinstance(address, str):
+            formatted_address = address
+        else:
+            formatted_address = str(Address(host=address[0], port=address[1]))
         self.last_refused_address[drop_reason] = formatted_address
         self._on_refused(reason, formatted_address)
 
@@ -418,17 +420,17 @@ class PeerMessenger:
         """
         Decrypt, decode and check *message*; return a list that holds its envelope.
 
-        The list is empty for a notice that the Paxos code need not see. It is also empty for a long
-        message, which is decoded in a thread and delivered later.
+        The list is empty for a notice that the Paxos code need not see. It is also empty for a
+        large message, which is decoded in a thread and delivered later.
 
-        Raises RefusedError or MalformedDatagramError if the message must be dropped.
+        Raises MessageDroppedError or MalformedDatagramError if the message must be dropped.
         """
         if len(message) > DATAGRAM_BYTES_MAX and not via_tcp:
             raise MalformedDatagramError(f"{len(message)} bytes, more than {DATAGRAM_BYTES_MAX}")
-        payload, key = message, None
-        if (self.encryption.overhead_bytes or payload.startswith(ENCRYPTED_PREFIX)) and len(
-            payload
-        ) <= LARGE_MESSAGE_BYTES:
+        payload = message
+        key = None
+        needs_decryption = self.encryption.overhead_bytes or payload.startswith(ENCRYPTED_PREFIX)
+        if needs_decryption and len(payload) <= LARGE_MESSAGE_BYTES:
             payload, key = self.encryption.decrypt(message)
         if via_tcp and is_large(payload):
             self._receive_large(message, source)
@@ -440,14 +442,15 @@ class PeerMessenger:
         self, envelope: Envelope, key: ClusterKey | None, source: SocketAddress, *, via_tcp: bool
     ) -> list[Envelope]:
         """
-        Check the incoming *envelope*, and raise RefusedError if it must be dropped.
+        Check the incoming *envelope*, and raise MessageDroppedError if it must be dropped.
 
         *key* is the key with which it was encrypted, if any.
 
         Return a list of the envelopes to deliver to the Paxos code. The list holds this envelope,
         unless its message is a notice that has been fully handled here.
         """
-        sender, message_type = envelope.sender, type(envelope.message)
+        sender = envelope.sender
+        message_type = type(envelope.message)
         if envelope.cluster != self._cluster:
             reason = f"a message from another cluster, {envelope.cluster}"
             raise MessageDroppedError(DropReason.OTHER_CLUSTER, reason)
@@ -458,20 +461,19 @@ class PeerMessenger:
             self.probing_peers.record_probe(envelope, source[0])
         if via_tcp or self.address_book.cached_addresses.get(sender) != source[:2]:
             self._check_source(envelope, source, via_tcp=via_tcp)
-        if (
-            message_type in _CLAIMED_SENDER
-            and (claimed_sender := _CLAIMED_SENDER[message_type](envelope.message)) != sender
-        ):
-            raise MessageDroppedError(
-                DropReason.SENDER_MISMATCH, f"{sender} claims to be {claimed_sender}"
-            )
+        if message_type in _CLAIMED_SENDER:
+            claimed_sender = _CLAIMED_SENDER[message_type](envelope.message)
+            if claimed_sender != sender:
+                reason = f"{sender} claims to be {claimed_sender}"
+                raise MessageDroppedError(DropReason.SENDER_MISMATCH, reason)
         if self.encryption.overhead_bytes:
             self.encryption.record_peer_key(sender, key)
         if message_type is LongMessageComing:
             self.large_messages.record_announcement()
             return []
         if message_type in _PEER_STATUS_TYPES or sender not in self.last_heard:
-            self._on_peer_status(envelope := self._strip_nonce(envelope))
+            envelope = self._strip_nonce(envelope)
+            self._on_peer_status(envelope)
         self.last_heard[sender] = self._now()
         return [] if message_type in _NOTICE_TYPES else [envelope]
 
@@ -483,19 +485,19 @@ class PeerMessenger:
         return stripped
 
     def _check_source(self, envelope: Envelope, source: SocketAddress, *, via_tcp: bool) -> None:
-        """Raise RefusedError unless the sender of *envelope* may send from *source*."""
-        address_book, sender = self.address_book, envelope.sender
-        host, port = source[0], advertised_port(envelope) if via_tcp else source[1]
-        if (
-            address_book.accepts_known_source(envelope, host, port)
-            or (
-                address_book.accepts_unknown_source(envelope, host, port)
-                and self._verify_unknown_peer(envelope)
-            )
-            # Over TCP, a known host is enough: if a peer is behind a TCP proxy, the port that it
-            # reports differs from the port that we know.
-            or (via_tcp and address_book.accepts_known_source(envelope, host, None))
-        ):
+        """Raise MessageDroppedError unless the sender of *envelope* may send from *source*."""
+        address_book = self.address_book
+        sender = envelope.sender
+        host = source[0]
+        port = advertised_port(envelope) if via_tcp else source[1]
+        if address_book.accepts_known_source(envelope, host, port):
+            return
+        may_be_new_peer = address_book.accepts_unknown_source(envelope, host, port)
+        if may_be_new_peer and self._verify_unknown_peer(envelope):
+            return
+        # Over TCP, a known host is enough: if a peer is behind a TCP proxy, the port that it
+        # reports differs from the port that we know.
+        if via_tcp and address_book.accepts_known_source(envelope, host, None):
             return
         address = address_book.address_of(sender)
         if address is None:
@@ -506,13 +508,14 @@ class PeerMessenger:
 
     def _verify_unknown_peer(self, envelope: Envelope) -> bool:
         """
-        Tell whether to accept a message from a sender at an unknown address.
+        Return whether to accept a message from a sender at an unknown address.
 
         The sender must first answer a WhereAreYou probe from this server. Until it has answered,
         all its messages except probes are refused. This keeps stray datagrams from changing this
         server's state.
         """
-        address_book, uid = self.address_book, envelope.sender
+        address_book = self.address_book
+        uid = envelope.sender
         address_book.resolver.refresh_soon()
         if isinstance(envelope.message, IAmAt) and self._probes.strip_nonce(envelope) is not None:
             address_book.verified_unknown_peers.add(uid)
@@ -523,7 +526,7 @@ class PeerMessenger:
 
 
 class UdpPort:
-    """A server's UDP socket. Incoming datagrams are passed to ``arrivals.receive``."""
+    """A server's UDP socket. Incoming datagrams are passed to *message_receiver*."""
 
     def __init__(self, message_receiver: MessageReceiver) -> None:
         self._message_receiver = message_receiver
@@ -543,7 +546,9 @@ class UdpPort:
 
     def close(self) -> None:
         """Stop receiving and sending."""
-        port, self._port, self._socket = self._port, None, None
+        port = self._port
+        self._port = None
+        self._socket = None
         if port is not None:
             port.stopListening()
 

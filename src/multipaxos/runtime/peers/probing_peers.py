@@ -1,7 +1,8 @@
 """
-Tracks the *callers*: servers that have recently sent this server a WhereAreYou message.
+Tracks the servers that have recently sent this server a WhereAreYou probe.
 
-Every running server regularly sends that probe to all the servers that it knows.
+Every running server regularly probes all the servers that it knows. The health checks use this list
+to find running servers that are not members, or that have a different chain.
 """
 
 from collections.abc import Callable
@@ -11,9 +12,9 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.runtime.peers.address_book import PeerPosition
 
 PROBING_PEERS_MAX = 64
-"""The most callers that are kept, so that stray traffic cannot fill the memory."""
+"""The maximum number of tracked peers, so that stray traffic cannot fill the memory."""
 EXPIRY_SECONDS = 10.0
-"""A caller is forgotten after this long without a probe. That is several probe intervals."""
+"""A peer is forgotten after this long without a probe. That is several probe intervals."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,9 +25,9 @@ class ProbingPeer:
     host: str
     chain_id: str
     local_chain_id: str
-    """The id of the log that the receiving server had when the caller's latest probe arrived."""
+    """This server's chain id when the peer's latest probe arrived."""
     first_probe_at: float
-    """When the caller's first probe arrived, by the receiving server's clock."""
+    """When the peer's first probe arrived, by this server's clock."""
     last_probe_at: float
 
 
@@ -38,31 +39,29 @@ class ProbingPeers:
     """
 
     def __init__(self, now: Callable[[], float], position: Callable[[], PeerPosition]) -> None:
-        """
-        Start without any callers.
-
-        *now* returns the current time. *position* returns a pair whose first item is the id of
-        this server's replicated log.
-        """
-        self._now, self._position = now, position
+        """*position* returns this server's chain id and current link number."""
+        self._now = now
+        self._position = position
         self._peers: dict[tuple[str, str], ProbingPeer] = {}
 
     def record_probe(self, envelope: Envelope, host: str) -> None:
         """Record that the probe in *envelope* has arrived from *host*."""
-        now, key = self._now(), (envelope.sender, host)
+        now = self._now()
+        key = (envelope.sender, host)
         self._peers = {(peer.uid, peer.host): peer for peer in self.recent()}
         previous = self._peers.get(key)
         if previous or len(self._peers) < PROBING_PEERS_MAX:
+            local_chain_id, _ = self._position()
             self._peers[key] = ProbingPeer(
                 uid=envelope.sender,
                 host=host,
                 chain_id=envelope.chain_id,
-                local_chain_id=self._position()[0],
+                local_chain_id=local_chain_id,
                 first_probe_at=previous.first_probe_at if previous else now,
                 last_probe_at=now,
             )
 
     def recent(self) -> list[ProbingPeer]:
-        """Return the callers that were heard within the last SILENCE_SECONDS."""
+        """Return the peers that have probed this server within the last EXPIRY_SECONDS."""
         cutoff = self._now() - EXPIRY_SECONDS
         return [peer for peer in self._peers.values() if peer.last_probe_at >= cutoff]

@@ -19,7 +19,7 @@ IncomingMessage: TypeAlias = tuple[bytes, SocketAddress]
 
 
 class DropReason(StrEnum):
-    """Why a message, or a connection for messages, was dropped."""
+    """Why a message or a connection was dropped. The values are labels in status reports."""
 
     UNENCRYPTED = "unsealed"
     UNKNOWN_KEY = "unknown key"

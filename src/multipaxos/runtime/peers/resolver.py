@@ -27,9 +27,8 @@ def look_up(address: Address, family: int) -> tuple[SocketAddress, ...]:
     """
     result = socket.getaddrinfo(address.host, address.port, family, socket.SOCK_DGRAM)
     result = sorted(result, key=lambda entry: entry[0] != socket.AF_INET)
-    return tuple(
-        dict.fromkeys((str(socket_address[0]), address.port) for *_, socket_address in result)
-    )
+    addresses = [(str(socket_address[0]), address.port) for *_, socket_address in result]
+    return tuple(dict.fromkeys(addresses))
 
 
 def look_up_listen_address(address: Address) -> tuple[int, SocketAddress]:
@@ -53,7 +52,8 @@ class Resolver:
     :meth:`refresh_soon`. A failed lookup keeps the previous results.
     """
 
-    look_up, run_in_thread = staticmethod(look_up), staticmethod(run_in_thread)
+    look_up = staticmethod(look_up)
+    run_in_thread = staticmethod(run_in_thread)
 
     def __init__(self, on_change: Callable[[], None]) -> None:
         self._on_change = on_change
@@ -80,12 +80,14 @@ class Resolver:
             self.start(*self._reactor_and_family)
 
     def resolves_to(self, address: Address, host: str, port: int | None) -> bool:
-        """Tell whether *address* resolves to *host* and *port*. A *port* of None matches any."""
+        """Return whether *address* resolves to *host* and *port*. A *port* of None matches any."""
         resolved = self.resolved[address]
-        return host in dict(resolved) if port is None else (host, port) in resolved
+        if port is None:
+            return host in dict(resolved)
+        return (host, port) in resolved
 
     def has_failed(self, address: Address) -> bool:
-        """Tell whether a lookup of *address* has ever failed."""
+        """Return whether a lookup of *address* has ever failed."""
         return address in self._errors
 
     def why_unresolved(self, address: Address) -> str:
@@ -94,7 +96,8 @@ class Resolver:
 
     def start(self, reactor: Reactor, family: int) -> None:
         """Resolve the host names for the address *family*, and keep refreshing the results."""
-        self._reactor_and_family, self._looked_up_at = (reactor, family), reactor.seconds()
+        self._reactor_and_family = (reactor, family)
+        self._looked_up_at = reactor.seconds()
         for name in self._host_names - self._in_flight:
             self._in_flight.add(name)
             self.run_in_thread(partial(self._resolve_blocking, name, family, reactor))

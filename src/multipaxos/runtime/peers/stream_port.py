@@ -27,10 +27,10 @@ server's knowledge.
 SILENCE_SECONDS_MAX = 300.0
 """The idle timeout of a connection."""
 ACK_INTERVAL_SECONDS = 0.5
-"""The shortest interval between two confirmations on a connection."""
+"""The minimum interval between two ACK bytes, which show the sender that its messages arrive."""
 
 READ_BYTES = 2 * 2**20
-"""How much of a long message is read at a time. Twisted's default of 64 KiB is too slow."""
+"""How much of a large message is read at a time. Twisted's default of 64 KiB is too slow."""
 
 
 class StreamPort(Factory):
@@ -38,13 +38,12 @@ class StreamPort(Factory):
     Accepts connections on which peers send to this server.
 
     The number of connections is limited, because each one may buffer a partial message. Unknown
-    hosts may open only a few connections, and may send only short messages.
+    hosts may open only a few connections, and may send only small messages.
     """
 
     noisy = False
 
     def __init__(self, message_receiver: MessageReceiver) -> None:
-        """Pass incoming messages to *message_receiver*."""
         self.message_receiver = message_receiver
         self.connections: set[StreamConnection] = set()
         self.listener: Any = None
@@ -52,14 +51,15 @@ class StreamPort(Factory):
         self._reactor: Reactor | None = None
 
     def listen(self, reactor: Reactor, local_address: SocketAddress) -> None:
-        """Start listening on the address *local_address*. Raises OSError or CannotListenError on failure."""
+        """Start listening on *local_address*, or raise OSError or CannotListenError."""
         host, port = local_address
         self._reactor = reactor
         self.listener = reactor.listenTCP(port, self, interface=host)
 
     def close(self) -> None:
         """Stop listening, and close all connections."""
-        port, self.listener = self.listener, None
+        port = self.listener
+        self.listener = None
         if port is not None:
             port.stopListening()
         for connection in tuple(self.connections):
@@ -89,7 +89,6 @@ class StreamConnection(Protocol):
     """One connection from a peer."""
 
     def __init__(self, port: StreamPort, source: SocketAddress, reactor: Reactor) -> None:
-        """Create a connection from *source* to *port*, not yet connected."""
         self._stream_port = port
         self._source = source
         self._reactor = reactor
@@ -130,11 +129,8 @@ class StreamConnection(Protocol):
             )
             self.abort()
         else:
-            if (
-                messages
-                and self._last_received_at >= self._next_ack_at
-                and not self.is_unknown_host
-            ):
+            is_ack_due = self._last_received_at >= self._next_ack_at
+            if messages and is_ack_due and not self.is_unknown_host:
                 self._next_ack_at = self._last_received_at + ACK_INTERVAL_SECONDS
                 cast("TcpTransport", self.transport).write(ACK_BYTE)
             message_receiver.receive(messages, via_tcp=True)

@@ -32,10 +32,10 @@ from multipaxos.runtime.peers.receiving import DropReason, MessageReceiver
 from multipaxos.runtime.peers.resolver import SocketAddress
 
 WAITING_BYTES_MAX = 2 * MESSAGE_BYTES_MAX
-"""The most bytes of long messages queued per peer: enough for two of the maximum size."""
+"""The most bytes of large messages queued per peer: enough for two of the maximum size."""
 SHORT_WAITING_BYTES_MAX = 4 * 2**20
 """
-The most bytes of short messages queued per peer. It equals the size of the UDP socket's buffer.
+The most bytes of small messages queued per peer. It equals the size of the UDP socket's buffer.
 """
 CONNECT_SECONDS_MAX = 5.0
 PROOF_SECONDS = 1.0
@@ -65,7 +65,7 @@ STALL_SECONDS_MAX = 10.0
 """A connection that makes no progress for this long is aborted."""
 UDP_FALLBACK_SECONDS = 2.0
 """
-Datagrams resume this long after a connection's last confirmation.
+Sending falls back to datagrams this long after the last ACK byte arrived on a connection.
 
 The connection is also dropped if its data stays unacknowledged this long. Otherwise messages would
 still wait for TCP's backoff after a partition has healed.
@@ -82,20 +82,20 @@ It is None on other systems, which take minutes to give up.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueuedMessage:
-    """An encoded message that waits to be sent. Equality compares only *payload* and *supersedes*."""
+    """An encoded message that waits to be sent."""
 
     payload: bytes
     supersedes: bool
     """If true, queuing this message drops all queued messages that also have this flag."""
     encrypted: Sequence[bytes] = field(default=(), compare=False)
-    """The encrypted form of a long message. A short one is encrypted only when it is sent."""
+    """The encrypted form of a large message. A small message is encrypted only when it is sent."""
     is_duplicate: bool = field(default=False, compare=False)
     """Whether it was also sent as a datagram, so that a failure to connect is no loss."""
 
     @override
     def __hash__(self) -> int:
-        # Hash only the beginning, because hashing a long message would take as long as sending it.
-        # The beginning includes the number of the log entry, so it tells messages apart.
+        # Hash only the beginning, because hashing a large message would take as long as sending it.
+        # The beginning includes the number of the link, so it tells messages apart.
         return hash((len(self.payload), self.payload[:512]))
 
 
@@ -103,7 +103,7 @@ class StreamSender:
     """
     Sends to each peer over connections that are opened on demand.
 
-    Short messages have their own connection, so they never wait behind a long one.
+    Small messages have their own connection, so they never wait behind a large message.
     """
 
     def __init__(
@@ -120,7 +120,7 @@ class StreamSender:
         self.rng = rng
         self.tcp_only = tcp_only
         self._queues: dict[tuple[str, bool], dict[SocketAddress, PeerQueue]] = {}
-        """The queues in use, indexed as ``_queues[peer, is_long][address]``."""
+        """The queues in use, indexed as ``_queues[peer, is_large][address]``."""
         self.reactor: Reactor | None = None
         self.local_host = ""
 
@@ -159,7 +159,7 @@ class StreamSender:
 
     def try_send(self, payload: bytes, receiver: str, addresses: Sequence[SocketAddress]) -> bool:
         """
-        Send *payload*, which would fit in a datagram; tell whether a working connection has taken it.
+        Send *payload*, which fits in a datagram; return whether the connection is known to work.
 
         If not, the caller must also send the datagram, because TCP may be blocked.
         """
@@ -167,11 +167,8 @@ class StreamSender:
         queue = queues.get(addresses[0])
         connection = queue.connection if queue and len(addresses) == 1 else None
         if connection is None or not connection.is_recently_acked:
-            self.send(
-                QueuedMessage(payload=payload, supersedes=False, is_duplicate=True),
-                receiver,
-                *addresses,
-            )
+            duplicate = QueuedMessage(payload=payload, supersedes=False, is_duplicate=True)
+            self.send(duplicate, receiver, *addresses)
             return False
         if not connection.send_directly(payload):
             self.send(QueuedMessage(payload=payload, supersedes=False), receiver, *addresses)
@@ -191,7 +188,6 @@ class PeerQueue(ClientFactory):
     def __init__(
         self, sender: StreamSender, peer: str, address: SocketAddress, *, is_large: bool
     ) -> None:
-        """Begin without a connection."""
         assert sender.reactor is not None, "only a sender that has started opens a queue"
         self.reactor = sender.reactor
         self._sender = sender
@@ -262,7 +258,8 @@ class PeerQueue(ClientFactory):
     def close(self) -> None:
         """Drop the queue and disconnect."""
         self._clear()
-        connection, self.connection = self.connection, None
+        connection = self.connection
+        self.connection = None
         if connection is not None:
             connection.abort()
         if self._connector is not None:
@@ -351,14 +348,11 @@ class PeerQueue(ClientFactory):
     def _back_off(self, error: str) -> None:
         """Back off and drop the queue: a peer that comes back must not receive stale messages."""
         self._last_error = error
-        backoff_seconds_max, self._backoff_seconds_max = (
-            self._backoff_seconds_max,
-            min(2 * self._backoff_seconds_max, RETRY_SECONDS_MAX),
-        )
-        self._backoff_until = self.reactor.seconds() + self._sender.rng.uniform(
-            backoff_seconds_max / 2, backoff_seconds_max
-        )
-        for _ in range(self._clear()):
+        limit = self._backoff_seconds_max
+        self._backoff_seconds_max = min(2 * limit, RETRY_SECONDS_MAX)
+        self._backoff_until = self.reactor.seconds() + self._sender.rng.uniform(limit / 2, limit)
+        lost_count = self._clear()
+        for _ in range(lost_count):
             self._report_drop(DropReason.UNREACHABLE, f"cannot reach {self._peer}: {error}")
 
     def _is_backing_off(self) -> bool:
@@ -375,12 +369,11 @@ class SendingConnection(Protocol):
     """
 
     def __init__(self, queue: PeerQueue) -> None:
-        """Create a connection that sends the messages of *queue*. It is not connected yet."""
         self._queue = queue
         self.in_flight: list[QueuedMessage] = []
         """The messages being sent. They stay here until the operating system has all of them."""
         self._unwritten = memoryview(b"")
-        """The part of the last message in *under_way* that has not been written yet."""
+        """The part of the last message in *in_flight* that has not been written yet."""
         self._is_stalled = False
         self._acked_at = -inf
         self._has_sent_directly = False
@@ -395,7 +388,7 @@ class SendingConnection(Protocol):
     @override
     def connectionMade(self) -> None:
         """Start sending."""
-        # On a one-way connection, Nagle's algorithm would make short messages wait for an ACK.
+        # On a one-way connection, Nagle's algorithm would make small messages wait for an ACK.
         self._set_option(socket.TCP_NODELAY, 1)
         if _USER_TIMEOUT is not None:
             self._set_option(_USER_TIMEOUT, int(1000 * self._queue.unacknowledged_seconds))
@@ -403,27 +396,28 @@ class SendingConnection(Protocol):
 
     @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Tell the queue that its connection is gone."""
+        """Notify the queue that its connection is lost."""
         self._timer.cancel()
-        stalled = f"for {STALL_SECONDS_MAX:g} seconds nothing more could be sent"
-        self._queue.on_connection_lost(
-            self, stalled if self._is_stalled else reason.getErrorMessage()
-        )
+        if self._is_stalled:
+            error = f"for {STALL_SECONDS_MAX:g} seconds nothing more could be sent"
+        else:
+            error = reason.getErrorMessage()
+        self._queue.on_connection_lost(self, error)
 
     @override
     def dataReceived(self, data: bytes) -> None:
-        """Note the peer's confirmation. Anything else comes from a proxy in between."""
+        """Record the peer's ACK byte. Anything else comes from a proxy in between."""
         if data.startswith(ACK_BYTE):
             self._acked_at = self._queue.reactor.seconds()
 
     @property
     def is_recently_acked(self) -> bool:
-        """Whether a recent message has reached the peer. Releases before 0.12.0 never say so."""
+        """Whether a recent message has reached the peer. Releases before 0.12.0 send no ACK."""
         return self._queue.reactor.seconds() - self._acked_at < UDP_FALLBACK_SECONDS
 
     def send_directly(self, payload: bytes) -> bool:
         """
-        Send the short *payload* unless other messages are under way, and tell whether it was sent.
+        Send the small *payload* unless other messages are in flight; return whether it was sent.
 
         Without the queue and its timers, that costs little more than a datagram.
         """
@@ -436,21 +430,22 @@ class SendingConnection(Protocol):
         return True
 
     def wake(self) -> None:
-        """Send the queued messages, unless some are already under way."""
+        """Send the queued messages, unless other messages are in flight."""
         if self.in_flight:
             return
-        # Write straight to the socket. Twisted would wait for the reactor's next turn, which a slow
-        # save to disk may delay.
+        # Write straight to the socket. Twisted would wait for the next event loop iteration, which
+        # a slow save to disk may delay.
         self._begin_next_messages(partial(send, self.tcp))
         self.resumeProducing()
 
     def resumeProducing(self) -> None:  # noqa: N802 - Twisted's name
         """Write the next chunk. Twisted calls this when the transport's buffer is empty."""
         if self._unwritten and is_drained(self.tcp):
-            # Write as much as the socket accepts. With only one chunk in each reactor turn, a busy
-            # server would need minutes for a long message.
-            with suppress(OSError):  # The transport will meet the same error, and handle it.
-                self._unwritten = self._unwritten[self.tcp.getHandle().send(self._unwritten) :]
+            # Write as much as the socket accepts. With only one chunk per event loop iteration, a
+            # busy server would need minutes for a large message.
+            with suppress(OSError):  # The transport will get the same error, and handle it.
+                sent_bytes = self.tcp.getHandle().send(self._unwritten)
+                self._unwritten = self._unwritten[sent_bytes:]
         if not self._unwritten:
             self._begin_next_messages(self.tcp.write)
         if not self.in_flight:

@@ -24,9 +24,8 @@ def pack_field(code: bytes, size: int, byte_order: bytes, number: bytes) -> byte
     if code in (b"f", b"d"):
         field = _little_endian(code.decode(), float(number))
     else:
-        field = (
-            as_unsigned(float(number)).to_bytes(_INT64_BYTES, "little").ljust(size, b"\0")[:size]
-        )
+        uint64 = as_unsigned(float(number)).to_bytes(_INT64_BYTES, "little")
+        field = uint64.ljust(size, b"\0")[:size]
     return field if byte_order == b"little" else field[::-1]
 
 
@@ -37,7 +36,8 @@ def unpack_field(code: bytes, byte_order: bytes, field: bytes) -> float:
     *code* is the field's format letter, and *byte_order* is its byte order. An integer is signed if
     *code* is a lower-case letter. This is the inverse of :func:`pack_field`.
     """
-    field = field if byte_order == b"little" else field[::-1]
+    if byte_order != b"little":
+        field = field[::-1]
     if code in (b"f", b"d"):
         return float(struct.unpack(b"<" + code, field)[0])
     return float(int.from_bytes(field[:_INT64_BYTES], "little", signed=code.islower()))

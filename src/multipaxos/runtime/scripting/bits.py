@@ -1,4 +1,4 @@
-"""The operations of the Lua library ``bit``, on integers of 32 bits."""
+"""Implements the ``bit`` library of Redis' Lua scripts: operations on 32-bit integers."""
 
 import math
 import operator
@@ -7,7 +7,7 @@ from functools import reduce
 
 WIDTH = 32
 MASK = (1 << WIDTH) - 1
-SIGN_BIT = 1 << WIDTH - 1
+SIGN_BIT = 1 << (WIDTH - 1)
 HEX_DIGITS_MAX = WIDTH // 4
 
 
@@ -16,21 +16,25 @@ def _to_signed(bits: int) -> int:
 
 
 def _rotate_left(bits: int, count: int) -> int:
-    return bits << count % WIDTH | bits >> WIDTH - count % WIDTH
+    shift = count % WIDTH
+    return (bits << shift) | (bits >> (WIDTH - shift))
 
 
 def _to_hex(bits: int, digits: int = HEX_DIGITS_MAX, *_: int) -> bytes:
-    text = b"%08X" % bits if _to_signed(digits) < 0 else b"%08x" % bits
-    return text[HEX_DIGITS_MAX - min(HEX_DIGITS_MAX, abs(_to_signed(digits))) :]
+    digits = _to_signed(digits)
+    # A negative number of digits selects upper case.
+    text = b"%08X" % bits if digits < 0 else b"%08x" % bits
+    length = min(HEX_DIGITS_MAX, abs(digits))
+    return text[HEX_DIGITS_MAX - length :]
 
 
 _OPERATIONS: Mapping[bytes, Callable[..., int | bytes]] = {
     b"tobit": lambda bits, *_: bits,
     b"tohex": _to_hex,
     b"bnot": lambda bits, *_: ~bits,
-    b"band": lambda *each: reduce(operator.and_, each),
-    b"bor": lambda *each: reduce(operator.or_, each),
-    b"bxor": lambda *each: reduce(operator.xor, each),
+    b"band": lambda *operands: reduce(operator.and_, operands),
+    b"bor": lambda *operands: reduce(operator.or_, operands),
+    b"bxor": lambda *operands: reduce(operator.xor, operands),
     b"lshift": lambda bits, count, *_: bits << count % WIDTH,
     b"rshift": lambda bits, count, *_: bits >> count % WIDTH,
     b"arshift": lambda bits, count, *_: _to_signed(bits) >> count % WIDTH,

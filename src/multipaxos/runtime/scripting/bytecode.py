@@ -15,7 +15,8 @@ UNSAFE_FUNCTION_ERROR = (
 )
 
 _HEADER_BYTES = 12
-_INTEGER, _SIZE = Struct("i"), Struct("N")
+_INTEGER = Struct("i")
+_SIZE = Struct("N")
 _VARARG_FLAGS = (2, 3)
 _STRING_TYPE = 4
 _CONSTANT_BYTES = {0: 0, 1: 1, 3: 8}
@@ -23,25 +24,26 @@ _CONSTANT_BYTES = {0: 0, 1: 1, 3: 8}
 
 
 def is_safe(dump: bytes) -> bool:
-    """Tell whether all functions in *dump*, the output of ``string.dump``, are safe to call."""
+    """Return whether all functions in *dump*, the output of ``string.dump``, are safe to call."""
     return _read_function(BytesIO(dump[_HEADER_BYTES:]))
 
 
 def _read_function(stream: BytesIO) -> bool:
-    """Read a function and those nested in it from *stream*; tell whether all are safe."""
+    """Read a function and those nested in it from *stream*; return whether all are safe."""
     _skip_string(stream)  # Skip the name of its source.
+    # Two line numbers, then one byte each: upvalues, parameters, vararg flags and stack size.
     *_, parameters, vararg_flags, _ = stream.read(2 * _INTEGER.size + 4)
     if vararg_flags in _VARARG_FLAGS and parameters > PARAMETERS_MAX:
         return False
     stream.read(_INTEGER.size * _read_int(stream))  # Skip its instructions.
-    for _ in range(_read_int(stream)):
+    for _ in range(_read_int(stream)):  # Skip its constants.
         (constant_type,) = stream.read(1)
-        stream.read(
-            _read_int(stream, _SIZE)
-            if constant_type == _STRING_TYPE
-            else _CONSTANT_BYTES[constant_type]
-        )
-    if not all(_read_function(stream) for _ in range(_read_int(stream))):
+        if constant_type == _STRING_TYPE:
+            stream.read(_read_int(stream, _SIZE))
+        else:
+            stream.read(_CONSTANT_BYTES[constant_type])
+    nested_count = _read_int(stream)
+    if not all(_read_function(stream) for _ in range(nested_count)):
         return False
     stream.read(_INTEGER.size * _read_int(stream))  # Skip its line numbers.
     for _ in range(_read_int(stream)):  # Skip its local variables, with their scopes.

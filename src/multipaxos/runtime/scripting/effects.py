@@ -1,8 +1,8 @@
 """
-Turns each finished run of a script into its *effects*, and checks the limits on the state's size.
+Turns each finished execution of a Lua script into its effects, and checks the state's size limits.
 
-The effects are a transaction with the script's writes and its reply, which goes into the replicated
-log in place of the script.
+The effects are a transaction with the script's writes and its reply, which goes into the chain in
+place of the script. The writes come from the execution's workspace, its private copy of the state.
 """
 
 from math import inf
@@ -24,9 +24,9 @@ from multipaxos.system.memory import StateLimit
 
 LINK_CHARACTERS_MAX = 2**20
 """
-The limit on the total length of the effects in one entry of the log.
+The limit on the total length of the effects in one link.
 
-Once it is reached, the remaining scripts wait for the next entry.
+Once it is reached, the remaining scripts wait for the next link.
 """
 
 
@@ -49,18 +49,20 @@ class EffectsBuilder:
         """
         Prepare to compute effects, subject to two limits on the size of the stored data.
 
-        *quota_mib* is the cluster's quota in MiB, or 0 for none. *memory_limit* is the size that this
-        server's memory allows. Database 0 may always grow to *protected_bytes*.
+        *quota_mib* is the cluster's quota in MiB, or 0 for none. *memory_limit* is the size that
+        this server's memory allows. Database 0 may always grow to *protected_bytes*.
         """
         self.effects: dict[ScriptExecution, tuple[Command, Command, ApplyOutcome | None]] = {}
         """
-        Maps each run to a tuple of three items:
+        Maps each execution to a tuple of three items:
 
         1. The transaction that replaces the script in the log.
         2. The script's reply, encoded as strings.
         3. The result of applying that transaction, or None if it was not applied in advance.
         """
-        self._machine, self._quota_mib, self._memory_limit = machine, quota_mib, memory_limit
+        self._machine = machine
+        self._quota_mib = quota_mib
+        self._memory_limit = memory_limit
         self._protected_bytes = protected_bytes
         self._characters_left = LINK_CHARACTERS_MAX
 
@@ -68,15 +70,16 @@ class EffectsBuilder:
         """
         Compute and store the effects of *execution*.
 
-        Return the state for the next run, or None if no further run may follow in this batch.
+        Return the state for the next execution, or None if the batch must end here.
         """
-        workspace, machine, fraction = execution.workspace, self._machine, 0.0
+        workspace = execution.workspace
+        machine = self._machine
+        fraction = 0.0  # How much of the reserve (space beyond the size limit) the writes may use.
         is_at_limit = execution.stop_reason is None and self._is_at_limit(workspace)
-        # A coalesced run combines the scripts of several clients. Stopping it makes the server
+        # A coalesced request combines the scripts of several clients. Stopping it makes the server
         # submit those scripts again one by one. That is necessary in two cases:
-        # - The run has writes for the audit log, which must name each script's user.
-        # - The data has exceeded a size limit during the run, so each script must be checked
-        #   separately.
+        # - It has writes for the audit log, which must name each script's user.
+        # - The data has exceeded a size limit meanwhile, so each script must be checked separately.
         if execution.request.is_coalesced and (execution.audit_entries or is_at_limit):
             execution.stop_reason = execution.stop_reason or AbortReason.COALESCED
         if execution.stop_reason is None and is_at_limit and workspace.growth_bytes > 0:
@@ -84,23 +87,18 @@ class EffectsBuilder:
             fraction = reserve_fraction(
                 workspace.before, workspace, workspace.writes, written_keys, self._protected_bytes
             )
-            if (
-                workspace.before.bytes + workspace.growth_bytes
-                > self._memory_limit.bytes + fraction * self._memory_limit.reserve
-            ):
+            bytes_max = self._memory_limit.bytes + fraction * self._memory_limit.reserve
+            if workspace.before.bytes + workspace.growth_bytes > bytes_max:
                 execution.stop_reason = AbortReason.SERVER_MEMORY
-        command = measure_if_large(
-            annotate_with_reserve(
-                machine, _build_transaction(execution), [fraction], self._quota_mib
-            ),
-            machine,
-        )
-        application = None
+        command = _build_transaction(execution)
+        command = annotate_with_reserve(machine, command, [fraction], self._quota_mib)
+        command = measure_if_large(command, machine)
+        outcome = None
         if execution.stop_reason is None and len(workspace.writes) <= UNMERGED_WRITES_MAX:
             # Apply the effects now, reusing the state that the script has built. With more than
-            # WRITES_MAX writes that would be wrong: some writes are then merged, and the merged
-            # writes may store a collection in a different layout than the script did.
-            application = apply_within_quota(
+            # UNMERGED_WRITES_MAX writes that would be wrong: some writes are then merged, and the
+            # merged writes may store a collection in a different layout than the script did.
+            outcome = apply_within_quota(
                 self._quota_mib,
                 machine,
                 workspace.before,
@@ -112,14 +110,17 @@ class EffectsBuilder:
             # keys_used() goes through all the writes and caches its result. Call it in this thread,
             # so that the event loop does not have to do that work later.
             workspace.keys_used()
-        self.effects[execution] = command, script_result_of(command), application
+        self.effects[execution] = command, script_result_of(command), outcome
         self._characters_left -= count_characters(command)
-        return application[0] if application and self._characters_left > 0 else None
+        if outcome is None or self._characters_left <= 0:
+            return None
+        next_state, _, _, _ = outcome
+        return next_state
 
     def _is_at_limit(self, workspace: ScriptKeyspace) -> bool:
-        return workspace.before.bytes + workspace.peak_growth_bytes > min(
-            self._quota_mib * MIB or inf, self._memory_limit.bytes
-        )
+        peak_bytes = workspace.before.bytes + workspace.peak_growth_bytes
+        quota_bytes = self._quota_mib * MIB or inf
+        return peak_bytes > min(quota_bytes, self._memory_limit.bytes)
 
 
 def effects_without_writes(script: Update, result: ScriptResult) -> EvaluatedRequest:
@@ -128,9 +129,8 @@ def effects_without_writes(script: Update, result: ScriptResult) -> EvaluatedReq
 
     *result* says why.
     """
-    return EvaluatedRequest(
-        script, pack_script_effects(result.to_strings(), ()), result.to_strings()
-    )
+    transaction = pack_script_effects(result.to_strings(), ())
+    return EvaluatedRequest(script, transaction, result.to_strings())
 
 
 def _build_transaction(execution: ScriptExecution) -> Command:
@@ -138,16 +138,15 @@ def _build_transaction(execution: ScriptExecution) -> Command:
     Return the transaction with the writes and the reply of *execution*.
 
     Every server will have to apply these writes. If that would take too long, or if the writes are
-    too large, mark the run as stopped and return a transaction without them.
+    too large, mark the execution as stopped and return a transaction without them.
     """
     if execution.stop_reason is None:
         writes, cost = execution.workspace.merged_writes()
-        # Writes that pass a slow script advance the time, which must not prolong its keys' lives.
-        time = (
-            execution.workspace.time
-            if execution.is_slow and execution.workspace.sets_expiry
-            else None
-        )
+        # Writes that overtake a slow script advance the state's clock. That must not extend the
+        # TTLs that the script has set, so its writes carry the time that it saw.
+        time = None
+        if execution.is_slow and execution.workspace.sets_expiry:
+            time = execution.workspace.time
         command = pack_script_effects(execution.result().to_strings(), writes, time)
         if cost <= REQUEST_COST_MAX and fits_message(command, DATA_BYTES_MAX):
             return command

@@ -1,8 +1,8 @@
 """
 Runs scripts in a Lua sandbox, serves the commands that they call, and enforces their limits.
 
-A *task* is what a client has sent: one script, or a transaction that contains scripts. A *run* is
-one execution of a task, on a private copy of the state that is called its *workspace*.
+A request holds one script, or a transaction that contains scripts. It is executed on a private copy
+of the state, the execution's workspace.
 """
 
 import time
@@ -53,11 +53,7 @@ from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX, result_characters
 from multipaxos.machines.versions.conversions import downgrade_command
 from multipaxos.machines.versions.definitions import with_durations
 from multipaxos.runtime.scripting.executions import ScriptExecution
-from multipaxos.runtime.scripting.sandbox import (
-    Sandbox,
-    StoppedError,
-)
-from multipaxos.runtime.scripting.sandbox import stop_reason_for as reason_to_stop
+from multipaxos.runtime.scripting.sandbox import Sandbox, StoppedError, stop_reason_for
 from multipaxos.system.clock import wall_microseconds
 
 CHECK_SECONDS = 0.01
@@ -89,61 +85,58 @@ class Executor:
 
     def __init__(self, value_bytes_max: int) -> None:
         """Start an interpreter; no value may take more than *value_bytes_max*."""
-        self._rules = CommandConfig(machine=Dictionary(), value_bytes_max=value_bytes_max)
-        # The commands that can take the fast path in _parse, indexed by the name that a script
-        # uses.
+        self._config = CommandConfig(machine=Dictionary(), value_bytes_max=value_bytes_max)
+        # The commands that _parse_fast handles itself, indexed by the name that a script uses.
         #
         # A command is left out if the server must parse its arguments to add a value of its own,
         # such as the current time. The fast path does not validate arguments; that happens when the
         # command runs.
         self._fast_path_commands = {
-            spelling: (name, declaration)
-            for spelling, (name, *_) in self._rules.fast_path_table.items()
-            if name not in COMMAND_TABLE
-            and not (declaration := COMMANDS[name]).syntax.injected
-            and (declaration.syntax.has_time_after_key or not declaration.syntax.takes_unix_time)
+            spelling: (name, COMMANDS[name])
+            for spelling, (name, *_) in self._config.fast_path_table.items()
+            if _has_fast_path(name)
         }
         self._fast_path_bytes_max = value_bytes_max / ESCAPE_BYTES_MAX
-        """The words of a command below this size make no value too large, whatever they hold."""
+        """Arguments below this total size cannot exceed the value limit, even when escaped."""
         self._sandbox = Sandbox(self)
         self._execution: ScriptExecution
-        """The run in progress."""
+        """The execution in progress."""
         self._is_read_only = False
         """Whether the current script is forbidden to write."""
         self._is_restricted = False
-        """Whether it is, or has limited rights, or uses another database than the first."""
+        """Whether the script is read-only, has limited rights, or may not be using database 0."""
         self._cpu_time_at_start = 0.0
-        """The thread's processor time when the run began."""
+        """The thread's processor time when the execution began."""
         self._check_at = 0.0
-        """The monotonic time at which the run's processor time is checked next."""
+        """The monotonic time at which the execution's processor time is checked next."""
         self._wall_microseconds = 0
-        """The time of day when the run began, which all its commands see."""
+        """The time of day when the execution began, which all its commands see."""
         self._database = 0
         """The database that the current script has selected."""
         self._command_count = 0
-        """How many commands the run's scripts have called."""
+        """How many commands the execution's scripts have called."""
         self._output_characters = 0
-        """The total length of the run's writes and of its scripts' replies."""
+        """The total length of the execution's writes and of its scripts' replies."""
 
     def execute(self, execution: ScriptExecution) -> None:
-        """Execute *execution*, and store in it either its replies or the reason why it was stopped."""
-        self._execution, self._wall_microseconds = execution, wall_microseconds()
-        self._cpu_time_at_start, self._check_at = (
-            time.thread_time(),
-            time.monotonic() + CHECK_SECONDS,
-        )
+        """Run *execution*, and store in it either its replies or why it was stopped."""
+        self._execution = execution
+        self._wall_microseconds = wall_microseconds()
+        self._cpu_time_at_start = time.thread_time()
+        self._check_at = time.monotonic() + CHECK_SECONDS
         self._command_count = self._output_characters = 0
         try:
-            # If the run is told to stop, interrupt even the Redis command in progress, because a
-            # single command may take seconds.
+            # If the execution is told to stop, interrupt even the Redis command in progress,
+            # because a single command may take seconds.
             abandonable_context(lambda: execution.stop_reason is not None).run(self._run_request)
         except Exception as error:  # noqa: BLE001 - the script's client gets an error
-            self.stop(reason_to_stop(error))
-        del self._execution  # The run refers to a whole state, which must not be kept alive.
+            self.stop(stop_reason_for(error))
+        del self._execution  # It refers to a whole state, which must not be kept alive.
 
     def _run_request(self) -> None:
         execution = self._execution
-        request, workspace = execution.request, execution.workspace
+        request = execution.request
+        workspace = execution.workspace
         conditions = (
             downgrade_command(workspace.machine, condition) for condition in request.conditions
         )
@@ -158,11 +151,10 @@ class Executor:
 
     def _run_step(self, step: ScriptStep) -> bytes:
         resp_version = self._execution.request.resp
-        if isinstance(step, Apply):
+        if isinstance(step, Apply):  # An ordinary command in a transaction.
             result = self._apply(self._add_timestamp(step.command))
-            return self._rules.reply_encoding(step.command, resp.Encoding(resp_version)).result(
-                result
-            )
+            encoding = self._config.reply_encoding(step.command, resp.Encoding(resp_version))
+            return encoding.result(result)
         source = self._execution.sources.get(step.digest)
         if source is None:
             return NO_SCRIPT
@@ -176,7 +168,8 @@ class Executor:
         self._is_restricted = bool(
             self._is_read_only or self._database or self._execution.request.rights
         )
-        keys, arguments = step.arguments[: step.key_count], step.arguments[step.key_count :]
+        keys = step.arguments[: step.key_count]
+        arguments = step.arguments[step.key_count :]
         reply = self._sandbox.run(step.digest, keys, arguments, resp_version)
         self._count_output(len(reply))
         return reply
@@ -184,11 +177,11 @@ class Executor:
     # -- the limits --------------------------------------------------------------------------------
 
     def stop(self, reason: AbortReason) -> None:
-        """Record that the run must stop for *reason*, unless it has an earlier reason."""
+        """Record that the execution must stop for *reason*, unless it has an earlier reason."""
         self._execution.stop_reason = self._execution.stop_reason or reason
 
     def must_stop(self) -> bool:
-        """Tell whether the run has exceeded a limit, or its server has stopped it."""
+        """Return whether the execution has exceeded a limit, or its server has stopped it."""
         if (now := time.monotonic()) > self._check_at:
             self._check_at = now + CHECK_SECONDS
             # Sleep so that the server's thread can run. Calls between Lua and Python release and
@@ -196,9 +189,8 @@ class Executor:
             time.sleep(GIL_SWITCH_SECONDS)
             cost_seconds = SECONDS_PER_COST_UNIT * self._execution.workspace.total_cost
             extra_seconds = COMMAND_SECONDS * self._command_count + cost_seconds
-            if time.thread_time() - self._cpu_time_at_start > min(
-                SECONDS_MAX + extra_seconds, SECONDS_WITH_COMMANDS_MAX
-            ):
+            seconds_max = min(SECONDS_MAX + extra_seconds, SECONDS_WITH_COMMANDS_MAX)
+            if time.thread_time() - self._cpu_time_at_start > seconds_max:
                 self.stop(AbortReason.TIME)
         return self._execution.stop_reason is not None
 
@@ -210,41 +202,36 @@ class Executor:
     # -- the commands that a script calls ----------------------------------------------------------
 
     def run_command(self, arguments: list[bytes]) -> tuple[Result, ReplyShape]:
-        """Run the command in *arguments*; return its result and the RESP types to encode it with."""
+        """Run the command in *arguments*; return its result and its RESP reply shape."""
         self._command_count += 1
         if self._command_count > COMMANDS_MAX:
             raise StoppedError(AbortReason.COMMANDS)
-        command = (
-            self._parse_fast(arguments)
-            if sum(map(len, arguments)) < self._fast_path_bytes_max
-            else None
-        )
+        command = None
+        if sum(map(len, arguments)) < self._fast_path_bytes_max:
+            command = self._parse_fast(arguments)
         if command is None:
             name = command_name(arguments[0])
-            signature = self._rules.machine.forms.get(name)
+            signature = self._config.machine.forms.get(name)
             if name in COMMAND_TABLE or signature is None:
                 is_status = name == "PING" and len(arguments) == 1
-                return self._run_stateless_command(
-                    name, arguments[1:]
-                ), STATUS if is_status else PLAIN
+                shape = STATUS if is_status else PLAIN
+                return self._run_stateless_command(name, arguments[1:]), shape
             if not signature.fits(len(arguments) - 1):
                 return WRONG_ARITY, PLAIN
-            if max(map(len, arguments[1:]), default=0) > self._rules.value_bytes_max:
+            if max(map(len, arguments[1:]), default=0) > self._config.value_bytes_max:
                 # Stop before the argument is converted to text, which may take many times as much
                 # memory.
                 raise StoppedError(AbortReason.COMMAND)
             try:
-                command = self._add_timestamp(
-                    parse_data_command(arguments[0], arguments[1:], self._rules)
-                )
+                command = parse_data_command(arguments[0], arguments[1:], self._config)
+                command = self._add_timestamp(command)
             except InvalidCommandError as error:
                 return _stop_if_refused(Failure(str(error))), PLAIN
         result = self._apply_if_allowed(command) if self._is_restricted else self._apply(command)
         # Do not look up the shape for an error or an integer, which need none. The lookup could
         # fail after an error, because the command's arguments may be invalid.
-        return result, PLAIN if type(result) in _SIMPLE_RESULT_TYPES else self._rules.reply_shape(
-            command
-        )
+        shape = PLAIN if type(result) in _SIMPLE_RESULT_TYPES else self._config.reply_shape(command)
+        return result, shape
 
     def _parse_fast(self, arguments: list[bytes]) -> Command | None:
         """
@@ -252,26 +239,26 @@ class Executor:
 
         The command may still be invalid, which shows when it runs.
         """
-        rules, joined = self._rules, b"".join(arguments)
+        config = self._config
+        joined = b"".join(arguments)
         name, declaration = self._fast_path_commands.get(arguments[0], ("", None))
         is_plain = joined.isascii() and 0 not in joined and self._execution.request.rights is None
         if declaration is None or not is_plain or not declaration.form.fits(len(arguments) - 1):
-            parsed = fast_path_command(arguments, rules, ALL_RIGHTS, 0)
+            parsed = fast_path_command(arguments, config, ALL_RIGHTS, 0)
             needs_timestamp = declaration is not None and declaration.syntax.has_time_after_key
             return self._add_timestamp(parsed) if parsed and needs_timestamp else parsed
         command = (name, *map(bytes.decode, arguments[1:]))
         if declaration.syntax.has_time_after_key:
             command = self._add_timestamp(command)
-        return (
-            rules.machine.bounded(command, rules.value_bytes_max)
-            if declaration.builds_values
-            else command
-        )
+        if declaration.builds_values:  # Such as APPEND, which must carry the value size limit.
+            return config.machine.bounded(command, config.value_bytes_max)
+        return command
 
     def _apply_if_allowed(self, command: Command) -> Result:
-        if self._is_read_only and not self._rules.machine.is_read(command):
+        if self._is_read_only and not self._config.machine.is_read(command):
             return READ_ONLY
-        rights, machine = self._execution.request.rights, self._rules.machine
+        rights = self._execution.request.rights
+        machine = self._config.machine
         if self._database:
             command = bind_to_database(machine, command, self._database)
         if rights is not None:
@@ -281,43 +268,45 @@ class Executor:
         return self._apply(command)
 
     def _apply(self, command: Command) -> Result:
-        execution, machine = self._execution, self._rules.machine
-        workspace, name = execution.workspace, command[0]
+        execution = self._execution
+        machine = self._config.machine
+        workspace = execution.workspace
+        name = command[0]
         result = workspace.apply(command)
         if workspace.writes and workspace.writes[-1] is command:
             self._count_output(sum(map(len, command)))
             if execution.request.is_audited or name in FLUSH_COMMANDS:
-                execution.audit_entries += audit_entries(
-                    name, keys_or_channel(machine, command), split_database(command)[1]
-                )
+                keys = keys_or_channel(machine, command)
+                _, database = split_database(command)
+                execution.audit_entries += audit_entries(name, keys, database)
             if workspace.growth_bytes > MEMORY_BYTES_MAX:
                 raise StoppedError(AbortReason.MEMORY)
         if type(result) is int:
-            is_published = name in PUBLISH_COMMANDS and result == 0 and is_publish(machine, command)
-            return _count_receivers(execution.request, *command[:2]) if is_published else result
+            if name in PUBLISH_COMMANDS and result == 0 and is_publish(machine, command):
+                return _count_receivers(execution.request, *command[:2])
+            return result
         if type(result) is tuple and result_characters(result) > MEMORY_BYTES_MAX:
             raise StoppedError(AbortReason.MEMORY)
         return _stop_if_refused(result)
 
     def _add_timestamp(self, command: Command) -> Command:
-        command = self._rules.machine.dated(command, self._wall_microseconds // 1000)
-        return (
-            command
-            if supports_fingerprints(self._execution.workspace.machine)
-            else with_durations(command)
-        )
+        command = self._config.machine.dated(command, self._wall_microseconds // 1000)
+        if supports_fingerprints(self._execution.workspace.machine):
+            return command
+        # State machine versions without FINGERPRINT need TTLs instead of absolute expiry times.
+        return with_durations(command)
 
     def _select(self, number: bytes) -> Result:
         """Run SELECT. As in Redis, it switches the script's database, but not the client's."""
+        rights = self._execution.request.rights or ALL_RIGHTS
         try:
-            database = parse_select_argument(
-                number, self._rules, self._execution.request.rights or ALL_RIGHTS
-            )
+            database = parse_select_argument(number, self._config, rights)
         except InvalidCommandError as error:
             return Failure(str(error))
         if database and not supports_databases(self._execution.workspace.machine):
             return Failure(f"ERR {NO_DATABASES_YET}")
-        self._database, self._is_restricted = database, True
+        self._database = database
+        self._is_restricted = True
         return True
 
     def _run_stateless_command(self, name: str, arguments: list[bytes]) -> Result:
@@ -337,10 +326,16 @@ class Executor:
                 return NOT_ALLOWED if name in COMMAND_TABLE else self._unknown_command_error(name)
 
     def _unknown_command_error(self, name: str) -> Failure:
-        self._execution.unknown_command_error = (
-            f"{UNKNOWN_IN_SCRIPT}: '{name}' {unsupported_reason(name)}".rstrip()
-        )
-        return Failure(self._execution.unknown_command_error)
+        error = f"{UNKNOWN_IN_SCRIPT}: '{name}' {unsupported_reason(name)}".rstrip()
+        self._execution.unknown_command_error = error
+        return Failure(error)
+
+
+def _has_fast_path(name: str) -> bool:
+    if name in COMMAND_TABLE:
+        return False
+    syntax = COMMANDS[name].syntax
+    return not syntax.injected and (syntax.has_time_after_key or not syntax.takes_unix_time)
 
 
 def _stop_if_refused(result: Result) -> Result:
@@ -360,14 +355,16 @@ def _count_receivers(request: ScriptRequest, command_name: str, channel: str) ->
     """
     Return the reply to PUBLISH or SPUBLISH: the number of subscribers of *channel*.
 
-    The server that received the script from the client has put its subscriber counts into *request*.
+    The server that received the script has put its subscriber counts into *request*.
     """
     if command_name == SPUBLISH:
         return request.shard_channels.get(channel, 0)
-    name, count = as_latin1(channel), request.channels.get(channel, 0)
-    for pattern, subscribers in zip(
-        map(as_latin1, request.patterns), request.patterns.values(), strict=True
-    ):
-        cost = cost_to_compile(pattern) + cost_to_match(pattern)[1] * len(name)
-        count += subscribers if cost <= PATTERN_COST_MAX and matcher(pattern)(name) else 0
+    name = as_latin1(channel)
+    count = request.channels.get(channel, 0)
+    for encoded_pattern, subscribers in request.patterns.items():
+        pattern = as_latin1(encoded_pattern)
+        _, cost_per_character = cost_to_match(pattern)
+        cost = cost_to_compile(pattern) + cost_per_character * len(name)
+        if cost <= PATTERN_COST_MAX and matcher(pattern)(name):
+            count += subscribers
     return count

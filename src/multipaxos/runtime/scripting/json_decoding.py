@@ -37,14 +37,15 @@ PAUSE_SECONDS = 0.01
 
 _TRAILING_ESCAPE = re.compile(rb"(\\u[dD][89abAB]..)?(\\.{0,4})?\Z")
 """
-Matches an incomplete escape at the end of a piece of JSON, which the next piece continues.
+Matches an incomplete escape at the end of a chunk of JSON, which the next chunk continues.
 
 That includes the first half of a surrogate pair.
 """
 _SURROGATE_PAIR_BYTES = len(rb"\ud83d\ude00")
 _NON_ASCII_ESCAPE = rb"\\u(?!00[0-7])\w\w\w\w"
 _NON_ASCII_ESCAPES = re.compile(b"(%b(?:%b)*)" % (_NON_ASCII_ESCAPE, _NON_ASCII_ESCAPE))
-_BACKSLASH, _UNICODE_BACKSLASH = rb"\\", rb"\u005c"
+_BACKSLASH = rb"\\"
+_UNICODE_BACKSLASH = rb"\u005c"
 
 
 class JsonTooLargeError(Exception):
@@ -52,7 +53,7 @@ class JsonTooLargeError(Exception):
 
 
 def parse_json(text: bytes, *, allows_invalid_numbers: bool = True) -> object:
-    """Parse the JSON *text* as cjson does; raise InvalidError or ExcessError if that fails."""
+    """Parse the JSON *text* as cjson does, or raise InvalidJsonError or JsonTooLargeError."""
     with suppress(ValueError):
         return _parse_strictly(text)
     return parse_leniently(text, _parse_strictly, allows_invalid_numbers=allows_invalid_numbers)
@@ -68,8 +69,9 @@ def _parse_strictly(text: bytes) -> object:
     # Estimate the number of items by counting commas and opening brackets. Counting them in the
     # whole text is quick, but includes those inside strings. Only if that count exceeds the limit
     # do we count again, skipping the strings.
-    if all(
-        _count(split(text), b",[{") > JSON_ITEMS_MAX for split in (_chunks, _chunks_without_strings)
+    if (
+        _count(_chunks(text), b",[{") > JSON_ITEMS_MAX
+        and _count(_chunks_without_strings(text), b",[{") > JSON_ITEMS_MAX
     ):
         message = "Found too many items"
         raise JsonTooLargeError(message)
@@ -107,15 +109,15 @@ def _count(chunks: Iterator[bytes], symbols: bytes) -> int:
 
 def _chunks(text: bytes) -> Iterator[bytes]:
     for start in range(0, len(text), CHUNK_CHARACTERS):
-        raise_if_abandoned()
+        raise_if_abandoned()  # Abort if the script was stopped.
         yield text[start : start + CHUNK_CHARACTERS]
 
 
 def _escape_aligned_chunks(text: bytes) -> Iterator[bytes]:
     """
-    Yield *text* in pieces that never end inside an escape.
+    Yield *text* in chunks that never end inside an escape.
 
-    An escaped backslash is rewritten as a Unicode escape, so that every backslash in a piece begins
+    An escaped backslash is rewritten as a Unicode escape, so that every backslash in a chunk begins
     an escape.
     """
     rest = b""
@@ -131,6 +133,7 @@ def _chunks_without_strings(text: bytes) -> Iterator[bytes]:
     quotes = 0
     for chunk in _escape_aligned_chunks(text):
         parts = chunk.replace(rb"\"", b"").split(b'"')
+        # Parts alternate between outside and inside a string. Keep the parts outside.
         yield b"".join(parts[quotes % 2 :: 2])
         quotes += len(parts) - 1
 
@@ -146,6 +149,7 @@ def _decode_latin1(text: bytes) -> str:
 
 def _unescape(chunk: bytes) -> str:
     parts = _NON_ASCII_ESCAPES.split(chunk)
+    # The odd parts are the escapes. Decode them all in one call, separated by spaces.
     if escapes := b" ".join(parts[1::2]):
         parts[1::2] = json.loads(b'"%b"' % escapes).encode().split(b" ")
     return b"".join(parts).replace(_UNICODE_BACKSLASH, _BACKSLASH).decode(ENCODING)

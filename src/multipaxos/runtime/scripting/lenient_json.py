@@ -36,9 +36,9 @@ _STRING_CHUNK = re.compile(
     rb"|\\u(?i:(?!d[89a-f])[0-9a-f]{4}|d[89ab][0-9a-f]{2}(?-i:\\u)d[c-f][0-9a-f]{2})){1,1000}"
 )
 """
-Matches a valid piece of a JSON string.
+Matches a valid chunk of a JSON string.
 
-A piece has at most 1,000 escapes, because the regular expression engine needs memory for each.
+A chunk has at most 1,000 escapes, because the regular expression engine needs memory for each.
 """
 _NUMBER = re.compile(
     rb"[-+]?(?:(?P<hexadecimal>0x(?:[0-9a-f]++\.?[0-9a-f]*+|\.[0-9a-f]++)(?:p[-+]?[0-9]++)?)"
@@ -68,14 +68,14 @@ class _Token(NamedTuple):
 def parse_leniently(
     text: bytes, decode_string: Callable[[bytes], object], *, allows_invalid_numbers: bool
 ) -> object:
-    """Parse the JSON *text*, or raise InvalidError. *decode_string* decodes one valid JSON string."""
+    """Parse *text*, or raise InvalidJsonError. *decode_string* decodes one valid JSON string."""
     if len(text) > 1 and 0 in text[:2]:
         raise InvalidJsonError("JSON parser does not support UTF-16 or UTF-32")
 
     def tokens() -> Iterator[_Token]:
         end = 0
         while True:
-            raise_if_abandoned()
+            raise_if_abandoned()  # Abort if the script was stopped.
             begin = next(_SPACE.finditer(text, end)).end()
             if text.startswith(b'"', begin):
                 token = _string_token(text, begin, decode_string)
@@ -118,7 +118,7 @@ def _other_token(text: bytes, begin: int, *, allows_invalid_numbers: bool) -> _T
 
 
 def _parse_number(number: re.Match[bytes]) -> float:
-    digits = number[0].partition(b"(")[0].decode()
+    digits = number[0].partition(b"(")[0].decode()  # Drop the payload of "nan(...)".
     try:
         return float.fromhex(digits) if number["hexadecimal"] else float(digits)
     except OverflowError:
@@ -126,7 +126,7 @@ def _parse_number(number: re.Match[bytes]) -> float:
 
 
 def _parse_value(first: _Token, remaining: Iterator[_Token]) -> object:
-    """Parse the value that starts with the token *first*. The iterator *remaining* supplies the rest."""
+    """Parse the value that starts with the token *first* and continues in *remaining*."""
     if first.kind == "T_ARR_BEGIN":
         return [_parse_value(token, remaining) for token in _items(remaining, "T_ARR_END", "array")]
     if first.kind == "T_OBJ_BEGIN":
@@ -145,8 +145,7 @@ def _items(remaining: Iterator[_Token], closing: str, name: str) -> Iterator[_To
     """
     Yield the first token of each item of an array or an object.
 
-    *remaining* iterates over the remaining tokens. The caller must consume the rest of each item from
-    that iterator before it asks for the next item.
+    The caller must consume the rest of each item from *remaining* before it requests the next item.
     """
     token = next(remaining)
     if token.kind == closing:
