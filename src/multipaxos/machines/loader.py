@@ -28,16 +28,16 @@ def find_machine(name: str, report_error: Callable[[str], None] | None = None) -
     >>> find_machine("register").kind
     'register'
 
-    *report_error* is a callback for machines written by users. It receives the traceback if such a machine
-    later raises an exception, for example while it applies a command.
+    *report_error* is a callback for machines written by users. It receives the traceback if such a
+    machine later raises an exception, for example while it applies a command.
 
     Raises UnknownMachineError if *name* does not refer to a valid machine. If the module could not
     be imported, that exception has the original error as its ``__cause__``.
     """
     built_in = MACHINES.get(name)
-    return PipelinedMachine(
-        _load_user_machine(name, report_error) if built_in is None else built_in()
-    )
+    if built_in is not None:
+        return PipelinedMachine(built_in())
+    return PipelinedMachine(_load_user_machine(name, report_error))
 
 
 def _load_user_machine(name: str, report_error: Callable[[str], None] | None) -> StateMachine:
@@ -59,8 +59,8 @@ def _import_machine(name: str) -> type[StateMachine]:
     if not is_class_name(name):
         built_in_names = " or ".join(MACHINES)
         raise UnknownMachineError(
-            f"there is no state machine {name!r}: use {built_in_names}, or a class of your own, written "
-            "as package.module:Class"
+            f"there is no state machine {name!r}: use {built_in_names}, or a class of your own, "
+            "written as package.module:Class"
         )
     try:
         machine_class = import_class(name)
@@ -86,7 +86,7 @@ def _class_problem(machine: type[StateMachine]) -> str | None:
     is_keyed: object = machine.is_keyed
     if not isinstance(is_keyed, bool):
         return f"its is_keyed must be True or False, not {is_keyed!r}"
-    forms: object = machine.forms
+    forms: object = machine.forms  # The syntax of each command, by its name.
     if not isinstance(forms, Mapping) or not all(
         isinstance(form, CommandForm) for form in forms.values()
     ):

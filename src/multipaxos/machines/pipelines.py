@@ -6,11 +6,8 @@ Replicating them together saves overhead: they share one place in the server's q
 id, and one result that the servers remember for a retry. A transaction is a pipeline that begins
 with conditions.
 
-On the wire and on disk, such a request is one flat tuple of *words* (strings): its kind, and then
-each of its conditions and commands, preceded by its number of words. Only this module knows that
-layout.
-
-The *proposer* is the server that puts a request into a link.
+On the wire and on disk, such a request is one flat tuple of strings: its kind, and then each of its
+conditions and commands, preceded by its length. Only this module knows that layout.
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
@@ -28,37 +25,37 @@ T = TypeVar("T")
 
 PIPELINE = "PIPELINE"
 READ_PIPELINE = "READS"
-"""The first word of a pipeline that holds only reads."""
+"""The name of a pipeline that holds only reads."""
 TRANSACTION = "TRANSACTION"
-"""The first word of a pipeline that begins with conditions, and runs only if they all hold."""
+"""The name of a pipeline that begins with conditions, and runs only if they all hold."""
 EXPECT = "EXPECT"
 """
-The first word of a transaction's condition that compares a read's result with an expected result.
+The name of a transaction's condition that compares a read's result with an expected result.
 
-The second word is the hash of the expected result. The remaining words are the read command.
+The first argument is the hash of the expected result. The remaining arguments are the read command.
 """
 WATCHED = "WATCHED"
 """
-The first word of a transaction's condition that compares a key's value with an expected value.
+The name of a transaction's condition that compares a key's value with an expected value.
 
 The key and the expected value follow. If the value is omitted, the key must not exist.
 """
 AT_TIME = "AT"
 """
-The first word of a pseudo-condition that tells a transaction's commands what the current time is.
+The name of a pseudo-condition that tells a transaction's commands what the current time is.
 
 When a script's commands are run again, this makes them see the same time as in the first run.
 """
 SCRIPT_REPLY = "REPLY"
 """
-The first word of a pseudo-condition that marks a transaction's commands as the writes of a script.
+The name of a pseudo-condition that marks a transaction's commands as the writes of a script.
 
-The remaining words of the condition hold the script's result. It is always the first condition of
-its transaction.
+The remaining arguments of the condition hold the script's result. It is always the first condition
+of its transaction.
 """
 UNWRITTEN = "UNWRITTEN"
 """
-The first word of the condition that implements WATCH.
+The name of the condition that implements WATCH.
 
 The number of a log entry and the watched keys follow. The condition requires that none of the keys
 was written after that entry. It is always the first condition of its transaction.
@@ -82,14 +79,14 @@ STEPWISE_MARKER = "multipaxos: watchers see each step"
 """The text that marks a transaction for :func:`mark_stepwise`."""
 SCRIPT = "SCRIPT"
 """
-The first word of a request to run a script.
+The name of a request to run a script.
 
 No state machine ever sees such a request. One server runs the script, and adds a transaction to the
 replicated log in place of the request. That transaction holds the script's writes and its result
 (see :data:`SCRIPT_REPLY`).
 """
 PIPELINE_NAMES = frozenset({PIPELINE, READ_PIPELINE, TRANSACTION})
-"""The first words of all pipelines. No built-in state machine has commands of these names."""
+"""The names of all pipelines. No built-in state machine has commands of these names."""
 
 PIPELINE_COMMANDS_MAX = 128
 """The maximum number of commands that a server combines into one pipeline."""
@@ -130,7 +127,7 @@ class RequestParts(NamedTuple):
 
 _recent_parts: dict[int, tuple[Command, RequestParts]] = {}
 """
-The last few short transactions with their parts, by identity.
+A cache of the last few short transactions with their parts, by ``id()``.
 
 A server asks for a transaction's parts a dozen times. Each entry keeps its transaction alive, so no
 other object can have the same identity.
@@ -150,10 +147,10 @@ class WatchCondition(NamedTuple):
 
 class LargeRequest(MeasuredRequest):
     """
-    A long request (a command, pipeline or script) with its size and its parts already computed.
+    A large request (a command, pipeline or script) with its size and its parts already computed.
 
     A background thread computes them, so that the event loop does not have to. The object equals
-    the plain tuple of its words, and has the same effect on the state.
+    the plain tuple of its arguments, and has the same effect on the state.
 
     Servers check for this class, and take care that such a request does not delay others. For
     example, they write it to disk in the background.
@@ -167,10 +164,9 @@ class LargeRequest(MeasuredRequest):
         self.characters = sum(map(len, self))
         self.json_bytes = 1 + sum(json_size(tuple(chunk)) - 1 for chunk in chunks_of(self))
         self._cache: dict[Hashable, Any] = {}
-        """The results that :meth:`cached` has cached, by topic."""
 
     def cached(self, cache_key: Hashable, compute: Callable[[Command], T]) -> T:
-        """Return ``find(self)``, which is computed only once for each *cache_key*."""
+        """Return ``compute(self)``, which is called only once for each *cache_key*."""
         if cache_key not in self._cache:
             self._cache[cache_key] = compute(self)
         value: T = self._cache[cache_key]
@@ -182,7 +178,7 @@ def measure_if_large(command: Command, machine: StateMachine | None = None) -> C
     Return *command* as a :class:`LargeRequest` if it is long and well-formed, or else unchanged.
 
     If *machine* is one of the built-in state machines and *command* is a write, also compute the
-    keys that *command* names, and cache them in the LongRequest.
+    keys that *command* names, and cache them in the LargeRequest.
     """
     if len(command) <= LARGE_ARGUMENT_COUNT and sum(map(len, command)) <= LARGE_CHARACTERS:
         return command
@@ -207,7 +203,7 @@ def possible_command_names(command: Command) -> Collection[str]:
 
 def pack(commands: Sequence[Command], *, reads: bool) -> Command:
     """
-    Pack *commands* into one flat tuple, in which each command is preceded by its word count.
+    Pack *commands* into one flat tuple, in which each command is preceded by its length.
 
     Pass ``reads=True`` if all the commands are read-only.
 
@@ -224,7 +220,8 @@ def _pack(name: str, commands: Iterable[Command]) -> Command:
             yield (str(len(command)),)
             yield command
 
-    # Avoid an intermediate list: with millions of words, it would take long to copy and to free.
+    # Avoid an intermediate list: with millions of arguments, it would take long to copy and to
+    # free.
     return tuple(chain.from_iterable(chunks()))
 
 
@@ -275,16 +272,18 @@ def expect_unwritten(link: int, key_names: Iterable[str]) -> Command:
 
 def mark_stepwise(writes: Sequence[Command]) -> list[Command]:
     """
-    Return a transaction's commands that make *writes*, such that watchers see the effect of each.
+    Return *writes*, marked so that clients that follow changes see the effect of each write.
 
-    Otherwise they see only the last value of a key. The mark is a first command that can change
-    nothing and needs no further rights, so all versions of the machine accept it.
+    Otherwise they see only the last value that a transaction gives a key. The marker is a leading
+    compare-and-set that can change nothing and needs no further permissions, so all versions of the
+    state machine accept it.
     """
-    return [("CAS", writes[0][1], STEPWISE_MARKER, STEPWISE_MARKER), *writes]
+    first_key = writes[0][1]
+    return [("CAS", first_key, STEPWISE_MARKER, STEPWISE_MARKER), *writes]
 
 
 def is_stepwise(commands: Sequence[Command], machine: StateMachine) -> bool:
-    """Tell whether a transaction's *commands* have a mark that *machine* knows as stepwise."""
+    """Return whether *commands* come from :func:`mark_stepwise`, and *machine* supports that."""
     is_supported = machine.is_built_in and machine.version >= SinceVersion.STEPWISE_CHANGES
     return is_supported and any(
         command[2:4] == (STEPWISE_MARKER, STEPWISE_MARKER) for command in commands[:1]
@@ -321,14 +320,14 @@ def request_watch(request: Command) -> WatchCondition | None:
 def pack_script_effects(
     result: Command, writes: Sequence[Command], time: int | None = None
 ) -> Command:
-    """Pack a script's *writes* and its *result* into one transaction, which may keep its *time*."""
+    """Pack a script's *writes*, its *result* and optionally its *time* into one transaction."""
     if time is None:
         return pack_conditional([(SCRIPT_REPLY, *result)], writes)
     return pack_conditional([(SCRIPT_REPLY, *result), (AT_TIME, str(time))], writes)
 
 
 def is_script_effects(request: Command) -> bool:
-    """Tell whether *request* holds a script's writes and result, as made by :func:`pack_script_effects`."""
+    """Return whether *request* was made by :func:`pack_script_effects`."""
     return first_condition_of(request) == SCRIPT_REPLY
 
 
@@ -357,8 +356,8 @@ def unpack(pipeline: Command) -> tuple[Command, ...]:
     end = len(pipeline)
     step = 1 + _COUNTS.get(pipeline[1], 0) if 1 < end <= LARGE_ARGUMENT_COUNT else 0
     if 1 < step < end // step and pipeline[1::step].count(pipeline[1]) * step == end - 1:
-        # A shortcut if all commands have the same number of words: slice out all first words, all
-        # second words and so on, and zip them. That is five times as fast.
+        # A shortcut if all commands have the same length: slice out all first arguments, all
+        # second arguments and so on, and zip them. That is five times as fast.
         columns = [pipeline[column::step] for column in range(2, step + 1)]
         return tuple(zip(*columns, strict=True))
     return _unpack_sequentially(pipeline)
@@ -366,7 +365,8 @@ def unpack(pipeline: Command) -> tuple[Command, ...]:
 
 def _unpack_sequentially(pipeline: Command) -> tuple[Command, ...]:
     commands = []
-    index, end = 1, len(pipeline)
+    index = 1
+    end = len(pipeline)
     while index < end:
         begin = index + 1
         index = begin + (_COUNTS.get(pipeline[index]) or _parse_count(pipeline[index]))
@@ -378,9 +378,9 @@ def _unpack_sequentially(pipeline: Command) -> tuple[Command, ...]:
 
 def _parse_count(argument: str) -> int:
     """
-    Parse the word count in *argument*; return 0 if *argument* is too long or is not ASCII.
+    Parse the length in *argument*; return 0 if *argument* is too long or is not ASCII.
 
-    For such a word, the result of int() would depend on the version of the server's Python.
+    For such an argument, the result of int() would depend on the version of the server's Python.
     """
     return int(argument) if argument.isascii() and len(argument) <= _COUNT_DIGITS_MAX else 0
 
@@ -394,11 +394,12 @@ def split_request(command: Command) -> RequestParts:
     if command[0] == TRANSACTION and (recent := _recent_parts.get(id(command))):
         return recent[1]
     try:
-        parts, count = unpack(command) if command[0] in PIPELINE_NAMES else (command,), 0
+        parts = unpack(command) if command[0] in PIPELINE_NAMES else (command,)
     except ValueError:
         return RequestParts((), (command,))
     if command[0] != TRANSACTION:
         return RequestParts((), parts)
+    count = 0
     while count < len(parts) and parts[count][0] in CONDITIONS:
         count += 1
     request_parts = RequestParts(parts[:count], parts[count:])
@@ -422,17 +423,17 @@ def read_for_condition(condition: Command) -> Command:
     For the condition AT, which depends on no key, return the empty tuple.
     """
     if condition[0] == UNWRITTEN:
-        # A key must not be the command's last word. Each key here begins with its database's
-        # prefix, so an empty key is just that prefix. A prefix as the last word would be taken to
-        # select the database for the whole command. So append a word that has no effect: one that
-        # sets the size limit for values to its default.
+        # A key must not be the command's last argument. Each key here begins with its database's
+        # prefix, so an empty key is just that prefix. A prefix as the last argument would be taken
+        # to select the database for the whole command. So append an argument that has no effect:
+        # one that sets the size limit for values to its default.
         return PRESENT, *condition[2:], f"{SIZE_LIMIT_PREFIX}{VALUE_BYTES_DEFAULT}"
     return ("GET", *condition[1:2]) if condition[0] == WATCHED else condition[2:]
 
 
 def map_commands(pipeline: Command, transform: Callable[[Command], Command]) -> Command:
     """
-    Return a copy of *pipeline* in which each command is replaced by ``change(command)``.
+    Return a copy of *pipeline* in which each command is replaced by ``transform(command)``.
 
     A transaction's conditions stay as they are. A malformed pipeline is returned unchanged.
     """
@@ -444,7 +445,7 @@ def map_commands(pipeline: Command, transform: Callable[[Command], Command]) -> 
 
 def supports_watches(machine: StateMachine) -> bool:
     """
-    Tell whether *machine* is new enough for :data:`UNWRITTEN`, the condition that implements WATCH.
+    Return whether *machine* supports :data:`UNWRITTEN`, the condition that implements WATCH.
 
     With such a version, every server checks that condition before it logs a transaction.
     """
@@ -452,33 +453,33 @@ def supports_watches(machine: StateMachine) -> bool:
 
 
 def supports_script_effects(machine: StateMachine) -> bool:
-    """Tell whether *machine* accepts a transaction that holds a script's writes and its result."""
+    """Return whether *machine* accepts a transaction with a script's writes and its result."""
     return machine.is_built_in and machine.version >= SinceVersion.SCRIPT_EFFECTS
 
 
 def supports_databases(machine: StateMachine) -> bool:
     """
-    Tell whether *machine* supports several databases.
+    Return whether *machine* supports several databases.
 
-    A command selects its database with an extra word at its end. A machine without that support
-    would mistake the extra word for an argument.
+    A command selects its database with an extra argument at its end. A machine without that support
+    would mistake it for an ordinary argument.
     """
     return machine.is_built_in and machine.version >= SinceVersion.DATABASES
 
 
 def supports_fingerprints(machine: StateMachine) -> bool:
-    """Tell whether *machine* has the command FINGERPRINT, and the condition :data:`EXPECT`."""
+    """Return whether *machine* has the command FINGERPRINT, and the condition :data:`EXPECT`."""
     return machine.is_built_in and machine.version >= SinceVersion.FINGERPRINTS
 
 
 def supports_transactions(machine: StateMachine) -> bool:
-    """Tell whether *machine* supports transactions, as built-in ones do from version 2 on."""
+    """Return whether *machine* supports transactions, as built-in ones do from version 2 on."""
     return machine.is_built_in and machine.version >= SinceVersion.TRANSACTIONS
 
 
 def has_cost_limit(machine: StateMachine) -> bool:
     """
-    Tell whether *machine* is of a version that limits the estimated running time of a request.
+    Return whether *machine* is of a version that limits the estimated running time of a request.
 
     These versions also accept the AT clause, which sets the time at which a transaction runs.
     """
@@ -486,5 +487,5 @@ def has_cost_limit(machine: StateMachine) -> bool:
 
 
 def has_quota_reserve(machine: StateMachine) -> bool:
-    """Tell whether *machine* lets some requests exceed the storage quota."""
+    """Return whether *machine* lets some requests exceed the storage quota."""
     return machine.is_built_in and machine.version >= SinceVersion.QUOTA_RESERVE

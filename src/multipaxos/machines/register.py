@@ -110,29 +110,31 @@ class Register(KeyedMachine):
 
         The register's own value, which has no key, is reported with None as its key.
         """
-        return tuple(
-            [(key or None, new) for key, new in super().differences(before, after, command)]
-        )
+        changes = super().differences(before, after, command)
+        return tuple([(key or None, value) for key, value in changes])
 
     @override
     def summary(self, state: State) -> str | None:
         """Return the register's value if that is all that *state* holds; else a count of keys."""
-        is_value = not isinstance(state, Map) and not (state or "").startswith(
-            self.encoding.header_prefixes
-        )
-        return state and as_text(state) if is_value else super().summary(state)
+        # A string that starts with one of these prefixes is the header of a collection.
+        if isinstance(state, Map) or (state or "").startswith(self.encoding.header_prefixes):
+            return super().summary(state)
+        value: str | None = state
+        return value and as_text(value)
 
 
 class SecondRegister(Register):
     """The register of the second release."""
 
-    version, earlier = 2, FirstRegister
+    version = 2
+    earlier = FirstRegister
 
 
 class ThirdRegister(Register):
     """The register of the third release."""
 
-    version, earlier = 3, SecondRegister
+    version = 3
+    earlier = SecondRegister
 
 
 Register.create_versions_after(ThirdRegister)
@@ -141,12 +143,12 @@ _KEYLESS_LENGTH_MAX = {"SET": 2, "GET": 1, "CAS": 3}
 """
 The commands whose key may be omitted, each with its maximum length when the key is omitted.
 
-The length is in words, and includes the command's name.
+The length counts the command's name and its arguments.
 """
 
 
 def is_keyless(command: Command) -> bool:
-    """Tell whether *command* is a SET, GET or CAS that omits the key."""
+    """Return whether *command* is a SET, GET or CAS that omits the key."""
     return len(command) <= _KEYLESS_LENGTH_MAX.get(command[0], 0)
 
 

@@ -1,5 +1,5 @@
 """
-The questions that the replication protocol may ask about a request.
+The properties of a request that the replication protocol needs to know.
 
 The packages ``chain``, ``strategies`` and ``speed`` know neither Redis' commands nor how a request
 is laid out. Whatever they need beyond the interface of a state machine is a function here.
@@ -65,7 +65,7 @@ total, only the short ones are remembered. If it also has more commands than thi
 
 def is_script(request: Command) -> bool:
     """
-    Tell whether *request* is a script.
+    Return whether *request* is a script.
 
     A script is not replicated itself: one server runs it, and its writes are replicated.
     """
@@ -74,7 +74,7 @@ def is_script(request: Command) -> bool:
 
 def needs_preprocessing(request: Command) -> bool:
     """
-    Tell whether a server must process *request* before adding it to the replicated log.
+    Return whether a server must process *request* before adding it to the replicated log.
 
     A script must be run first, and a transaction with WATCH must have its keys checked.
     """
@@ -98,7 +98,7 @@ def aborted_transaction() -> Command:
 
 def needs_link(read: Command) -> bool:
     """
-    Tell whether *read* must go through the replicated log like a write, even on the leading server.
+    Return whether *read* must go through the replicated log like a write, even on the master.
 
     This is true of a read that reports a stream's idle times. Those must not decrease after a
     failover, and only a log entry records the current time for all servers.
@@ -107,12 +107,12 @@ def needs_link(read: Command) -> bool:
 
 
 def none_too_slow(results: Sequence[Result]) -> bool:
-    """Tell whether none of these *results* says that its read takes too long to answer at once."""
+    """Return whether no read among *results* was aborted as too slow to answer at once."""
     return Failure not in map(type, results) or READ_TOO_SLOW not in results
 
 
 def depends_on_time(machine: StateMachine, read: Command) -> bool:
-    """Tell whether the result of *read* depends on the current time, as that of TTL does."""
+    """Return whether the result of *read* depends on the current time, as that of TTL does."""
     forms = (machine.forms.get(command[0]) for command in commands_of(read))
     return any(form is not None and form.tells_time for form in forms)
 
@@ -131,13 +131,13 @@ def keys_read_by(machine: StateMachine, read: Command) -> list[str] | None:
 
 
 def has_separate_results(request: Command) -> bool:
-    """Tell whether *request* holds independent commands, each with its own result."""
+    """Return whether *request* holds independent commands, each with its own result."""
     return request[0] == PIPELINE
 
 
 def must_remember_in_full(machine: StateMachine, command: Command, result: Result) -> bool:
     """
-    Tell whether the servers remember *result* for a retry, although it exceeds the usual limit.
+    Return whether the servers remember *result* for a retry, although it exceeds the usual limit.
 
     They do so, up to a higher limit, for scripts and for commands that remove data, such as LPOP.
     If the reply were lost, the client would have no other way to get the removed data.
@@ -159,20 +159,20 @@ def result_to_remember(
     """
     Return what the servers remember of a long *result*, in case the client retries.
 
-    That is usually just the marker TOO_LARGE. But the result of a script, or of a command such as
-    LPOP, may be kept whole. For a pipeline, the short results may be kept individually.
+    That is usually just the marker RESULT_TOO_LARGE. But the result of a script, or of a command
+    such as LPOP, may be kept whole. For a pipeline, the short results may be kept individually.
     """
     if must_remember_in_full(machine, command, result):
         return result
-    # Older releases kept only the marker TOO_LARGE. All servers must keep the same thing, so keep
-    # individual results only if the cluster is known to be new enough:
+    # Older releases kept only the marker RESULT_TOO_LARGE. All servers must keep the same thing, so
+    # keep individual results only if the cluster is known to be new enough:
     # - For a pipeline, the cluster must have a charter (its replicated list of members and
     #   settings), because both features came in the same release.
     # - For a transaction, the cluster must have a memory quota.
-    is_pipeline = (command[0] == PIPELINE and charter is not None) or (
-        command[0] == TRANSACTION and quota_mib > 0
-    )
-    if is_pipeline and isinstance(result, tuple) and len(result) <= PIPELINED_RESULTS_MAX:
+    is_supported_pipeline = command[0] == PIPELINE and charter is not None
+    is_supported_transaction = command[0] == TRANSACTION and quota_mib > 0
+    is_supported = is_supported_pipeline or is_supported_transaction
+    if is_supported and isinstance(result, tuple) and len(result) <= PIPELINED_RESULTS_MAX:
         return tuple(
             item if result_characters(item) <= PIPELINED_CHARACTERS_MAX else RESULT_TOO_LARGE
             for item in result

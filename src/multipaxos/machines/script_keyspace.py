@@ -2,8 +2,8 @@
 The keyspace in which a Lua script runs. It records what the script reads and writes.
 
 The recorded writes are replicated in place of the script. The recorded reads show whether the
-script would still do the same on a later state. In this module, *work* is an estimate of the time
-that commands take, in units of about a nanosecond.
+script would still do the same on a later state. A cost is an estimated running time, in
+nanoseconds.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -88,7 +88,8 @@ class ScriptKeyspace(Keyspace):
         self._read_keys: set[str] = set()
         """The keys that the script has read, each with the prefix of its database."""
         super().__init__(before.state, machine.time, machine.encoding, before)
-        self.machine, self.before = machine, before
+        self.machine = machine
+        self.before = before
         self.writes: list[Command] = []
         """The commands that the script has called and that may have changed something, in order."""
         self.predicate_reads: set[Command] = set()
@@ -100,30 +101,30 @@ class ScriptKeyspace(Keyspace):
         self.cost_max = inf
         if self._supports_effects:
             # The servers apply the writes without limits, so those of the newest version hold here.
-            self.command_cost_max, self.memory_bytes_max = inf, COMMAND_MEMORY_BYTES_MAX
+            self.command_cost_max = inf
+            self.memory_bytes_max = COMMAND_MEMORY_BYTES_MAX
 
     def apply(self, command: Command) -> Result:
         """Run *command*, and return its result."""
-        machine, cost_before = self.machine, self.total_cost
-        if not self.encoding.flush_preserves_valkeys and machine.erases_valkey(
-            self.before, [command]
-        ):
+        machine = self.machine
+        cost_before = self.total_cost
+        # In old versions, a flush would erase the data that ``multipaxos valkey`` stores here.
+        is_flush_safe = self.encoding.flush_preserves_valkeys
+        if not is_flush_safe and machine.erases_valkey(self.before, [command]):
             return Failure(f"ERR {FLUSH_WOULD_ERASE_VALKEY}")
         if self._supports_effects:
             self.memory_bytes = 0
             result = machine.run_command(self, command)
         else:
-            result = upgrade_output(
-                machine, machine.run_command(self, downgrade_command(machine, command))
-            )
+            old_result = machine.run_command(self, downgrade_command(machine, command))
+            result = upgrade_output(machine, old_result)
         if command[0] in STORAGE_DEPENDENT_READS and self.writes:
             self.reads_time = True
         has_failed = type(result) is Failure
         if not (machine.is_read(command) or (has_failed and self._is_invalid(command))):
             self.writes.append(command)
-            self._write_costs.append(
-                None if has_failed else self.total_cost - cost_before + WRITE_COST
-            )
+            cost = None if has_failed else self.total_cost - cost_before + WRITE_COST
+            self._write_costs.append(cost)
         return result
 
     def discard(self) -> None:
@@ -132,7 +133,8 @@ class ScriptKeyspace(Keyspace):
         # get_referents() finds the trie's root, and the second finds the root's branches. Holding
         # the branches in a list lets us free them one at a time.
         branches = get_referents(*get_referents(self._mutable_entries))
-        self._entries, self._mutable_entries = self._original_entries, None
+        self._entries = self._original_entries
+        self._mutable_entries = None
         while branches:
             branches.pop()
 
@@ -155,29 +157,25 @@ class ScriptKeyspace(Keyspace):
             stripped, database = split_database(write)
             arguments = split_size_limit(stripped)[0] if is_mergeable else stripped
             qualified_key = qualify_key(database, write[1]) if is_mergeable else ""
-            if (
-                cost
-                and is_mergeable
-                and (last := last_write_by_key.get(qualified_key))
-                and last[0] == write[0]
-            ):
-                last += arguments[2:]
+            previous = last_write_by_key.get(qualified_key)
+            if cost and is_mergeable and previous and previous[0] == write[0]:
+                previous += arguments[2:]  # Everything after the command's name and key.
                 total += cost // MERGED_COST_DIVISOR
                 continue
             merged.append((list(arguments), database))
             total += cost or 0
             if is_mergeable:
                 last_write_by_key[qualified_key] = merged[-1][0]
-            elif (keys := self.machine.keys_of_all([write])) is None or write[
-                0
-            ] in INDIRECT_READ_COMMANDS:
+                continue
+            # No later write may be moved ahead of a command that uses the same key.
+            keys = self.machine.keys_of_all([write])
+            if keys is None or write[0] in INDIRECT_READ_COMMANDS:
                 last_write_by_key.clear()
             else:
                 for key in keys:
                     last_write_by_key.pop(key, None)
-        return [
-            append_database(tuple(arguments), database) for arguments, database in merged
-        ], total
+        writes = [append_database(tuple(arguments), database) for arguments, database in merged]
+        return writes, total
 
     def keys_used(self) -> set[str]:
         """Return the keys that the script has read or written. A second call is quick."""
@@ -188,7 +186,7 @@ class ScriptKeyspace(Keyspace):
 
     def has_read(self, qualified_key: str) -> bool:
         """
-        Tell whether the script has read the key *qualified_key* so far. Any thread may call this.
+        Return whether the script has read *qualified_key* so far. Any thread may call this.
 
         After :meth:`keys_used` was called, the keys that the script has written count too.
         """
@@ -196,20 +194,20 @@ class ScriptKeyspace(Keyspace):
 
     def is_valid_at(self, time: int) -> bool:
         """
-        Tell whether the script's reads would have had the same results at the later *time*.
+        Return whether the script's reads would have had the same results at the later *time*.
 
         That is so if the script has read only individual keys, none of which expires by then, and
         nothing that depends on the clock, such as a time to live.
         """
-        return self.time <= time < self._earliest_expiry and not (
-            self.reads_time or self.predicate_reads
-        )
+        is_before_expiry = self.time <= time < self._earliest_expiry
+        return is_before_expiry and not self.reads_time and not self.predicate_reads
 
     def has_same_reads(self, state: State, time: int, find_changed_keys: FindChangedKeys) -> bool:
-        """Tell whether rerunning the script on *state* at *time* is sure to read the same data."""
+        """Return whether a rerun on *state* at *time* is sure to read the same data."""
         if state is self.before.state and time == self.time:
             return True
-        used, old_state = self.keys_used(), self.before.state
+        used = self.keys_used()
+        old_state = self.before.state
         return self.is_valid_at(time) and not any(
             prefix + key in used
             for database, prefix in enumerate(DATABASE_PREFIXES)
@@ -222,7 +220,7 @@ class ScriptKeyspace(Keyspace):
         """Run the command *read* on the state from before the script, and return its result."""
         return self.machine.apply(self.before.state, read)[1]
 
-    # -- what commands see -------------------------------------------------------------------------
+    # -- overrides that record what commands read --------------------------------------------------
 
     @override
     def entry(self, key: str) -> Entry:
@@ -258,6 +256,7 @@ class ScriptKeyspace(Keyspace):
 
     @override
     def stamp(self, key: str) -> str | None:
+        """Return the version stamp of *key*, and record the read."""
         self.predicate_reads.add(append_database(("GETSTAMP", key), self.database))
         return super().stamp(key)
 
@@ -287,7 +286,7 @@ class ScriptKeyspace(Keyspace):
 
 
 def _is_mergeable(write: Command) -> bool:
-    """Tell whether two commands like the valid *write* equal one with the elements of both."""
+    """Return whether the valid *write* can absorb the elements of a second call on its key."""
     if write[0] not in BATCHABLE_COMMANDS or not write[2:]:
         return False
     syntax = COMMANDS[write[0]].syntax

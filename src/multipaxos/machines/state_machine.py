@@ -22,7 +22,7 @@ from multipaxos.machines.chunking import CHUNK_ITEMS, chunks_of
 from multipaxos.machines.version_gates import SinceVersion
 
 Command: TypeAlias = tuple[str, ...]
-"""A name in capitals, then its arguments: ``("SET", "hello")``."""
+"""A name in upper case, then its arguments: ``("SET", "hello")``."""
 
 State: TypeAlias = Any
 """
@@ -115,7 +115,7 @@ class CommandForm:
     """Whether its result depends on the time as well as on the state."""
 
     def fits(self, count: int) -> bool:
-        """Tell whether *count* is a valid number of arguments for the command."""
+        """Return whether *count* is a valid number of arguments for the command."""
         return self.arguments_min <= count and (
             self.arguments_max is None or count <= self.arguments_max
         )
@@ -143,7 +143,6 @@ class UnknownVersionError(ValueError):
     """The replicated log needs a version of the state machine that this program does not have."""
 
     def __init__(self, machine: "StateMachine", version: int) -> None:
-        """Say which *version* of *machine* is missing."""
         super().__init__(
             f"the chain needs version {version} of its {machine.kind}, and this program has "
             f"version {machine.version}: start the server with a program that has both"
@@ -181,7 +180,7 @@ class StateMachine(ABC):
     """
 
     forms: ClassVar[Mapping[str, CommandForm]]
-    """The syntax of each command, by its name in capitals."""
+    """The syntax of each command, by its name in upper case."""
 
     examples: ClassVar[Sequence[Command]] = ()
     """Valid commands for the simulator, which cannot guess arguments such as dates."""
@@ -228,7 +227,9 @@ class StateMachine(ABC):
         """Make a user's subclass of a built-in machine count its own versions from 1."""
         super().__init_subclass__()
         if cls.is_built_in and "version" not in vars(cls):
-            cls.version, cls.earlier, cls.is_built_in = 1, None, False
+            cls.version = 1
+            cls.earlier = None
+            cls.is_built_in = False
 
     @abstractmethod
     def initial(self) -> State:
@@ -260,7 +261,7 @@ class StateMachine(ABC):
             raise UnknownVersionError(self, version)
         return self.earlier().of_version(version)
 
-    def at(self, time: int) -> "StateMachine":  # noqa: ARG002 - for others
+    def at(self, time: int) -> "StateMachine":  # noqa: ARG002 - for subclasses
         """
         Return a machine that treats *time*, in microseconds, as the current time.
 
@@ -272,7 +273,7 @@ class StateMachine(ABC):
 
     def ends(
         self,
-        state: State,  # noqa: ARG002 - for others
+        state: State,  # noqa: ARG002 - for subclasses
         keys: Iterable[str] | None = None,  # noqa: ARG002 - the same
     ) -> Sequence[KeyExpiry]:
         """
@@ -284,7 +285,7 @@ class StateMachine(ABC):
         """
         return ()
 
-    def dated(self, command: Command, wall_milliseconds: int) -> Command:  # noqa: ARG002 - for others
+    def dated(self, command: Command, wall_milliseconds: int) -> Command:  # noqa: ARG002 - for subclasses
         """
         Return *command*, with the current Unix time added if the command depends on it.
 
@@ -332,7 +333,7 @@ class StateMachine(ABC):
             return f"ERR wrong number of arguments for '{name.lower()}' command"
         return None
 
-    def bounded(self, command: Command, bytes_max: int) -> Command:  # noqa: ARG002 - for others
+    def bounded(self, command: Command, bytes_max: int) -> Command:  # noqa: ARG002 - for subclasses
         """
         Return *command* with a size limit added, if the command needs one.
 
@@ -346,16 +347,16 @@ class StateMachine(ABC):
         return command
 
     def is_read(self, command: Command) -> bool:
-        """Tell whether *command* is read-only."""
+        """Return whether *command* is read-only."""
         form = self.forms.get(command[0])
         return form is not None and form.reads
 
-    def can_wait(self, state: State, command: Command) -> bool:  # noqa: ARG002 - for others
+    def can_wait(self, state: State, command: Command) -> bool:  # noqa: ARG002 - for subclasses
         """
-        Tell whether *command* can be delayed because its client must wait for another client.
+        Return whether *command* can be delayed because its client must wait for another client.
 
         An example is a request for a lock that is held in *state*: the client must wait for the
-        holder to release the lock. The leading server delays such a command by a few milliseconds,
+        holder to release the lock. The master delays such a command by a few milliseconds,
         so that it can share a log entry with the other client's write. False by default.
         """
         return False
@@ -441,14 +442,13 @@ def digest_after(
     Servers compare these checksums to detect that their states differ. Each checksum covers the
     previous one, so states that differed once have different checksums from then on.
 
-    *state* is the new state. *named_keys* lists the keys that the entry's commands name, and only those
-    keys and their values are added to the checksum. If *named_keys* is None, or if the machine has no
-    keys, the whole state is added.
+    *state* is the new state. *named_keys* lists the keys that the entry's commands name, and only
+    those keys and their values are added to the checksum. If *named_keys* is None, or if the
+    machine has no keys, the whole state is added.
     """
     if not machine.is_keyed or not (type(state) is Map or isinstance(state, Mapping)):
-        return crc32(
-            _canonical_text(state, _repr_function(machine)).encode(errors="surrogatepass"), digest
-        )
+        text = _canonical_text(state, _repr_function(machine))
+        return crc32(text.encode(errors="surrogatepass"), digest)
     keys = tuple(sorted(state)) if named_keys is None else named_keys
     items: Any = map(state.get, keys, repeat(MISSING_KEY_MARKER))
     if (
@@ -473,9 +473,8 @@ def _repr_function(machine: StateMachine) -> _Repr:
     The built-in machines use ascii() from version 8 on, because the characters that repr() escapes
     depend on the Unicode tables of the server's Python.
     """
-    return (
-        ascii if machine.is_built_in and machine.version >= SinceVersion.ASCII_CHECKSUMS else repr
-    )
+    uses_ascii = machine.is_built_in and machine.version >= SinceVersion.ASCII_CHECKSUMS
+    return ascii if uses_ascii else repr
 
 
 def _digest_in_chunks(
@@ -484,14 +483,15 @@ def _digest_in_chunks(
     """
     Add *keys* and then their entries to the checksum *digest*, a few at a time.
 
-    The result is the same as if all had been joined into one text.
+    The result is the same as if all had been joined into one string.
     """
     entries = (
         [_digest_input(state.get(key, MISSING_KEY_MARKER), to_repr) for key in chunk]
         for chunk in chunks_of(keys)
     )
     for index, chunk in enumerate(chain(chunks_of(keys), entries)):
-        text = "\0" * bool(index) + "\0".join(chunk)
+        separator = "\0" if index else ""
+        text = separator + "\0".join(chunk)
         digest = crc32(text.encode(errors="surrogatepass"), digest)
     return digest
 
@@ -505,9 +505,15 @@ def _digest_input(entry: State, to_repr: _Repr = ascii) -> str:
     """
     if type(entry) is str and len(entry) <= DIGEST_CHARACTERS_MAX:
         return entry
-    value, expiry = (entry[0], to_repr(entry[1:])) if type(entry) is tuple else (entry, "")
+    if type(entry) is tuple:
+        value = entry[0]
+        expiry = to_repr(entry[1:])
+    else:
+        value = entry
+        expiry = ""
     text = value if type(value) is str else to_repr(value)
-    return f"{text[: DIGEST_CHARACTERS_MAX // 2]}{text[-DIGEST_CHARACTERS_MAX // 2 :]}{len(text)}{expiry}"
+    half = DIGEST_CHARACTERS_MAX // 2
+    return f"{text[:half]}{text[-half:]}{len(text)}{expiry}"
 
 
 def _canonical_text(state: State, to_repr: _Repr) -> str:

@@ -2,19 +2,19 @@
 What each version of the built-in state machines has changed.
 
 Old links must be replayed with the version that first applied them, so these numbers never change.
-What only single commands notice is in :mod:`.keyspace.codings` and :mod:`.versions.earlier`.
+Changes to individual commands are in :mod:`.keyspace.encodings` and :mod:`.versions.definitions`.
 """
 
 from typing import Final
 
 
 class SinceVersion:
-    """The first version with each feature, as in ``machine.version >= Since.DATABASES``."""
+    """The first version with each feature, as in ``machine.version >= SinceVersion.DATABASES``."""
 
     TRANSACTIONS: Final = 2
 
     FINGERPRINTS: Final = 3
-    """The command FINGERPRINT, and the condition EXPECT."""
+    """The command FINGERPRINT and the transaction condition EXPECT, which use digests of values."""
     EXACT_EXPIRY: Final = 3
     """An absolute expiry is stored exactly as the client gave it."""
 
@@ -37,7 +37,7 @@ class SinceVersion:
     SCRIPT_EFFECTS: Final = 7
     """A script's writes and its reply are replicated as one request."""
     BOUNDED_MEMORY: Final = 7
-    """The memory that a long request allocates is limited."""
+    """The memory that a large request allocates is limited."""
     QUOTA_RESERVE: Final = 7
     """Some requests may exceed the quota, so that workers can drain a full job queue."""
 
@@ -49,10 +49,10 @@ class SinceVersion:
     """The state's checksum does not depend on the Unicode tables of a server's Python."""
 
     SHARED_USERS: Final = 9
-    """The chain holds the newest users' file."""
+    """The file of user accounts is replicated through the chain."""
 
     FLUSH_PRESERVES_VALKEYS: Final = 10
-    """FLUSHDB and FLUSHALL keep the keys of ``multipaxos valkey``."""
+    """A flush keeps the keys in which ``multipaxos valkey`` stores a Valkey server's data."""
 
     STEPWISE_CHANGES: Final = 11
-    """A transaction may ask that watchers see each of its writes. That moves their positions."""
+    """A transaction may report each write to watchers, which shifts the positions of changes."""

@@ -1,7 +1,7 @@
 """
-How strings, lists, sets, hashes and sorted sets are read, written and compared.
+How a migration reads, writes and compares strings, lists, sets, hashes and sorted sets.
 
-A value may be too large for one request, so it is handled as a sequence of parts. Each part knows
+A value may be too large for one request, so it is handled as a sequence of chunks. Each chunk knows
 the commands that write it, and the command that checks whether a key already has it.
 """
 
@@ -19,58 +19,58 @@ from typing_extensions import override
 from multipaxos.migration.store_client import REFUSALS, Command, StoreClient
 
 CHUNK_BYTES = 256 * 1024
-"""The maximum size of a part, in bytes. Only a part with one element or string may be larger."""
+"""The maximum size of a chunk, in bytes. Only a chunk with one element or string may be larger."""
 FIRST_READ_ELEMENTS = 128
 """How many elements the first read of a collection asks for, while their size is unknown."""
 ELEMENTS_MAX = 1024
 """The maximum number of elements that one read of a collection asks for."""
 CHUNK_STRINGS_MAX = 2 * ELEMENTS_MAX
 """
-The maximum number of strings in a part. A field and its value count as two strings. Only a part
+The maximum number of strings in a chunk. A field and its value count as two strings. Only a chunk
 that consists of a single stream entry may have more.
 """
 
 
 @dataclass(slots=True)
 class ValueChunk(ABC):
-    """A key's whole value, or a piece of it."""
+    """A key's whole value, or a chunk of it."""
 
     strings: list[bytes]
     """The strings that it consists of, such as the members of a set."""
 
     overhead_bytes: ClassVar[int] = 0
     """
-    The estimated overhead of each string in ``texts``, in bytes. A multipaxos cluster counts it
+    The estimated overhead of each string in ``strings``, in bytes. A multipaxos cluster counts it
     against its memory limit, in addition to the string's length.
     """
 
     @abstractmethod
     def write_commands(self, key: bytes) -> list[Command]:
-        """Return the commands that add this part to *key*."""
+        """Return the commands that add this chunk to *key*."""
 
     @abstractmethod
     def verify_command(self, key: bytes) -> Command:
-        """Return the command whose reply shows whether *key* has this part."""
+        """Return the command whose reply shows whether *key* has this chunk."""
 
     def matches_reply(self, reply: Any) -> bool:
-        """Tell whether the *reply* to :meth:`verify_command` shows that the key has this part."""
+        """Return whether *reply* to :meth:`verify_command` shows that the key has this chunk."""
         return bool(reply == self.strings)
 
     @property
     def size(self) -> int:
-        """The total length of its texts, in bytes."""
+        """The total length of its strings, in bytes."""
         return sum(map(len, self.strings))
 
     def halves(self) -> Sequence["ValueChunk"]:
-        """Return two parts that together make this part, or nothing if it cannot be divided."""
+        """Return two chunks that together make this chunk, or nothing if it cannot be divided."""
         return ()
 
     def is_small(self) -> bool:
-        """Tell whether this part has at most TEXTS_MAX strings and at most PART_BYTES bytes."""
+        """Return whether this chunk is within CHUNK_STRINGS_MAX and CHUNK_BYTES."""
         return len(self.strings) <= CHUNK_STRINGS_MAX and self.size <= CHUNK_BYTES
 
     def split(self) -> Iterator["ValueChunk"]:
-        """Halve this part until each piece is small or indivisible; yield the non-empty pieces."""
+        """Yield non-empty chunks, made by halving until each is small or indivisible."""
         if not self.is_small() and (halves := self.halves()):
             for half in halves:
                 yield from half.split()
@@ -94,18 +94,20 @@ class WholeString(ValueChunk):
 
 @dataclass(slots=True)
 class Substring(ValueChunk):
-    """A piece of a string that the source or the target refuses to transfer whole."""
+    """A chunk of a string that the source or the target refuses to transfer whole."""
 
     start: int
     """The offset of its first byte."""
 
     @classmethod
     def read_chunks(cls, store: StoreClient, key: bytes) -> Iterator[ValueChunk]:
-        """Yield the string at *key* piece by piece."""
+        """Yield the string at *key* chunk by chunk."""
         start = 0
-        while text := store.execute(
-            b"GETRANGE", key, b"%d" % start, b"%d" % (start + CHUNK_BYTES - 1)
-        ):
+        while True:
+            end = start + CHUNK_BYTES - 1
+            text = store.execute(b"GETRANGE", key, b"%d" % start, b"%d" % end)
+            if not text:
+                return
             yield cls([text], start)
             start += len(text)
 
@@ -156,8 +158,9 @@ class CollectionChunk(ValueChunk):
 
     @classmethod
     def read_chunks(cls, store: StoreClient, key: bytes) -> Iterator[ValueChunk]:
-        """Yield all parts of *key*. A scan of a set or a hash may return an element twice."""
-        cursor, count = 0, FIRST_READ_ELEMENTS
+        """Yield all chunks of *key*. A scan of a set or a hash may return an element twice."""
+        cursor = 0
+        count = FIRST_READ_ELEMENTS
         while True:
             reply, count = read_at_most(count, store, partial(cls.build_read, key, cursor))
             chunk, cursor = cls.parse_reply(reply, cursor, count)
@@ -171,11 +174,10 @@ class CollectionChunk(ValueChunk):
         half = len(self) // 2
         if not half:
             return ()
-        first, second = (
-            self.strings[: half * self.strings_per_element],
-            self.strings[half * self.strings_per_element :],
-        )
-        return type(self)(first, self.start), type(self)(second, self.start + half)
+        middle = half * self.strings_per_element
+        first = type(self)(self.strings[:middle], self.start)
+        second = type(self)(self.strings[middle:], self.start + half)
+        return first, second
 
 
 def read_at_most(
@@ -184,8 +186,8 @@ def read_at_most(
     """
     Read *count* elements, or fewer if *store* refuses that many.
 
-    *build_read* is a function that builds the command to read a given number of elements. Return the
-    reply, and the number of elements that the successful command asked for.
+    *build_read* is a function that builds the command to read a given number of elements. Return
+    the reply, and the number of elements that the successful command asked for.
     """
     while count > 1:
         with suppress(*REFUSALS):
@@ -196,11 +198,13 @@ def read_at_most(
 
 def next_count(count: int, size: int) -> int:
     """
-    Estimate how many elements the next read should ask for in order to fill one part.
+    Estimate how many elements the next read should ask for in order to fill one chunk.
 
     The previous read returned *count* elements, with a total of *size* bytes.
     """
-    return max(1, min(ELEMENTS_MAX, CHUNK_BYTES * count // size)) if size else FIRST_READ_ELEMENTS
+    if not size:
+        return FIRST_READ_ELEMENTS
+    return max(1, min(ELEMENTS_MAX, CHUNK_BYTES * count // size))
 
 
 class RangeChunk(CollectionChunk):
@@ -214,9 +218,9 @@ class RangeChunk(CollectionChunk):
     @classmethod
     @override
     def parse_reply(cls, reply: Any, cursor: int, count: int) -> tuple[Self, int]:
-        return cls(reply, cursor), cursor + count if len(
-            reply
-        ) == count * cls.strings_per_element else 0
+        is_full = len(reply) == count * cls.strings_per_element
+        next_cursor = cursor + count if is_full else 0
+        return cls(reply, cursor), next_cursor
 
 
 class ScanChunk(CollectionChunk):
@@ -229,11 +233,11 @@ class ScanChunk(CollectionChunk):
     @override
     def read_chunks(cls, store: StoreClient, key: bytes) -> Iterator[ValueChunk]:
         """
-        Yield all parts of *key*.
+        Yield all chunks of *key*.
 
         If a collection has few elements, a scan ignores COUNT and returns them all at once. If the
-        elements are big, the server may refuse to send so large a reply. They are then drawn one by
-        one at random, with SRANDMEMBER or HRANDFIELD, because there is no other way to get them.
+        elements are big, the server may refuse to send so large a reply. They are then sampled one
+        by one at random, with SRANDMEMBER or HRANDFIELD, because there is no other way to get them.
         """
         chunks = super().read_chunks(store, key)
         try:
@@ -246,7 +250,7 @@ class ScanChunk(CollectionChunk):
 
     @classmethod
     def _read_by_sampling(cls, store: StoreClient, key: bytes) -> Iterator[ValueChunk]:
-        """Draw random elements until each has been seen, and yield each once."""
+        """Sample random elements until each has been seen, and yield each once."""
         name, *options = cls.random_command
         digests: set[bytes] = set()
         while len(digests) < store.execute(cls.length_command, key):
@@ -259,7 +263,9 @@ class ScanChunk(CollectionChunk):
 class ListChunk(RangeChunk):
     """Consecutive elements of a list."""
 
-    length_command, read_command, overhead_bytes = b"LLEN", b"LRANGE", 3
+    length_command = b"LLEN"
+    read_command = b"LRANGE"
+    overhead_bytes = 3
 
     @override
     def write_commands(self, key: bytes) -> list[Command]:
@@ -273,7 +279,9 @@ class ListChunk(RangeChunk):
 class SetChunk(ScanChunk):
     """Members of a set."""
 
-    length_command, read_command, overhead_bytes = b"SCARD", b"SSCAN", 12
+    length_command = b"SCARD"
+    read_command = b"SSCAN"
+    overhead_bytes = 12
     random_command = b"SRANDMEMBER", b"1"
 
     @override
@@ -292,7 +300,10 @@ class SetChunk(ScanChunk):
 class HashChunk(ScanChunk):
     """Fields of a hash, each followed by its value."""
 
-    length_command, read_command, strings_per_element, overhead_bytes = b"HLEN", b"HSCAN", 2, 6
+    length_command = b"HLEN"
+    read_command = b"HSCAN"
+    strings_per_element = 2
+    overhead_bytes = 6
     random_command = b"HRANDFIELD", b"1", b"WITHVALUES"
 
     @override
@@ -311,7 +322,10 @@ class HashChunk(ScanChunk):
 class SortedSetChunk(RangeChunk):
     """Members of a sorted set, each followed by its score."""
 
-    length_command, read_command, strings_per_element, overhead_bytes = b"ZCARD", b"ZRANGE", 2, 25
+    length_command = b"ZCARD"
+    read_command = b"ZRANGE"
+    strings_per_element = 2
+    overhead_bytes = 25
 
     @classmethod
     @override

@@ -1,7 +1,7 @@
 """
 Finds out whether the target of a migration already has the source's keys and values.
 
-A value is compared in *parts*, each small enough for one request; see ``parts``.
+A value is compared in chunks, each small enough for one request; see :mod:`.chunks`.
 """
 
 from collections.abc import Iterator, Sequence
@@ -45,9 +45,7 @@ def compare(
     # The target often has none of these keys. Check for that first, with cheap commands.
     # An ACL may refuse DBSIZE. The target then counts as not empty, and EXISTS decides.
     is_empty = [*target.pipeline([(b"DBSIZE",)])] == [0]
-    if is_empty or not any(
-        target.execute(b"EXISTS", *probed_keys) for probed_keys in (keys[:1], keys)
-    ):
+    if is_empty or not (target.execute(b"EXISTS", keys[0]) or target.execute(b"EXISTS", *keys)):
         return [TargetStatus.MISSING] * len(batch)
     ttls = target.ttls_of(keys)
     expiries = expiry_times(ttls)
@@ -59,7 +57,7 @@ def compare(
 
 
 def is_explained_by_expiry(entry: SourceEntry, source: StoreClient, target: StoreClient) -> bool:
-    """Tell whether *entry* differs only because it has just expired at the source or the target."""
+    """Return whether *entry* differs only because it has just expired at either server."""
     if entry.expires_at is None or entry.expires_at >= boot_seconds() + EXPIRY_TOLERANCE_SECONDS:
         return False
     return not (target.execute(b"EXISTS", entry.key) and source.execute(b"EXISTS", entry.key))
@@ -74,26 +72,22 @@ def _equal_strings(batch: Sequence[SourceEntry], target: StoreClient) -> Iterato
 
 
 def _equal_collections(batch: Sequence[SourceEntry], target: StoreClient) -> Iterator[bytes]:
-    values = {item.key: item.value for item in batch if isinstance(item.value, CollectionChunk)}
-    queries = [
-        command
-        for key, item in values.items()
-        for command in (item.verify_command(key), (item.length_command, key))
-    ]
+    values = {entry.key: entry.value for entry in batch if isinstance(entry.value, CollectionChunk)}
+    queries: list[Command] = []
+    for key, chunk in values.items():
+        queries += [chunk.verify_command(key), (chunk.length_command, key)]
     replies = _query_target(queries, target)
-    rows = zip(values.items(), replies, replies, strict=True)
-    return (
-        key
-        for (key, item), reply, count in rows
-        if item.matches_reply(reply) and count == len(item)
-    )
+    # Passing the same iterator twice takes the replies in pairs.
+    for (key, chunk), reply, length in zip(values.items(), replies, replies, strict=True):
+        if chunk.matches_reply(reply) and length == len(chunk):
+            yield key
 
 
 def _query_target(queries: Sequence[Command], target: StoreClient) -> Iterator[Any]:
     """
     Send the commands in *queries* to the target, and yield the replies.
 
-    An error reply is yielded if it only shows that the key differs (see DIFFERENCES). Any other
+    An error reply is yielded if it only shows that the key differs (see MISMATCH_ERRORS). Any other
     error reply raises RefusedError.
     """
     for query, reply in zip(queries, target.pipeline(queries), strict=True):
@@ -103,9 +97,9 @@ def _query_target(queries: Sequence[Command], target: StoreClient) -> Iterator[A
 
 def _has_chunk(chunk: ValueChunk, key: bytes, target: StoreClient) -> bool:
     """
-    Tell whether the target's value at *key* contains *chunk*.
+    Return whether the target's value at *key* contains *chunk*.
 
-    If the target refuses the request, split the part in two and check each half.
+    If the target refuses the request, split the chunk in two and check each half.
     """
     try:
         (reply,) = _query_target([chunk.verify_command(key)], target)
@@ -123,9 +117,8 @@ def _compare_large(entry: SourceEntry, source: StoreClient, target: StoreClient)
     status = _classify(entry, ttl, *expiry_times([ttl]), is_value_equal=True)
     if status is not TargetStatus.EQUAL:
         return status
-    if [*_query_target([(entry.length_command, key)], target)] != [
-        source.execute(entry.length_command, key)
-    ]:
+    (target_length,) = _query_target([(entry.length_command, key)], target)
+    if target_length != source.execute(entry.length_command, key):
         return TargetStatus.DIFFERENT
     chunk_matches = (_has_chunk(chunk, key, target) for chunk in entry.read_chunks(source))
     return TargetStatus.EQUAL if all(chunk_matches) else TargetStatus.DIFFERENT

@@ -44,7 +44,8 @@ class Finding(NamedTuple):
 
 def findings(source: StoreClient, target: StoreClient) -> list[Finding]:
     """Return the problems that applications may have after moving to *target*, worst first."""
-    source_info, target_info = source.info(), target.info()
+    source_info = source.info()
+    target_info = target.info()
     all_findings = [
         *_missing_commands(source, target),
         *_gaps_in_statistics(source_info),
@@ -75,12 +76,13 @@ def _missing_commands(source: StoreClient, target: StoreClient) -> Iterator[Find
         return
     if not _lists_subcommands(target):
         yield Finding(Severity.UNKNOWN, "the target does not say which subcommands it has")
-    needed = (
-        name for name in calls if not name.startswith((*TOOL_COMMAND_PREFIXES, OPTIONAL_COMMAND))
-    )
+    ignored_prefixes = (*TOOL_COMMAND_PREFIXES, OPTIONAL_COMMAND)
+    needed = (name for name in calls if not name.startswith(ignored_prefixes))
     missing = [name for name in needed if not _has_command(target, name)]
     administrative = [name for name in missing if _is_administrative(source, name)]
-    for name in (name for name in missing if name not in administrative):
+    for name in missing:
+        if name in administrative:
+            continue
         times = "once" if calls[name] == 1 else f"{calls[name]:,} times"
         text = f"the source has run {_format_commands([name])} {times}, and the target lacks it"
         yield Finding(Severity.BREAKS, f"{text} {unsupported_reason(name)}".rstrip())
@@ -118,7 +120,7 @@ def _gaps_in_statistics(info: Mapping[str, str]) -> Iterator[Finding]:
 
 
 def _has_command(store: StoreClient, name: str) -> bool:
-    """Tell whether *store* has a command. If it cannot list subcommands, check only the parent."""
+    """Return whether *store* has a command, or its parent if *store* lists no subcommands."""
     if "|" in name and not _lists_subcommands(store):
         name = name.partition("|")[0]
     return _command_info(store, name) is not None
@@ -156,19 +158,22 @@ def _check_notifications(source: StoreClient, target: StoreClient) -> Iterator[F
             "the source hides its settings (CONFIG GET), as hosted services often do. Look up "
             f"whether {NOTIFICATIONS} is set: the application may need keyspace notifications",
         )
+        return
     # Redis publishes notifications only if the setting contains K (keyspace) or E (keyevent).
-    elif {"K", "E"} & {*source_flags} and not {*source_flags} <= {
-        *(target.setting(NOTIFICATIONS) or "")
-    }:
+    if "K" not in source_flags and "E" not in source_flags:
+        return
+    target_flags = target.setting(NOTIFICATIONS) or ""
+    if not set(source_flags).issubset(target_flags):
         yield Finding(
             Severity.BREAKS,
-            f"the source publishes keyspace notifications ({NOTIFICATIONS} is {source_flags}), and the "
-            "target does not",
+            f"the source publishes keyspace notifications ({NOTIFICATIONS} is {source_flags}), "
+            "and the target does not",
         )
 
 
 def _check_eviction(source: Mapping[str, str], target: Mapping[str, str]) -> Iterator[Finding]:
-    policy, target_policy = (info.get("maxmemory_policy", NO_EVICTION) for info in (source, target))
+    policy = source.get("maxmemory_policy", NO_EVICTION)
+    target_policy = target.get("maxmemory_policy", NO_EVICTION)
     if policy != NO_EVICTION and target_policy == NO_EVICTION:
         # Hosted services set an eviction policy by default, so the application may not need it.
         # Therefore only warn, unless the source has really evicted keys.
@@ -199,8 +204,9 @@ def _check_tracking(source: Mapping[str, str], target: StoreClient) -> Iterator[
 def _check_functions(
     source_info: Mapping[str, str], target_info: Mapping[str, str], target: StoreClient
 ) -> Iterator[Finding]:
-    count, loaded = (int(info.get("number_of_functions", 0)) for info in (source_info, target_info))
-    if count > loaded:
+    count = int(source_info.get("number_of_functions", 0))
+    target_count = int(target_info.get("number_of_functions", 0))
+    if count > target_count:
         text = f"the source has functions (number_of_functions is {count:,})"
         if _has_command(target, "fcall"):
             yield Finding(Severity.WARNING, f"{text}. They are not copied: use FUNCTION LOAD")

@@ -1,7 +1,7 @@
 """
 What the target of a migration can hold: which keys, and how many bytes.
 
-A "cluster" is a multipaxos cluster. A *part* is a piece of a value that fits into one request.
+A "cluster" is a multipaxos cluster, never a Redis Cluster.
 """
 
 from collections.abc import Sequence
@@ -33,9 +33,10 @@ from multipaxos.system.clock import boot_seconds
 
 REDIS_VALUE_BYTES = 512 * 2**20
 """The default of proto-max-bulk-len, which is assumed if the target hides its settings."""
-SAFE_REQUEST_ARGUMENTS, SAFE_REQUEST_BYTES = 2 * CHUNK_STRINGS_MAX, 2 * CHUNK_BYTES
+SAFE_REQUEST_ARGUMENTS = 2 * CHUNK_STRINGS_MAX
+SAFE_REQUEST_BYTES = 2 * CHUNK_BYTES
 """
-Every server accepts a request with up to this many arguments and this many bytes. For a larger
+Every server accepts a request within SAFE_REQUEST_ARGUMENTS and SAFE_REQUEST_BYTES. For a larger
 request, ``_probe_request_size`` first tests whether the target accepts that size.
 """
 
@@ -90,18 +91,12 @@ class TargetLimits:
             return f"its type, {entry.type.decode(errors='replace')}, belongs to a module"
         if entry.type == streams.STREAM and not self.has_streams:
             return "the target has no streams"
+        if not self.is_multipaxos:
+            return None
         is_long = len(entry.key) > KEY_CHARACTERS_MAX
-        if (
-            self.is_multipaxos
-            and is_long
-            and len(as_escaped(text_of(entry.key))) > KEY_CHARACTERS_MAX
-        ):
+        if is_long and len(as_escaped(text_of(entry.key))) > KEY_CHARACTERS_MAX:
             return f"its name has more than {KEY_CHARACTERS_MAX:,} characters"
-        if (
-            self.is_multipaxos
-            and entry.expires_at
-            and entry.expires_at - boot_seconds() > TTL_MICROSECONDS_MAX // SECOND
-        ):
+        if entry.expires_at and entry.expires_at - boot_seconds() > TTL_MICROSECONDS_MAX // SECOND:
             return "it expires in more than 73,000 years"
         return None
 
@@ -112,7 +107,8 @@ class TargetLimits:
         limit = self.value_bytes_max
         if self.is_multipaxos and entry.type != STRING:
             has_members = entry.type in (b"set", b"zset")
-            limit = min(limit, ELEMENT_BYTES_MAX if has_members else LARGE_ELEMENT_BYTES_MAX)
+            element_limit = ELEMENT_BYTES_MAX if has_members else LARGE_ELEMENT_BYTES_MAX
+            limit = min(limit, element_limit)
         if isinstance(chunk, Substring) and chunk.start + chunk.size > limit:
             return f"its value exceeds the target's limit of {limit:,} bytes"
         if chunk.size > limit and (size := max(map(len, chunk.strings))) > limit:
@@ -120,30 +116,23 @@ class TargetLimits:
             return f"{subject} has {size:,} bytes, and the target's limit is {limit:,}"
         if self.is_multipaxos and (problem := _stream_problem(chunk)):
             return problem
-        # A string needs no test of the request size, because it can be written in pieces.
+        # A string needs no test of the request size, because it can be written in chunks.
         if chunk.is_small() or isinstance(chunk, WholeString):
             return None
-        return next(
-            filter(
-                None,
-                (
-                    _probe_request_size(command, target)
-                    for command in chunk.write_commands(new_staging_key())
-                ),
-            ),
-            None,
-        )
+        for command in chunk.write_commands(new_staging_key()):
+            if problem := _probe_request_size(command, target):
+                return problem
+        return None
 
 
 def _stream_problem(chunk: ValueChunk) -> str | None:
     """
-    Return why a cluster cannot hold this part of a stream, or None if it can.
+    Return why a cluster cannot hold this chunk of a stream, or None if it can.
 
     Also return None if *chunk* does not belong to a stream.
     """
-    if isinstance(chunk, streams.EntriesChunk) and not is_entry_allowed(
-        [0, *map(len, chunk.strings)]
-    ):
+    has_entries = isinstance(chunk, streams.EntriesChunk)
+    if has_entries and not is_entry_allowed([0, *map(len, chunk.strings)]):
         return f"an entry has {chunk.size:,} bytes, and the target's limit is {ELEMENT_BYTES_MAX:,}"
     has_names = isinstance(chunk, streams.GroupChunk | streams.ConsumersChunk)
     if has_names and any(len(text_of(name)) > KEY_CHARACTERS_MAX for name in chunk.strings):
@@ -158,7 +147,7 @@ def _probe_request_size(command: Command, target: StoreClient) -> str | None:
     The command itself is not run. The test sends a PING with the same arguments, because a server
     checks the size of a request before it looks at the command's name. If the size is acceptable,
     the PING fails harmlessly for having too many arguments. Redis rejects an oversized request by
-    closing the connection, and this function then raises DroppedError.
+    closing the connection, and this function then raises ConnectionDroppedError.
     """
     if len(command) <= SAFE_REQUEST_ARGUMENTS and sum(map(len, command)) <= SAFE_REQUEST_BYTES:
         return None

@@ -4,10 +4,9 @@ A migration is three passes over the source's keys: check that they fit, copy th
 Only the keys that have a problem are remembered, so memory does not grow with the number of keys.
 Every operation may be repeated, so a migration simply retries after a failover or an interruption.
 
-A pass takes the keys in batches, and calls a function (its *step*) on each batch. If the source or
-the target (a *side*) refuses a request, the batch is halved until the key at fault is alone. That
-key is tried again in small parts. If that fails too, the key is reported, and the later passes skip
-it.
+A pass processes the keys in batches. If the source or the target refuses a request, the batch is
+halved until the offending key is isolated. That key is tried again in small chunks. If that fails
+too, the key is reported, and the later passes skip it.
 """
 
 import re
@@ -34,7 +33,6 @@ from multipaxos.migration.large_keys import CollectionSize, commands_over_memory
 from multipaxos.migration.limits import TargetLimits, bytes_of_chunk, bytes_of_keys
 from multipaxos.migration.reading import SourceEntry, read_batches
 from multipaxos.migration.store_client import (
-    REFUSALS,
     ConnectionDroppedError,
     MigrationError,
     OutageError,
@@ -64,10 +62,8 @@ in the future share a single count, which bounds the size of that counter.
 VALKEY_SUBEXPIRY = "keys_with_volatile_items"
 """The field of Valkey's INFO that counts hashes with expiring fields. Redis calls it subexpiry."""
 
-DIFFERS_AT_TARGET, MISSING_AT_TARGET = (
-    "the target has another value or expiry",
-    "the target lacks it",
-)
+DIFFERS_AT_TARGET = "the target has another value or expiry"
+MISSING_AT_TARGET = "the target lacks it"
 DROPPED_CONNECTION_HINT = (
     "It does so each time, so the key probably exceeds its proto-max-bulk-len, "
     "client-query-buffer-limit or client-output-buffer-limit"
@@ -128,14 +124,16 @@ class Migration:
         key is None if the whole database cannot be copied. *on_progress* is called with the number
         of keys that the current pass has seen so far.
         """
-        self._source, self._target = source, target
+        self._source = source
+        self._target = target
         self._scanner = source.clone()
         """A second connection to the source, on which a thread reads the next batch."""
         self._batches: Generator[list[SourceEntry] | bytes] | None = None
         """The batches and cursors that the reading thread produces with :meth:`_read`."""
         self._replaces = replaces
         self._outage_seconds = outage_seconds
-        self._on_problem, self._on_progress = on_problem, on_progress
+        self._on_problem = on_problem
+        self._on_progress = on_progress
         self.databases: dict[int, int] = {}
         """The databases to copy, as a mapping from source number to target number."""
         self.failed_databases: set[int] = set()
@@ -162,23 +160,21 @@ class Migration:
         """
         Examine the source and the target, and choose the databases to copy.
 
-        *database_pair* is a pair of database numbers: the one to copy from, and the one to copy to. If it is
-        None, all databases that have keys are copied. Return the number of keys to copy.
+        *database_pair* is a pair of database numbers: the one to copy from, and the one to copy to.
+        If it is None, all databases that have keys are copied. Return the number of keys to copy.
         """
         info = self._retry(partial(server_checks.checked_info, self._source))
         self._retry(partial(server_checks.checked_info, self._target))
-        if self._source.identities & self._target.identities and (
-            not database_pair or database_pair[0] == database_pair[1]
-        ):
+        is_same_database = not database_pair or database_pair[0] == database_pair[1]
+        if self._source.identities & self._target.identities and is_same_database:
             raise MigrationError("the source and the target are the same server or cluster")
         self.source_is_replica = server_checks.is_redis_replica(info)
         counts = self._retry(partial(server_checks.key_counts, self._source))
         self._copies_all_databases = database_pair is None
-        self.databases = (
-            {number: number for number in counts}
-            if database_pair is None
-            else dict([database_pair])
-        )
+        if database_pair is None:
+            self.databases = {number: number for number in counts}
+        else:
+            self.databases = dict([database_pair])
         self._fields_expire = any(
             number in self.databases and (fields.get("subexpiry") or fields.get(VALKEY_SUBEXPIRY))
             for number, fields in server_checks.parse_keyspace_info(info).items()
@@ -201,7 +197,7 @@ class Migration:
         return self._retry(partial(compatibility.findings, self._source, self._target))
 
     def wait_for_master(self) -> None:
-        """If the source is a replica, wait for proof that it still hears from its master."""
+        """If the source is a replica, wait for proof that it still replicates its master."""
         if self.source_is_replica:
             info = self._retry(self._source.info)
             self._retry(partial(server_checks.require_replication_progress, self._source, info))
@@ -274,7 +270,7 @@ class Migration:
         """
         Raise MigrationError unless the comparison has seen all keys that the source has or had.
 
-        The comparison walks the source's keys. So it cannot notice a key that was copied and then
+        The comparison scans the source's keys. So it cannot notice a key that was copied and then
         deleted at the source, or one that SCAN does not return. Comparing the counts of keys
         reveals both cases.
         """
@@ -303,7 +299,7 @@ class Migration:
                 "writes to it, or it hides keys from this user's SCAN"
             )
 
-    # -- the steps ---------------------------------------------------------------------------------
+    # -- what each pass does with a batch ----------------------------------------------------------
 
     def _check(self, batch: Sequence[SourceEntry]) -> int:
         if self._fields_expire or not self.limits.surely_fits(batch):
@@ -319,9 +315,8 @@ class Migration:
 
     def _compare(self, batch: Sequence[SourceEntry]) -> int:
         for entry, status in self._differences(batch):
-            self._report_difference(
-                entry, MISSING_AT_TARGET if status is TargetStatus.MISSING else DIFFERS_AT_TARGET
-            )
+            problem = MISSING_AT_TARGET if status is TargetStatus.MISSING else DIFFERS_AT_TARGET
+            self._report_difference(entry, problem)
         return 0
 
     def _to_be_written(self, batch: Sequence[SourceEntry]) -> list[SourceEntry]:
@@ -348,7 +343,10 @@ class Migration:
         if problem := self.limits.key_problem(entry):
             self._report(entry, problem)
             return 0
-        size, elements, strings, characters = bytes_of_keys([entry.key]), 0, 0, 0
+        size = bytes_of_keys([entry.key])
+        elements = 0
+        strings = 0
+        characters = 0
         for chunk in entry.read_chunks(self._source):
             problem = self.limits.chunk_problem(entry, chunk, self._target)
             if (
@@ -363,15 +361,18 @@ class Migration:
             size += bytes_of_chunk(chunk)
             if isinstance(chunk, CollectionChunk | EntriesChunk):
                 elements += len(chunk.entries) if isinstance(chunk, EntriesChunk) else len(chunk)
-                strings, characters = strings + len(chunk.strings), characters + chunk.size
+                strings += len(chunk.strings)
+                characters += chunk.size
         self._warn_if_too_large(entry, CollectionSize(elements, strings, characters))
         return size
 
     def _warn_if_too_large(self, entry: SourceEntry, size: CollectionSize) -> None:
-        type_name, memory_bytes = entry.type.decode(), self.limits.memory_bytes
-        if self.limits.is_multipaxos and (
-            names := commands_over_memory_limit(type_name, size, self._used_commands, memory_bytes)
-        ):
+        type_name = entry.type.decode()
+        memory_bytes = self.limits.memory_bytes
+        if not self.limits.is_multipaxos:
+            return
+        names = commands_over_memory_limit(type_name, size, self._used_commands, memory_bytes)
+        if names:
             self.large_keys[self._source.database, entry.key] = (
                 f"its {size.elements:,} elements are too many for one command at the target, and "
                 f"the source has run {', '.join(names)}. Take them in parts"
@@ -388,25 +389,25 @@ class Migration:
         self, action: BatchAction, batch: Sequence[SourceEntry], attempt: int = 1
     ) -> int:
         """Run *action* on *batch*. If a server refuses a request, report only the keys at fault."""
-        if not (batch := self._unreported(batch)):
+        batch = self._unreported(batch)
+        if not batch:
             return 0
         entry = batch[0]
-        if entry.value is None and (
-            known_problem := entry.refusal or self.limits.key_problem(entry)
-        ):
-            self._report(entry, known_problem)
-            return 0
+        if entry.value is None:
+            known_problem = entry.refusal or self.limits.key_problem(entry)
+            if known_problem:
+                self._report(entry, known_problem)
+                return 0
         try:
             return action(batch)
-        except REFUSALS as error:
-            problem = (
-                f"{error}. {DROPPED_CONNECTION_HINT}"
-                if isinstance(error, ConnectionDroppedError)
-                else str(error)
-            )
+        except ConnectionDroppedError as error:
+            problem = f"{error}. {DROPPED_CONNECTION_HINT}"
+        except RefusedError as error:
+            problem = str(error)
         if len(batch) > 1:
             return sum(self._run_isolating_failures(action, half) for half in halves_of(batch))
         if attempt < ATTEMPTS_PER_KEY:
+            # An entry without a value is transferred in chunks.
             return self._run_isolating_failures(action, [replace(entry, value=None)], attempt + 1)
         # The key may have expired meanwhile. Report it only if the source may still have it.
         if [*self._source.pipeline([(b"EXISTS", entry.key)])] != [0]:
@@ -445,7 +446,7 @@ class Migration:
         return totals
 
     def _scan(self, database: int, cursor: bytes, action: BatchAction) -> tuple[bytes, Totals]:
-        """Run *action* on the keys of one SCAN at *cursor*. Return the next cursor and the totals."""
+        """Run *action* on the keys of one SCAN. Return the next cursor and the totals."""
         self._source.select(database)
         self._target.select(self.databases[database])
         self._batches = self._batches or _prefetch(self._read(database, cursor))
@@ -480,7 +481,8 @@ class Migration:
                 return
 
     def _stop_reading(self) -> None:
-        batches, self._batches = self._batches, None
+        batches = self._batches
+        self._batches = None
         if batches is not None:
             batches.close()
 

@@ -2,7 +2,8 @@
 Reads keys in batches from the source of a migration, the database whose data is being copied.
 
 A batch holds either many keys with their whole values, or a single key whose value is too long to
-be read at once. A long value is not kept in memory: it is read part by part whenever it is needed.
+be read at once. A large value is not kept in memory: it is read chunk by chunk whenever it is
+needed.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -29,7 +30,8 @@ from multipaxos.migration.store_client import (
 )
 from multipaxos.system.clock import boot_seconds
 
-STRING, NO_TYPE = b"string", b"none"
+STRING = b"string"
+NO_TYPE = b"none"
 BATCH_BYTES = 4 * CHUNK_BYTES
 BATCH_KEYS_MAX = 5000
 """
@@ -43,8 +45,10 @@ STRINGS_PER_ROUND_TRIP_MAX = 500
 The most string values requested in one round trip. The limit saves memory on the server, which
 must buffer all of these values, however long they are.
 """
-TTL_MISSING, NO_EXPIRY = -2, -1
-"""The replies of PTTL for a key that does not exist, and for one that never expires."""
+TTL_MISSING = -2
+"""The reply of PTTL for a key that does not exist."""
+NO_EXPIRY = -1
+"""The reply of PTTL for a key that never expires."""
 
 
 @dataclass(slots=True)
@@ -60,7 +64,7 @@ class SourceEntry:
     Because only this clock is used, the servers' clocks need not agree.
     """
     value: ValueChunk | None
-    """The key's whole value, or None if the value must be read in parts."""
+    """The key's whole value, or None if the value must be read in chunks."""
     refusal: str | None = None
     """
     The error message if the source refuses even PTTL or TYPE for this key, for example because the
@@ -77,7 +81,7 @@ class SourceEntry:
         return streams.LENGTH_COMMAND if self.type == streams.STREAM else None
 
     def read_chunks(self, source: StoreClient) -> Iterator[ValueChunk]:
-        """Yield the parts of its value. A long value is read from *source* at each call."""
+        """Yield the chunks of its value. A large value is read from *source* at each call."""
         if self.value is not None:
             return iter([self.value])
         if self.type == STRING:
@@ -104,13 +108,14 @@ def read_strings(store: StoreClient, keys: Sequence[bytes]) -> Iterator[bytes | 
     To limit memory use, each round trip asks for about BATCH_BYTES of strings. The number of keys
     to ask for is estimated from the sizes of the strings in the previous round trip.
     """
-    start, count = 0, KEYS_PER_MGET
+    start = 0
+    count = KEYS_PER_MGET
     while key_group := keys[start : start + count]:
-        size = 1
-        for reply in store.pipeline(
-            (b"MGET", *mget_keys) for mget_keys in groups_of(key_group, KEYS_PER_MGET)
-        ):
-            size += sum(map(len, filter(None, store.check_reply(reply, b"MGET"))))
+        size = 1  # Not 0, because it is a divisor below.
+        commands = ((b"MGET", *mget_keys) for mget_keys in groups_of(key_group, KEYS_PER_MGET))
+        for reply in store.pipeline(commands):
+            store.check_reply(reply, b"MGET")
+            size += sum(map(len, filter(None, reply)))
             yield from reply
         start += count
         count = min(STRINGS_PER_ROUND_TRIP_MAX, max(KEYS_PER_MGET, BATCH_BYTES * count // size))
@@ -125,12 +130,14 @@ def read_batches(source: StoreClient, keys: Sequence[bytes]) -> Iterator[list[So
     """
     batch: list[SourceEntry] = []
     size = 0
-    count = max(1, min(BATCH_KEYS_MAX, BATCH_BYTES // (1 + max(map(len, keys), default=0))))
+    longest_key_bytes = max(map(len, keys), default=0)
+    count = max(1, min(BATCH_KEYS_MAX, BATCH_BYTES // (1 + longest_key_bytes)))
     groups = (_read_entries_with_retries(source, key_group) for key_group in groups_of(keys, count))
     for entry in chain.from_iterable(groups):
         if batch and (entry.value is None or size > BATCH_BYTES or len(batch) == BATCH_KEYS_MAX):
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
         if entry.value is None:
             yield [entry]
         else:
@@ -143,10 +150,10 @@ def read_batches(source: StoreClient, keys: Sequence[bytes]) -> Iterator[list[So
 
 def _read_entries_with_retries(source: StoreClient, keys: Sequence[bytes]) -> Iterator[SourceEntry]:
     """
-    Yield an Entry for each of *keys* that exists, retrying refused requests with fewer keys.
+    Yield an entry for each of *keys* that exists, retrying refused requests with fewer keys.
 
     After a refusal, the unread keys are split into two halves, and each half is read separately. If
-    even a single key is refused, its Entry is yielded without a value.
+    even a single key is refused, its entry is yielded without a value.
     """
     unread = dict.fromkeys(keys)
     with suppress(*REFUSALS):
@@ -162,16 +169,15 @@ def _read_entries_with_retries(source: StoreClient, keys: Sequence[bytes]) -> It
 
 
 def _entry_without_value(source: StoreClient, key: bytes) -> SourceEntry | None:
-    """Return an entry whose value will be read in parts, or None if *key* no longer exists."""
+    """Return an entry whose value will be read in chunks, or None if *key* no longer exists."""
     try:
         ttl, type_name = source.execute_all([(b"PTTL", key), (b"TYPE", key)])
     except RefusedError as error:
         return SourceEntry(key, NO_TYPE, None, None, refusal=str(error))
-    return (
-        None
-        if ttl == TTL_MISSING or type_name == NO_TYPE
-        else SourceEntry(key, type_name, expiry_times([ttl])[0], None)
-    )
+    if ttl == TTL_MISSING or type_name == NO_TYPE:
+        return None
+    (expires_at,) = expiry_times([ttl])
+    return SourceEntry(key, type_name, expires_at, value=None)
 
 
 def _read_entries(source: StoreClient, keys: Sequence[bytes]) -> Iterator[SourceEntry]:
@@ -180,9 +186,8 @@ def _read_entries(source: StoreClient, keys: Sequence[bytes]) -> Iterator[Source
     # Most keys are strings, so MGET comes first. Only the keys for which it returns nil need TYPE.
     ttls = source.ttls_of(keys)
     all_expiries = expiry_times(ttls)
-    for key, ttl, expiry, value in zip(
-        keys, ttls, all_expiries, read_strings(source, keys), strict=True
-    ):
+    values = read_strings(source, keys)
+    for key, ttl, expiry, value in zip(keys, ttls, all_expiries, values, strict=True):
         if ttl == TTL_MISSING:
             continue
         if value is None:

@@ -1,4 +1,4 @@
-"""Checks whether the source and the target of a migration (its *sides*) can be trusted."""
+"""Checks that the source and the target of a migration each have complete and current data."""
 
 import re
 from collections.abc import Mapping
@@ -34,15 +34,16 @@ def checked_info(store: StoreClient) -> dict[str, str]:
         is_syncing = info.get("master_sync_in_progress") == "1"
         state = "is still synchronizing with" if is_syncing else "has no link to"
         raise MigrationError(
-            f"the source is a replica that {state} its master, {_master_address(info)}, so its data may "
-            "be old. Copy from the master; if that is gone for good, run REPLICAOF NO ONE first"
+            f"the source is a replica that {state} its master, {_master_address(info)}, so its "
+            "data may be old. Copy from the master; if that is gone for good, run REPLICAOF NO ONE "
+            "first"
         )
     return info
 
 
 def is_redis_replica(info: Mapping[str, str]) -> bool:
     """
-    Tell whether *info* comes from a replica of Redis, whose data may be old.
+    Return whether *info* comes from a replica of Redis, whose data may be old.
 
     A follower of a multipaxos cluster also reports the role of a replica, but it never answers with
     old data.
@@ -57,13 +58,13 @@ def require_replication_progress(source: StoreClient, earlier_info: Mapping[str,
     The test is whether the replication offset has changed since *earlier_info*, an earlier INFO
     reply, was read. Even an idle master advances the offset, by sending a PING every ten seconds.
     The field ``master_link_status`` is not enough: it stays "up" for a minute after the master has
-    gone silent.
+    stopped responding.
     """
     info = checked_info(source)
     if info.get("slave_repl_offset") == earlier_info.get("slave_repl_offset"):
         raise OutageError(
-            f"the source is a replica that hears nothing from its master, {_master_address(info)}, so "
-            "its data may be old. Copy from the master"
+            f"the source is a replica that hears nothing from its master, {_master_address(info)}, "
+            "so its data may be old. Copy from the master"
         )
 
 
@@ -91,9 +92,8 @@ def key_counts(store: StoreClient) -> dict[int, int]:
         if not sizes:
             raise MigrationError(f"the {store.role} refuses DBSIZE: its user must read all keys")
         info = store.info()
-    counts = {
-        number: fields["keys"] for number, fields in parse_keyspace_info(info).items()
-    } | sizes
+    counts = {number: fields["keys"] for number, fields in parse_keyspace_info(info).items()}
+    counts.update(sizes)
     return {number: count for number, count in sorted(counts.items()) if count}
 
 

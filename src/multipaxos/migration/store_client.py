@@ -1,4 +1,4 @@
-"""The connection to one side of a migration: a Redis, a Valkey or a multipaxos cluster."""
+"""The client of a migration's source or target: Redis, Valkey or a multipaxos cluster."""
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -20,11 +20,13 @@ Command: TypeAlias = tuple[bytes, ...]
 
 CONNECT_SECONDS_MAX = 5.0
 REPLY_SECONDS_MAX = 15.0
-WINDOW_COMMANDS, WINDOW_BYTES = 256, 64 * 1024
+WINDOW_COMMANDS = 256
+"""The most commands that are sent before their replies are read."""
+WINDOW_BYTES = 64 * 1024
 """
-The most commands, and about the most bytes, that are sent before their replies are read.
+About the most bytes that are sent before their replies are read.
 
-This limits how many replies a server must buffer for us. It also prevents a deadlock in which both
+The window limits how many replies a server must buffer. It also prevents a deadlock in which both
 ends of the connection are writing and neither reads.
 """
 KEYS_PER_MPTTL = 1000
@@ -33,7 +35,7 @@ The most keys in one MPTTL, a multipaxos command that does PTTL for many keys at
 were much larger, the cluster would give it a lower priority than other clients' requests.
 """
 SENT_BYTES_MAX = 2**20
-"""The size of the pieces in which a long request is sent. Each piece has its own timeout."""
+"""The size of the chunks in which a large request is sent. Each chunk has its own timeout."""
 TRANSIENT_ERRORS = (
     *("CLUSTERDOWN", "UNKNOWN", "REFUSED busy", "REFUSED the chain has just switched"),
     *("LOADING", "BUSY ", "MASTERDOWN", "READONLY", "MISCONF", "NOREPLICAS"),
@@ -44,11 +46,11 @@ pack: Any = hiredis.pack_command
 
 
 class MigrationError(MultipaxosError):
-    """The migration cannot go on."""
+    """The migration cannot continue."""
 
 
 class OutageError(MigrationError):
-    """A side is unavailable at the moment. The unanswered commands may have taken effect."""
+    """A server is temporarily unavailable. The unanswered commands may have taken effect."""
 
 
 class ConnectionDroppedError(OutageError):
@@ -70,7 +72,7 @@ REFUSALS = (RefusedError, ConnectionDroppedError)
 
 class StoreClient:
     """
-    A pipelining client of one side's servers.
+    A pipelining client of the source's or the target's servers.
 
     It connects at the first request, to one server at a time. After a failure it connects again,
     and selects the same database.
@@ -89,7 +91,7 @@ class StoreClient:
         self._endpoints = deque(endpoints)
         self._login = login
         self._open_socket = connect
-        # The shell does the socket I/O. Give it a clock that always shows 0, so that its timeout
+        # Give the I/O backend a clock that always shows 0, so that its timeout
         # starts afresh each time it waits for data. A large value can then take as long as it
         # needs, provided that data keeps arriving.
         self._io = BlockingBackend(connect, clock=lambda: 0.0)
@@ -99,15 +101,15 @@ class StoreClient:
         """How many times it has connected."""
         self.identities: set[str] = set()
         """
-        Every result of :func:`server_identity` seen so far for these servers, such as Redis' run id.
+        Every result of :func:`server_identity` so far for these servers, such as Redis' run id.
         More than one means that writes may have been lost, for example in a restart or a failover.
         """
 
     def clone(self) -> "StoreClient":
         """Return a second client of the same servers, which shares :attr:`identities`."""
-        twin = StoreClient(self.role, self._endpoints, self._open_socket, self._login)
-        twin.identities = self.identities
-        return twin
+        clone = StoreClient(self.role, self._endpoints, self._open_socket, self._login)
+        clone.identities = self.identities
+        return clone
 
     def close(self) -> None:
         """Close the connection. The next request goes to the next server."""
@@ -185,7 +187,8 @@ class StoreClient:
             size += len(window[-1])
             if len(window) == WINDOW_COMMANDS or size > WINDOW_BYTES:
                 yield from self._exchange(window)
-                window, size = [], 0
+                window = []
+                size = 0
         if window:
             yield from self._exchange(window)
 
@@ -204,9 +207,9 @@ class StoreClient:
                 yield self._receive()
         except (NotReachableError, NoReplyError) as error:
             is_dropped = type(error) is NoReplyError and type(error.__cause__) is not TimeoutError
-            outage = (ConnectionDroppedError if is_dropped else OutageError)(
-                self._outage_message(error)
-            )
+            error_class = ConnectionDroppedError if is_dropped else OutageError
+            # Build the message first, because close() moves on to the next endpoint.
+            outage = error_class(self._outage_message(error))
             if is_dropped:
                 self.close()
             raise outage from error
@@ -214,7 +217,8 @@ class StoreClient:
             raise MigrationError(f"{self._name} is no Redis: {error}") from error
 
     def _receive(self) -> Any:
-        if (reply := self._io.buffered_reply()) is INCOMPLETE:
+        reply = self._io.buffered_reply()
+        if reply is INCOMPLETE:
             reply = run_blocking(self._io.receive(REPLY_SECONDS_MAX))
         self._unread_replies -= 1
         if is_error(reply) and str(reply).startswith(TRANSIENT_ERRORS):
@@ -228,8 +232,8 @@ class StoreClient:
         """
         Connect and select the database.
 
-        DroppedError and RefusedError are converted to more general errors here. Otherwise callers
-        would conclude that the keys in their request had caused the failure.
+        ConnectionDroppedError and RefusedError are converted to more general errors here. Otherwise
+        callers would conclude that the keys in their request had caused the failure.
         """
         self.connection_count += 1
         try:
@@ -249,16 +253,18 @@ class StoreClient:
         If no master is found, use the first server.
         """
         endpoints = [*self._endpoints]
-        for endpoint in endpoints if len(endpoints) > 1 else ():
-            with suppress(OutageError, NotReachableError):
-                if self._open(endpoint).get("role") == "master":
-                    return
+        if len(endpoints) > 1:
+            for endpoint in endpoints:
+                with suppress(OutageError, NotReachableError):
+                    if self._open(endpoint).get("role") == "master":
+                        return
         self._open(endpoints[0])
 
     def _open(self, endpoint: Endpoint) -> dict[str, str]:
         """Connect to *endpoint*, log in, and return the fields of its INFO."""
         self._endpoints.rotate(-self._endpoints.index(endpoint))
-        self._is_connected, self._unread_replies = True, 0
+        self._is_connected = True
+        self._unread_replies = 0
         run_blocking(self._io.open(endpoint, CONNECT_SECONDS_MAX))
         if self._login:
             self.execute(b"AUTH", *self._login)
@@ -282,13 +288,13 @@ def parse_info(reply: bytes) -> list[tuple[str, str]]:
 
 
 def is_multipaxos(info: Mapping[str, str]) -> bool:
-    """Tell whether *info*, the fields of INFO, comes from a multipaxos server or proxy."""
+    """Return whether *info*, the fields of INFO, comes from a multipaxos server or proxy."""
     return "quota_bytes" in info
 
 
 def server_identity(info: Mapping[str, str]) -> str | None:
     """
-    Return a text that changes whenever the server with this *info* may have lost writes.
+    Return a string that changes whenever the server with this *info* may have lost writes.
 
     Redis may lose them when it restarts or fails over. A multipaxos cluster loses them only when it
     is restored or recovered, and its log, the "chain", then gets a new name.
@@ -310,5 +316,5 @@ def groups_of(items: Sequence[T], count: int) -> Iterator[Sequence[T]]:
 
 
 def is_error(reply: object) -> bool:
-    """Tell whether *reply* is an error."""
+    """Return whether *reply* is an error."""
     return type(reply) is hiredis.ReplyError

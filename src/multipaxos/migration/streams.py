@@ -1,8 +1,8 @@
 """
-Splits a Redis stream into *parts*, so that it can be copied from a source server to a target.
+Splits a Redis stream into *chunks*, so that it can be copied from a source server to a target.
 
-A part is a piece of a key's value that is read, written and compared as a unit; see ``parts``. A
-stream has parts for its entries, last id, consumer groups, consumers and pending entries.
+A chunk is a portion of a key's value that is read, written and compared as a unit; see ``chunks``.
+A stream has chunks for its entries, last id, consumer groups, consumers and pending entries.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -21,24 +21,30 @@ from multipaxos.migration.chunks import (
 )
 from multipaxos.migration.store_client import Command, StoreClient, halves_of
 
-STREAM, LENGTH_COMMAND = b"stream", b"XLEN"
+STREAM = b"stream"
+LENGTH_COMMAND = b"XLEN"
 ID_MAX = b"%d-%d" % (2**64 - 1, 2**64 - 1)
 """The highest possible id of an entry."""
 
 
 def read_chunks(store: StoreClient, key: bytes) -> Iterator[ValueChunk]:
-    """Yield all parts of the stream at *key*, in the order in which they must be written."""
+    """Yield all chunks of the stream at *key*, in the order in which they must be written."""
 
     def build_read(start: bytes, count: int) -> Command:
         return b"XRANGE", key, start, b"+", b"COUNT", b"%d" % count
 
-    start, count, is_empty = b"-", FIRST_READ_ELEMENTS, True
+    start = b"-"
+    count = FIRST_READ_ELEMENTS
+    is_empty = True
     while entries := read_at_most(count, store, partial(build_read, start))[0]:
-        chunk, is_empty = EntriesChunk.from_entries(entries), False
+        chunk = EntriesChunk.from_entries(entries)
+        is_empty = False
         yield from chunk.split()
-        if entries[-1][0] == ID_MAX:
+        last_id = entries[-1][0]
+        if last_id == ID_MAX:
             break
-        start, count = _id_after(entries[-1][0]), next_count(len(entries), chunk.size)
+        start = _id_after(last_id)
+        count = next_count(len(entries), chunk.size)
     yield MetadataChunk([], _pairs_to_dict(store.execute(b"XINFO", b"STREAM", key)), is_empty)
     for group in map(_pairs_to_dict, store.execute(b"XINFO", b"GROUPS", key)):
         name = group[b"name"]
@@ -50,21 +56,22 @@ def read_chunks(store: StoreClient, key: bytes) -> Iterator[ValueChunk]:
 
 def _read_pending(store: StoreClient, key: bytes, group: bytes) -> Iterator[ValueChunk]:
     """
-    Yield the pending entries of *group* in parts, each of which covers a range of ids.
+    Yield the pending entries of *group* in chunks, each of which covers a range of ids.
 
-    Together the ranges cover all possible ids. Comparing the parts with the target therefore also
+    Together the ranges cover all possible ids. Comparing the chunks with the target therefore also
     finds entries that are pending at the target but not at the source.
     """
 
     def source_has_any(ids: list[bytes]) -> bool:
-        return any(
-            [*map(bool, store.pipeline((b"XRANGE", key, entry_id, entry_id) for entry_id in ids))]
-        )
+        commands = ((b"XRANGE", key, entry_id, entry_id) for entry_id in ids)
+        is_present = [bool(reply) for reply in store.pipeline(commands)]
+        return any(is_present)
 
     def build_read(start: bytes, count: int) -> Command:
         return b"XPENDING", key, group, start, b"+", b"%d" % count
 
-    start, end = b"-", b""
+    start = b"-"
+    end = b""
     while end != ID_MAX:
         rows, count = read_at_most(ELEMENTS_MAX, store, partial(build_read, start))
         end = rows[-1][0] if len(rows) == count else ID_MAX
@@ -88,7 +95,7 @@ def _pairs_to_dict(reply: list[Any]) -> dict[bytes, Any]:
 
 @dataclass(slots=True)
 class EntriesChunk(ValueChunk):
-    """Consecutive entries of a stream. The ``texts`` attribute lists their fields and values."""
+    """Consecutive entries of a stream. The ``strings`` attribute lists their fields and values."""
 
     entries: list[Any]
     """Each entry as XRANGE returns it: its id, and a list of its fields and values."""
@@ -97,7 +104,7 @@ class EntriesChunk(ValueChunk):
 
     @classmethod
     def from_entries(cls, entries: Sequence[Any]) -> "EntriesChunk":
-        """Build a part from *entries*, which are in the format that XRANGE returns."""
+        """Build a chunk from *entries*, which are in the format that XRANGE returns."""
         return cls([text for _, fields in entries for text in fields], [*entries])
 
     @override
@@ -125,7 +132,7 @@ class MetadataChunk(ValueChunk):
     xinfo: dict[bytes, Any]
     """The fields of XINFO STREAM."""
     is_empty: bool
-    """Whether the stream has no entries. If so, no XADD creates the key, and this part must."""
+    """Whether the stream has no entries. If so, no XADD creates the key, and this chunk must."""
 
     @override
     def write_commands(self, key: bytes) -> list[Command]:
@@ -133,13 +140,14 @@ class MetadataChunk(ValueChunk):
         if b"entries-added" in self.xinfo:  # Since Redis 7.0.
             arguments += b"ENTRIESADDED", b"%d" % self.xinfo[b"entries-added"]
             arguments += b"MAXDELETEDID", self.xinfo[b"max-deleted-entry-id"]
-        # To create an empty stream, create a consumer group with MKSTREAM, then destroy the group.
-        # The only alternative, XADD, would advance the stream's last id.
-        creation: list[Command] = [
-            (b"XGROUP", b"CREATE", key, b"", b"0", b"MKSTREAM"),
-            (b"XGROUP", b"DESTROY", key, b""),
-        ]
-        return [*(creation if self.is_empty else []), (b"XSETID", key, *arguments)]
+        commands: list[Command] = []
+        if self.is_empty:
+            # To create an empty stream, create a consumer group with MKSTREAM, then destroy the
+            # group. The only alternative, XADD, would advance the stream's last id.
+            commands.append((b"XGROUP", b"CREATE", key, b"", b"0", b"MKSTREAM"))
+            commands.append((b"XGROUP", b"DESTROY", key, b""))
+        commands.append((b"XSETID", key, *arguments))
+        return commands
 
     @override
     def verify_command(self, key: bytes) -> Command:
@@ -155,7 +163,7 @@ class MetadataChunk(ValueChunk):
 
 @dataclass(slots=True)
 class GroupChunk(ValueChunk):
-    """A consumer group. The ``texts`` attribute holds only the group's name."""
+    """A consumer group. The ``strings`` attribute holds only the group's name."""
 
     xinfo: dict[bytes, Any]
     """Its fields in XINFO GROUPS."""
@@ -164,9 +172,8 @@ class GroupChunk(ValueChunk):
     def write_commands(self, key: bytes) -> list[Command]:
         entries_read = self.xinfo.get(b"entries-read")
         arguments = () if entries_read is None else (b"ENTRIESREAD", b"%d" % entries_read)
-        return [
-            (b"XGROUP", b"CREATE", key, *self.strings, self.xinfo[b"last-delivered-id"], *arguments)
-        ]
+        last_id = self.xinfo[b"last-delivered-id"]
+        return [(b"XGROUP", b"CREATE", key, *self.strings, last_id, *arguments)]
 
     @override
     def verify_command(self, key: bytes) -> Command:
@@ -174,14 +181,16 @@ class GroupChunk(ValueChunk):
 
     @override
     def matches_reply(self, reply: Any) -> bool:
+        if type(reply) is not list:
+            return False
         names = b"name", b"last-delivered-id"
-        groups = map(_pairs_to_dict, reply if type(reply) is list else ())
+        groups = map(_pairs_to_dict, reply)
         return any(all(group[name] == self.xinfo[name] for name in names) for group in groups)
 
 
 @dataclass(slots=True)
 class ConsumersChunk(ValueChunk):
-    """The consumers of a group. The ``texts`` attribute lists their names."""
+    """The consumers of a group. The ``strings`` attribute lists their names."""
 
     group: bytes
 
@@ -195,15 +204,16 @@ class ConsumersChunk(ValueChunk):
 
     @override
     def matches_reply(self, reply: Any) -> bool:
-        return type(reply) is list and {
-            _pairs_to_dict(consumer)[b"name"] for consumer in reply
-        } == {*self.strings}
+        if type(reply) is not list:
+            return False
+        names = {_pairs_to_dict(consumer)[b"name"] for consumer in reply}
+        return names == set(self.strings)
 
 
 @dataclass(slots=True)
 class PendingChunk(ValueChunk):
     """
-    The pending entries of a group within a range of ids. The ``texts`` attribute lists their ids.
+    The pending entries of a group within a range of ids. ``strings`` lists their ids.
 
     In Redis, an entry stays pending even after it is deleted from the stream. No command can
     recreate that state on the target. So the target still counts as a correct copy if the only
@@ -216,22 +226,24 @@ class PendingChunk(ValueChunk):
     rows: list[Any]
     """The reply to XPENDING: each entry's id, consumer, idle time and number of deliveries."""
     source_has_any: Callable[[list[bytes]], bool]
-    """Tells whether the source's stream still has an entry with one of the given ids."""
+    """Returns whether the source's stream still has an entry with one of the given ids."""
 
     overhead_bytes = 64
 
     @override
     def halves(self) -> Sequence[ValueChunk]:
-        half, (start, end) = len(self.rows) // 2, self.bounds
+        half = len(self.rows) // 2
+        start, end = self.bounds
         if not half:
             return ()
-        ids, rows = self.strings, self.rows
-        return (
-            replace(self, strings=ids[:half], rows=rows[:half], bounds=(start, ids[half - 1])),
-            replace(
-                self, strings=ids[half:], rows=rows[half:], bounds=(_id_after(ids[half - 1]), end)
-            ),
+        ids = self.strings
+        rows = self.rows
+        middle = ids[half - 1]
+        first = replace(self, strings=ids[:half], rows=rows[:half], bounds=(start, middle))
+        second = replace(
+            self, strings=ids[half:], rows=rows[half:], bounds=(_id_after(middle), end)
         )
+        return first, second
 
     @override
     def write_commands(self, key: bytes) -> list[Command]:
@@ -255,7 +267,8 @@ class PendingChunk(ValueChunk):
     def matches_reply(self, reply: Any) -> bool:
         if type(reply) is not list:
             return False
-        expected, actual = _without_times(self.rows), _without_times(reply)
+        expected = _without_times(self.rows)
+        actual = _without_times(reply)
         return actual <= expected and not self.source_has_any([row[0] for row in expected - actual])
 
 

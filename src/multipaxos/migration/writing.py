@@ -2,7 +2,7 @@
 Writes keys to the target of a migration. Each key appears whole, with its expiry, or not at all.
 
 After an interruption each key is therefore either correct or missing, and the next run needs no
-record of the earlier one. A long value is built under a temporary name, the staging key, and is
+record of the earlier one. A large value is built under a temporary name, the staging key, and is
 then renamed.
 
 A key that another client writes at the same time is never overwritten by accident. A collection is
@@ -30,7 +30,7 @@ from multipaxos.system.clock import boot_seconds
 STAGING_PREFIX = b"multipaxos:migrating:"
 STAGING_PATTERN = STAGING_PREFIX + b"[0-9a-f]" * 16
 """
-Matches the staging keys: the temporary keys in which long values are built. It is valid both as a
+Matches the staging keys: the temporary keys in which large values are built. It is valid both as a
 SCAN pattern and as a regular expression.
 """
 WATCHED_KEYS_MAX = 1500
@@ -54,18 +54,15 @@ def write_batch(
         # needs no transaction. Comparing them with the target beforehand is worthwhile in two
         # cases: if keys may be replaced, or if the first key already exists there, which suggests
         # that an earlier run has copied this batch.
-        is_new = not (replaces or target.execute(b"EXISTS", strings[0].key))
-        statuses = (
-            [TargetStatus.MISSING] * len(strings) if is_new else compare(strings, source, target)
-        )
-        target.execute_all(
-            _small_value_commands(
-                _entries_with_status(strings, statuses, TargetStatus.MISSING), target
-            )
-        )
-        differing = (
-            _entries_with_status(strings, statuses, TargetStatus.DIFFERENT) if replaces else []
-        )
+        if replaces or target.execute(b"EXISTS", strings[0].key):
+            statuses = compare(strings, source, target)
+        else:
+            statuses = [TargetStatus.MISSING] * len(strings)
+        missing = _entries_with_status(strings, statuses, TargetStatus.MISSING)
+        target.execute_all(_small_value_commands(missing, target))
+        differing: list[SourceEntry] = []
+        if replaces:
+            differing = _entries_with_status(strings, statuses, TargetStatus.DIFFERENT)
         batch = [*differing, *(entry for entry in batch if entry.type != STRING)]
     for group in groups_of(batch, WATCHED_KEYS_MAX):
         _write_watched(group, source, target, replaces=replaces)
@@ -74,11 +71,6 @@ def write_batch(
 def _entries_with_status(
     batch: Sequence[SourceEntry], statuses: Sequence[TargetStatus], *wanted: TargetStatus
 ) -> list[SourceEntry]:
-    """
-    Return the entries of *batch* whose comparison result is in *wanted*.
-
-    *statuses* holds one result for each entry: what the target was found to have under that key.
-    """
     return [entry for entry, status in zip(batch, statuses, strict=True) if status in wanted]
 
 
@@ -88,9 +80,10 @@ def _write_watched(
     if collections := [entry.key for entry in batch if entry.type != STRING]:
         target.execute(b"WATCH", *collections)
     statuses = compare(batch, source, target)
-    entries = _entries_with_status(
-        batch, statuses, TargetStatus.MISSING, *([TargetStatus.DIFFERENT] if replaces else [])
-    )
+    statuses_to_write = [TargetStatus.MISSING]
+    if replaces:
+        statuses_to_write.append(TargetStatus.DIFFERENT)
+    entries = _entries_with_status(batch, statuses, *statuses_to_write)
     commands = _small_value_commands(entries, target)
     if replaces and TargetStatus.DIFFERENT in statuses:
         commands.insert(0, (b"DEL", *(entry.key for entry in entries)))
@@ -108,9 +101,9 @@ def _write_large(
             # WATCH is sent only now, after the value is built, because a multipaxos cluster does
             # not batch the commands of a client that watches a key.
             target.execute(b"WATCH", entry.key)
-            _commit(
-                commands if replaces or not target.execute(b"EXISTS", entry.key) else [], target
-            )
+            if not replaces and target.execute(b"EXISTS", entry.key):
+                commands = []  # Another client has created the key meanwhile.
+            _commit(commands, target)
         except REFUSALS:
             # Delete the temporary key, to make room for the keys that are still to be copied.
             target.execute(b"DEL", staging_key)
@@ -132,7 +125,7 @@ def _commit(commands: Sequence[Command], target: StoreClient) -> None:
 
 def new_staging_key() -> bytes:
     """
-    Return a new name for a staging key, the temporary key in which a long value is built.
+    Return a new name for a staging key, the temporary key in which a large value is built.
 
     The name is random, so that a delayed write from an earlier attempt cannot change the new key.
     """
@@ -160,19 +153,18 @@ def _build_staged(
     assert entry.length_command is not None, "keys of unknown types are not written"
     for chunk in entry.read_chunks(source):
         _append_chunk(chunk, staging_key, target)
-    is_complete = target.execute(entry.length_command, staging_key) == source.execute(
-        entry.length_command, entry.key
-    )
-    if is_complete and target.execute(b"EXISTS", staging_key):
+    staged_length = target.execute(entry.length_command, staging_key)
+    source_length = source.execute(entry.length_command, entry.key)
+    if staged_length == source_length and target.execute(b"EXISTS", staging_key):
         return [(b"RENAME", staging_key, entry.key), *_expiry_commands(entry)]
     return []
 
 
 def _append_chunk(chunk: ValueChunk, staging_key: bytes, target: StoreClient) -> None:
     """
-    Add *chunk*, a piece of a value, to the temporary key *staging_key*.
+    Add *chunk*, part of a value, to the temporary key *staging_key*.
 
-    If *target* refuses the part, split it in two where possible and add each half separately.
+    If *target* refuses the chunk, split it in two where possible and add each half separately.
     """
     try:
         target.execute_all(chunk.write_commands(staging_key))
@@ -212,8 +204,9 @@ def _small_value_commands(entries: Sequence[SourceEntry], target: StoreClient) -
 
 
 def _expiry_commands(entry: SourceEntry) -> list[Command]:
-    expires_at = entry.expires_at
-    return [] if expires_at is None else [(b"PEXPIRE", entry.key, _milliseconds_until(expires_at))]
+    if entry.expires_at is None:
+        return []
+    return [(b"PEXPIRE", entry.key, _milliseconds_until(entry.expires_at))]
 
 
 def _milliseconds_until(expires_at: float) -> bytes:

@@ -57,12 +57,12 @@ def build_server(
             machine = _find_machine(options.state, warn)
             certificate = _load_certificate(options, warn)
             if options.trace is not None:
-                sinks = [*sinks, on_failure.enter_context(closing(_open_trace(options.trace)))]
+                trace_file = on_failure.enter_context(closing(_open_trace(options.trace)))
+                sinks = [*sinks, trace_file]
             storage = on_failure.enter_context(closing(_open_storage(options, machine, warn)))
             if storage.load() is None and not options.is_restored:
-                save_first_state(
-                    options, partial(_compose_replica, options, machine, None), storage
-                )
+                make_empty_replica = partial(_compose_replica, options, machine, None)
+                save_first_state(options, make_empty_replica, storage)
             replica = _make_replica(options, machine, storage.load())
             server = Server(
                 options,
@@ -95,7 +95,7 @@ def _load_backup(replica: BaseReplicatedValue, path: Path) -> None:
 
     If the cluster has been started already, the file has served its purpose and is deleted.
     """
-    if replica.founding is None:
+    if replica.founding is None:  # The chain has no first link yet.
         replica.backup = load_backup_file(
             path, replica.newest_machine, holds_version=replica.holds_version
         )
@@ -120,18 +120,13 @@ def _find_machine(name: str, warn: Callable[[str], None]) -> StateMachine:
     Raises NotStartedError if one of its commands has a name that the server itself uses.
     """
     machine = find_machine(name, warn)
-    reserved_names = sorted(
-        (
-            (COMMAND_TABLE.keys() | pipelines.PIPELINE_NAMES)
-            - OVERRIDABLE_COMMANDS
-            - {pipelines.TRANSACTION}
-        )
-        & machine.forms.keys()
-    )
-    if reserved_names:
+    server_commands = COMMAND_TABLE.keys() | pipelines.PIPELINE_NAMES
+    reserved_names = server_commands - OVERRIDABLE_COMMANDS - {pipelines.TRANSACTION}
+    conflicts = sorted(reserved_names & machine.forms.keys())
+    if conflicts:
         raise NotStartedError(
-            f"state machine {name} has a command {reserved_names[0]}, which the server itself uses: give "
-            "it another name"
+            f"state machine {name} has a command {conflicts[0]}, which the server itself uses: "
+            "give it another name"
         )
     return machine
 
@@ -160,6 +155,7 @@ def _open_storage(
         tell=warn,
         is_only_copy=len(options.config.servers) == 1 and not has_backup,
         is_restored=options.is_restored,
+        # Whether to save the state from memory to a new directory if its file is deleted.
         rescues_state=options.rescues_state,
     )
 
@@ -181,13 +177,16 @@ def _compose_replica(
         # it must wait longer, because a member pauses before it retries a failed connection.
         grace_seconds = settings.founding_grace_seconds + RETRY_SECONDS_MAX
         settings = replace(settings, founding_grace_seconds=grace_seconds)
-    replica = compose(options.strategies)(
+    # Each strategy is a mixin that adds one feature to the protocol.
+    replica_class = compose(options.strategies)
+    replica = replica_class(
         membership=options.config.membership(options.uid),
         settings=settings,
         machine=machine,
         state=state,
         rng=SystemRandom(),
     )
+    # This option keeps the cluster from switching to a newer version of the state machine.
     replica.holds_version = options.holds_version
     return replica
 
@@ -197,6 +196,8 @@ def _make_replica(
 ) -> BaseReplicatedValue:
     replica = _compose_replica(options, machine, state)
     _load_backup(replica, backup_path(options.directory, options.uid))
+    # A server whose disk was restored gives up its vote until its peers admit it again. A server
+    # without saved state ("memoryless") has no vote to give up.
     if options.is_restored and not replica.memoryless:
         _require_quorum_of_peers(replica)
     return replica

@@ -5,8 +5,8 @@ An event is a message, a timer or a client's request. The protocol does no input
 It returns the event's effects in an *outbox*: a save to disk, messages, timers and answers to
 clients.
 
-The protocol decides the entries of the replicated log one after the other. A *long* link is one
-that is large or slow to apply.
+The protocol decides the links, the entries of the replicated log, one after the other. A *slow*
+link is large, or takes long to apply.
 
 The same driver runs on a real server and, with a simulated clock, disk and network, in the
 simulator.
@@ -41,7 +41,7 @@ event loop, which costs less processor time.
 """
 SLOW_SAVE_WITH_READS_SECONDS = 0.0015
 """
-The threshold that replaces SLOW_SECONDS if the server has answered reads since its last save.
+The threshold that replaces SLOW_SAVE_SECONDS if the server has answered reads since its last save.
 
 It is lower because a save that runs in the event loop delays reads.
 """
@@ -54,7 +54,7 @@ looking healthy.
 """
 LARGE_SAVE_SECONDS_MAX = 10.0
 """
-The time limit that replaces PATIENCE_SECONDS for a large save, which may write about 1 GB.
+The limit that replaces BACKGROUND_SAVE_SECONDS_MAX for a large save, which may write about 1 GB.
 
 A large save writes a big log entry, a checkpoint of the whole state, or a copy of the whole state
 that a peer has sent.
@@ -64,7 +64,7 @@ ROLLBACK_PROBES_MAX = 4
 """
 The maximum number of times that a starting server asks a peer how many saves the server had made.
 
-If the peer knows of more saves than the server's disk shows, the disk was replaced by an old copy.
+If the peer knows of more saves than the server's disk shows, the disk has been rolled back.
 If the last attempt goes unanswered, the protocol starts anyway.
 """
 
@@ -77,14 +77,15 @@ FAILURE_DETECTION_TIMERS = frozenset(
 """
 The timers whose expiry makes the protocol assume that a message was lost or a peer has crashed.
 
-It is always safe to delay them, and the driver does so while peers are busy with a long message.
+It is always safe to delay them, and the driver does so while peers are busy with a large message.
 """
 TIMER_DELAY_SECONDS_MAX = 60.0
-"""The maximum delay, in seconds, of a timer in SUSPECTING while servers are busy."""
+"""The maximum delay of a failure detection timer while servers are busy."""
 RECHECK_SECONDS = 0.1
 """How often, in seconds, a timer that is delayed by a slow log entry checks whether it may fire."""
 
-_START_TIMER, _SAVE_TIMER = object(), object()
+_START_TIMER = object()
+_SAVE_TIMER = object()
 """
 The keys under which the driver registers its own two timers with the clock.
 
@@ -147,8 +148,8 @@ class Driver:
     - A large save that records no newly decided entry.
     - The save of a large or slow entry that was known to be decided before the current event.
 
-    Events also wait in the backlog before the protocol starts. During that time, *rollback_detector* checks
-    with the peers whether this server's disk was replaced by an old copy.
+    Events also wait in the backlog before the protocol starts. Meanwhile *rollback_detector* checks
+    with the peers whether this server's disk was rolled back to an earlier state.
     """
 
     replica: BaseReplicatedValue
@@ -162,15 +163,14 @@ class Driver:
     rollback_detector: RollbackDetector | None = None
 
     def __post_init__(self) -> None:
-        """Nothing happens before :meth:`start`."""
         self.halted = False
         """Whether the driver has stopped, so that it neither handles nor causes events."""
         self.halted_permanently = False
         """Whether the protocol itself asked for the halt, so that a restart would not help."""
         self.is_starting = False
-        """Whether the protocol's start is delayed while the peers are asked if our disk is old."""
+        """Whether the protocol's start is delayed by the check for a disk rollback."""
         self.is_saving = False
-        """Whether a save is under way. This includes performing the *before_save* effects."""
+        """Whether a save is in progress. This includes performing the *before_save* effects."""
         self.event_started_at = 0.0
         """When the current event began; its timers count from then."""
         self._deadlines: dict[Timer, float] = {}
@@ -189,7 +189,7 @@ class Driver:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a save or a Paxos proposal is under way, so a new request would have to wait."""
+        """Whether a save or a Paxos proposal is in progress, so a new request would wait."""
         return self.is_saving or bool(self.replica.paxos.asked_to_accept)
 
     @property
@@ -201,9 +201,10 @@ class Driver:
         """
         Start the protocol.
 
-        If necessary, first ask the peers whether this server's disk was replaced by an old copy.
+        If necessary, first check with the peers whether this server's disk was rolled back.
         """
-        detector, charter = self.rollback_detector, self.replica.snapshot.charter
+        detector = self.rollback_detector
+        charter = self.replica.snapshot.charter  # The cluster's members and shared settings.
         if detector is None or not detector.awaits_replies:
             self._start_protocol()
             return
@@ -268,7 +269,7 @@ class Driver:
             self.observer.halted(reason)
 
     def halt(self, reason: str) -> None:
-        """Stop, and tell the host the *reason*."""
+        """Stop, and report the *reason* to the host."""
         self.stop(reason)
         self.host.on_halt(reason)
 
@@ -334,9 +335,8 @@ class Driver:
         def learn() -> None:
             # Note whether the log entry was decided before this event. If so, the decision does not
             # depend on the next save, which may therefore run in the background.
-            self._slow_link_already_chosen = (
-                self.replica.instance if self.replica.paxos.resolution else None
-            )
+            is_decided = bool(self.replica.paxos.resolution)
+            self._slow_link_already_chosen = self.replica.instance if is_decided else None
             event(effect)
 
         self.run(learn)
@@ -374,25 +374,24 @@ class Driver:
                 self._answer(answer)
         if self.halted:
             return False  # An answer's callback stopped the server.
-        is_slow, self._slow_save_seconds = (
-            self._last_save_seconds >= self._slow_save_seconds,
-            SLOW_SAVE_SECONDS,
-        )
-        if self.worker and (
-            (self._is_for_slow_link(save) if self.replica.save_decides else is_slow)
-            or (outbox.is_save_large and not save.decided)
-        ):
-            self._save_in_background(outbox, self.worker)
-            return False
+        is_disk_slow = self._last_save_seconds >= self._slow_save_seconds
+        self._slow_save_seconds = SLOW_SAVE_SECONDS
+        if self.worker:
+            # The class's docstring explains which saves are safe in the background.
+            is_slow = self._is_for_slow_link(save) if self.replica.save_decides else is_disk_slow
+            if is_slow or (outbox.is_save_large and not save.decided):
+                self._save_in_background(outbox, self.worker)
+                return False
         return self._write(save, self._timed_save)
 
     def _is_for_slow_link(self, save: Save) -> bool:
         """
-        Tell whether *save* is for a large or slow log entry, and is safe to run in the background.
+        Return whether *save* is for a slow link, and is safe to run in the background.
 
         It is not safe if the decision of an entry relies on a vote that this save has yet to write.
         """
-        already_chosen, self._slow_link_already_chosen = self._slow_link_already_chosen, None
+        already_chosen = self._slow_link_already_chosen
+        self._slow_link_already_chosen = None
         if save.decided:
             is_slow = save.decided[-1].number == already_chosen
         else:
@@ -444,14 +443,12 @@ class Driver:
             self.halted_permanently = True
             self.halt(outbox.halt)
         if outbox.save and not (self.halted or self.is_saving):
-            self.replica.work_ahead()
+            self.replica.work_ahead()  # Let the protocol use the idle time to precompute.
 
     def _send(self, envelopes: Iterable[Envelope]) -> None:
-        for envelope in (
-            envelopes
-            if self.rollback_detector is None
-            else map(self.rollback_detector.attach_save_count, envelopes)
-        ):
+        if self.rollback_detector is not None:
+            envelopes = map(self.rollback_detector.attach_save_count, envelopes)
+        for envelope in envelopes:
             if self.observer is not None:
                 self.observer.sent(envelope)
             self.messenger.send(envelope)
@@ -475,14 +472,16 @@ class Driver:
                     self.observer.timer_cancelled(timer)
 
     def _fire(self, timer: Timer) -> None:
-        # The clock may still have this timer scheduled, because _check_reads calls this method
-        # directly when it finds that a lease has expired. Cancel it so that it does not fire twice.
+        # The clock may still have this timer scheduled, because _finish_lease_reads calls this
+        # method directly when it finds that a lease has expired. Cancel it so that it does not fire
+        # twice.
         self.clock.cancel(timer)
         if self._saving_outbox is not None:
             self._backlog.append(partial(self._fire_if_unchanged, timer, self._deadlines[timer]))
             return
         if timer in FAILURE_DETECTION_TIMERS and (seconds := self._busy_seconds()) > 0:
-            now, latest = self.clock.seconds(), self._deadlines[timer] + TIMER_DELAY_SECONDS_MAX
+            now = self.clock.seconds()
+            latest = self._deadlines[timer] + TIMER_DELAY_SECONDS_MAX
             if now < latest:
                 self.clock.call_at(min(now + seconds, latest), self._fire, timer)
                 return
@@ -497,7 +496,7 @@ class Driver:
 
         A server is busy while it applies a slow log entry or processes a very large message.
         """
-        if self.replica.is_patient_at(self.clock.seconds()):
+        if self.replica.is_patient_at(self.clock.seconds()):  # A slow link is being applied.
             return RECHECK_SECONDS
         return self.host.peers_busy_seconds()
 
@@ -511,49 +510,42 @@ class Driver:
             self._fire(lease)
         self.run(_for_each, self.replica.retry_read, reads)
 
-    # -- finding out whether the disk is an old copy -----------------------------------------------
+    # -- detecting a disk rollback -----------------------------------------------------------------
 
     def _probe_for_rollback(self, detector: RollbackDetector, probes_left: int) -> None:
         now = self.clock.seconds()
-        self._send(
-            [
-                detector.make_probe(uid, now)
-                for uid in self.replica.peers
-                if detector.awaits_reply_from(uid)
-            ]
-        )
-        if detector.wait_seconds:
-            next_step = (
-                partial(self._probe_for_rollback, detector, probes_left - 1)
-                if probes_left > 1
-                else self._start_protocol
-            )
-            self.is_starting = True
-            self.clock.call_at(
-                now + detector.wait_seconds / ROLLBACK_PROBES_MAX,
-                lambda _: next_step(),
-                _START_TIMER,
-            )
-        else:
+        awaited_peers = filter(detector.awaits_reply_from, self.replica.peers)
+        self._send([detector.make_probe(uid, now) for uid in awaited_peers])
+        if not detector.wait_seconds:
             self._start_protocol()
+            return
+        next_step: Callable[[], None]
+        if probes_left > 1:
+            next_step = partial(self._probe_for_rollback, detector, probes_left - 1)
+        else:
+            next_step = self._start_protocol
+        self.is_starting = True
+        deadline = now + detector.wait_seconds / ROLLBACK_PROBES_MAX
+        self.clock.call_at(deadline, lambda _: next_step(), _START_TIMER)
 
     def _check_for_rollback(
         self, detector: RollbackDetector, envelopes: Sequence[Envelope]
     ) -> None:
         """
-        Use the incoming *envelopes* to check whether this server's disk is an outdated copy.
+        Use the incoming *envelopes* to check whether this server's disk was rolled back.
 
-        A sender that has yet to answer our question about the disk is asked again when that is due.
-        If the protocol has not started yet, it starts as soon as no more answers are needed. If it
-        is running already and the disk turns out to be outdated, the protocol is told so.
+        A sender that has not replied to our probe is probed again when that is due. If the protocol
+        has not started yet, it starts as soon as no more replies are needed. If it is running
+        already and a rollback is detected, the server drops its votes and becomes a non-member
+        (a "stranger").
         """
         detector.check_replies(envelopes)
         for envelope in envelopes:
             uid = envelope.sender
-            if detector.awaits_reply_from(uid) and detector.is_probe_due(
-                uid, now := self.clock.seconds()
-            ):
-                self._send([detector.make_probe(uid, now)])
+            if detector.awaits_reply_from(uid):
+                now = self.clock.seconds()
+                if detector.is_probe_due(uid, now):
+                    self._send([detector.make_probe(uid, now)])
         if self.is_starting:
             if not detector.awaits_replies:
                 self._start_protocol()
@@ -564,16 +556,15 @@ class Driver:
         """
         Start the protocol, and handle the events that have been waiting for it.
 
-        If the disk was found to be an outdated copy, the server first drops its Paxos promises and
-        acceptances, and takes a new identity.
+        If the disk was rolled back, the server first drops its Paxos promises and acceptances, and
+        takes a new incarnation id.
         """
         self._end_startup_wait()
-        if self.rollback_detector is not None and self.rollback_detector.detected_by is not None:
-            self.run(
-                _for_each,
-                call,
-                (self.rollback_detector.report, self.replica.forget_votes, self.replica.start),
-            )
+        detector = self.rollback_detector
+        if detector is not None and detector.detected_by is not None:
+            # The three steps form a single event, so they share one save.
+            steps = (detector.report, self.replica.forget_votes, self.replica.start)
+            self.run(_for_each, call, steps)
         else:
             self.run(self.replica.start)
         self._drain_backlog()
@@ -594,14 +585,16 @@ class Driver:
         worker.begin(partial(self._timed_save, outbox.save), finish)
         # Report the changed keys now, not after the save. Clients can read the new state during the
         # save, so those that watch keys must already know what has changed.
-        changes, outbox.changes = outbox.changes, ()
+        changes = outbox.changes
+        outbox.changes = ()
         _for_each(self.host.on_changes, changes)
 
     def _finish_save(self, outbox: Outbox) -> None:
         """Wait for the background save, perform its event's effects, and handle queued events."""
         if self._saving_outbox is not outbox:
             return
-        worker, self._saving_outbox = self.worker, None
+        worker = self.worker
+        self._saving_outbox = None
         self.clock.cancel(_SAVE_TIMER)
         assert worker is not None, "only a worker saves in the background"
         assert outbox.save is not None
@@ -629,7 +622,8 @@ class Driver:
             self._backlog.popleft()()
 
     def _receive_queued_messages(self) -> None:
-        envelopes, self._queued_messages = self._queued_messages, []
+        envelopes = self._queued_messages
+        self._queued_messages = []
         self.receive(*envelopes)
 
     def _fire_if_unchanged(self, timer: Timer, deadline: float) -> None:

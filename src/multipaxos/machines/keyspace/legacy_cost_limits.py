@@ -1,9 +1,10 @@
 """
-The small limits on work that versions 4 to 8 of the built-in machines have.
+The low cost limits of versions 4 to 8 of the built-in state machines.
 
-Those versions limit each command's work on collections, and give a transaction more work the longer
-it is. Old links must be replayed with the limits of their version, so these figures never change.
-Later versions have only the bound in :mod:`.cost`.
+A cost is an estimated running time, in nanoseconds. These versions limit the cost of each command
+on collections, and raise a transaction's limit with its length. Old links must be replayed with the
+limits of their version, so the figures never change. Later versions have only the limit in
+:mod:`.cost`.
 """
 
 from math import inf
@@ -13,19 +14,18 @@ from multipaxos.machines.keyspace.cost import CostMeter
 from multipaxos.machines.state_machine import Command, CommandFailedError, Failure
 
 COMMAND_COST_MAX = 150_000_000
-"""The most work that one command may spend on collections, apart from its allowances."""
+"""The cost limit for one command's operations on collections. The credits below add to it."""
 CREDIT_PER_CHARACTER = 25
-"""A command's allowance for each character of its own arguments."""
+"""A command's credit for each character of its arguments."""
 MANY_ARGUMENTS = 1000
-"""In version 8, a light command with more words than this gets an allowance for each word."""
+"""In version 8, a cheap command with more arguments than this gets a credit for each argument."""
 CREDIT_PER_ARGUMENT = 40_000
-"""The allowance for each word of such a command."""
 UNION_COST_CREDIT = 1_500_000_000
-"""The allowance of a command that merges HyperLogLogs."""
+"""The credit of a command that merges HyperLogLogs."""
 CHARACTERS_PER_COST_STEP = 64 * 1024
-"""A transaction may spend CHARGE_MAX for each this many characters of its length."""
+"""A transaction may cost COMMAND_COST_MAX for each block of this many characters."""
 TRANSACTION_COST_MAX = 15_000_000_000
-"""The most work of a transaction, and the largest allowance for the words of a command."""
+"""The maximum cost of a transaction, and the maximum credit for a command's arguments."""
 
 TOO_MANY_ELEMENTS = (
     "REFUSED this command would read or change too many elements, while all other clients wait: "
@@ -41,9 +41,9 @@ class CommandCostMeter(CostMeter):
     """A meter that can also limit what each single command spends on collections."""
 
     command_cost_max: float = inf
-    """The most that a command may spend on collections, apart from its allowances."""
+    """The most that a command may spend on collections, apart from its credits."""
     command_cost = 0
-    """What the running command has spent on collections, less the allowances that it has got."""
+    """What the running command has spent on collections, less the credits that it has got."""
     command: Command = ()
     """The command that is running."""
     _cached_command_length: tuple[Command, int] = (), 0
@@ -51,33 +51,30 @@ class CommandCostMeter(CostMeter):
 
     def use_legacy_limits(self) -> None:
         """Limit each command, in place of the bound on a whole request."""
-        self.command_cost_max, self.cost_max, self.memory_bytes_max = COMMAND_COST_MAX, inf, inf
+        self.command_cost_max = COMMAND_COST_MAX
+        self.cost_max = inf
+        self.memory_bytes_max = inf
 
     def add_command_cost(self, cost: int) -> None:
-        """Spend *cost* on collections; raise FailedError if that is too much for one command."""
+        """Add the *cost* of an operation on a collection; CommandFailedError if over the limit."""
         self.command_cost += cost
         if self.command_cost > self.command_cost_max:
             if self._cached_command_length[0] is not self.command:
                 self._cached_command_length = self.command, sum(map(len, self.command))
-            if (
-                self.command_cost
-                > self.command_cost_max + CREDIT_PER_CHARACTER * self._cached_command_length[1]
-            ):
+            _, characters = self._cached_command_length
+            if self.command_cost > self.command_cost_max + CREDIT_PER_CHARACTER * characters:
                 raise CommandFailedError(TOO_MANY_ELEMENTS)
-        # This repeats spend() instead of calling it, for speed: each command gets here about a
-        # dozen times.
+        # add_cost() is inlined for speed: each command gets here about a dozen times.
         self.total_cost += cost
         if self.total_cost > self._next_check_cost:
             self._check_limits()
 
     def credit_arguments(self, command: Command) -> None:
-        """Give the running *command* its allowance for having many words."""
+        """Give the running *command* its credit for having many arguments."""
         self.command_cost -= min(CREDIT_PER_ARGUMENT * len(command), TRANSACTION_COST_MAX)
 
 
 def pipeline_cost_limit(pipeline: Command) -> int:
-    """Return the most work that *pipeline* may spend."""
-    return min(
-        TRANSACTION_COST_MAX,
-        COMMAND_COST_MAX * max(1, count_characters(pipeline) // CHARACTERS_PER_COST_STEP),
-    )
+    """Return the maximum cost of *pipeline*."""
+    steps = max(1, count_characters(pipeline) // CHARACTERS_PER_COST_STEP)
+    return min(TRANSACTION_COST_MAX, COMMAND_COST_MAX * steps)

@@ -2,10 +2,10 @@
 The format of the values that our client library stores in a lock's key.
 
 Both the servers and the library's recipes (its locks, elections and so on) read and write these
-values only through this module. While a lock is *held*, the value of its key is a text that is
-unique to this one acquisition. Such an acquisition is called a *hold*. FLUSHDB renames the last
-field of that text to ``lost``. A free lock normally has no key. The exception is a lock that an
-older version of the library has used: its key remains, and stores a *record* with counters.
+values only through this module. While a lock is held, its key has a value whose last field,
+``hold``, is the unique id of the acquisition. FLUSHDB renames that field to ``lost``. A free lock
+normally has no key. The exception is a lock that an older version of the library has used: its key
+remains, and stores counters.
 
 >>> text = held_lock_value('"ann"', since=17, acquisition_id="5f")
 >>> text
@@ -24,49 +24,48 @@ HELD_PREFIX = '{"holder"'
 """The prefix of the value of a lock that is held."""
 WAITING_PREFIX = "waiting"
 """
-The start of the value of a ticket, the expiring key that shows that a client still awaits a lock.
+The prefix of a queue entry's value. A queue entry is the expiring key of a client awaiting a lock.
 
-If the lock can be handed straight to that client, the rest of the ticket's value is what the lock's
-key is set to at the hand-over.
+If the lock can be handed directly to that client, the rest of the value becomes the lock's value at
+the handoff.
 """
 HANDOFF_SEPARATOR = ":"
 """
-The separator in the name of an heir: a waiter to which the lock can be handed directly.
+The separator in the name of a waiter to which the lock can be handed directly.
 
-The part before the separator identifies the key that the heir watches to learn of the hand-over.
-The part after it is the heir's own id.
+The part before the separator identifies the waiter's wake-up key. The rest is the waiter's id.
 """
 WAKEUP_INFIX = "#bell/"
-"""The middle part of the key that a waiter watches to learn that it was handed the lock."""
-TOKEN_COUNTER_SUFFIX = "#token"
+"""The middle of a wake-up key, which a waiter watches to learn that it was handed the lock."""
+TOKEN_COUNTER_SUFFIX = "#token"  # noqa: S105 - a fencing token is not a password
 """
 The suffix of the key in which some locks keep a counter for their fencing tokens.
 
-A lock with such a counter is never handed straight to a waiter. A hand-over would bypass the
+A lock with such a counter is never handed straight to a waiter. A handoff would bypass the
 counter, because the new owner would use the position in the replicated log as its token.
 """
 LAST_RUN_SUFFIX = "#last"
-"""The suffix of the key in which the holder of a schedule's lock records its run."""
+"""The suffix of the key in which a scheduled job's last run is recorded by its lock's holder."""
 
 
 def wakeup_key(key: str, waiter: str) -> str:
-    """Return the key that the waiter *waiter* watches to learn that it was handed the lock *key*."""
-    return f"{key}{WAKEUP_INFIX}{waiter.partition(HANDOFF_SEPARATOR)[0]}"
+    """Return the key that *waiter* watches to learn that it was handed the lock *key*."""
+    wakeup_id = waiter.partition(HANDOFF_SEPARATOR)[0]
+    return f"{key}{WAKEUP_INFIX}{wakeup_id}"
 
 
 def held_lock_value(holder: str, *, since: int, acquisition_id: str) -> str:
     """Return the value for a lock that *holder* has held since the Unix time *since*."""
-    return _append_last_field(
-        f'{HELD_PREFIX}: {holder}, "since": "{since}"', "hold", acquisition_id
-    )
+    leading_fields = f'{HELD_PREFIX}: {holder}, "since": "{since}"'
+    return _append_last_field(leading_fields, "hold", acquisition_id)
 
 
 def add_field(value: str, field_name: str, key: str) -> str:
     """
     Return *value*, the value of a held lock, with one more JSON field.
 
-    *field_name* is the name of the new field, and *key* is its value. The new field is inserted before
-    the last field, because FLUSHDB recognizes a held lock by its last field.
+    *field_name* is the name of the new field, and *key* is its value. The new field is inserted
+    before the last field, because FLUSHDB recognizes a held lock by its last field.
     """
     leading_fields, comma, last = value.rpartition(", ")
     return f'{leading_fields}, "{field_name}": {key}{comma}{last}'
@@ -74,10 +73,10 @@ def add_field(value: str, field_name: str, key: str) -> str:
 
 def mark_lost(value: str) -> str | None:
     """
-    Mark a lock's value *value* as lost, by renaming its last field from ``hold`` to ``lost``.
+    Mark a lock's *value* as lost, by renaming its last field from ``hold`` to ``lost``.
 
-    Return the new value, or *value* itself if it is marked already. Return None if *value* is not the
-    value of a held or lost lock.
+    Return the new value, or *value* itself if it is marked already. Return None if *value* is not
+    the value of a held or lost lock.
     """
     leading_fields, _, last = value.rpartition(", ")
     acquisition_id = last.removesuffix('"}').rpartition('"')[2]
@@ -90,11 +89,8 @@ def mark_lost(value: str) -> str | None:
     if not (has_holder and is_hexadecimal):
         return None
     lost = _append_last_field(leading_fields, "lost", acquisition_id)
-    return (
-        lost
-        if value in (lost, _append_last_field(leading_fields, "hold", acquisition_id))
-        else None
-    )
+    held = _append_last_field(leading_fields, "hold", acquisition_id)
+    return lost if value in (lost, held) else None
 
 
 def _append_last_field(leading_fields: str, state: str, acquisition_id: str) -> str:
@@ -111,7 +107,7 @@ def legacy_lock_value(token: int | str, *, owner: str = "null", renewals: int | 
 
 
 def is_free(value: str) -> bool:
-    """Tell whether *value* is the value of a free lock, in the format of older library versions."""
+    """Return whether *value* represents a free lock, in the format of older library versions."""
     token = value.partition(",")[0].rpartition(" ")[2]
     renewals = value.rpartition(" ")[2].removesuffix("}")
     has_counters = token.isdecimal() and renewals.isdecimal()

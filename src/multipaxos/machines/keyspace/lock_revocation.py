@@ -39,25 +39,27 @@ def flush_survivors(
     """
     Yield the keys and entries that survive a FLUSHDB of *entries*.
 
-    Only the keys in *indexed_keys* are examined, so it must include all held locks. A lock that is still
-    held at *time* survives, marked as lost. A read-write lock has a main key, and one key for each
-    reader. If a reader's key survives, so does the main key.
+    Only the keys in *indexed_keys* are examined, so it must include all held locks. A lock that is
+    still held at *time* survives, marked as lost. A read-write lock has a main key, and one key for
+    each reader. If a reader's key survives, so does the main key.
     """
     for key in indexed_keys:
-        if is_held_lock(entry := entries[key]) and (text := mark_lost(entry[0])):
-            expires_at = expiry_time_or_lease_key(entries.get, entry)
-            expires_at = (
-                expiry_time_or_lease_key(entries.get, entries[expires_at])
-                if isinstance(expires_at, str)
-                else expires_at
-            )
-            if isinstance(expires_at, int) and time < expires_at < ATTACHED:
-                yield key, (text, expires_at)
-                lock, is_reader, _ = encoding.as_escaped(key).rpartition(READERS_INFIX)
-                lock = encoding.from_escaped(lock)
-                if (
-                    is_reader
-                    and lock in entries
-                    and (type(entries[lock]) is str or not mark_lost(entries[lock][0]))
-                ):
-                    yield lock, entries[lock]
+        entry = entries[key]
+        lost_value = mark_lost(entry[0]) if is_held_lock(entry) else None
+        if not lost_value:
+            continue
+        expires_at = expiry_time_or_lease_key(entries.get, entry)
+        if isinstance(expires_at, str):
+            # The lock is attached to a lease key, and expires together with that key.
+            expires_at = expiry_time_or_lease_key(entries.get, entries[expires_at])
+        # ATTACHED is the placeholder that attached keys store as their expiry time.
+        if isinstance(expires_at, int) and time < expires_at < ATTACHED:
+            yield key, (lost_value, expires_at)
+            main_key, is_reader, _ = encoding.as_escaped(key).rpartition(READERS_INFIX)
+            main_key = encoding.from_escaped(main_key)
+            if (
+                is_reader
+                and main_key in entries
+                and (type(entries[main_key]) is str or not mark_lost(entries[main_key][0]))
+            ):
+                yield main_key, entries[main_key]

@@ -3,7 +3,7 @@ Stores the pages of collections, gives each page a number, and frees unused page
 
 A collection is a B+ tree, and a *page* is one of its nodes, stored as a hidden entry of the state.
 The pages of a deleted collection are freed a few at a time, by later writes. Until then, its root
-page is listed in the bookkeeping page ``ROLL``. See :mod:`.pages`.
+page is listed in the meta page, which holds the bookkeeping. See :mod:`.pages`.
 """
 
 from collections.abc import Callable, Sequence
@@ -40,7 +40,7 @@ GARBAGE_ROOTS_MAX = 256
 """
 The maximum length of the list of deleted collections whose pages are waiting to be freed.
 
-The list is kept in the bookkeeping page ``ROLL``. When it is full, its items are moved to a new
+The list is kept in the meta page. When it is full, its items are moved to a new
 page, and a single reference to the new page replaces them in the list.
 """
 
@@ -85,15 +85,17 @@ class PageStore(WorkingCopy):
             return
         old_page = old[0]
         if old is self._original_entries.get(key):
-            self.replaced_bytes += NODE_BYTES + (
-                len(old_page) if type(old_page) is str else ITEM_BYTES * len(old_page[0])
-            )
+            if type(old_page) is str:
+                self.replaced_bytes += NODE_BYTES + len(old_page)
+            else:
+                self.replaced_bytes += NODE_BYTES + ITEM_BYTES * len(old_page[0])
         if page is None:
             self._put(key, old, None, -ENTRY_BYTES - size_of_page(old_page))
         elif type(page) is str:
             self._put(key, old, (page, HIDDEN_EXPIRY), len(page) - len(old_page))
         else:
-            growth = 0 if page[0] is old_page[0] else size_of_page(page) - size_of_page(old_page)
+            has_same_children = page[0] is old_page[0]
+            growth = 0 if has_same_children else size_of_page(page) - size_of_page(old_page)
             self._put(key, old, (page, HIDDEN_EXPIRY), growth)
 
     def free_page(self, key: str) -> None:
@@ -128,42 +130,44 @@ class PageStore(WorkingCopy):
         """
         Copy the pages *keys* with all their descendants, and return the keys of the copies.
 
-        *get_entry* looks up an entry in the source database. A leaf page is a string, so its copy is the
-        same object as the original.
+        *get_entry* looks up an entry in the source database. A leaf page is a string, so its copy
+        is the same object as the original.
         """
         pages = [get_entry(key)[0] for key in keys]
-        sizes, large_value_bytes = map(size_of_page, pages), self.encoding.large_value_bytes
-        self.add_command_cost(
-            sum(
-                PAGE_COST + (size > large_value_bytes) * size // BYTES_PER_COST_UNIT
-                for size in sizes
-            )
-        )
-        return self.add_pages(
-            [
-                page
-                if isinstance(page, str)
-                else (self._copy_pages(page[0], get_entry), page[1], page[2])
-                for page in pages
-            ]
-        )
+        sizes = map(size_of_page, pages)
+        large_sizes = [size for size in sizes if size > self.encoding.large_value_bytes]
+        large_pages_cost = sum(size // BYTES_PER_COST_UNIT for size in large_sizes)
+        self.add_command_cost(PAGE_COST * len(pages) + large_pages_cost)
+        copies: list[Page] = []
+        for page in pages:
+            if isinstance(page, str):
+                copies.append(page)
+            else:
+                children, record_counts, separators = page
+                copies.append((self._copy_pages(children, get_entry), record_counts, separators))
+        return self.add_pages(copies)
 
     def _free_lazily(self, root: str) -> None:
         """Schedule the page *root* and its descendants to be freed, by this or later writes."""
         garbage = self.page(META_PAGE_KEY)[0]
         if len(garbage) >= GARBAGE_ROOTS_MAX:
             garbage = self.add_pages([(garbage, (), ())])
-        self._put_meta_page((*garbage, root), *self.page(META_PAGE_KEY)[1])
+        _, (next_number, count), _ = self.page(META_PAGE_KEY)
+        self._put_meta_page((*garbage, root), next_number, count)
 
     def _collect_garbage(self) -> None:
-        (*garbage,), (next_number, count), _ = self.page(META_PAGE_KEY)
+        roots, (next_number, count), _ = self.page(META_PAGE_KEY)
+        garbage = list(roots)
         freed = 0
         while garbage and freed < PAGES_FREED_PER_WRITE + self._pages_added:
-            page = self.page(key := garbage.pop())
-            garbage += () if isinstance(page, str) else page[0]
+            key = garbage.pop()
+            page = self.page(key)
+            if not isinstance(page, str):
+                garbage += page[0]  # The children of an inner node.
             self.put_page(key, None)
             freed += 1
         self._put_meta_page(tuple(garbage), next_number, count - freed)
 
     def _put_meta_page(self, garbage: tuple[str, ...], next_number: int, count: int) -> None:
-        self.put_page(META_PAGE_KEY, (garbage, (next_number, count), ()) if count else None)
+        meta_page: Page = (garbage, (next_number, count), ())
+        self.put_page(META_PAGE_KEY, meta_page if count else None)

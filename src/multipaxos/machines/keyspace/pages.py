@@ -1,14 +1,14 @@
 """
-How a collection is stored in the state: as a *head* under its key, and hidden *pages*.
+How a collection is stored in the state: as a *header* under its key, and hidden *pages*.
 
-The head is a short text that summarizes the collection, so expiry, WATCH and checksums treat it
+The header is a short string that summarizes the collection, so expiry, WATCH and checksums treat it
 like any value. The pages are the nodes of a B+ tree. A *leaf* holds *records*, each of which is one
 line of text, and a *branch* refers to other pages. Each page is an entry of a few kilobytes, so
 code that saves or sends the state in slices handles large collections too.
 
-No client can forge a head or name a page: heads and page keys begin with prefixes that a client's
-data never has in its stored form. docs/explanation/collections.md gives the reasons for this
-design, and :mod:`multipaxos.machines.collections.tree` has the tree's algorithms.
+No client can forge a header or name a page: headers and page keys begin with prefixes that a
+client's data never has in its stored form. docs/explanation/collections.md gives the reasons for
+this design, and :mod:`multipaxos.machines.collections.tree` has the tree's algorithms.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -23,15 +23,15 @@ from multipaxos.machines.texts import BASE64_PREFIX
 
 HEADER_PREFIX = f"{BASE64_PREFIX}§"
 """
-The prefix of a collection's head.
+The prefix of a collection's header.
 
-It is not ASCII, so the keyspace's fast path for ASCII strings never applies to a head.
+It is not ASCII, so the keyspace's fast path for ASCII strings never applies to a header.
 """
 PAGE_PREFIX = f"{BASE64_PREFIX}#"
 """The prefix of a page's key. The page's number follows."""
 META_PAGE_KEY = PAGE_PREFIX
 """
-The key of the bookkeeping page, which exists only while there are other pages.
+The key of the meta page, which exists only while there are other pages.
 
 Like a :data:`Branch`, that page consists of three tuples. The first lists the pages of deleted
 collections that have yet to be freed. The second holds two integers: the number that the next new
@@ -51,12 +51,13 @@ The fixed number of bytes that each child of a branch counts against the memory 
 """
 HEADER_FIELDS_CHARACTERS_MAX = 160
 """
-An upper bound on the length of the fields at the start of a head, in characters.
+An upper bound on the length of the fields at the start of a header, in characters.
 
-The head of a small collection can be longer, because the collection's content follows the fields.
+The header of a small collection can be longer, because the collection's content follows the fields.
 """
 JOINED_SEPARATORS_MIN = 8
-STRING, STREAM = "string", "stream"
+STRING = "string"
+STREAM = "stream"
 
 Branch: TypeAlias = tuple[tuple[str, ...], tuple[int, ...], tuple[str, ...]]
 """
@@ -67,16 +68,17 @@ under each child. The third holds the separator keys of the B+ tree: for each ch
 which its range of records begins.
 """
 Page: TypeAlias = str | Branch
-"""A node of the tree: a leaf, which is a text with one record on each line, or a branch."""
+"""A node of the tree: a leaf, which is a string with one record on each line, or a branch."""
 
 
 @dataclass(slots=True)
 class CollectionHeader:
     """
-    The summary of a collection, which is stored as a text under the collection's key.
+    The summary of a collection, which is stored as a string under the collection's key.
 
-    A small collection has no pages. Its content is stored at the end of that text: see
-    :func:`inline_leaf_of`. With or without pages, two collections are equal if their texts are equal.
+    A small collection has no pages. Its content is stored at the end of that string: see
+    :func:`inline_leaf_of`. With or without pages, two collections are equal if their strings are
+    equal.
     """
 
     type_name: str
@@ -84,7 +86,7 @@ class CollectionHeader:
     record_count: int = 0
     """The number of records (the lines of text that store the elements) in the collection."""
     characters: int = 0
-    """The total number of characters in the collection's records (the lines of stored text)."""
+    """The total number of characters in the collection's records (the lines of stored string)."""
     digest: str = ""
     """A running hash of all changes to the collection; empty if it has no pages."""
     root: str = ""
@@ -93,23 +95,25 @@ class CollectionHeader:
     @classmethod
     def parse(cls, text: str) -> "CollectionHeader":
         """
-        Parse the stored *text* of a head.
+        Parse the stored *text* of a header.
 
-        In a small collection, the content follows the head's fields. Only the start of *text* is
+        In a small collection, the content follows the header's fields. Only the start of *text* is
         split, to avoid copying that content: a single element may take megabytes.
         """
-        type_name, records, characters, digest, root, _ = text[:HEADER_FIELDS_CHARACTERS_MAX].split(
-            " ", 5
-        )
+        fields = text[:HEADER_FIELDS_CHARACTERS_MAX].split(" ", 5)
+        type_name, records, characters, digest, root, _ = fields
         return cls(type_name[len(HEADER_PREFIX) :], int(records), int(characters), digest, root)
 
     def serialize(self, leaf: str = "") -> str:
         """
-        Return the text that stores this head.
+        Return the string that stores this header.
 
         For a collection too small to have pages, pass its content as *leaf*, to be appended.
         """
-        return f"{HEADER_PREFIX}{self.type_name} {self.record_count} {self.characters} {self.digest} {self.root} {leaf}"
+        return (
+            f"{HEADER_PREFIX}{self.type_name} {self.record_count} {self.characters} "
+            f"{self.digest} {self.root} {leaf}"
+        )
 
     @property
     def element_count(self) -> int:
@@ -123,7 +127,7 @@ class CollectionHeader:
 
 def inline_leaf_of(text: str) -> str:
     """
-    Return the content that a small collection stores at the end of its head, *text*.
+    Return the content that a small collection stores at the end of its header, *text*.
 
     Return an empty string if the collection keeps its content in pages.
     """
@@ -131,7 +135,7 @@ def inline_leaf_of(text: str) -> str:
 
 
 def is_page(key: str, entry: State) -> bool:
-    """Tell whether *entry*, which is stored under *key*, is a page."""
+    """Return whether *entry*, which is stored under *key*, is a page."""
     return type(entry) is tuple and key.startswith(PAGE_PREFIX) and entry[1:] == (HIDDEN_EXPIRY,)
 
 
@@ -140,12 +144,11 @@ def size_of_page(page: Page) -> int:
     if isinstance(page, str):
         return len(page)
     children, _, separators = page
-    # We need the total length of the strings in bounds. Joining them is quicker than summing their
-    # lengths, but copies them. If there are only a few, each may take megabytes, so we sum instead.
+    # Joining the separators is quicker than summing their lengths, but copies them. If there are
+    # only a few, each may take megabytes, so sum the lengths instead.
     are_few = len(separators) < JOINED_SEPARATORS_MIN
-    return CHILD_BYTES * len(children) + (
-        sum(map(len, separators)) if are_few else len("".join(separators))
-    )
+    separator_bytes = sum(map(len, separators)) if are_few else len("".join(separators))
+    return CHILD_BYTES * len(children) + separator_bytes
 
 
 def key_count(state: State) -> int:
@@ -153,19 +156,22 @@ def key_count(state: State) -> int:
     if not isinstance(state, Map):
         return 0
     meta_page = state.get(META_PAGE_KEY)
-    pages: int = 1 + meta_page[0][1][1] if is_page(META_PAGE_KEY, meta_page) else 0  # type: ignore[index]
-    return len(state) - pages - is_page(OTHER_DATABASES_KEY, state.get(OTHER_DATABASES_KEY))
+    hidden_entries = int(is_page(OTHER_DATABASES_KEY, state.get(OTHER_DATABASES_KEY)))
+    if is_page(META_PAGE_KEY, meta_page):
+        page_count: int = meta_page[0][1][1]  # type: ignore[index]
+        hidden_entries += page_count + 1  # The meta page does not count itself.
+    return len(state) - hidden_entries
 
 
 def has_pages_to_free(state: State) -> bool:
-    """Tell whether *state* has pages of a deleted collection that are yet to be freed."""
+    """Return whether *state* has pages of a deleted collection that are yet to be freed."""
     meta_page = state.get(META_PAGE_KEY) if isinstance(state, Map) else None
     return is_page(META_PAGE_KEY, meta_page) and bool(meta_page[0][0])  # type: ignore[index]
 
 
 def collection_header(entry: Entry, time: int = 0) -> CollectionHeader | None:
     """
-    Return the head of the collection in *entry*.
+    Return the header of the collection in *entry*.
 
     Return None if the entry holds no collection, or has expired by *time*.
     """
@@ -176,27 +182,27 @@ def collection_header(entry: Entry, time: int = 0) -> CollectionHeader | None:
 def root_page_key(entry: Entry) -> str:
     """Return the key of the root page of the collection in *entry*; empty if there is none."""
     text = value_at_time(0, entry)
-    # A head that names a root page always ends in a space. Checking the last character first avoids
-    # parsing most of the heads that name no root page.
-    return (
-        CollectionHeader.parse(text).root
-        if text and text[-1] == " " and text.startswith(HEADER_PREFIX)
-        else ""
-    )
+    # A header that names a root page always ends in a space. Checking the last character first
+    # avoids parsing most of the headers that name no root page.
+    if text and text[-1] == " " and text.startswith(HEADER_PREFIX):
+        return CollectionHeader.parse(text).root
+    return ""
 
 
 def stream_counters(get_entry: Callable[[str], Any], text: str) -> list[str]:
     """
-    Return a stream's counters, given its head, *text*. The first counter is the stream's length.
+    Return a stream's counters, given its header, *text*. The first counter is the stream's length.
 
-    The counters are stored, separated by tabs, in the last line of the stream's last leaf. *get_entry*
-    looks up the entry of a page.
+    The counters are stored, separated by tabs, in the last line of the stream's last leaf.
+    *get_entry* looks up the entry of a page.
     """
     root = CollectionHeader.parse(text).root
     page = get_entry(root)[0] if root else text
     while not isinstance(page, str):
-        page = get_entry(page[0][-1])[0]
-    return page[page.rfind("\n") + 1 :].split("\t")[1:]
+        last_child = page[0][-1]
+        page = get_entry(last_child)[0]
+    last_line = page[page.rfind("\n") + 1 :]
+    return last_line.split("\t")[1:]
 
 
 def changed_pages(old_state: Entries, new_state: Entries, keys: Iterable[str]) -> Iterator[str]:
@@ -212,15 +218,17 @@ def changed_pages(old_state: Entries, new_state: Entries, keys: Iterable[str]) -
     headers = [
         collection_header(entries.get(key)) for key in keys for entries in (old_state, new_state)
     ]
-    to_visit, seen = (
-        [META_PAGE_KEY, *(header.root for header in headers if header and header.root)],
-        set[str](),
-    )
+    roots = [header.root for header in headers if header and header.root]
+    to_visit = [META_PAGE_KEY, *roots]
+    seen: set[str] = set()
     while to_visit:
         key = to_visit.pop()
-        old, new = old_state.get(key), new_state.get(key)
+        old = old_state.get(key)
+        new = new_state.get(key)
         if old is not new and key not in seen:
             seen.add(key)
             yield key
             for entry in (old, new):
-                to_visit += entry[0][0] if entry and type(entry[0]) is tuple else ()
+                if entry and type(entry[0]) is tuple:
+                    children = entry[0][0]
+                    to_visit += children

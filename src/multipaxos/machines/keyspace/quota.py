@@ -5,8 +5,8 @@ All servers measure the state alike, so they refuse the same writes. A write tha
 state larger is never refused, so a state above its quota loses nothing, and clients can shrink it.
 Some other writes may exceed the quota too: see :mod:`multipaxos.runtime.node.quota_reserve`.
 
-A collection is stored as a tree, whose nodes are called *pages*. A *notable* key is one of the few
-that must be found without visiting all keys, such as a held lock: see :func:`is_indexed`.
+Along with the size, this module maintains an index of the keys that must be found without a full
+scan. A collection is stored as a B+ tree, whose pages are hidden entries of the state.
 """
 
 from collections import Counter
@@ -47,15 +47,18 @@ class KeyIndex(NamedTuple):
     keys: Entries = Map()
     """The keys for which :func:`is_indexed` holds. The Map is used as a set."""
     valkeys: ValkeyIndex = ValkeyIndex()
+    """The keys in which ``multipaxos valkey`` stores the data of external Valkey servers."""
 
     def with_entry(self, key: str, entry: Entry) -> "KeyIndex":
-        """Return the index once *key* has this *entry*."""
+        """Return the index that results from setting *key* to *entry*."""
         keys, valkeys = self
         if is_indexed(key, entry) != (key in keys):
             keys = keys.delete(key) if key in keys else keys.set(key, None)
-        old, valkey_name = valkeys.entries.get(key), valkey_name_of(key, entry)
+        old = valkeys.entries.get(key)
+        valkey_name = valkey_name_of(key, entry)
         new = entry if valkey_name else None
-        if valkey_name := valkey_name or valkey_name_of(key, old):
+        valkey_name = valkey_name or valkey_name_of(key, old)
+        if valkey_name:
             valkeys = valkeys.with_entry(valkey_name, key, new, entry_growth_bytes(key, old, new))
         return KeyIndex(keys, valkeys)
 
@@ -109,14 +112,12 @@ class SizedState:
 
     def key_index_of(self, database: int) -> KeyIndex:
         """Return the index of *database*."""
-        return (
-            self.other_databases.get(database, EMPTY_SUMMARY).key_index
-            if database
-            else self.key_index
-        )
+        if database:
+            return self.other_databases.get(database, EMPTY_SUMMARY).key_index
+        return self.key_index
 
     def has_valkey(self, databases: Iterable[int], time: int) -> bool:
-        """Tell whether one of these *databases* stores a Valkey."""
+        """Return whether any of *databases* stores the data of a Valkey server."""
         return any(self.key_index_of(database).valkeys.valid_names(time) for database in databases)
 
 
@@ -127,15 +128,16 @@ def measure_state(state: State) -> SizedState:
         int(number): DatabaseSummary(size_of(database), build_key_index(database))
         for number, database in other_databases(state).items()
     }
-    size = size_of(isolate_database(state, 0) if others else state) + sum(
-        database.bytes for database in others.values()
-    )
+    database_0 = isolate_database(state, 0) if others else state
+    size = size_of(database_0) + sum(summary.bytes for summary in others.values())
     return SizedState(state, size, key_index, object(), other_databases=others)
 
 
 def remeasure_state(before: SizedState, state: State, keys: Iterable[str] | None) -> SizedState:
     """Measure *state*, which differs from *before* only at *keys*; anywhere if that is None."""
-    old, size, key_index = before.state, before.bytes, before.key_index
+    old = before.state
+    size = before.bytes
+    key_index = before.key_index
     are_maps = type(old) is Map and type(state) is Map
     if keys is None or not are_maps or before.other_databases or other_databases(state):
         return measure_state(state)
@@ -148,7 +150,7 @@ def remeasure_state(before: SizedState, state: State, keys: Iterable[str] | None
 
 def size_of(state: State) -> int:
     """
-    Return the size of *state* for the quota: its texts in UTF-8, plus overhead per entry.
+    Return the size of *state* for the quota: its strings in UTF-8, plus overhead per entry.
 
     >>> size_of(Map({"key": "é"}))
     133
@@ -177,7 +179,7 @@ def size_of(state: State) -> int:
 
 def is_indexed(key: str, entry: Entry) -> bool:
     """
-    Tell whether *key* is one of the few that must be found without visiting all keys.
+    Return whether *key* is one of the few that must be found without visiting all keys.
 
     There are two kinds. The keys of held locks must be found because FLUSHDB keeps them. Keys whose
     names are stored in base64 must be found because an upgrade may have to re-encode the names.
@@ -189,7 +191,9 @@ def is_indexed(key: str, entry: Entry) -> bool:
 
 def build_key_index(entries: Entries) -> KeyIndex:
     """Build the index of a database from scratch."""
-    keys, valkey_entries, sizes = dict[str, None](), dict[str, Entry](), Counter[str]()
+    keys: dict[str, None] = {}
+    valkey_entries: dict[str, Entry] = {}
+    sizes: Counter[str] = Counter()
     for key, entry in entries.items():
         if is_indexed(key, entry):
             keys[key] = None
@@ -203,11 +207,14 @@ def entry_growth_bytes(key: str, old: Entry, new: Entry) -> int:
     """Return by how many bytes a state grows when the entry of *key* turns from *old* to *new*."""
     if old is None or new is None:
         return _size_of_entry(key, new) if old is None else -_size_of_entry(key, old)
+    # An entry is either a bare value, or a tuple of the value and its expiry.
     if type(old) is tuple and type(new) is tuple and old[1:] == new[1:] and old[0] is not new[0]:
-        old, new = old[0], new[0]
+        old = old[0]
+        new = new[0]
     elif value_at_time(0, old) is value_at_time(0, new):
         # Only the expiry changes, so the text need not be measured.
-        old, new = (("", *entry[1:]) if type(entry) is tuple else "" for entry in (old, new))
+        old = ("", *old[1:]) if type(old) is tuple else ""
+        new = ("", *new[1:]) if type(new) is tuple else ""
     return size_of(new) - size_of(old)
 
 
@@ -224,7 +231,7 @@ def _size_of_entry(key: str, item: State) -> int:
 
 
 def is_over_quota(result: object) -> bool:
-    """Tell whether *result* says that the quota refused its command."""
+    """Return whether *result* says that the quota refused its command."""
     return isinstance(result, Failure) and result.text.startswith(_OVER_QUOTA)
 
 

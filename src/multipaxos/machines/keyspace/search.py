@@ -1,7 +1,7 @@
 """
-Finds the keys that match a pattern.
+Finds the keys that match a pattern, for commands such as KEYS and SCAN.
 
-*Work* is an estimate of the time that commands take, in units of about a nanosecond.
+A cost is an estimated running time, in nanoseconds.
 """
 
 from collections.abc import Iterable, Iterator
@@ -37,16 +37,16 @@ class KeySearch(WorkingCopy):
         """
         Yield the keys that match *pattern*, a few at a time.
 
-        If the range *checksum_range* is given, yield only the keys whose CRC-32 is in it. Each call of SCAN
-        covers one such range.
+        If the range *checksum_range* is given, yield only the keys whose CRC-32 is in it. Each call
+        of SCAN covers one such range.
         """
         pattern = self.encoding.as_latin1(pattern)
         per_key, per_character = cost_to_match(pattern)
         self.add_cost(cost_to_compile(pattern) + (KEY_COST + per_key) * len(self._entries))
         matches = matcher(pattern)
-        for batch in self._key_batches(
-            checksum_range, max(1, KEYS_PER_STEP // (1 + per_character // 8))
-        ):
+        # The costlier the pattern, the fewer keys are matched between two pauses.
+        batch_size = max(1, KEYS_PER_STEP // (1 + per_character // 8))
+        for batch in self._key_batches(checksum_range, batch_size):
             self.add_cost(per_character and per_character * sum(map(len, batch)))
             candidates = [*filter_by_checksum(checksum_range, batch)]
             matched = compress(candidates, map(matches, self.as_latin1(candidates)))
@@ -72,6 +72,7 @@ class KeySearch(WorkingCopy):
     ) -> Iterator[tuple[str, ...]]:
         buckets: Iterable[Iterable[str]] = [self._freeze_entries()]
         if checksum_range is not None and self.scan_index is not None:
+            # Yield empty batches, so that the caller can pause while the index is built.
             yield from (() for _ in self.scan_index.build())
             buckets = self.scan_index.buckets_in_range(checksum_range)
         for bucket in map(iter, buckets):

@@ -1,8 +1,11 @@
 """
-The keys in which ``multipaxos valkey`` stores its data. FLUSHDB and FLUSHALL spare them.
+Indexes the keys of ``multipaxos valkey``, so that FLUSHDB and FLUSHALL can preserve them.
 
-One Valkey can have a million keys. So they are kept in a second Map too, which a flush takes as the
-new database in one step. docs/reference/valkey-format.md describes the keys.
+That command stores the log and snapshot of an external Valkey server under ``valkey/NAME/``. The
+key ``head`` describes the log, and ``spare`` reserves space: see docs/reference/valkey-format.md.
+
+One Valkey server can need a million keys. So they are also kept in a second Map, which a flush
+adopts as the new database in one step.
 """
 
 import re
@@ -25,12 +28,12 @@ _SIGNATURES = {
     "head": re.compile(rb'\{"format":[0-9]+,"term":"[0-9a-f]{16}","writes":[0-9]+,'),
     "erased": re.compile(rb"[0-9]{20} "),
 }
-"""How a valid head begins, and the note that keepers leave in place of a deleted one."""
+"""How the log's head begins, and the deletion notice that replaces a deleted head, by key name."""
 _SIGNATURE_CHARACTERS_MAX = 16 * 1024
 
 
 def valkey_name_of(key: str, entry: Entry) -> str | None:
-    """Return the name of the Valkey to which this entry would belong, if that has a valid head."""
+    """Return NAME if *entry* is a string at one of the keys under ``valkey/NAME/``, else None."""
     text = entry[0] if type(entry) is tuple and entry else entry
     match = type(text) is str and not text.startswith(HEADER_PREFIX) and _KEY.fullmatch(key)
     return match[1] if match else None
@@ -41,32 +44,26 @@ class ValkeyIndex(NamedTuple):
 
     entries: Entries = Map()
     sizes: Map[str, int] = Map()
-    """What the entries of each name count towards the quota."""
+    """The bytes that count against the quota, by the name of the Valkey server."""
 
     def with_entry(self, name: str, key: str, entry: Entry, growth: int) -> "ValkeyIndex":
-        """Return the index in which *key* has this *entry*, or with None is missing."""
+        """Return the index that results from setting *key* to *entry*. None deletes the key."""
         size = self.sizes.get(name, 0) + growth
-        return ValkeyIndex(
-            self.entries.delete(key) if entry is None else self.entries.set(key, entry),
-            self.sizes.set(name, size) if size else self.sizes.delete(name),
-        )
+        entries = self.entries.delete(key) if entry is None else self.entries.set(key, entry)
+        sizes = self.sizes.set(name, size) if size else self.sizes.delete(name)
+        return ValkeyIndex(entries, sizes)
 
     def valid_names(self, time: int) -> set[str]:
         """Return the names that have a valid head at *time*."""
         return {name for name in self.sizes if self._has_signature(name, time)}
 
-    def restricted_to(self, key_names: set[str]) -> "ValkeyIndex":
-        """Return the index of just these *key_names*. This visits all entries."""
-        return ValkeyIndex(
-            Map(
-                {
-                    key: entry
-                    for key, entry in self.entries.items()
-                    if valkey_name_of(key, entry) in key_names
-                }
-            ),
-            Map({name: self.sizes[name] for name in key_names}),
-        )
+    def restricted_to(self, names: set[str]) -> "ValkeyIndex":
+        """Return the index of only the Valkey servers in *names*. This visits all entries."""
+        entries = {
+            key: entry for key, entry in self.entries.items() if valkey_name_of(key, entry) in names
+        }
+        sizes = {name: self.sizes[name] for name in names}
+        return ValkeyIndex(Map(entries), Map(sizes))
 
     def _has_signature(self, name: str, time: int) -> bool:
         for key, pattern in _SIGNATURES.items():

@@ -1,8 +1,7 @@
 """
 A working copy of a state's entries. Commands make their changes in this copy.
 
-*Work* is an estimate of the time that commands take, in units of about a nanosecond. A *page* is a
-node of the tree in which a collection is stored.
+The state is an immutable Map from keys to entries. An entry is a value with an optional expiry.
 """
 
 from collections.abc import Callable
@@ -28,7 +27,7 @@ class WorkingCopy(CommandCostMeter):
     growth_bytes = 0
     """By how many bytes the state has grown so far; negative if it has shrunk."""
     peak_growth_bytes = 0
-    """The highest value that ``growth`` has had."""
+    """The highest value that ``growth_bytes`` has had."""
     new_change_marker: object = None
     """
     A marker that shows that a write may have changed an expiry or dropped a large value.
@@ -63,19 +62,20 @@ class WorkingCopy(CommandCostMeter):
         """
         Return the text that is stored for *key*; None if the key is missing or has expired.
 
-        That text is a string's value, or the summary (the head) of a collection.
+        The result is the value of a Redis string, or the header of a collection.
         """
         entry = self._entries.get(key)
         return value_at_time(self.time, entry) if type(entry) is tuple else entry
 
     def checkpoint(self) -> Callable[[], None]:
         """
-        Return a function that rolls this draft back to its current contents.
+        Return a function that rolls this working copy back to its current contents.
 
-        The rollback also restores ``spent``, the estimate of the time that commands have taken.
+        The rollback also restores ``total_cost``, the estimated running time of the commands.
         """
         self._freeze_entries()
-        fields, written_count = vars(self).copy(), len(self.written_keys)
+        fields = vars(self).copy()
+        written_count = len(self.written_keys)
 
         def roll_back() -> None:
             self.__dict__ = fields
@@ -99,8 +99,8 @@ class WorkingCopy(CommandCostMeter):
                 self.peak_growth_bytes = self.growth_bytes
             if growth > self.encoding.large_value_bytes:
                 # Add the estimated time for storing a long value. If the entry is a node of a
-                # collection's tree, text_at() gives None and nothing is added, because the tree
-                # accounts for its own nodes.
+                # collection's tree, value_at_time() gives None and nothing is added, because the
+                # tree accounts for its own nodes.
                 self.add_cost(cost_to_store(value_at_time(0, entry) or ""))
 
     def _freeze_entries(self) -> Entries:

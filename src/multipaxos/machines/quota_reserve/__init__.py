@@ -1,9 +1,10 @@
 """
-Tells the requests of a job queue's workers from those of its producers.
+Distinguishes the requests of a job queue's workers from the requests of its producers.
 
 Workers may use the *reserve*, the space beyond the quota, so that they can drain a full queue.
 ``job_queues`` recognizes common libraries, and ``queue_effects`` looks at what any request does.
-:mod:`multipaxos.runtime.node.quota_reserve` turns that into a share of the reserve.
+:mod:`multipaxos.runtime.node.quota_reserve` then decides what fraction of the reserve it may use.
 
-Logs of version 7 are replayed with these rules, so make any change there, on top of them.
+Logs of version 7 of the state machine are replayed with this package, so its behaviour must never
+change. Add new heuristics to that runtime module instead.
 """

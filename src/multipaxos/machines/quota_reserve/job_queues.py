@@ -80,7 +80,7 @@ _SECONDS_MAX = 10**11
 
 
 def belongs_to_active_job(key: str, get_entry: Callable[[str], object]) -> bool:
-    """Tell whether *key* holds a running BullMQ job or its log, whatever the prefix of *key*."""
+    """Return whether *key* holds a running BullMQ job or its log, whatever the prefix of *key*."""
     job = key.removesuffix(":logs")
     queue = job.rpartition(":repeat:" if ":repeat:" in job else ":")[0]
     return bool(get_entry(f"{job}:lock") and get_entry(f"{queue}:active"))
@@ -105,9 +105,8 @@ def classify_commands(
     suffixes = {key.rpartition(":")[-1] for key in keys if ":" in key}
     if any(map(_JOB_KEY.search, created)) or ("id" in suffixes and "repeat" not in suffixes):
         stages.add(TaskStage.NEW)
-    if any(map(_RESULT_KEY.search, interruptible(keys))) or _stores_result(
-        commands, uses_unicode_tables=uses_unicode_tables
-    ):
+    has_result_key = any(map(_RESULT_KEY.search, interruptible(keys)))
+    if has_result_key or _stores_result(commands, uses_unicode_tables=uses_unicode_tables):
         stages.add(TaskStage.RESULT)
     if has_active_job or all(command[0] in _DEQUEUE_COMMANDS for command in commands):
         stages.add(TaskStage.IN_FLIGHT)
@@ -124,10 +123,8 @@ def _stores_result(commands: Sequence[Command], *, uses_unicode_tables: bool) ->
         case [("LPUSH", _, message, *_)]:
             return bool(_CELERY_REPLY.search(message))
         case [("SET", _, value, *_)]:
-            beginning, regex_flags = (
-                value[: len(BASE64_PREFIX) + 32],
-                re.UNICODE if uses_unicode_tables else re.ASCII,
-            )
+            beginning = value[: len(BASE64_PREFIX) + 32]
+            regex_flags = re.UNICODE if uses_unicode_tables else re.ASCII
             return bool(re.search(_TASKIQ_RESULT, as_escaped(beginning), regex_flags))
     return False
 
@@ -155,9 +152,9 @@ def _stages_of_messages(commands: Iterable[Command]) -> Iterator[TaskStage]:
 
 
 def _sidekiq_stage(message: str, *, is_requeued: bool) -> TaskStage:
-    is_old = _is_delayed(
-        _numeric_field("created_at", message), _numeric_field("enqueued_at", message)
-    )
+    created_at = _numeric_field("created_at", message)
+    enqueued_at = _numeric_field("enqueued_at", message)
+    is_old = _is_delayed(created_at, enqueued_at)
     has_failed = '"retry_count":' in message.rpartition('"jid":')[-1]
     return TaskStage.IN_FLIGHT if is_requeued or is_old or has_failed else TaskStage.NEW
 
@@ -176,9 +173,12 @@ def _huey_stage(message: str) -> TaskStage:
     return TaskStage.SENT_BY_TASK if has_time else TaskStage.NEW
 
 
-def _is_delayed(*times: float) -> bool:
-    created, pushed = (time / 1000 if time > _SECONDS_MAX else time for time in times)
-    return pushed - created >= DELAYED_SECONDS
+def _is_delayed(created_at: float, pushed_at: float) -> bool:
+    return _to_seconds(pushed_at) - _to_seconds(created_at) >= DELAYED_SECONDS
+
+
+def _to_seconds(unix_time: float) -> float:
+    return unix_time / 1000 if unix_time > _SECONDS_MAX else unix_time
 
 
 def _numeric_field(name: str, message: str) -> float:

@@ -1,4 +1,9 @@
-"""Classifies a request by what it has done to its keys."""
+"""
+Classifies a request by its effect on job queues, by comparing its keys before and after it.
+
+The result decides how far the request may exceed the storage quota: workers must be able to drain a
+full queue, while producers are refused.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
@@ -38,16 +43,19 @@ def classify_task_stage(
 
     *commands* are the request's commands, and *keys* are the keys that they name.
     """
-    plain_keys, created, has_active_job = [], [], False
+    unprefixed_keys = []
+    created = []
+    has_active_job = False
+    # This selects each key's database in turn, and yields the key without its database prefix.
     for key in after.select_for_each(keys):
-        plain_keys.append(key)
+        unprefixed_keys.append(key)
         get_entry = database_entries(before, after.database).get
         has_active_job |= belongs_to_active_job(key, get_entry)
         if value_at_time(after.time, get_entry(key)) is None and after.raw_value(key) is not None:
             created.append(key)
     return classify_commands(
         commands,
-        plain_keys,
+        unprefixed_keys,
         created,
         has_active_job=has_active_job,
         uses_unicode_tables=after.encoding.uses_unicode_tables,
@@ -59,12 +67,15 @@ def classify_queue_effect(
 ) -> QueueEffect:
     """Classify a request by comparing its *keys* in the states *before* and *after* it."""
     time = after.time
-    added, added_persistent = Counter[str | None](), Counter[str | None]()
+    # The numbers of added elements, by the type of their collection.
+    added: Counter[str | None] = Counter()
+    added_persistent: Counter[str | None] = Counter()
     removed = trimmed = string_growth = 0
     has_new_object = records_progress = False
     for key in after.select_for_each(keys):
         entries = database_entries(before, after.database)
-        old, new = entries.get(key), after.entry(key)
+        old = entries.get(key)
+        new = after.entry(key)
         old_type, old_length, old_counters = _describe_collection(entries.get, old, time)
         new_type, new_length, counters = _describe_collection(after.entry, new, time)
         if new_type == STREAM and counters == old_counters:
@@ -84,17 +95,16 @@ def classify_queue_effect(
             has_new_object |= new_type == "hash" and old_length == 0 and new_length > 1
     # If a sorted set grows together with a hash or a set, treat it as an index, not as a queue.
     is_indexed = added["zset"] > 0 and added["hash"] + added["set"] > 0
-    new_tasks = added_persistent["list"] + (0 if is_indexed else added_persistent["zset"]) - removed
+    sorted_set_tasks = 0 if is_indexed else added_persistent["zset"]
+    new_tasks = added_persistent["list"] + sorted_set_tasks - removed
     has_new_data = string_growth > 0 or has_new_object or added_persistent[STREAM] > trimmed
     # New data alone does not count as ADDS if the request has also removed an element. The reason
     # is that a worker may take a task and log that in a stream, in the same request.
     if new_tasks > 0 or (not removed and has_new_data):
         return QueueEffect.ADDS
-    return (
-        QueueEffect.ADVANCES_TASK
-        if removed or trimmed or records_progress or is_indexed
-        else QueueEffect.OTHER
-    )
+    if removed or trimmed or records_progress or is_indexed:
+        return QueueEffect.ADVANCES_TASK
+    return QueueEffect.OTHER
 
 
 def _describe_collection(
@@ -106,10 +116,12 @@ def _describe_collection(
     Only a stream has counters. For any other type, the list of counters is empty.
     """
     header = collection_header(entry, time)
-    if header and header.type_name == STREAM:
+    if header is None:
+        return None, 0, []
+    if header.type_name == STREAM:
         counters = stream_counters(get_entry, value_at_time(time, entry) or "")
         return STREAM, int(counters[0]), counters
-    return (header.type_name, header.element_count, []) if header else (None, 0, [])
+    return header.type_name, header.element_count, []
 
 
 def _size_if_persistent_string(key: str, entry: Entry) -> int:

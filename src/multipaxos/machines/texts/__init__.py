@@ -6,12 +6,12 @@ Valid UTF-8 is simply decoded. For other bytes there are two forms. In the *esca
 special character takes four bytes. Keys and patterns are escaped. So are all arguments that go to a
 user's own state machine.
 
-The *packed* form is the prefix :data:`BASE64_PREFIX` followed by the bytes in base64. The built-in state
-machines use it for binary values. A key is packed only if its own bytes begin with that prefix.
+The *base64* form is :data:`BASE64_PREFIX` followed by the bytes in base64. The built-in state
+machines use it for binary values, and for a key only if the key's own bytes begin with that prefix.
 
-Code that only stores, sends or compares texts can ignore both forms. Code that examines a key must
-convert it first: with :func:`as_escaped` to cut or join it, or with :func:`as_latin1` to match or
-sort it.
+Code that only stores, sends or compares strings can ignore both forms. Code that examines a key
+must convert it first: with :func:`as_escaped` to cut or join it, or with :func:`as_latin1` to match
+or sort it.
 """
 
 from collections.abc import Callable
@@ -26,10 +26,10 @@ except ImportError:  # pragma: no cover - the same results, fifty times as slow
 
 BASE64_PREFIX = "\0mpx64:"
 """
-The prefix of a packed (base64) text.
+The prefix of a string in the base64 form.
 
-If a client's bytes happen to begin with this prefix, they are always packed. So a text from a
-client has the prefix only if it is packed.
+If a client's bytes happen to begin with this prefix, they are always base64-encoded. So a string
+from a client has the prefix only if it is base64-encoded.
 """
 
 _BASE64_PREFIX_BYTES = BASE64_PREFIX.encode()
@@ -51,10 +51,10 @@ def text_of(data: bytes) -> str:
 
 def value_from_bytes(data: bytes) -> str:
     r"""
-    Convert the value *data* to text: decode it if it is UTF-8, or else pack it in base64.
+    Convert the value *data* to text: decode it if it is UTF-8, or else encode it in base64.
 
-    Data that contains a zero byte is always packed, for two reasons. A zero would take six bytes in
-    JSON. And such data is probably binary, even if it happens to be valid UTF-8.
+    Data that contains a zero byte is always base64-encoded, for two reasons. A zero would take six
+    bytes in JSON. And such data is probably binary, even if it happens to be valid UTF-8.
 
     >>> value_from_bytes("é".encode()), value_from_bytes(b"\xff!")
     ('é', '\x00mpx64:/yE=')
@@ -65,19 +65,18 @@ def value_from_bytes(data: bytes) -> str:
         text = data.decode()
     except UnicodeDecodeError:
         return to_base64(data)
-    return (
-        text if len(text) == len(data) or escapes.ESCAPE_LEAD_BYTES not in data else to_base64(data)
-    )
+    is_unambiguous = len(text) == len(data) or escapes.ESCAPE_LEAD_BYTES not in data
+    return text if is_unambiguous else to_base64(data)
 
 
 def ascii_or_base64(data: bytes) -> str:
     """
-    Convert the value *data* to text: decode it if it is ASCII, or else pack it in base64.
+    Convert the value *data* to text: decode it if it is ASCII, or else encode it in base64.
 
-    Data that contains a zero byte is always packed, as in :func:`value_from_bytes`.
+    Data that contains a zero byte is always base64-encoded, as in :func:`value_from_bytes`.
 
-    Packing is quicker than decoding UTF-8, and its result takes only one byte of memory for each
-    character.
+    Base64 encoding is quicker than decoding UTF-8, and its result takes only one byte of memory for
+    each character.
     """
     return value_from_bytes(data) if data.isascii() else to_base64(data)
 
@@ -97,7 +96,7 @@ def bytes_of(text: str) -> bytes:
         return b64decode(text[len(BASE64_PREFIX) :], validate=True)
     except ValueError:
         # What follows the prefix is not valid base64, so treat the whole as ordinary text. It can
-        # come from an earlier release, which stored a text unchanged even if it had this prefix.
+        # come from an earlier release, which stored a string unchanged even if it had this prefix.
         return escapes.bytes_of(text)
 
 
@@ -105,7 +104,7 @@ def byte_length(text: str) -> int:
     """
     Return how many bytes *text* stands for.
 
-    This takes constant time if *text* is ASCII or packed (base64).
+    This takes constant time if *text* is ASCII or base64.
     """
     if text.startswith(BASE64_PREFIX):
         return (len(text) - len(BASE64_PREFIX)) // 4 * 3 - text.count("=", -2)
@@ -113,22 +112,20 @@ def byte_length(text: str) -> int:
 
 
 def is_base64(text: str) -> bool:
-    """Tell whether *text* is in the packed form, which is base64 after a prefix."""
+    """Return whether *text* is in the base64 form."""
     return text.startswith(BASE64_PREFIX)
 
 
 def as_value(text: str) -> str:
-    """Return *text* in the form in which values are stored: packed if its bytes are binary."""
+    """Return *text* in the form in which values are stored: base64 if its bytes are binary."""
     is_binary = "\0" in text or (not text.isascii() and escapes.has_escapes(text))
-    return (
-        to_base64(escapes.bytes_of(text))
-        if is_binary and not text.startswith(BASE64_PREFIX)
-        else text
-    )
+    if is_binary and not text.startswith(BASE64_PREFIX):
+        return to_base64(escapes.bytes_of(text))
+    return text
 
 
 def as_text(text: str) -> str:
-    """Return *text* in the escaped form, as used for keys. Only a packed text needs converting."""
+    """Return *text* in the escaped form, as used for keys. Only base64 needs converting."""
     return text_of(bytes_of(text)) if text.startswith(BASE64_PREFIX) else text
 
 
@@ -137,7 +134,8 @@ def as_escaped(text: str) -> str:
     Return *text* in the escaped form, in which each invalid byte is a special character.
 
     Unlike :func:`as_text`, this never returns base64, even if the bytes that *text* stands for
-    begin with :data:`BASE64_PREFIX`. Versions 1 to 3 of the state machine stored all texts in this form.
+    begin with :data:`BASE64_PREFIX`. Versions 1 to 3 of the state machine stored all strings in
+    this form.
     """
     return escapes.text_of(bytes_of(text)) if text.startswith(BASE64_PREFIX) else text
 
@@ -162,13 +160,13 @@ def as_latin1(text: str) -> str:
 
 
 def is_plain_ascii(text: str) -> bool:
-    """Tell whether each character of *text* stands for one byte."""
+    """Return whether each character of *text* stands for one byte."""
     return text.isascii() and not text.startswith(BASE64_PREFIX)
 
 
 def from_python_string(string: str) -> str:
     r"""
-    Return the escaped text for the Python string *string*.
+    Return the escaped string for the Python string *string*.
 
     Python represents an undecodable byte as a lone surrogate (PEP 383). Any other surrogate raises
     UnicodeEncodeError.
@@ -213,5 +211,5 @@ def _to_python_string(text: str) -> str:
 
 
 def to_base64(data: bytes) -> str:
-    """Return *data* in the packed form (base64), even if it is valid UTF-8."""
+    """Return *data* in the base64 form, even if it is valid UTF-8."""
     return BASE64_PREFIX + b64encode(data).decode()

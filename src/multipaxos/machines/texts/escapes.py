@@ -1,10 +1,10 @@
 """
-Escaped texts, which represent any bytes as a string that can be read, sorted and matched.
+Escaped strings, which represent any bytes as a string that can be read, sorted and matched.
 
 Valid UTF-8 is decoded as usual. Any other byte becomes an *escape*: one of the last 128 Unicode
 code points, from U+10FF80 on, which are practically unused. If a client sends one of those code
 points, each of its four bytes is escaped in the same way. So different bytes always give different
-texts.
+strings.
 """
 
 import re
@@ -18,7 +18,7 @@ _ESCAPE_PATTERN = re.compile(ESCAPE_LEAD_BYTES + rb"[\xbe\xbf][\x80-\xbf]")
 
 def text_of(data: bytes) -> str:
     r"""
-    Return the escaped text of *data*.
+    Return the escaped string of *data*.
 
     >>> text_of("é".encode() + b"\xff")
     'é\U0010ffff'
@@ -30,9 +30,8 @@ def text_of(data: bytes) -> str:
     # UTF-8, such a surrogate has the same last byte as our escape character. So replacing its first
     # two bytes turns it into the escape.
     data = _ESCAPE_PATTERN.sub(_escape_match, text.encode(errors="surrogatepass"))
-    data = data.replace(b"\xed\xb2", ESCAPE_LEAD_BYTES + b"\xbe").replace(
-        b"\xed\xb3", ESCAPE_LEAD_BYTES + b"\xbf"
-    )
+    data = data.replace(b"\xed\xb2", ESCAPE_LEAD_BYTES + b"\xbe")
+    data = data.replace(b"\xed\xb3", ESCAPE_LEAD_BYTES + b"\xbf")
     return data.decode()
 
 
@@ -47,10 +46,11 @@ def bytes_of(text: str) -> bytes:
     if text.isascii() or ESCAPE_LEAD_BYTES not in data:
         return data
     # Replace each escape (four bytes) by the byte that it stands for, without a loop in Python:
-    # 1. Double the data. Each byte from 0x80 on becomes \xc2 or \xc3, followed by its low six bits.
-    # 2. Turn each doubled escape into its doubled byte. Both end with the same six bits, so it is
-    #    enough to replace what comes before those bits.
-    # 3. Undo the doubling.
+    # 1. Encode the bytes as UTF-8 a second time. Each byte from 0x80 on becomes \xc2 or \xc3,
+    #    followed by its low six bits.
+    # 2. Replace each double-encoded escape by the encoding of its byte. Both end with the same six
+    #    bits, so it is enough to replace what comes before those bits.
+    # 3. Undo the second encoding.
     double_encoded = data.decode("latin-1").encode()
     double_encoded = double_encoded.replace(b"\xc3\xb4\xc2\x8f\xc2\xbf\xc2", b"\xc3")
     double_encoded = double_encoded.replace(b"\xc3\xb4\xc2\x8f\xc2\xbe\xc2", b"\xc2")
@@ -68,7 +68,7 @@ def decode_with_backslashes(data: bytes) -> str:
 
 
 def has_escapes(text: str) -> bool:
-    """Tell whether *text* may contain escape characters. False means that it has none."""
+    """Return whether *text* may contain escape characters. False means that it has none."""
     return ESCAPE_LEAD_BYTES in text.encode(errors="surrogatepass")
 
 

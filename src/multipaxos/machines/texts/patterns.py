@@ -86,36 +86,45 @@ def _tokenize(pattern: str) -> list[str]:
 def _split_at_stars(pattern: str) -> list[str]:
     """Split *pattern* at its stars into fixed-length regular expressions."""
     parts = [""]
-    for token in _tokenize(pattern):
-        if token == "*":
+    for element in _tokenize(pattern):
+        if element == "*":
             parts.append("")
         else:
-            parts[-1] += _ranges_to_regex(*_character_ranges(token))
+            is_negated, ranges = _character_ranges(element)
+            parts[-1] += _ranges_to_regex(ranges, is_negated=is_negated)
     return parts
 
 
-def _character_ranges(token: str) -> tuple[bool, list[list[str]]]:
+def _character_ranges(element: str) -> tuple[bool, list[list[str]]]:
     """
-    Return which characters *token*, one token of a pattern, matches.
+    Return which characters one *element* of a pattern matches.
 
     The result is a flag and a list of character ranges. If the flag is true, the ranges are
-    negated: the token matches any character outside them.
+    negated: the element matches any character outside them.
     """
-    if token == "?":
+    if element == "?":
         return True, []
-    if token[0] != "[" or len(token) == 1:
-        return False, [[token[-1], token[-1]]]
-    is_negated = token[1] == "^"
-    members = dict.fromkeys(_CLASS_MEMBER.findall(token[1 + is_negated : -1]))
-    # As in Redis, the ends of a range may be in either order.
-    return is_negated, [
-        sorted(member[::2]) if member[1:-1] else [member[-1], member[-1]] for member in members
-    ]
+    if element[0] != "[" or len(element) == 1:
+        return False, [[element[-1], element[-1]]]
+    is_negated = element[1] == "^"
+    content = element[1:-1].removeprefix("^")
+    ranges = []
+    for member in dict.fromkeys(_CLASS_MEMBER.findall(content)):
+        if len(member) == len("a-z"):
+            # As in Redis, the ends of a range may be in either order.
+            ranges.append(sorted([member[0], member[-1]]))
+        else:
+            ranges.append([member[-1], member[-1]])
+    return is_negated, ranges
 
 
-def _ranges_to_regex(is_negated: bool, ranges: list[list[str]]) -> str:  # noqa: FBT001 - see above
+def _ranges_to_regex(ranges: list[list[str]], *, is_negated: bool) -> str:
     members = "".join(f"{re.escape(first)}-{re.escape(last)}" for first, last in ranges)
     if not members:
         return "." if is_negated else NOTHING_MATCHES
-    is_literal = not is_negated and len(ranges) == 1 and ranges[0][0] == ranges[0][1]
-    return re.escape(ranges[0][0]) if is_literal else f"[{'^' * is_negated}{members}]"
+    if is_negated:
+        return f"[^{members}]"
+    first, last = ranges[0]
+    if len(ranges) == 1 and first == last:
+        return re.escape(first)
+    return f"[{members}]"

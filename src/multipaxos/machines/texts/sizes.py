@@ -26,7 +26,7 @@ Bytes that JSON adds by escaping do not count. The configuration's ``value_bytes
 default.
 """
 LEGACY_JSON_BYTES_MAX = 64 * 2**20
-"""The most bytes that a stored text could take as JSON in versions 1 to 7 of the state machine."""
+"""The maximum size of a stored string as JSON in versions 1 to 7 of the state machine."""
 SIZE_LIMIT_PREFIX = f"{BASE64_PREFIX}<"
 """
 The prefix of an extra argument that gives the maximum size of a value.
@@ -87,15 +87,17 @@ def json_string_bytes(text: str) -> int:
     """
     encoded = text.encode(errors="surrogatepass")
     escaped = encoded.translate(None, _UNESCAPED)
-    return len(encoded) + len(escaped) + 4 * len(escaped.translate(None, SHORT_ESCAPES)) + 2
+    long_escapes = escaped.translate(None, SHORT_ESCAPES)
+    # Every escape adds a backslash, and a long escape four more characters. The quotes add two.
+    return len(encoded) + len(escaped) + 4 * len(long_escapes) + 2
 
 
 def compact_value_of(data: bytes) -> str:
     """
     Convert the value *data* to text, in base64 if it is binary or would be too long as JSON.
 
-    The result differs from that of ``value_from_bytes`` only for texts that take more than
-    UNPACKED_BYTES_MAX as JSON. No earlier release could store a text that long. So old and new
+    The result differs from that of ``value_from_bytes`` only for strings that take more than
+    LEGACY_JSON_BYTES_MAX as JSON. No earlier release could store a string that long. So old and new
     releases never store the same bytes in different forms.
     """
     value = value_from_bytes(data)
@@ -109,20 +111,20 @@ def legacy_value_size(text: str) -> int:
     """
     Return the size of the value *text*, as versions 1 to 7 of the state machine measure it.
 
-    That size is compared with the limit on a value's size. A packed (base64) text counts with the
-    length of its decoded bytes. Any other text counts with its size in JSON.
+    That size is compared with the limit on a value's size. A base64 string counts with the
+    length of its decoded bytes. Any other string counts with its size in JSON.
     """
     return byte_length(text) + len('""') if is_base64(text) else json_string_bytes(text)
 
 
 def fits_message(content: Result, bytes_max: int) -> bool:
-    """Tell whether *content*, a command or a result, takes at most *bytes_max* as JSON."""
+    """Return whether *content*, a command or a result, takes at most *bytes_max* as JSON."""
     characters = result_characters(content)
     if characters > bytes_max:
         return False
     # No character and no short item of a list takes more than ITEM_BYTES_MAX bytes as JSON, and
-    # characters_of() counts both. So the product below is an upper bound on the size. That bound
-    # nearly always fits, which saves measuring exactly.
+    # result_characters() counts both. So the product below is an upper bound on the size. That
+    # bound nearly always fits, which saves measuring exactly.
     return ITEM_BYTES_MAX * (characters + 1) <= bytes_max or json_size(content) <= bytes_max
 
 
@@ -134,7 +136,7 @@ def json_size(content: Result) -> int:
         case Failure(text=text):
             return json_string_bytes(text) + len('{"error":}')
         case tuple() if {*map(type, content)} == {str}:
-            # Each text has two quotes, and a comma or a bracket after it.
+            # Each string has two quotes, and a comma or a bracket after it.
             chunks = map("".join, chunks_of(content))  # type: ignore[arg-type]
             return sum(json_string_bytes(chunk) - 2 for chunk in chunks) + 3 * len(content) + 1
         case tuple():
@@ -147,8 +149,8 @@ def result_characters(result: Result) -> int:
     """
     Estimate how many characters *result* has.
 
-    The error TOO_LONG counts as REPLY_CHARACTERS_MAX characters, because it replaces a result that
-    was at least as long.
+    The error REPLY_TOO_LONG counts as REPLY_CHARACTERS_MAX characters, because it replaces a result
+    that was at least as long.
     """
     match result:
         case str():
@@ -160,9 +162,9 @@ def result_characters(result: Result) -> int:
                 return 2 * len(result)
             if item_types == {int}:
                 return len(result)
-            return sum(
-                map(len if item_types == {str} else result_characters, iterate(result))
-            ) + len(result)
+            measure: Any = len if item_types == {str} else result_characters
+            characters: int = sum(map(measure, iterate(result)))
+            return characters + len(result)
         case Failure(text=text):
             return REPLY_CHARACTERS_MAX if result is REPLY_TOO_LONG else len(text)
         case _:

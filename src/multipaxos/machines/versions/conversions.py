@@ -2,7 +2,7 @@
 Converts keys, values and commands between the versions of the built-in state machines.
 
 Up to version 3, all binary data was stored *escaped*, with a special character for each byte that
-is not valid UTF-8. Later versions store binary values *packed*, in base64 after a prefix. See
+is not valid UTF-8. Later versions store binary values in base64, after a prefix. See
 :mod:`multipaxos.machines.texts` for both forms.
 
 A cluster switches to a new version with one entry of its log. All clients wait while the state is
@@ -63,7 +63,7 @@ the original error, so that old and new servers compute the same result.
 
 def is_old_version(machine: StateMachine) -> bool:
     """
-    Tell whether *machine* is an earlier version of a built-in one.
+    Return whether *machine* is an earlier version of a built-in one.
 
     If so, :func:`upgrade_output` must convert its results before clients see them.
     """
@@ -71,7 +71,7 @@ def is_old_version(machine: StateMachine) -> bool:
 
 
 def predates_base64(machine: StateMachine) -> bool:
-    """Tell whether *machine* is a built-in one below version 4, which never uses base64."""
+    """Return whether *machine* is a built-in one below version 4, which never uses base64."""
     return machine.version < SinceVersion.BASE64_VALUES and is_old_version(machine)
 
 
@@ -86,18 +86,20 @@ def upgrade_output(machine: StateMachine, output: T) -> T:
     """
     Convert an output of *machine* to the form that the newest version uses.
 
-    The output, *output*, may be a result, a tuple of commands, or the changes to report to clients
+    *output* may be a result, a tuple of commands, or the changes to report to clients
     that watch keys. If it contains an "unknown command" error because *machine* is too old, that
     error is replaced by one that says how to upgrade.
     """
     if not is_old_version(machine):
         return output
-    upgraded: T = _add_upgrade_hints(_from_escaped(output) if predates_base64(machine) else output)
+    if predates_base64(machine):
+        output = _from_escaped(output)
+    upgraded: T = _add_upgrade_hints(output)
     return upgraded
 
 
 def has_outdated_encoding(machine: StateMachine, command: Command) -> bool:
-    """Tell whether *command* is in the encoding of version 3, and *machine* would misread it."""
+    """Return whether *command* is in the encoding of version 3, and *machine* would misread it."""
     if not machine.is_built_in or machine.version < SinceVersion.BASE64_KEYS:
         return False
     keys = machine.keys_of_all([command]) or ()
@@ -106,17 +108,17 @@ def has_outdated_encoding(machine: StateMachine, command: Command) -> bool:
     ):
         return False  # It names a database, so it cannot have been encoded for version 3.
     arguments = without_size_limits(command)
-    return any(map(_only_looks_like_base64, keys)) or any(
-        _only_looks_like_base64(argument, value_from_bytes) for argument in arguments
-    )
+    outdated_values = map(_only_looks_like_base64, arguments, repeat(value_from_bytes))
+    return any(map(_only_looks_like_base64, keys)) or any(outdated_values)
 
 
 def _only_looks_like_base64(text: str, from_bytes: Callable[[bytes], str] = text_of) -> bool:
     """
-    Tell whether *text* only looks packed (base64), and is really in the old, escaped form.
+    Return whether *text* only looks like base64, and is really in the old, escaped form.
 
-    Such a text begins with the prefix PACKED by chance. To detect it, convert it to bytes, and back
-    to text with the function *from_bytes*. A text that is really packed comes back unchanged.
+    Such a string begins with the prefix BASE64_PREFIX by chance. To detect it, convert it to bytes,
+    and back to text with the function *from_bytes*. A string that is really base64-encoded comes
+    back unchanged.
     """
     return text.startswith(BASE64_PREFIX) and from_bytes(bytes_of(text)) != text
 
@@ -131,10 +133,9 @@ def _from_escaped(output: Any) -> Any:
     if type(output) is not tuple:
         return from_escaped(output) if type(output) is str else output
     # Check all strings at once first: converting a million keys one by one would take too long.
-    is_plain = {*map(type, output)} == {str} and not any(
-        map(str.startswith, output, repeat(BASE64_PREFIX))
-    )
-    return output if is_plain else tuple(map(_from_escaped, output))
+    are_strings = {*map(type, output)} == {str}
+    is_unchanged = are_strings and not any(map(str.startswith, output, repeat(BASE64_PREFIX)))
+    return output if is_unchanged else tuple(map(_from_escaped, output))
 
 
 # ------------------------------------------------------------------------------------ the switch
@@ -143,29 +144,28 @@ def _from_escaped(output: Any) -> Any:
 def convert_entries(entries: Entries, *, old: int, new: int) -> Entries:
     """Convert *entries* from the version numbered *old* to the version numbered *new*."""
     if old < SinceVersion.BASE64_VALUES == new:
-        return _with_values(
-            entries, {key: _escaped_to_value(text) for key, text in _binary_values(entries)}
-        )
+        values = {key: _escaped_to_value(text) for key, text in _binary_values(entries)}
+        return _with_values(entries, values)
     if old < SinceVersion.BASE64_VALUES < new:
-        # Convert only the values that happen to begin with PACKED, the prefix that marks base64.
-        # Other binary values keep their old form until they are written again.
-        values = {
-            key: from_escaped(text)
-            for key, entry in entries.items()
-            if (text := entry if type(entry) is str else entry[0]).startswith(BASE64_PREFIX)
-        }
+        # Convert only the values that happen to begin with BASE64_PREFIX, the prefix that marks
+        # base64. Other binary values keep their old form until they are written again.
+        values = {}
+        for key, entry in entries.items():
+            text = entry if type(entry) is str else entry[0]
+            if text.startswith(BASE64_PREFIX):
+                values[key] = from_escaped(text)
         return _with_base64_keys(_with_values(entries, values), _keys_with_base64_prefix(entries))
     if old < SinceVersion.BASE64_KEYS <= new:
-        # Convert the old keys that happen to begin with PACKED, the prefix that marks base64. The
-        # switch to version 4 missed them, so clients have been unable to reach them since then.
-        return _with_base64_keys(
-            entries, [*filter(_only_looks_like_base64, _keys_with_base64_prefix(entries))]
-        )
+        # Convert the old keys that happen to begin with BASE64_PREFIX, the prefix that marks
+        # base64. The switch to version 4 missed them, so clients have been unable to reach them
+        # since then.
+        missed_keys = [*filter(_only_looks_like_base64, _keys_with_base64_prefix(entries))]
+        return _with_base64_keys(entries, missed_keys)
     return entries
 
 
 def needs_no_conversion(machine: StateMachine, sized_state: SizedState) -> bool:
-    """Tell whether *machine* can be upgraded without converting its state, which is in *sized_state*."""
+    """Return whether *machine* can be upgraded without converting *sized_state*."""
     uses_base64 = machine.is_built_in and machine.version >= SinceVersion.BASE64_VALUES
     return uses_base64 and not any(map(_only_looks_like_base64, sized_state.key_index.keys))
 
@@ -185,11 +185,12 @@ def base64_conversion_cost(entries: Entries) -> tuple[float, int]:
 
 
 def _binary_values(entries: Entries) -> list[tuple[str, str]]:
-    return [
-        (key, text)
-        for key, entry in entries.items()
-        if not (text := value_at_time(0, entry) or "").isascii() or "\0" in text
-    ]
+    values = []
+    for key, entry in entries.items():
+        text = value_at_time(0, entry) or ""  # At time 0, no key has expired.
+        if not text.isascii() or "\0" in text:
+            values.append((key, text))
+    return values
 
 
 def _escaped_to_value(escaped: str) -> str:
@@ -211,7 +212,7 @@ def _keys_with_base64_prefix(entries: Entries) -> list[str]:
 
 def _with_base64_keys(entries: Entries, escaped: list[str]) -> Entries:
     """
-    Rename each key in the list *escaped* to its packed (base64) form.
+    Rename each key in the list *escaped* to its base64 form.
 
     A key can be set to expire together with another key, and its entry then names that other key.
     Such references to a renamed key are updated too.
@@ -226,14 +227,16 @@ def _with_base64_keys(entries: Entries, escaped: list[str]) -> Entries:
         del after[key]
     for key, entry in entries.items():
         moved = _rename_lease_key(entry, new_names)
-        if new_names[key] not in after if key in new_names else moved is not entry:
+        # Store a renamed key unless its new name is taken, and any other key only if it changed.
+        must_store = new_names[key] not in after if key in new_names else moved is not entry
+        if must_store:
             after[new_names.get(key, key)] = moved
     return after.finish()
 
 
 def _rename_lease_key(entry: Entry, new_names: dict[str, str]) -> Entry:
     match entry, expiry_of(entry):
-        case (value, expires_at, _, *stamp), (_, str(lease_key)) if lease_key in new_names:
-            return (value, expires_at, new_names[lease_key], *stamp)
+        case (value, expires_at, _, *rest), (_, str(lease_key)) if lease_key in new_names:
+            return (value, expires_at, new_names[lease_key], *rest)
         case _:
             return entry

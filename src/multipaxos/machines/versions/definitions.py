@@ -77,17 +77,13 @@ def _add_older_version(command_names: str, encoding: Encoding) -> DeclarationTab
     """
     Add a version that is older than all versions defined so far, and return its table of commands.
 
-    The table has the commands in *command_names*, declared as in the next newer version. The caller may
-    then replace some of these declarations.
+    The table has the commands in *command_names*, declared as in the next newer version. The caller
+    may then replace some of these declarations.
     """
     later = VERSIONS[0].commands
-    VERSIONS.insert(
-        0,
-        MachineVersion(
-            DeclarationTable({name: later[name] for name in command_names.split()}), encoding
-        ),
-    )
-    return VERSIONS[0].commands
+    commands = DeclarationTable({name: later[name] for name in command_names.split()})
+    VERSIONS.insert(0, MachineVersion(commands, encoding))
+    return commands
 
 
 _NAMES_V1 = "SET GET CAS DEL EXISTS INCR INCRBY APPEND MSET MGET KEYS SCAN DBSIZE"
@@ -113,7 +109,7 @@ _NAMES_V8 = f"""{_NAMES_V7} PRESENT GETBIT SETBIT BITCOUNT BITPOS BITOP PFADD PF
     GEOADD GEOPOS GEOHASH GEODIST GEOSEARCH GEOSEARCHSTORE GEORADIUS GEORADIUS_RO GEORADIUSBYMEMBER
     GEORADIUSBYMEMBER_RO OBJECT"""
 
-# To begin a new version, add a call of _before() here for the version that was the newest so far.
+# To begin a new version, call _add_older_version() here for the version that was the newest so far.
 
 # --------------------------------------------------------------------------------------- version 10
 
@@ -148,12 +144,12 @@ def _check_memory(command: Command) -> None:
 
 COMMANDS_V7["MEMORY"] = replace(COMMANDS_V7["MEMORY"], converters={}, check=_check_memory)
 
-# Version 7 compared keywords with str.upper(), which also accepts some words that are not ASCII,
-# such as one with a dotless i.
+# Version 7 compared keywords with str.upper(), which also accepts some arguments that are not
+# ASCII, such as one with a dotless i.
 COMMANDS_V7 |= {
-    name: replace(one, converters={**one.converters, UPPERCASE_KEYWORD: str.upper})
-    for name, one in COMMANDS_V7.items()
-    if one.syntax.options or "|" in one.usage or one.parser_class is not CommandParser
+    name: replace(command, converters={**command.converters, UPPERCASE_KEYWORD: str.upper})
+    for name, command in COMMANDS_V7.items()
+    if command.syntax.options or "|" in command.usage or command.parser_class is not CommandParser
 }
 
 # ---------------------------------------------------------------------------------------- version 6
@@ -177,9 +173,8 @@ def without_size_limits(command: Command) -> Command:
 
     If *command* is a pipeline, remove the limit from each command in it.
     """
-    if command[0] in pipelines.PIPELINE_NAMES and any(
-        map(str.startswith, command, repeat(SIZE_LIMIT_PREFIX))
-    ):
+    is_pipeline = command[0] in pipelines.PIPELINE_NAMES
+    if is_pipeline and any(map(str.startswith, command, repeat(SIZE_LIMIT_PREFIX))):
         return pipelines.map_commands(command, lambda subcommand: split_size_limit(subcommand)[0])
     return split_size_limit(command)[0]
 
@@ -206,10 +201,8 @@ def _parse_current_time(argument: str) -> TimeToLive:
     The number must be small enough to be valid as a count of seconds too, because EXPIRETIME
     checked it that way up to version 3.
     """
-    return TimeToLive(
-        ExpiryConverter(1000 * MILLISECOND).parse_ttl(argument, "EXPIRETIME", None).microseconds
-        // MILLISECOND
-    )
+    as_seconds = ExpiryConverter(1000 * MILLISECOND).parse_ttl(argument, "EXPIRETIME", None)
+    return TimeToLive(as_seconds.microseconds // MILLISECOND)
 
 
 COMMANDS_V3["EXPIRETIME"] = replace(
@@ -224,16 +217,16 @@ def _set_range(keyspace: Keyspace, key: str, offset: int, value: str, *size_limi
     """Run SETRANGE as version 3 did: an empty *value* still removes an expired key."""
     if not value and keyspace.get(key) is None:
         keyspace.delete(key)
-    result: Result = _CURRENT_COMMANDS["SETRANGE"].function(
-        keyspace, key, offset, value, *size_limit
-    )
+    set_range = _CURRENT_COMMANDS["SETRANGE"].function
+    result: Result = set_range(keyspace, key, offset, value, *size_limit)
     return result
 
 
 @COMMANDS_V3.reads("RANDOMKEY [draw]")
 def _random_key(keyspace: Keyspace, seed: int = 0) -> Steps[Result]:
     """Run RANDOMKEY as version 3 did: it may pick an expired key, and then returns None."""
-    time, keyspace.time = keyspace.time, 0
+    time = keyspace.time
+    keyspace.time = 0  # At time 0, no key has expired.
     key: str | None = yield from _CURRENT_COMMANDS["RANDOMKEY"].function(keyspace, seed)
     keyspace.time = time
     return None if key is None or keyspace.get(key) is None else key
@@ -244,8 +237,9 @@ def _attach(keyspace: Keyspace, key: str, lease_key: str, value: str) -> Result:
     """
     Run TIE, which makes *key* expire together with the key *lease_key*, as version 3 did.
 
-    That version accepted an *lease_key* that had already expired.
+    That version accepted a *lease_key* that had already expired.
     """
+    # The lease key must have an expiry time of its own, and not be attached to a third key.
     if key == lease_key or expiry_of(keyspace.entry(lease_key))[:1] in ((), (ATTACHED,)):
         return 0
     if keyspace.has_value(key, value):
@@ -281,18 +275,20 @@ COMMANDS_V3.writes(*_FLUSH_USAGES)(partial(_clear, _without_expiring_locks))
 
 def exceeds_by_padding(command: Command, free_bytes: float) -> bool:
     """
-    Tell whether old versions refused the pipeline *command* without running it.
+    Return whether old versions refused the pipeline *command* without running it.
 
     They estimated how many bytes its SETRANGE and INCRBYFLOAT commands might add. They refused the
     pipeline if that estimate exceeded both *free_bytes* and COMMAND_BYTES_MAX.
     """
     command_names = pipelines.possible_command_names(command)
-    may_pad, padding = "SETRANGE" in command_names or "INCRBYFLOAT" in command_names, 0
-    for subcommand in (
-        pipelines.commands_of(command) if may_pad and command[0] in pipelines.PIPELINE_NAMES else ()
-    ):
+    may_pad = "SETRANGE" in command_names or "INCRBYFLOAT" in command_names
+    is_pipeline = command[0] in pipelines.PIPELINE_NAMES
+    subcommands = pipelines.commands_of(command) if may_pad and is_pipeline else ()
+    padding = 0
+    for subcommand in subcommands:
         if subcommand[0] == "SETRANGE" and len(subcommand) > len(("SETRANGE", "key")):
-            padding += min(max(0, try_parse_int(subcommand[2]) or 0), COMMAND_BYTES_MAX)
+            offset = try_parse_int(subcommand[2]) or 0
+            padding += min(max(0, offset), COMMAND_BYTES_MAX)
         elif subcommand[0] == "INCRBYFLOAT":
             padding += FLOAT_CHARACTERS_MAX
     return padding > max(COMMAND_BYTES_MAX, free_bytes)
@@ -309,9 +305,9 @@ _NO_UNIX_TIMES = dict.fromkeys(("unix-seconds", "unix-milliseconds"), _refuse_un
 
 COMMANDS_V2 = _add_older_version(_NAMES_V2, ENCODING_V2_V3)
 COMMANDS_V2 |= {
-    name: replace(one, converters={**one.converters, **_NO_UNIX_TIMES})
-    for name, one in COMMANDS_V2.items()
-    if one.syntax.takes_unix_time
+    name: replace(command, converters={**command.converters, **_NO_UNIX_TIMES})
+    for name, command in COMMANDS_V2.items()
+    if command.syntax.takes_unix_time
 }
 COMMANDS_V2.writes(*_FLUSH_USAGES)(partial(_clear, lambda *_: ()))
 
@@ -331,12 +327,12 @@ def with_durations(command: Command) -> Command:
     if declaration is None or declaration.syntax.split_current_time(command)[1] is None:
         return command
     try:
-        (ttl,) = (
-            value for value in declaration.syntax.parse(command) if isinstance(value, TimeToLive)
-        )
+        parsed = declaration.syntax.parse(command)
+        (ttl,) = (value for value in parsed if isinstance(value, TimeToLive))
     except CommandFailedError:
         return command
-    milliseconds, arguments = ttl.microseconds // MILLISECOND, command[:-2]
+    milliseconds = ttl.microseconds // MILLISECOND
+    arguments = command[:-2]  # Drop NOW and the current time, which the server has appended.
     if command[0] in ("EXPIREAT", "PEXPIREAT"):
         return ("PEXPIRE", arguments[1], str(max(-1, milliseconds)), *arguments[3:])
     index = max(
@@ -389,8 +385,8 @@ If the key or pattern is in base64, they measure it without decoding it first.
 """
 for _table in (COMMANDS_V1, COMMANDS_V2, COMMANDS_V3, COMMANDS_V4):
     _table |= {
-        name: replace(one, converters=_UNDECODED_LENGTH_CHECKS | {**one.converters})
-        for name, one in _table.items()
+        name: replace(command, converters=_UNDECODED_LENGTH_CHECKS | {**command.converters})
+        for name, command in _table.items()
     }
 
 SUBCLASS_COMMANDS = COMMANDS_V3 | COMMANDS_V2

@@ -24,8 +24,8 @@ _QUOTA_DIVISOR = 8
 """
 A job queue of an unrecognized library may exceed the quota by at most the quota divided by this.
 
-A request may use all of that extra space if it clearly moves a task along (``QueueEffect.ADVANCES_TASK``),
-and half of it if the request's purpose is unclear.
+A request may use all of that extra space if it clearly moves a task along
+(``QueueEffect.ADVANCES_TASK``), and half of it if the request's purpose is unclear.
 """
 
 
@@ -38,14 +38,11 @@ def reserve_bytes_for(
 ) -> int:
     """Return by how many bytes *commands* may exceed the quota, given what they did to *keys*."""
     stage = classify_task_stage(before, after, commands, keys)
+    # A stage's value is its fraction of the reserve. IN_FLIGHT stands for the whole reserve.
     for_known_queues = max(quota_mib, _RESERVE_MIB_MIN) * MIB * stage // TaskStage.IN_FLIGHT
-    effect, for_unknown_queues = (
-        classify_queue_effect(before, after, keys),
-        quota_mib * MIB // _QUOTA_DIVISOR,
-    )
+    effect = classify_queue_effect(before, after, keys)
+    for_unknown_queues = quota_mib * MIB // _QUOTA_DIVISOR
     if effect is QueueEffect.ADDS:
         return for_known_queues
-    return max(
-        for_known_queues,
-        for_unknown_queues // 2 if effect is QueueEffect.OTHER else for_unknown_queues,
-    )
+    divisor = 2 if effect is QueueEffect.OTHER else 1
+    return max(for_known_queues, for_unknown_queues // divisor)

@@ -121,9 +121,8 @@ def encode_state(state: DurableState) -> bytes:
 def decode_state(text: bytes) -> DurableState:
     """Decode a whole durable state from the JSON *text* that :func:`encode_state` wrote."""
     wire_state = decode(text, _state_decoder)
-    return conversions.state_from_wire(
-        wire_state.votes, conversions.snapshot_from_wire(wire_state.snapshot)
-    )
+    snapshot = conversions.snapshot_from_wire(wire_state.snapshot)
+    return conversions.state_from_wire(wire_state.votes, snapshot)
 
 
 def value_bytes(value: str) -> int:

@@ -2,8 +2,8 @@
 Encodes and decodes JSON of any length, without keeping other threads from running.
 
 msgspec holds the interpreter's lock (the GIL) until it has finished, so a long conversion would
-block the server even if it ran in another thread. A long list of words (a command's name and
-arguments) is therefore converted in pieces, and the pieces are put together by ``bytes.join``,
+block the server even if it ran in another thread. A long list of strings (a command's name and
+arguments) is therefore converted in chunks, and the chunks are put together by ``bytes.join``,
 which releases that lock. The resulting text is the same as if it had been encoded in one go.
 """
 
@@ -46,12 +46,11 @@ class MalformedDatagramError(Exception):
     """
 
     def __init__(self, reason: str) -> None:
-        """Escape and truncate *reason*."""
         super().__init__(reason.encode("unicode_escape").decode("ascii")[:REASON_LENGTH_MAX])
 
 
 class SlowEncodingError(Exception):
-    """A value cannot be encoded quickly, because it contains a :func:`deferred_json` placeholder."""
+    """A value is slow to encode, because it contains a :func:`deferred_json` placeholder."""
 
 
 class _DeferredJson:
@@ -98,8 +97,8 @@ def to_json(value: object, *, fail_if_slow: bool = False) -> bytes:
     """
     Return *value* as JSON without validating it; raise MalformedDatagramError if encoding fails.
 
-    A value that contains a :func:`deferred_json` placeholder is slow to encode. If *fail_if_slow* is true,
-    such a value is not encoded, and TakesLongError is raised.
+    A value that contains a :func:`deferred_json` placeholder is slow to encode. If *fail_if_slow*
+    is true, such a value is not encoded, and SlowEncodingError is raised.
     """
     # Supply the buffer ourselves. If msgspec allocates it and memory runs out, the process crashes.
     buffer = bytearray()
@@ -116,8 +115,9 @@ def to_json(value: object, *, fail_if_slow: bool = False) -> bytes:
 
 
 def _encode_in_chunks(value: object) -> Iterator[bytes]:
-    """Yield the text of *value* in pieces."""
-    deferred_values, buffer = list[_DeferredJson](), bytearray()
+    """Yield the text of *value* in chunks."""
+    deferred_values: list[_DeferredJson] = []
+    buffer = bytearray()
 
     def insert_placeholder(deferred: _DeferredJson) -> msgspec.Raw:
         deferred_values.append(deferred)
@@ -132,7 +132,7 @@ def _encode_in_chunks(value: object) -> Iterator[bytes]:
 
 
 def encode_strings(strings: Sequence[str]) -> Iterator[bytes]:
-    """Encode *strings*, which must not be empty, as a JSON list; yield the text piece by piece."""
+    """Encode *strings*, which must not be empty, as a JSON list; yield the text chunk by chunk."""
     for index, chunk in enumerate(chunks_of(strings)):
         yield b"," if index else b"["
         yield to_json(chunk)[1:-1]
@@ -146,7 +146,7 @@ def decode(text: bytes, decoder: msgspec.json.Decoder[T]) -> T:
     """Decode *text* with *decoder*; raise MalformedDatagramError if the text is invalid."""
     global _unchecked_bytes  # noqa: PLW0603 - memory belongs to the process
     _unchecked_bytes += len(text)
-    # To save time, check for free memory only after every MEASURE_BYTES of input, not on each call.
+    # To save time, check for free memory only once in every MEASURE_EVERY_BYTES of input.
     if _unchecked_bytes >= MEASURE_EVERY_BYTES:
         _unchecked_bytes = 0
         check_memory_to_decode(text)
@@ -165,8 +165,9 @@ def convert(value: object, kind: type[T] | UnionType) -> T:
 
 
 def copy_in_chunks(raw: msgspec.Raw) -> bytes:
-    """Copy a long *raw* into bytes, a piece at a time, so that other threads can run."""
-    copy, view = BytesIO(), memoryview(raw)
+    """Copy a long *raw* into bytes, a chunk at a time, so that other threads can run."""
+    copy = BytesIO()
+    view = memoryview(raw)
     for start in range(0, len(raw), CHUNK_CHARACTERS):
         copy.write(view[start : start + CHUNK_CHARACTERS])
     return copy.getvalue()
@@ -197,7 +198,8 @@ def _decode_in_chunks(text: memoryview) -> Iterator[tuple[str, ...]]:
             is_comma = bytes(text[comma : comma + 1]) == b","
             if is_comma and (strings := _try_decode_chunk(opening, text[:comma])):
                 yield strings
-                opening, text = b"[", text[comma + 1 :]
+                opening = b"["
+                text = text[comma + 1 :]
                 break
         else:
             break

@@ -55,7 +55,7 @@ BATCH_BYTES_MAX = 3 * 2**19
 The size in bytes of the largest link that is decoded in one go.
 
 A link that holds only short requests is never larger than this. A larger link may therefore hold a
-long request, so it is decoded in pieces.
+large request, so it is decoded in chunks.
 """
 LINKS_MAX = 8
 """
@@ -65,7 +65,7 @@ A server saves each link and also sends it to several peers. The cache lets it e
 once for all of these uses.
 """
 CACHED_LINKS_MAX = 64
-"""The maximum number of cached links: enough for all that a leader may propose at once."""
+"""The maximum number of cached links: enough for all that a master may propose at once."""
 _CACHE_BYTES = LINKS_MAX * 2**20
 _SMALL_LINK_BYTES = _CACHE_BYTES // CACHED_LINKS_MAX
 
@@ -82,7 +82,7 @@ _link_decoder: msgspec.json.Decoder[wire.WireLink] = msgspec.json.Decoder(wire.W
 _large_link_decoder: msgspec.json.Decoder[wire.RawLink] = msgspec.json.Decoder(wire.RawLink)
 _large_encoding_lock = Lock()
 """
-Held while a long link is encoded, so that two threads do not both encode the same link.
+Held while a large link is encoded, so that two threads do not both encode the same link.
 
 That could happen when one thread saves the link while another thread sends it.
 """
@@ -92,7 +92,7 @@ The cache of encoded links. The key is ``id(link)``, which is unique while the l
 """
 
 
-# -------------------------------------------------------------------------------------------- text
+# ------------------------------------------------------------------------------------ links as JSON
 
 
 def encode_link(link: links.Link) -> bytes:
@@ -114,9 +114,8 @@ def _encode_small_link(link: links.Link) -> bytes:
 def decode_link(written: bytes) -> links.Link:
     """Decode the link in *written*, or raise MalformedDatagramError."""
     is_large = len(written) > BATCH_BYTES_MAX
-    link = link_from_wire(
-        decode(written, _large_link_decoder) if is_large else decode(written, _link_decoder)
-    )
+    wire_link = decode(written, _large_link_decoder) if is_large else decode(written, _link_decoder)
+    link = link_from_wire(wire_link)
     _add_to_cache(link, written)
     return link
 
@@ -125,6 +124,7 @@ def _add_to_cache(link: links.Link, encoded: bytes) -> bytes:
     _link_cache[id(link)] = (link, encoded)
     if len(_link_cache) > CACHED_LINKS_MAX:
         _link_cache.popitem(last=False)
+    # Estimate the cache's size by assuming that the older links are as large as this link.
     while len(encoded) > _SMALL_LINK_BYTES and (len(_link_cache) - 1) * len(encoded) > _CACHE_BYTES:
         _link_cache.popitem(last=False)
     return encoded
@@ -143,13 +143,14 @@ def link_from_raw(raw: msgspec.Raw) -> links.Link:
     """
     Decode the link in *raw*.
 
-    A long link is first looked up in the cache, because several peers may send the same one.
+    A large link is first looked up in the cache, because several peers may send the same one.
     """
     if len(raw) > _SMALL_LINK_BYTES:
         for link, encoded in [*_link_cache.values()]:
             if msgspec.Raw(encoded) == raw:
                 return link
-    return decode_link(bytes(raw) if len(raw) <= LARGE_MESSAGE_BYTES else copy_in_chunks(raw))
+    encoded = bytes(raw) if len(raw) <= LARGE_MESSAGE_BYTES else copy_in_chunks(raw)
+    return decode_link(encoded)
 
 
 def link_or_none_to_raw(link: links.Link | None) -> msgspec.Raw:
@@ -187,7 +188,7 @@ def link_to_wire(link: links.Link) -> wire.WireLink:
     """Convert *link* to its wire form, and check it."""
     wire_type = _WIRE_TYPES.get(type(link))
     if wire_type is None:
-        # The Paxos library types its values as Any, so a caller may pass an object that is no link.
+        # The Paxos library types its values as Any, so a caller may pass something else.
         raise MalformedDatagramError(f"{type(link).__name__} is not a kind of link")
     if type(link) is links.Updates and links.has_large_request(link):
         checked = convert(replace(link, updates=()), wire.WireUpdates)
@@ -202,6 +203,7 @@ def link_from_wire(link: wire.WireLink | wire.RawLink) -> links.Link:
         return founding_from_wire(link)
     if type(link) is wire.RawUpdates:
         updates = tuple(map(update_from_wire, link.updates))
+        # "passed" is the time since the previous such link, and "tag" identifies this link.
         return links.Updates(updates=updates, passed=link.passed, tag=link.tag)
     converted: links.Link = convert(link, _LINK_TYPES[type(link)])
     return converted
@@ -214,6 +216,7 @@ def founding_from_wire(link: wire.WireFounding) -> links.Founding:
 
 
 def _charter_from_wire(wire_charter: wire.WireCharter) -> charter.Charter:
+    """Convert and validate the charter: the cluster's members and shared settings (rules)."""
     _check_unique("member", (member.uid for member in wire_charter.members))
     converted = convert(wire_charter, charter.Charter)
     try:
@@ -233,20 +236,16 @@ def snapshot_to_wire(snapshot: links.Snapshot) -> wire.WireSnapshot:
         for client, session in snapshot.sessions.items()
     )
     serializable = snapshot.replaced(value=thaw(snapshot.value), sessions=sessions)
-    if (proxies := snapshot.proxies) is not None:
-        rows = tuple(
-            (
-                client,
-                session.sequence,
-                session.link,
-                result_to_json(session.stored_result),
-                session.time,
-                session.size,
-            )
-            for client, session in proxies.sessions.items()
-        )
+    proxies = snapshot.proxies
+    if proxies is not None:
+        rows = tuple(_proxy_row(client, session) for client, session in proxies.sessions.items())
         serializable = serializable.replaced(proxies=(rows, proxies.forgotten_before))
     return convert(serializable, wire.WireSnapshot)
+
+
+def _proxy_row(client: str, session: ProxySession) -> wire.ProxySessionRow:
+    result = result_to_json(session.stored_result)
+    return client, session.sequence, session.link, result, session.time, session.size
 
 
 def snapshot_from_wire(snapshot: wire.WireSnapshot) -> links.Snapshot:
@@ -285,7 +284,7 @@ def votes_to_wire(state: DurableState) -> wire.WireVotes:
     """Convert *state*, without its snapshot, to its wire form."""
     acceptor = state.acceptor
     return wire.WireVotes(
-        birth=state.birth,
+        birth=state.birth,  # The server's incarnation id.
         founders=state.founders,
         founding=convert(state.founding, wire.WireFounding | None),
         instance=state.instance,
@@ -318,7 +317,7 @@ def state_from_wire(votes: wire.WireVotes, snapshot: links.Snapshot) -> DurableS
 
 
 def early_vote_to_wire(vote: links.EarlyVote) -> wire.WireEarlyVote:
-    """Convert *vote* to its wire form."""
+    """Convert *vote*, an acceptance for a link beyond the current link, to its wire form."""
     value = link_to_raw(vote.value)
     return wire.WireEarlyVote(
         link=vote.link, after=vote.after, proposal=vote.proposal_id, value=value
@@ -335,7 +334,7 @@ def early_vote_from_wire(vote: wire.WireEarlyVote) -> links.EarlyVote:
     )
 
 
-# -------------------------------------------------------------------------------------------- parts
+# ------------------------------------------------------------------------------------ single fields
 
 
 def identity(value: T) -> T:

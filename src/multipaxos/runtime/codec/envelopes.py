@@ -39,6 +39,7 @@ _envelope_fields = attrgetter(
 )
 """Returns the fields of an envelope in the order of :class:`wire.Datagram`."""
 _NEEDS_CONVERSION = frozenset({message_formats.Answered, WhereAreYou, IAmAt, Promise})
+"""The messages that go through :func:`_to_wire_layout` and :func:`_from_wire_layout`."""
 
 
 @cache
@@ -47,6 +48,7 @@ def _built_in_types() -> frozenset[type]:
     # package only to validate their input need not load them.
     from multipaxos.composition import MESSAGES  # noqa: PLC0415
 
+    # The runtime handles these messages itself, outside the Paxos protocol.
     notices = {KnownCommands, LongMessageComing, Subscribers}
     return frozenset(MESSAGES.values()) - {Answered} | {message_formats.Answered} | notices
 
@@ -62,17 +64,11 @@ def _direct_formats() -> dict[type, message_formats.MessageFormat]:
 
 @lru_cache
 def _decoder(custom_types: tuple[type, ...]) -> msgspec.json.Decoder[Any]:
-    """Return a decoder for the built-in message types plus the user-defined types in *custom_types*."""
+    """Return a decoder for the built-in message types and the user's *custom_types*."""
     message_types = _built_in_types().union(custom_types) - {Answered}
-    return msgspec.json.Decoder(
-        reduce(
-            or_,
-            (
-                message_formats.message_format(message_type).struct_type
-                for message_type in message_types
-            ),
-        )
-    )
+    wire_formats = map(message_formats.message_format, message_types)
+    union_type = reduce(or_, (wire_format.struct_type for wire_format in wire_formats))
+    return msgspec.json.Decoder(union_type)
 
 
 # ---------------------------------------------------------------------------------------- envelopes
@@ -94,16 +90,15 @@ class Encoder:
         """
         Return *envelope* as JSON; raise MalformedDatagramError if it cannot be encoded.
 
-        If *fail_if_slow* is true, a message that is slow to encode raises TakesLongError instead.
+        If *fail_if_slow* is true, a message that is slow to encode raises SlowEncodingError
+        instead.
 
         This method validates only log entries and user-defined messages. The receiver validates
         everything else, and the transports enforce the size limits.
         """
         if envelope.message is not self._cached_message:
-            self._build_datagram, self._cached_message = (
-                _to_wire(envelope.message),
-                envelope.message,
-            )
+            self._build_datagram = _to_wire(envelope.message)
+            self._cached_message = envelope.message
         return to_json(self._build_datagram(*_envelope_fields(envelope)), fail_if_slow=fail_if_slow)
 
 
@@ -121,7 +116,8 @@ def decode_envelope(encoded: bytes, custom_types: tuple[type, ...] = ()) -> Enve
     """
     Decode the envelope in *encoded*; raise MalformedDatagramError if it is invalid.
 
-    *custom_types* lists the user-defined message types, which are accepted besides the built-in ones.
+    *custom_types* lists the user-defined message types, which are accepted besides the built-in
+    ones.
     """
     try:
         datagram = decode(encoded, _decoder(custom_types))
@@ -131,27 +127,26 @@ def decode_envelope(encoded: bytes, custom_types: tuple[type, ...] = ()) -> Enve
     wire_format = datagram.format
     cluster, chain_id, instance, sender, receiver, decided, save_count, *values = astuple(datagram)
     try:
-        message = wire_format.message_type(
-            **dict(zip(wire_format.field_names, map(call, wire_format.from_wire, values)))
-        )  # noqa: B905
+        fields = dict(zip(wire_format.field_names, map(call, wire_format.from_wire, values)))  # noqa: B905
+        message = wire_format.message_type(**fields)
     except (AssertionError, ValueError) as error:  # The message's constructor rejected a field.
         raise MalformedDatagramError(str(error)) from error
+    if wire_format.message_type in _NEEDS_CONVERSION:
+        message = _from_wire_layout(message)
     return Envelope(
         cluster=cluster,
         chain_id=chain_id,
         instance=instance,
         sender=sender,
         receiver=receiver,
-        message=_from_wire_layout(message)
-        if wire_format.message_type in _NEEDS_CONVERSION
-        else message,
+        message=message,
         decided_by=decided and to_proposal_id(decided),
         save_count=save_count,
     )
 
 
 def _check_type_is_known(encoded: bytes, custom_types: tuple[type, ...]) -> None:
-    """Raise UnknownMessageError if *encoded* has a type that is neither built in nor in *custom_types*."""
+    """Raise UnknownMessageError if the message's type is neither built in nor in *custom_types*."""
     try:
         name = decode(encoded, _type_field_decoder).type
     except MalformedDatagramError:
@@ -185,8 +180,8 @@ def _from_wire_layout(message: Any) -> Any:
     """
     Convert a received *message* from the first release's layout to the one that the code uses.
 
-    This undoes :func:`_to_wire_layout`. A Promise has the same layout in both, so it is only checked for
-    fields that contradict each other.
+    This undoes :func:`_to_wire_layout`. A Promise has the same layout in both, so it is only
+    checked for fields that contradict each other.
     """
     match message:
         case message_formats.Answered():
@@ -202,27 +197,30 @@ def _from_wire_layout(message: Any) -> Any:
     return message
 
 
-# Servers tell each other their release number in the question WhereAreYou and its answer IAmAt. The
+# Servers exchange their release numbers in the status probe WhereAreYou and its reply IAmAt. The
 # number cannot have a field of its own, because the first release refuses unknown fields. So it is
-# appended to the asker's random id ("birth"), which both messages carry.
+# appended to the probing server's incarnation id: "birth" in the probe, and "asked_in" in the
+# reply.
 #
-# A question has "id:number", and an answer has "id::number". The separators differ because a server
-# of the first release copies "id:number" unchanged into its answer. The asker must not mistake that
-# number for the answering server's release.
+# A probe has "id:number", and a reply has "id::number". The separators differ because a server of
+# the first release copies "id:number" unchanged into its reply. The probing server must not mistake
+# that number for the replying server's release.
 
 
 def _append_release(incarnation_id: str, release: int, *, is_reply: bool = False) -> str:
-    return f"{incarnation_id}{'::' if is_reply else ':'}{release}" if release else incarnation_id
+    separator = "::" if is_reply else ":"
+    return f"{incarnation_id}{separator}{release}" if release else incarnation_id
 
 
 def _split_release(name: str, *, is_reply: bool = False) -> tuple[str, int]:
     """
-    Split *name* into the asker's random id and the release number that was appended to it.
+    Split *name* into the probing server's incarnation id and the appended release number.
 
     The release is 0 if the sender appended no number. A server of the first release appends none:
-    its answer only repeats the name from the question, including the asker's number.
+    its reply only repeats the name from the probe, including the probing server's number.
     """
-    incarnation_id, colons, release = name.partition("::" if is_reply else ":")
+    separator = "::" if is_reply else ":"
+    incarnation_id, colons, release = name.partition(separator)
     if colons and incarnation_id and release.isdigit() and len(release) < RELEASE_DIGITS_MAX:
         return incarnation_id, int(release)
     return name.partition(":")[0] or name, 0

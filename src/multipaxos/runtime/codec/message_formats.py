@@ -46,7 +46,7 @@ class _FieldCodec(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Answered:
-    """The wire form of the protocol's message Answered, whose request id is split in two fields."""
+    """The wire form of the message that reports a request's *result*, and its link (*at*)."""
 
     client: str
     sequence: int
@@ -55,28 +55,31 @@ class Answered:
 
 
 class MessageFormat:
-    """The wire format of one *message_type* of message, with the functions that convert its fields."""
+    """The wire format of one type of message, with the functions that convert its fields."""
 
     def __init__(self, message_type: type[ChainMessage]) -> None:
-        """Derive the format of *message_type*. Its fields must have types that ``chain.message_fields`` allows."""
+        """Derive the format. The fields must have types that ``chain.message_fields`` allows."""
         self.message_type = message_type
         self.field_names = [field.name for field in fields(message_type)]
         """The names of the message's fields in its dataclass."""
         # The names that the message's fields have in the msgspec structure. The prefix keeps them
         # apart from the envelope's fields.
         self.struct_attributes = [f"own_{name}" for name in self.field_names]
-        self.to_wire, self.from_wire, struct_fields = [], [], []
+        self.to_wire = []
+        self.from_wire = []
+        struct_fields = []
+        first_release_fields = _FIRST_RELEASE_FIELDS.get(message_type, {})
         for field, attribute in zip(fields(message_type), self.struct_attributes, strict=True):
-            name, codec = _FIRST_RELEASE_FIELDS.get(message_type, {}).get(field.name) or (
-                field.metadata.get("wire", field.name),
-                _codec_for_type(field_types(message_type)[field.name]),
-            )
-            default = (
-                msgspec.NODEFAULT if field.default is MISSING else codec.to_wire(field.default)
-            )
-            struct_field = msgspec.field(
-                name=name + "_" * (name in _ENVELOPE_FIELDS), default=default
-            )
+            if field.name in first_release_fields:
+                name, codec = first_release_fields[field.name]
+            else:
+                name = field.metadata.get("wire", field.name)
+                codec = _codec_for_type(field_types(message_type)[field.name])
+            default: Any = msgspec.NODEFAULT
+            if field.default is not MISSING:
+                default = codec.to_wire(field.default)
+            wire_name = f"{name}_" if name in _ENVELOPE_FIELDS else name
+            struct_field = msgspec.field(name=wire_name, default=default)
             struct_fields.append((attribute, codec.wire_type, struct_field))
             self.to_wire.append(codec.to_wire)
             self.from_wire.append(codec.from_wire)
@@ -95,9 +98,11 @@ message_format = lru_cache(MessageFormat)
 
 
 def _codec_for_type(hint: Any) -> _FieldCodec:
-    origin, type_arguments = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    type_arguments = get_args(hint)
     if origin is Annotated:
-        codec, limits = _codec_for_type(type_arguments[0]), type_arguments[1]
+        codec = _codec_for_type(type_arguments[0])
+        limits = type_arguments[1]
         if not isinstance(limits, Limits):
             return codec
         base_type = int if type_arguments[0] is int else codec.wire_type
@@ -185,7 +190,8 @@ _FIELD_CODECS: Mapping[Any, _FieldCodec] = {
     ),
 }
 
-_NAME, _INTEGER = _FieldCodec(wire.Name), _FieldCodec(wire.Integer)
+_NAME = _FieldCodec(wire.Name)
+_INTEGER = _FieldCodec(wire.Integer)
 _PROPOSAL = _FieldCodec(wire.Proposal, from_wire=conversions.to_proposal_id)
 _PROPOSAL_OR_NULL = _FieldCodec(
     wire.Proposal | None, conversions.proposal_or_none_to_wire, conversions.proposal_id_from_wire
@@ -210,6 +216,8 @@ _FIRST_RELEASE_FIELDS: Mapping[type, Mapping[str, tuple[str, _FieldCodec]]] = {
             _FieldCodec(wire.Result, result_to_json, conversions.result_from_wire),
         ),
     },
+    # A status probe and its reply. "birth" is the sender's incarnation id, and "asked_in" echoes
+    # the probe's id. "founders" are the initial members, and "stamps" are counts of saves to disk.
     WhereAreYou: {"birth": ("birth", _NAME)},
     IAmAt: {
         "asked_in": ("asked_in", _NAME),

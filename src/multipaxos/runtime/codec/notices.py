@@ -6,16 +6,18 @@ from typing import TypeAlias
 from multipaxos.chain.message_fields import Natural
 
 NOTICES_RELEASE = 7
+"""The first release that understands Subscribers and LongMessageComing."""
 KNOWN_COMMANDS_RELEASE = 10
+"""The first release that understands KnownCommands."""
 
 SubscriberCounts: TypeAlias = tuple[tuple[str, Natural], ...]
 CommandSignature: TypeAlias = tuple[int, str, int, int | None]
-"""A version of a machine, the name of a command, and its least and most arguments."""
+"""A state machine's version, a command's name, and its minimum and maximum argument count."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Subscribers:
-    """Tells all other servers how many subscribers each channel had at the time *sent_at*."""
+    """Reports to all peers how many subscribers each Pub/Sub channel had at the time *sent_at*."""
 
     sent_at: float
     channels: SubscriberCounts = ()
@@ -25,11 +27,11 @@ class Subscribers:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LongMessageComing:
-    """Tells a server that the sender is encoding a long message, and may be silent meanwhile."""
+    """Warns a peer that the sender is encoding a large message, and may not respond meanwhile."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KnownCommands:
-    """Tells a server which commands the sender's state machine has, if that is a user's own."""
+    """Reports to a peer which commands the sender's user-defined state machine supports."""
 
     forms: tuple[CommandSignature, ...]

@@ -1,9 +1,9 @@
 """
 The wire format, field by field: the structures of links, states and envelopes.
 
-A *founder* is one of the servers that began a chain. A server's *birth* is a random id that changes
-if the server loses its state. The *charter* is the replicated record of the cluster's members and
-rules. A *snapshot* is the replicated data at one point in the log.
+Some field names need translating. A *founder* is an initial member of the cluster. A server's
+*birth* is its incarnation id, which changes if the server loses its state. The *charter* is the
+replicated record of the cluster's members and its *rules*, the shared settings.
 
 These structures mirror the JSON in a packet capture; the protocol's dataclasses document what the
 fields mean, and use the same attribute names. Every name has a character set and a length limit,
@@ -62,7 +62,7 @@ Result: TypeAlias = Any
 """
 A command's result, such as ``true``, ``7``, ``["a",null]`` or ``{"error":"ERR …"}``.
 
-Any JSON is accepted here; ``parts.result_from_wire`` validates it.
+Any JSON is accepted here; ``conversions.result_from_wire`` validates it.
 """
 SessionRow: TypeAlias = tuple[ClientId, Integer, Integer, Result]
 """
@@ -94,6 +94,7 @@ class WireUpdate(StrictStruct):
     client: ClientId
     sequence: Integer
     since: Integer
+    """The number of the link that was in progress when the client first sent the request."""
     command: Annotated[tuple[str, ...], Meta(min_length=1)] = field(name="do")
 
     request_id = property(attrgetter("client", "sequence"))
@@ -141,7 +142,9 @@ class WireUpdates(StrictStruct, tag_field="kind", tag="updates", omit_defaults=T
 
     updates: tuple[WireUpdate, ...]
     passed: Integer = 0
+    """A lower bound on the microseconds since the previous link of this kind."""
     tag: ChainId = ""
+    """An id by which an early vote for the next link can refer to this link."""
 
 
 class WireNewMaster(StrictStruct, tag_field="kind", tag="master"):
@@ -150,6 +153,7 @@ class WireNewMaster(StrictStruct, tag_field="kind", tag="master"):
     uid: Uid
     lease_seconds: LeaseSeconds = field(name="lease")
     bid: Name
+    """The id of this attempt to become master."""
 
 
 class WireNothing(StrictStruct, tag_field="kind", tag="nothing"):
@@ -211,6 +215,7 @@ class WireCharter(StrictStruct, omit_defaults=True):
     members: Annotated[tuple[WireMember, ...], Meta(min_length=1, max_length=SERVERS_MAX)]
     rules: WireRules
     since: Integer
+    """The number of the link that last changed the charter."""
     users: WireUsersFile | None = None
 
 
@@ -227,6 +232,7 @@ class WireSnapshot(StrictStruct, omit_defaults=True):
     value: Any
     sessions: tuple[SessionRow, ...]
     forgotten_before: Integer
+    """Sessions last used before this link may have been evicted."""
     master: WireNewMaster | None
     charter: WireCharter | None = None
     digest: Digest = 0
@@ -244,6 +250,7 @@ class WireEarlyVote(StrictStruct):
 
     link: Integer
     after: Name
+    """The tag that the preceding link must have for this vote to count."""
     proposal: Proposal
     value: Raw
 
@@ -256,6 +263,7 @@ class WireVotes(StrictStruct, omit_defaults=True):
     founding: WireFounding | None
     instance: Integer
     votes_from: Integer
+    """The first link on which this server may vote."""
     promised: Proposal | None
     accepted: Proposal | None
     value: WireLink | None
@@ -285,4 +293,4 @@ class Datagram(
     from_stamp: SaveCount | None = None
 
     format: ClassVar[Any]
-    """The ``derived.Format`` that converts this structure to and from its message."""
+    """The ``message_formats.MessageFormat`` that converts between this and its message."""

@@ -30,9 +30,9 @@ class HttpLimits:
     idle_seconds_max: int
     body_bytes_max: int
     too_large_body: bytes
-    """The body of the error response to a request whose body exceeds *body_bytes*."""
+    """The body of the error response to a request whose body exceeds *body_bytes_max*."""
     content_type: str
-    """The content type of *too_large*."""
+    """The content type of *too_large_body*."""
 
 
 class BoundedHttpFactory(WrappingFactory):
@@ -45,7 +45,6 @@ class BoundedHttpFactory(WrappingFactory):
     noisy = False
 
     def __init__(self, pages: Resource, *, reactor: Any, limits: HttpLimits) -> None:
-        """Serve *pages* within *limits*."""
         super().__init__(_Site(pages, reactor, limits))  # type: ignore[no-untyped-call]
         self.protocol = _HttpConnection
         self.limits = limits

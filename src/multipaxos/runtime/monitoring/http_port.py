@@ -41,7 +41,6 @@ class HttpPort(BoundedHttpFactory):
     """Serves the monitoring pages. Only the HTTP methods GET and HEAD are allowed."""
 
     def __init__(self, monitor: ServerMonitor, *, reactor: Any) -> None:
-        """Serve the metrics, health and readiness that *monitor* provides."""
         super().__init__(_Pages(monitor), reactor=reactor, limits=LIMITS)
 
 
@@ -70,16 +69,16 @@ class _Pages(Resource):
                 request, HTTPStatus.METHOD_NOT_ALLOWED, message, Allow="GET, HEAD"
             )
         try:
-            return self._pages.get(request.path, self._not_found)(request)
+            page = self._pages.get(request.path, self._not_found)
+            return page(request)
         except Exception as error:  # noqa: BLE001 - a bug in a page must not stop the server
             bug_report = f"This is a bug in the program, please report it: {error!r}"
             return _text_response(request, HTTPStatus.INTERNAL_SERVER_ERROR, bug_report)
 
     def _not_found(self, request: Request) -> bytes:
         paths = ", ".join(path.decode() for path in self._pages)
-        return _text_response(
-            request, HTTPStatus.NOT_FOUND, f"There is no such page. The pages are {paths}."
-        )
+        message = f"There is no such page. The pages are {paths}."
+        return _text_response(request, HTTPStatus.NOT_FOUND, message)
 
     def _metrics(self, request: Request) -> bytes:
         # A header may be repeated; its values are then joined by commas.
@@ -94,6 +93,5 @@ def _health_response(request: Request, problem: str | None) -> bytes:
 
 
 def _text_response(request: Request, status: HTTPStatus, text: str, **headers: str) -> bytes:
-    return respond(
-        request, status, f"{text}\n".encode(), {"Content-Type": TEXT_CONTENT_TYPE, **headers}
-    )
+    body = f"{text}\n".encode()
+    return respond(request, status, body, {"Content-Type": TEXT_CONTENT_TYPE, **headers})

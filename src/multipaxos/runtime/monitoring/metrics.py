@@ -87,10 +87,9 @@ class Histogram:
 
 
 class Metrics(Collector):
-    """Counts the messages, the events and the requests of one server, as it is told of them."""
+    """Counts the messages, the protocol events and the requests of one server."""
 
     def __init__(self, machine: StateMachine) -> None:
-        """Start all counts at zero. The state machine *machine* supplies the command names."""
         self._machine = machine
         self._created_at = time.time()
         self.counter = partial(counter_family, self._created_at)
@@ -101,7 +100,8 @@ class Metrics(Collector):
         self._received = self._sent.copy()
         # Only known commands get a label. Otherwise clients could fill the memory with invented
         # names.
-        labels = product((*machine.forms, "other"), OUTCOME_LABELS.values())
+        command_names = machine.forms.keys()
+        labels = product((*command_names, "other"), OUTCOME_LABELS.values())
         self._request_counts: dict[Labels, int] = dict.fromkeys(labels, 0)
         self._read_seconds = Histogram(REQUEST_BUCKETS)
         self._write_seconds = Histogram(REQUEST_BUCKETS)
@@ -122,11 +122,11 @@ class Metrics(Collector):
         refused: dict[Labels, int] = {(reason.value,): self._refused[reason] for reason in Reason}
         yield self.counter("messages_refused", REFUSED_HELP, ["reason"], refused)
         yield self.counter("messages_sent", SENT_HELP, ["type"], _label_by_type_name(self._sent))
-        yield self.counter(
-            "messages_received", RECEIVED_HELP, ["type"], _label_by_type_name(self._received)
-        )
+        received = _label_by_type_name(self._received)
+        yield self.counter("messages_received", RECEIVED_HELP, ["type"], received)
         yield self.counter("requests", REQUESTS_HELP, ["command", "outcome"], self._request_counts)
-        reads, writes = self._read_seconds, self._write_seconds
+        reads = self._read_seconds
+        writes = self._write_seconds
         kinds: dict[Labels, Histogram] = {("read",): reads, ("write",): writes}
         yield self._histogram("request", REQUEST_SECONDS_HELP, ["kind"], kinds)
         yield self._histogram("save", SAVE_SECONDS_HELP, (), {(): self.save_seconds})
@@ -161,17 +161,18 @@ class Metrics(Collector):
         self, commands: Collection[Command], outcome_type: type[Outcome], seconds: float
     ) -> None:
         """
-        Count *commands*, which ended together after *seconds* with an outcome of type *outcome_type*.
+        Count *commands*, which ended together after *seconds* with the same *outcome_type*.
 
         If they were applied, their duration is recorded as a single measurement.
         """
         outcome_label = OUTCOME_LABELS[outcome_type]
-        for name, (*occurrences,) in groupby(sorted(map(_command_name, commands))):
+        for name, occurrences in groupby(sorted(map(_command_name, commands))):
             label = name if (name, outcome_label) in self._request_counts else "other"
-            self._request_counts[label, outcome_label] += len(occurrences)
+            self._request_counts[label, outcome_label] += len([*occurrences])
         if outcome_type is Chosen:
             is_read = all(map(self._machine.is_read, commands))
-            (self._read_seconds if is_read else self._write_seconds).observe(seconds)
+            histogram = self._read_seconds if is_read else self._write_seconds
+            histogram.observe(seconds)
 
     # -- internals ---------------------------------------------------------------------------------
 
@@ -184,9 +185,8 @@ class Metrics(Collector):
     ) -> Metric:
         family = HistogramMetricFamily(f"multipaxos_{name}_seconds", help_text, labels=labels)
         for label_values, histogram in histograms.items():
-            buckets = zip(
-                map(floatToGoString, histogram.bounds), accumulate(histogram.counts), strict=True
-            )
+            bounds = map(floatToGoString, histogram.bounds)
+            buckets = zip(bounds, accumulate(histogram.counts), strict=True)
             family.add_metric(label_values, list(buckets), histogram.sum)
             sample_labels = dict(zip(labels, label_values, strict=True))
             family.add_sample(f"{family.name}_created", sample_labels, self._created_at)

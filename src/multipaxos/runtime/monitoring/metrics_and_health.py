@@ -1,4 +1,10 @@
-"""The gauges and the health of a server, which are read from it at each scrape by Prometheus."""
+"""
+The gauges and the health of a server, which are read from it at each scrape by Prometheus.
+
+In the help texts, an *update* is a client's request, and a *caller* is a server that probes this
+server. The *lab* is the teaching tool that injects faults. A *keeper* is a process that stores the
+data of an external Valkey server in the cluster.
+"""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -36,7 +42,8 @@ class ServerMonitor(Collector):
         self.title = f"server {server.uid} of cluster {server.cluster}"
         self.render = metrics.render
         self._server = server
-        self._port, self._waiters = back_end.port, back_end.blocked_clients
+        self._port = back_end.port
+        self._waiters = back_end.blocked_clients
         self._metrics = metrics
         metrics.registry.register(self)
         ProcessCollector(registry=metrics.registry)
@@ -46,13 +53,15 @@ class ServerMonitor(Collector):
         return self._metrics.stop_reason if self._server.driver.halted else None
 
     def why_not_ready(self) -> str | None:
-        """Say what the server waits for, or why it has stopped; None if it is ready to serve."""
+        """Return what the server waits for, or why it has stopped; None if it is ready to serve."""
         return self.why_not_healthy() or self._server.why_not_ready()
 
     @override
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics that are read from the server at each scrape."""
-        server, replica, port = self._server, self._server.replica, self._port
+        server = self._server
+        replica = self._server.replica
+        port = self._port
         own_lease_seconds = 0.0 if replica.lease is None else self._seconds_left(replica.lease)
         yield self._identity()
         yield InfoMetricFamily("multipaxos_chain", "Its chain's name.", {"chain": replica.chain_id})
@@ -78,14 +87,15 @@ class ServerMonitor(Collector):
             "kind",
             {"held": own_lease_seconds, "respected": self._seconds_left(Timer.FOREIGN_LEASE)},
         )
+        silence_seconds = {
+            uid: inf if seconds is None else seconds
+            for uid, seconds in server.silence_seconds().items()
+        }
         yield _labelled_gauge(
             "peer_silence_seconds",
             "Time since another server was last heard from; infinite if never.",
             "peer",
-            {
-                uid: inf if seconds is None else seconds
-                for uid, seconds in server.silence_seconds().items()
-            },
+            silence_seconds,
         )
         yield _gauge("members", "Servers that vote.", len(replica.voters))
         yield _gauge(
@@ -144,7 +154,8 @@ class ServerMonitor(Collector):
         )
 
     def _counters(self) -> Iterator[Metric]:
-        server, counter = self._server, self._metrics.counter
+        server = self._server
+        counter = self._metrics.counter
         yield counter(
             "wrong_passwords",
             "Logins that were refused.",
@@ -170,13 +181,16 @@ class ServerMonitor(Collector):
         return InfoMetricFamily("multipaxos_server", "The server's identity.", labels)
 
     def _quota(self) -> Iterator[Metric]:
-        server, snapshot = self._server, self._server.replica.snapshot
+        server = self._server
+        snapshot = self._server.replica.snapshot
         used_help = "The size of the state, as the quota counts it."
-        yield _gauge("quota_used_bytes", used_help, snapshot.tally().bytes)
+        state_bytes = snapshot.tally().bytes
+        yield _gauge("quota_used_bytes", used_help, state_bytes)
+        quota_mib = quota_mib_of(snapshot.charter)  # The charter holds the replicated settings.
         yield _gauge(
             "quota_bytes",
             "The quota of the state; infinite until all servers are upgraded.",
-            MIB * quota_mib_of(snapshot.charter) or inf,
+            MIB * quota_mib or inf,
         )
         yield _gauge(
             "memory_for_state_bytes",

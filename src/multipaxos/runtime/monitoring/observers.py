@@ -37,7 +37,8 @@ def fan_out(listeners: Sequence[Listener]) -> Listener:
     """Return a function that takes one argument and passes it to each of *listeners*, in order."""
     if len(listeners) <= 1:
         return listeners[0] if listeners else _do_nothing
-    first, rest = listeners[0], fan_out(listeners[1:])
+    first = listeners[0]
+    rest = fan_out(listeners[1:])
 
     # The calls are nested for speed. A loop, or a variable argument list, would take twice as long.
     def call_each(argument: object) -> None:
@@ -48,7 +49,7 @@ def fan_out(listeners: Sequence[Listener]) -> Listener:
 
 
 def fan_out_two_arguments(listeners: Sequence[Listener]) -> Listener:
-    """Return a function that takes two arguments and passes them to each of *listeners*, in order."""
+    """Return a function that passes its two arguments to each of *listeners*, in order."""
     if len(listeners) == 1:
         return listeners[0]
 

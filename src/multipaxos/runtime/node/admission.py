@@ -1,11 +1,11 @@
 """
 Decides when a request is handed to the Paxos protocol, and whether it is refused instead.
 
-The cost of each request is estimated once, when it arrives. There are three kinds:
+The cost (running time) of each request is estimated once, when it arrives. There are three kinds:
 
 - A *cheap* request is handed over at once.
-- A *costly* request may have to wait for its turn (:mod:`.admission_queue`). Reads and writes have a queue
-  each, so that neither waits for the other.
+- A *costly* request may have to wait for an admission slot (:mod:`.admission_queue`). Reads and
+  writes have a queue each, so that neither waits for the other.
 - A read of all keys, such as KEYS, bypasses the queue, because it runs in short time slices.
 
 Where a costly read is answered depends on this server's role.
@@ -14,12 +14,13 @@ Where a costly read is answered depends on this server's role.
 - Any other server hands the read to the protocol if the read's cost is fully known. Otherwise it
   usually answers from its own state too.
 
-A read that turns out to take long, wherever it ran, gives up its turn and starts again at this
+A read that turns out to be slow, wherever it ran, gives up its slot and starts again at this
 server (:mod:`.costly_reads`).
 
 A write is refused if it would make the state too large for the server's memory. The *reserve* is
 extra space beyond that limit and beyond the cluster's quota. Some writes may use a fraction of the
-reserve, which is called their *share*; see :mod:`.quota_reserve`.
+reserve; see :mod:`.quota_reserve`. The quota is part of the *charter*, the cluster's replicated
+configuration, and ``snapshot.tally()`` measures the state.
 
 A *dry run* measures a request by applying it and discarding the result.
 :mod:`multipaxos.thresholds` has the figures that this module uses, and their reasons.
@@ -70,11 +71,11 @@ from multipaxos.thresholds import (
 )
 
 if TYPE_CHECKING:
-    # It needs msgspec, which the lab lacks in a browser.
+    # That module needs msgspec, which is unavailable when this code runs in a browser.
     from multipaxos.runtime.node.peer_commands import PeerCommands
 
 CHEAP_ARGUMENTS_MAX = 100
-"""The most words of a stale read that is answered without a thread."""
+"""The most arguments of a stale read that is answered without a thread."""
 
 STATE_EXCEEDS_MEMORY = Refused(
     reason="this server's memory has no room for a larger state: delete keys, or give it more",
@@ -127,16 +128,20 @@ class Admission:
         self.headroom = Headroom(memory_limit_bytes())
         self.protects_database_0 = False
         self.peer_commands: PeerCommands | None = None
-        """Set if the state machine is a user's own."""
+        """Tracks which commands the peers support. Set only for a user-defined state machine."""
         self._dry_run_bytes_max = min(COMMAND_MEMORY_BYTES_MAX, memory_limit_bytes() // 2)
         """The most memory that a command may hold in a dry run at this server."""
-        self._replica, self._costly_reads = replica, costly_reads
-        self._time_slicer, self._stopwatch = TimeSlicer(clock), stopwatch
-        self._on_admitted, self._on_outcome, self._flush = on_admitted, on_outcome, flush
+        self._replica = replica
+        self._costly_reads = costly_reads
+        self._time_slicer = TimeSlicer(clock)
+        self._stopwatch = stopwatch
+        self._on_admitted = on_admitted
+        self._on_outcome = on_outcome
+        self._flush = flush
         self._read_queue = AdmissionQueue(clock, self._start_costly, flush, self._command_keys)
         self._write_queue = AdmissionQueue(clock, self._start_costly, flush, self._command_keys)
         self._costly_requests: set[RequestID] = set()
-        """The requests that are in one of these two queues, or have their turn."""
+        """The requests that wait in one of these two queues, or hold an admission slot."""
         self._running: dict[RequestID, Callable[[], None]] = {}
         """Maps each local read, dry run or wait for the peers to the function that cancels it."""
         self._abandoned_sizes: dict[RequestID, int] = {}
@@ -159,10 +164,9 @@ class Admission:
             self._read_locally(request_id, command, is_quick=False)
             return
         is_read = self._replica.machine.is_read(command)
-        flush_may_erase_valkey = (
-            self._replica.machine.version < SinceVersion.FLUSH_PRESERVES_VALKEYS
-        )
-        if flush_may_erase_valkey and erases_valkey(self._replica, command):
+        # In old versions, a flush would erase the data that ``multipaxos valkey`` stores here.
+        is_flush_unsafe = self._replica.machine.version < SinceVersion.FLUSH_PRESERVES_VALKEYS
+        if is_flush_unsafe and erases_valkey(self._replica, command):
             self._on_outcome(request_id, PIPELINE_MUST_BE_SPLIT if is_divisible else ERASES_VALKEY)
             return
         if self.peer_commands and not self._check_peers_support(request, is_divisible=is_divisible):
@@ -197,7 +201,7 @@ class Admission:
         return int(PROTECTED_FRACTION * self.limit_bytes())
 
     def finish_read(self, request_id: RequestID, read: Command, outcome: Outcome) -> None:
-        """Report the *outcome* of *read*; or if that says that it takes long, start it again."""
+        """Report the *outcome* of *read*, or restart the read if it was aborted as too slow."""
         if isinstance(outcome, Chosen) and outcome.result == READ_TOO_SLOW:
             self.release(request_id)
             on_outcome = partial(self._on_outcome, request_id)
@@ -206,9 +210,9 @@ class Admission:
             self._on_outcome(request_id, outcome)
 
     def is_cheap(self, read: Command) -> bool:
-        """Tell whether *read* takes so little time that it need not wait for other requests."""
+        """Return whether *read* takes so little time that it need not wait for other requests."""
         estimate = estimate_cost(self._replica, read, self._stopwatch)
-        # Each argument of a light command may lead to a page with a large element.
+        # Even in a cheap command, each argument may load a large element of a collection.
         return estimate.cost <= CHEAP_COST_MAX and len(read) <= CHEAP_ARGUMENTS_MAX
 
     def release(self, request_id: RequestID) -> None:
@@ -224,12 +228,12 @@ class Admission:
             self._write_queue.release(request_id)
 
     def block_on_script(self, request_id: RequestID, command: Command) -> None:
-        """Give the turn of a request that waits for a slow script to requests on other keys."""
+        """Give the slot of a request that waits for a slow script to requests on other keys."""
         self._read_queue.block_on_script(request_id, command)
         self._write_queue.block_on_script(request_id, command)
 
     def is_blocked_by_script(self, request_id: RequestID) -> bool:
-        """Tell whether a write is queued here behind one that waits for a slow script."""
+        """Return whether a write is queued behind a request that waits for a slow script."""
         return request_id in self._write_queue.behind_blocked
 
     def close(self) -> None:
@@ -237,7 +241,8 @@ class Admission:
         self._read_queue.clear()
         self._write_queue.clear()
         while self._running:
-            self._running.popitem()[1]()
+            _, cancel = self._running.popitem()
+            cancel()
         self._costly_reads.close()
 
     def abandon(self, request_id: RequestID) -> None:
@@ -248,15 +253,14 @@ class Admission:
         client from sending it again.
         """
         update = self._replica.queue.get(request_id)
-        is_waiting = self._read_queue.is_queued(request_id) or self._write_queue.is_queued(
-            request_id
-        )
+        queues = (self._read_queue, self._write_queue)
+        is_waiting = any(queue.is_queued(request_id) for queue in queues)
         if is_waiting or request_id in self._running:
             self.release(request_id)
         elif update is not None and update.characters > SMALL_REQUEST_CHARACTERS:
             self._abandoned_sizes[request_id] = update.characters
 
-    # -- when a request goes -----------------------------------------------------------------------
+    # -- scheduling --------------------------------------------------------------------------------
 
     def _schedule(
         self, queue: AdmissionQueue, request: Request, estimate: CostEstimate, *, is_divisible: bool
@@ -267,15 +271,16 @@ class Admission:
         A pipeline that can be split (*is_divisible*) is never queued. If it would have to wait, or
         costs too much time or memory, it is refused, and the front end resubmits it in parts.
         """
+        request_id, _, _ = request
         is_costly = queue.needs_slot(request, estimate)
         if is_divisible and (
             (is_costly and queue.must_wait())
             or estimate.cost >= IN_FLIGHT_COST_MAX
             or not self._fits_memory(estimate)
         ):
-            self._on_outcome(request[0], PIPELINE_MUST_BE_SPLIT)
+            self._on_outcome(request_id, PIPELINE_MUST_BE_SPLIT)
         elif is_costly:
-            self._costly_requests.add(request[0])
+            self._costly_requests.add(request_id)
             queue.add(request, estimate)
         else:
             self._propose(request, estimate)
@@ -287,9 +292,10 @@ class Admission:
         A read may be answered from this server's own state. A request that may exceed a limit is
         first measured by a dry run in a thread. Any other request is proposed at once.
         """
-        replica, (request_id, command, since) = self._replica, request
+        replica = self._replica
+        request_id, command, earliest_link = request
         command = refresh_timestamp(replica.machine, command)
-        request = request_id, command, since
+        request = request_id, command, earliest_link
         # A follower answers costly reads itself. If it forwarded them, the master might have to
         # send the long results of a thousand reads at once.
         is_follower = replica.lease is None and replica.master is not None
@@ -309,15 +315,16 @@ class Admission:
                 protected_bytes=self.protected_bytes(),
             )
             annotate = self._make_reserve_annotator(command)
-            # After the dry run, mark() writes into the request how far it may exceed the quota.
-            # That runs in the thread too, because it recomputes the request's size, which would
-            # take too long on the event loop.
-            steps = in_thread(
-                lambda: (measured_cost := measure(), annotate(measured_cost.reserve_fractions))
-            )
-            self._running[request_id] = self._time_slicer.begin(
-                steps, partial(self._finish_dry_run, request)
-            )
+
+            def measure_and_annotate() -> tuple[CostEstimate, Command]:
+                measured = measure()
+                # Write into the request how far it may exceed the quota. This runs in the thread
+                # too, because it recomputes the request's size, which would block the event loop.
+                return measured, annotate(measured.reserve_fractions)
+
+            steps = in_thread(measure_and_annotate)
+            on_finished = partial(self._finish_dry_run, request)
+            self._running[request_id] = self._time_slicer.begin(steps, on_finished)
 
     def _command_keys(self, command: Command) -> Collection[str] | None:
         return self._replica.machine.keys_of_all([command])
@@ -326,11 +333,12 @@ class Admission:
         on_outcome = partial(self.finish_read, request_id, read)
         self._running[request_id] = self._costly_reads.begin(read, on_outcome, is_quick=is_quick)
 
-    # -- whether it goes at all --------------------------------------------------------------------
+    # -- refusing requests -------------------------------------------------------------------------
 
     def _check_peers_support(self, request: Request, *, is_divisible: bool) -> bool:
-        """Tell whether the members have the commands of *request*; else refuse it, or wait."""
-        peers, (request_id, command, _) = self.peer_commands, request
+        """Return whether the peers are known to support *request*. If not, refuse or defer it."""
+        peers = self.peer_commands
+        request_id, command, _ = request
         assert peers is not None, "the machine is a user's own"
 
         def resume() -> None:
@@ -348,7 +356,7 @@ class Admission:
 
     def _exceeds_abandoned_limit(self, request_id: RequestID, command: Command) -> bool:
         """
-        Tell whether to refuse *command*: it is long, and too many abandoned requests are queued.
+        Return whether to refuse *command*: it is long, and too many abandoned requests are queued.
 
         A request is abandoned if its client has left. A retry of such a request is not refused.
         """
@@ -359,22 +367,24 @@ class Admission:
         )
 
     def _is_near_limit(self) -> bool:
-        """Tell whether the state is close to its quota, or to what this server's memory allows."""
+        """Return whether the state is close to its quota, or to this server's memory limit."""
         snapshot = self._replica.snapshot
-        size, quota_mib = snapshot.tally().bytes, quota_mib_of(snapshot.charter)
-        return self.headroom.free_bytes(size) < NEAR_LIMIT_MIB * MIB or (
-            quota_mib > 0 and size > (quota_mib - NEAR_LIMIT_MIB) * MIB
-        )
+        size = snapshot.tally().bytes
+        quota_mib = quota_mib_of(snapshot.charter)
+        if self.headroom.free_bytes(size) < NEAR_LIMIT_MIB * MIB:
+            return True
+        return quota_mib > 0 and size > (quota_mib - NEAR_LIMIT_MIB) * MIB
 
     def _needs_full_dry_run(self, command: Command, estimate: CostEstimate) -> bool:
-        """Tell whether *command* may exceed a limit, and so must be measured by a dry run."""
+        """Return whether *command* may exceed a limit, and so must be measured by a dry run."""
         if estimate.is_complete:
             # Check the state's size again: it may have neared its limit while the request waited.
             is_write = not self._replica.machine.is_read(command)
             return is_write and not estimate.reserve_fractions and self._is_near_limit()
-        machine, size = self._replica.machine, self._replica.snapshot.tally().bytes
+        machine = self._replica.machine
+        size = self._replica.snapshot.tally().bytes
         if has_uniform_cost_limit(machine):
-            # A write adds no more than its own words, what it may hold, and a copy of other keys.
+            # A write adds at most its arguments, its memory limit, and a copy of all other keys.
             growth_max = count_characters(command) + COMMAND_MEMORY_BYTES_MAX + size
         else:
             growth_max = BYTES_PER_COST_UNIT * request_cost_limit(machine, command)
@@ -412,18 +422,16 @@ class Admission:
 
     def _fits_memory(self, estimate: CostEstimate) -> bool:
         """
-        Tell whether the state still fits in memory after growing by *estimate*.
+        Return whether the state still fits in memory after growing by *estimate*.
 
-        Some requests may exceed the normal limit by a fraction (``estimate.shares``) of a reserve.
+        Some requests may exceed the normal limit by a fraction of the reserve.
         """
         if estimate.growth_bytes <= 0:
             return True
         size = self._replica.snapshot.tally().bytes
         limit = self.headroom.limit(size)
-        return (
-            size + estimate.growth_bytes
-            <= limit.bytes + min(estimate.reserve_fractions or [0]) * limit.reserve
-        )
+        reserve_fraction = min(estimate.reserve_fractions or [0])
+        return size + estimate.growth_bytes <= limit.bytes + reserve_fraction * limit.reserve
 
     def _make_reserve_annotator(self, command: Command) -> Callable[[Sequence[float]], Command]:
         """
@@ -442,10 +450,10 @@ class Admission:
         If *estimate* allows the request to exceed the quota, that allowance is written into its
         command. A caller that has done this already passes the resulting command as *annotated*.
         """
-        request_id, command, since = request
+        request_id, command, earliest_link = request
         if not self._fits_memory(estimate):
             self._on_outcome(request_id, STATE_EXCEEDS_MEMORY)
             return
         if estimate.reserve_fractions:
             command = annotated or self._make_reserve_annotator(command)(estimate.reserve_fractions)
-        self._on_admitted((request_id, command, since))
+        self._on_admitted((request_id, command, earliest_link))

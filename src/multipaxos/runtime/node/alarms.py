@@ -20,7 +20,7 @@ from multipaxos.strategies.comparison import differing_peers
 BEHIND_SECONDS = 60.0
 """How long a server may lag behind its peers before that is an alarm."""
 UNDECIDED_SECONDS = 10.0
-"""How long a server that hears a majority may try to decide one link before that is an alarm."""
+"""How long a server in contact with a majority may try to decide one link without an alarm."""
 SLOW_SAVES_FRACTION = 0.01
 """The fraction of recent saves that may be slow without raising an alarm."""
 SLOW_SAVES_MIN = 3
@@ -49,7 +49,7 @@ MISCONFIGURATIONS = (
 If a message is refused for one of these reasons, a server is probably misconfigured.
 
 An unknown sender is not among the reasons, because every new server is unknown until it is added.
-Unknown senders have their own alarm: see OUTSIDER_SECONDS.
+Unknown senders have their own alarm: see NON_MEMBER_SECONDS.
 """
 REFUSED_MESSAGES_MIN = 20
 """The number of messages refused for one reason, within a few minutes, that raises an alarm."""
@@ -65,11 +65,11 @@ FREE_DISK_FRACTION = 0.05
 """
 The fraction of a disk that must be free, or else the disk counts as nearly full.
 
-On a large disk, FREE_BYTES of free space is enough.
+On a large disk, FREE_DISK_BYTES of free space is enough.
 """
 FREE_DISK_BYTES = 5e9
 """
-The number of free bytes that is enough even if it is less than the fraction FREE_PART of the disk.
+The number of free bytes that is enough even if it is less than FREE_DISK_FRACTION of the disk.
 
 This keeps a large disk from raising an alarm too early.
 """
@@ -117,9 +117,8 @@ def active_alarms(
         )
     if has_internal_error:
         yield "MultipaxosInternalError", "has failed a request because of a bug: see its log"
-    yield from _clock_drift_alarms(
-        health.clock_rates.rate_differences(), replica.settings.clock_rate_error
-    )
+    rate_differences = health.clock_rates.rate_differences()
+    yield from _clock_drift_alarms(rate_differences, replica.settings.clock_rate_error)
     yield from _refused_message_alarms(health)
     yield from _foreign_server_alarms(replica, health)
     reload_summary = "; ".join(reload_errors)
@@ -130,7 +129,8 @@ def active_alarms(
     yield from _state_size_alarms(replica, state_bytes_max)
     space = disk_space_at(state_path)
     if space is not None and is_nearly_full(space):
-        free_gb, state_gb = space.free_bytes / 1e9, space.state_bytes / 1e9
+        free_gb = space.free_bytes / 1e9
+        state_gb = space.state_bytes / 1e9
         yield (
             "MultipaxosDiskNearlyFull",
             f"has {free_gb:.1f} GB of disk left, and a state of {state_gb:.1f} GB",
@@ -138,6 +138,7 @@ def active_alarms(
 
 
 def _state_size_alarms(replica: BaseReplicatedValue, bytes_max: int) -> Iterator[tuple[str, str]]:
+    # tally() measures the state, and the charter holds the cluster's replicated settings.
     used_mib = replica.snapshot.tally().bytes / MIB
     quota_mib = quota_mib_of(replica.snapshot.charter)
     if quota_mib and used_mib > NEARLY_FULL_FRACTION * quota_mib:
@@ -158,8 +159,9 @@ def _describe_largest_database(replica: BaseReplicatedValue) -> str:
     return f"; database {largest} is the largest, with {sizes[largest] / MIB:.1f} MiB"
 
 
-def _slow_save_alarms(saves: Mapping[bool, int]) -> Iterator[tuple[str, str]]:
-    slow, count = saves[True], saves[True] + saves[False]
+def _slow_save_alarms(counts_by_is_slow: Mapping[bool, int]) -> Iterator[tuple[str, str]]:
+    slow = counts_by_is_slow[True]
+    count = slow + counts_by_is_slow[False]
     if slow >= SLOW_SAVES_MIN and slow > SLOW_SAVES_FRACTION * count:
         yield (
             "MultipaxosSlowSaves",
@@ -209,7 +211,8 @@ def _foreign_server_alarms(
         for peer in health.peers_of_other_chains()
     ]
     if other_chains:
-        description = f"keeps chain {replica.chain_id}, but {', and '.join(other_chains)}: there are two chains"
+        others = ", and ".join(other_chains)
+        description = f"keeps chain {replica.chain_id}, but {others}: there are two chains"
         yield "MultipaxosTwoChains", description
     persistent_peers = [
         peer
@@ -225,7 +228,7 @@ def _foreign_server_alarms(
 
 
 def is_nearly_full(space: DiskSpace) -> bool:
-    """Tell whether a disk has too little free *space* for a server to go on for long."""
-    return space.free_bytes < FREE_DISK_STATE_COPIES * space.state_bytes or space.free_bytes < min(
-        FREE_DISK_BYTES, FREE_DISK_FRACTION * space.size_bytes
-    )
+    """Return whether a disk has too little free *space* for a server to keep running for long."""
+    if space.free_bytes < FREE_DISK_STATE_COPIES * space.state_bytes:
+        return True
+    return space.free_bytes < min(FREE_DISK_BYTES, FREE_DISK_FRACTION * space.size_bytes)
