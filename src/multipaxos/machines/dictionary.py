@@ -1,4 +1,9 @@
-"""The dictionary, a state machine that maps keys to values. Each of its versions is a class."""
+"""
+The dictionary, a state machine that maps keys to values.
+
+Each version is a class, whose attribute ``earlier`` is the previous version. Old versions are
+needed to replay old entries of the replicated log.
+"""
 
 from immutables import Map
 from typing_extensions import override
@@ -24,19 +29,24 @@ class Dictionary(KeyedMachine):
 class FirstDictionary(Dictionary):
     """The dictionary of the first release, without expiry."""
 
-    version, earlier, is_built_in, keeps_time = 1, None, False, False
+    version = 1
+    earlier = None
+    is_built_in = False
+    keeps_time = False
 
 
 class SecondDictionary(Dictionary):
     """The dictionary of the second release."""
 
-    version, earlier = 2, FirstDictionary
+    version = 2
+    earlier = FirstDictionary
 
 
 class ThirdDictionary(Dictionary):
     """The dictionary of the third release."""
 
-    version, earlier = 3, SecondDictionary
+    version = 3
+    earlier = SecondDictionary
 
 
 Dictionary.create_versions_after(ThirdDictionary)

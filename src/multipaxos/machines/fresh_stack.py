@@ -1,10 +1,10 @@
 """
-Makes a RecursionError in a user's machine the same on every server.
+Makes a RecursionError in a user's state machine the same on every server.
 
 Whether a call overflows the stack depends on how deep the stack already was, and that differs
 between a live write, a replay and an embedded server. So a call that overflows is made again, at
-the bottom of a new thread's stack. That leaves more room than any first attempt has. A call
-therefore succeeds exactly if it does there, wherever it was first tried.
+the bottom of a new thread's stack. That leaves more stack space than any first attempt has. A call
+therefore succeeds exactly if it succeeds in a new thread, wherever it was first tried.
 
 The caller waits for that thread, so nothing runs concurrently.
 """
@@ -37,7 +37,7 @@ def with_enough_stack(function: Callable[..., T], *arguments: object) -> T:
 
 
 def _is_caused_by_overflow(error: BaseException | None) -> bool:
-    """Tell whether *error* is a RecursionError, or was raised in place of one."""
+    """Return whether *error* is a RecursionError, or was raised in place of one."""
     while error is not None and not isinstance(error, RecursionError):
         error = error.__context__
     return error is not None
@@ -49,7 +49,8 @@ class _CallThread(Thread, Generic[T]):
 
     def __init__(self, function: Callable[..., T], arguments: tuple[object, ...]) -> None:
         super().__init__(name="multipaxos state machine", daemon=True)
-        self._function, self._arguments = function, arguments
+        self._function = function
+        self._arguments = arguments
 
     @override
     def run(self) -> None:

@@ -63,7 +63,7 @@ class GuardedMachine(StateMachine):
         self, machine: StateMachine, report_error: Callable[[str], None] | None = None
     ) -> None:
         """
-        Wrap *machine*. When the machine raises an exception, *report_error* is called with the traceback.
+        Wrap *machine*. When it raises an exception, *report_error* is called with the traceback.
 
         An exception's text and traceback cannot be part of the command's result, because they may
         differ between servers, and all servers must get the same result.
@@ -118,7 +118,8 @@ class GuardedMachine(StateMachine):
             return state, Failure(f"ERR the state machine fails: {type(error).__name__}")
         if type(returned) is not tuple or len(returned) != 2:  # noqa: PLR2004 - a pair
             return state, Failure("ERR the state machine returns no pair of state and result")
-        after, result = returned[0], _as_tuples(returned[1])
+        after = returned[0]
+        result = _as_tuples(returned[1])
         if after is not state:
             old, new = _without_shared_entries(state, after)
             if not is_state(new):
@@ -127,7 +128,8 @@ class GuardedMachine(StateMachine):
                 return state, self._undeclared_key_failure(command, old, new)
             if self._report_error is not None and self.is_read(command) and not is_same(old, new):
                 self._report_error(
-                    f"the command {command[0]} of the state machine {self.kind} {READ_CHANGES_STATE}. "
+                    f"the command {command[0]} of the state machine {self.kind} "
+                    f"{READ_CHANGES_STATE}. "
                     "Such a change is usually lost: leave it out, or make the command a write"
                 )
         if not is_result(result):
@@ -214,9 +216,10 @@ class GuardedMachine(StateMachine):
         culprit = value
         while isinstance(culprit, tuple | Map):
             items = culprit.values() if isinstance(culprit, Map) else culprit
-            if not (bad := list(filterfalse(is_valid, items))):
+            invalid_items = list(filterfalse(is_valid, items))
+            if not invalid_items:
                 break
-            culprit = bad[0]
+            culprit = invalid_items[0]
         self._report(TypeError(f"apply {problem}, because of this {type(culprit).__name__} in it"))
         return Failure(f"ERR the state machine {problem}: its type is {type(value).__name__}")
 
@@ -293,21 +296,22 @@ def _without_shared_entries(before: State, after: State) -> tuple[State, State]:
     strings = (item for item in items if type(item) is str)
     keys = {key for key in strings if before.get(key, _ABSENT) is not after.get(key, _ABSENT)}
     old, new = (Map({key: state[key] for key in keys if key in state}) for state in (before, after))
-    # Otherwise a new key is not a string.
-    has_all = len(new) - len(old) == len(after) - len(before)
-    return (old, new) if has_all else (before, after)
+    # If the counts do not add up, a new key is not a string.
+    has_all_keys = len(new) - len(old) == len(after) - len(before)
+    return (old, new) if has_all_keys else (before, after)
 
 
 def changes_only(keys: Collection[str], before: State, after: State) -> bool:
-    """Tell whether *after* is a Map that differs from *before* only at *keys*."""
+    """Return whether *after* is a Map that differs from *before* only at *keys*."""
     if after is before:
         return True
     if not isinstance(after, Map) or not isinstance(before, Map):
         return False
     named_keys = frozenset(keys)
-    return all(
-        key in named_keys or is_same(before.get(key, _ABSENT), item) for key, item in after.items()
-    ) and all(key in named_keys or key in after for key in before)
+    for key, item in after.items():
+        if key not in named_keys and not is_same(before.get(key, _ABSENT), item):
+            return False
+    return all(key in named_keys or key in after for key in before)
 
 
 # The checks below accept only the exact types. A subclass, such as a named tuple or an enumeration,
@@ -316,7 +320,7 @@ def changes_only(keys: Collection[str], before: State, after: State) -> bool:
 
 
 def is_result(value: object, *, depth: int = RESULT_DEPTH_MAX) -> bool:
-    """Tell whether *value* is a Result that survives saving and sending unchanged."""
+    """Return whether *value* is a Result that survives saving and sending unchanged."""
     if isinstance(value, Failure):
         return type(value.text) is str and is_encodable(value.text)
     if type(value) is tuple:
@@ -325,7 +329,7 @@ def is_result(value: object, *, depth: int = RESULT_DEPTH_MAX) -> bool:
 
 
 def is_state(value: object, *, depth: int = STATE_DEPTH_MAX) -> bool:
-    """Tell whether *value* is a State that survives saving and sending unchanged."""
+    """Return whether *value* is a State that survives saving and sending unchanged."""
     if type(value) is float:
         return isfinite(value)
     if type(value) is tuple:
@@ -347,7 +351,7 @@ def _is_scalar(value: object) -> bool:
 
 
 def is_encodable(text: str) -> bool:
-    """Tell whether *text* can be encoded as UTF-8, that is, has no lone surrogates."""
+    """Return whether *text* can be encoded as UTF-8, that is, has no lone surrogates."""
     try:
         text.encode()
     except UnicodeEncodeError:

@@ -27,8 +27,8 @@ It gives no details, because those may differ between servers.
 
 observers: list[Callable[[Exception], None]] = []
 """
-Functions that are called with every exception that :func:`report_bug` handles, in any thread of this
-process.
+Functions that are called with every exception that :func:`report_bug` handles, in any thread of
+this process.
 """
 
 

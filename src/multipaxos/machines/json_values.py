@@ -1,4 +1,4 @@
-"""Converts results and states to JSON values and back, compares them, and hashes results."""
+"""Converts a state machine's results and states to and from JSON, and compares and hashes them."""
 
 from collections.abc import Callable
 from hashlib import sha256
@@ -78,7 +78,7 @@ def map_values(convert: Callable[[Any], Any], entries: dict[str, Any]) -> dict[s
 
 def is_same(before: State, after: State) -> bool:
     """
-    Tell whether two states are identical.
+    Return whether two states are identical.
 
     Equality is not enough: 1, 1.0 and True are equal, but are serialized differently.
     """
@@ -92,7 +92,7 @@ def is_same(before: State, after: State) -> bool:
         case Map():
             return all(is_same(item, after[key]) for key, item in before.items())
         case float():
-            return before.hex() == float(after).hex()  # This tells 0.0 from -0.0, which are equal.
+            return before.hex() == float(after).hex()  # This distinguishes 0.0 from -0.0.
         case _:
             return True
 

@@ -5,8 +5,8 @@ There are two built-in machines. The *dictionary* stores values by key. The *reg
 same, and also has one value that clients can access without naming a key. Commands run in a
 *keyspace*, which is a working copy of the state.
 
-Before a server puts a client's command into the replicated log, it may append two words (arguments)
-that no client can send: the server's limit on the size of values, and then the *tag* that names the
+Before a server puts a client's command into the replicated log, it may append two arguments that no
+client can send: the server's limit on the size of values, and then the prefix that identifies the
 command's database. See :mod:`multipaxos.machines.keyspace.injected_arguments`.
 """
 
@@ -86,7 +86,7 @@ from multipaxos.machines.state_machine import (
 )
 from multipaxos.machines.texts.sizes import SIZE_LIMIT_PREFIX
 from multipaxos.machines.version_gates import SinceVersion
-from multipaxos.machines.versions import definitions as earlier
+from multipaxos.machines.versions import definitions
 from multipaxos.machines.versions.conversions import convert_entries
 
 COMMANDS: Declarations = table.COMMANDS
@@ -99,7 +99,7 @@ INDIRECT_READ_COMMANDS = frozenset(
 )
 """The names of the commands that may read more keys than they name, such as SORT."""
 EXPENSIVE_COMMANDS = frozenset(name for name, declared in COMMANDS.items() if not declared.is_cheap)
-"""The names of the commands whose work may grow with the size of the state."""
+"""The names of the commands whose running time may grow with the size of the state."""
 FLUSH_COMMANDS = frozenset(name for name, declared in COMMANDS.items() if declared.flushes)
 """The names of the commands that change keys without naming them, such as FLUSHDB."""
 NOTIFYING_COMMANDS = frozenset(
@@ -119,9 +119,7 @@ RANDOM_COMMANDS = frozenset(
 )
 """The names of the commands that need a random number, which must be the same on all servers."""
 BATCHABLE_COMMANDS = frozenset(name for name, declared in COMMANDS.items() if declared.run_batch)
-"""
-The names of the commands that can run as a *series*: consecutive ones on one key change it once.
-"""
+"""The names of the commands for which consecutive calls on one key can run as a single change."""
 _TREE_COMMANDS = frozenset(
     name
     for module in (hashes, lists, sets, sorted_sets, streams, stream_groups)
@@ -142,7 +140,8 @@ The minimum length of a series of commands on collections for which write-back i
 In such a series, each collection's B+ tree stays loaded ("open"). It is written back to the state
 once at the end, and not after each command.
 """
-_last_argument, _name_and_key = itemgetter(-1), itemgetter(slice(2))
+_last_argument = itemgetter(-1)
+_name_and_key = itemgetter(slice(2))
 
 
 def built_in_declarations(machine: StateMachine) -> Declarations:
@@ -170,7 +169,7 @@ class KeyedMachine(StateMachine):
     is_from_this_package: ClassVar[bool]
     """Whether this class is one of the built-in machines, and not a user's subclass of one."""
     _takes_size_limit: ClassVar[bool]
-    """Whether a command may end with a word that gives the limit on the size of values."""
+    """Whether a command may end with an argument that gives the limit on the size of values."""
 
     time = 0
     """
@@ -179,22 +178,22 @@ class KeyedMachine(StateMachine):
     It comes from the replicated log, so it is the same on all servers.
     """
     quick_reads_only = False
-    """Whether this instance only reads, and gives up with NOT_BRIEF on a read that takes long."""
+    """Whether this instance only reads, and returns READ_TOO_SLOW for a slow read."""
 
     @override
     def __init_subclass__(cls) -> None:
-        """Give a new subclass the commands and the text conversions (``coding``) of its version."""
+        """Give a new subclass the commands and the encoding of its version."""
         super().__init_subclass__()
         cls.is_from_this_package = cls.__module__.startswith(__package__)
         cls._takes_size_limit = (
             cls.is_from_this_package and cls.version >= SinceVersion.VALUE_LIMITS
         )
         if cls.is_from_this_package:
-            cls.commands, cls.encoding = earlier.VERSIONS[cls.version - 1]
+            cls.commands, cls.encoding = definitions.VERSIONS[cls.version - 1]
             cls.forms = cls.forms_of(cls.commands)
         elif any(
-            cls.commands is item.commands
-            for item in earlier.VERSIONS[SinceVersion.FINGERPRINTS - 1 :]
+            cls.commands is version.commands
+            for version in definitions.VERSIONS[SinceVersion.FINGERPRINTS - 1 :]
         ):
             # A user's subclass keeps the behaviour of our third release. The subclass has its own
             # version number, which does not rise when we change a command. So the servers would
@@ -204,12 +203,12 @@ class KeyedMachine(StateMachine):
                 name for name in base_commands if cls.forms.get(name) is base_commands[name].form
             }
             # Our third release had no collections, so remove the commands on collections.
-            unknown = inherited - earlier.COMMANDS_V5.keys()
+            unknown = inherited - definitions.COMMANDS_V5.keys()
             cls.forms = {name: form for name, form in cls.forms.items() if name not in unknown}
-            new = {
-                name: item for name, item in base_commands.items() if name in inherited - unknown
-            }
-            cls.commands, cls.encoding = new | earlier.SUBCLASS_COMMANDS, ENCODING_V2_V3
+            supported = inherited - unknown
+            commands = {name: base_commands[name] for name in base_commands if name in supported}
+            cls.commands = commands | definitions.SUBCLASS_COMMANDS
+            cls.encoding = ENCODING_V2_V3
 
     @classmethod
     def create_versions_after(cls, previous: "type[StateMachine]") -> None:
@@ -233,7 +232,7 @@ class KeyedMachine(StateMachine):
 
     @staticmethod
     def forms_of(commands: Declarations) -> dict[str, CommandForm]:
-        """Return the syntax of *commands*."""
+        """Return the arity and key positions of each of the *commands*."""
         return {name: declaration.form for name, declaration in commands.items()}
 
     def state_of(self, entries: Entries) -> State:
@@ -248,7 +247,7 @@ class KeyedMachine(StateMachine):
         """
         return command
 
-    # -- the words that a server appends: the limit on values, then the database's tag -------------
+    # -- the arguments that a server appends: the size limit, then the database prefix -------------
 
     def _split_database(self, command: Command) -> tuple[Command, int]:
         return split_database(command) if self.encoding.has_databases else (command, 0)
@@ -270,28 +269,33 @@ class KeyedMachine(StateMachine):
         """
         Return the keys that *command* names, each once.
 
-        A key outside database 0 is returned with a prefix (a "tag") that identifies its database.
+        A key outside database 0 is returned with a prefix that identifies its database.
         """
         command, database = self._split_database(command)
         command, _ = self._normalize(command)
-        keys, declaration = super().keys(command), self.commands.get(command[0])
+        keys = super().keys(command)
+        declaration = self.commands.get(command[0])
         if declaration is not None and declaration.crosses_databases:
             try:
-                numbers = (
-                    argument
-                    for argument in declaration.syntax.parse(command)
-                    if type(argument) is int
-                )
+                # The only integer argument of COPY or MOVE is the target database.
+                arguments = declaration.syntax.parse(command)
+                numbers = (argument for argument in arguments if type(argument) is int)
                 target = qualify_key(next(numbers, database), keys[-1])
                 return tuple(dict.fromkeys((qualify_key(database, keys[0]), target)))
             except CommandFailedError:
                 pass
             except Exception as error:  # noqa: BLE001 - the command fails in the same way
                 report_deterministic_bug(error)
-        return tuple(map(DATABASE_PREFIXES[database].__add__, keys)) if database else keys
+        if database:
+            return tuple(map(DATABASE_PREFIXES[database].__add__, keys))
+        return keys
 
     def erases_valkey(self, before: SizedState, commands: Iterable[Command]) -> bool:
-        """Tell whether *commands* would flush a stored Valkey, as versions before 10 do."""
+        """
+        Return whether *commands* would flush the data of a Valkey server.
+
+        ``multipaxos valkey`` stores that data in our keys. Only versions before 10 flush it.
+        """
         if self.encoding.flush_preserves_valkeys or not self.is_built_in:
             return False
         cleared = {database for command in commands for database in self.flushed_databases(command)}
@@ -302,7 +306,10 @@ class KeyedMachine(StateMachine):
         declaration = self.commands.get(command[0])
         if declaration is None or not declaration.flushes:
             return ()
-        return DATABASES if command[0] == FLUSHALL else (self._split_database(command)[1],)
+        if command[0] == FLUSHALL:
+            return DATABASES
+        _, database = self._split_database(command)
+        return (database,)
 
     # -- before a command is proposed --------------------------------------------------------------
 
@@ -317,7 +324,7 @@ class KeyedMachine(StateMachine):
             declaration.syntax.parse(command)
         except CommandFailedError as error:
             return str(error)
-        except Exception as error:  # noqa: BLE001 - it is contained
+        except Exception as error:  # noqa: BLE001 - a bug must not stop the server
             return report_deterministic_bug(error).text
         return None
 
@@ -335,7 +342,8 @@ class KeyedMachine(StateMachine):
             declaration.builds_values and split_size_limit(command)[1] is not None
         ):
             return (*self.dated(command[:-1], wall_milliseconds), command[-1])
-        syntax, now = declaration.syntax, str(wall_milliseconds)
+        syntax = declaration.syntax
+        now = str(wall_milliseconds)
         if syntax.injected == "now" and declaration.form.fits(len(command) - 1):
             return (*command[: 1 + len(syntax.required)], now)
         if syntax.has_time_after_key:
@@ -356,26 +364,20 @@ class KeyedMachine(StateMachine):
         if declaration is None or not declaration.builds_values:
             return command
         if declaration.syntax.injected != "bytes_max":
-            is_default = bytes_max == self.encoding.size_max or not self._takes_size_limit
-            return (
-                command
-                if is_default
-                else inject_arguments(
-                    split_size_limit(command)[0], InjectedArguments(bytes_max=bytes_max)
-                )
-            )
+            if bytes_max == self.encoding.size_max or not self._takes_size_limit:
+                return command
+            command, _ = split_size_limit(command)
+            return inject_arguments(command, InjectedArguments(bytes_max=bytes_max))
         length = 1 + len(declaration.syntax.required)
         exceeds_limit = len(command) == length + 1 and (try_parse_int(command[-1]) or 0) > bytes_max
-        return (
-            (*command[:length], str(bytes_max))
-            if exceeds_limit or len(command) == length
-            else command
-        )
+        if exceeds_limit or len(command) == length:
+            return (*command[:length], str(bytes_max))
+        return command
 
     @override
     def can_wait(self, state: State, command: Command) -> bool:
         """
-        Tell whether *command* may be delayed briefly, because it asks for a lock that is held.
+        Return whether *command* may be delayed briefly, because it asks for a lock that is held.
 
         The delay does no harm, since the client has to wait for the lock in any case.
         """
@@ -385,10 +387,9 @@ class KeyedMachine(StateMachine):
         command, database = self._split_database(command)
         entries = database_entries(state, database)
         try:
-            return declaration.form.fits(len(command) - 1) and declaration.may_delay(
-                entries, command
-            )
-        except Exception as error:  # noqa: BLE001 - it is contained
+            has_valid_arity = declaration.form.fits(len(command) - 1)
+            return has_valid_arity and declaration.may_delay(entries, command)
+        except Exception as error:  # noqa: BLE001 - a bug must not stop the server
             report_bug(error)
             return False
 
@@ -421,7 +422,8 @@ class KeyedMachine(StateMachine):
         Every command passes through here, whether it comes alone, in a pipeline or from a script.
         """
         declaration = self.commands.get(command[0])
-        keyspace.command, keyspace.command_cost = command, 0
+        keyspace.command = command
+        keyspace.command_cost = 0
         try:
             if (
                 declaration is None
@@ -443,9 +445,8 @@ class KeyedMachine(StateMachine):
     def run_commands(self, keyspace: Keyspace, commands: Iterable[Command]) -> list[Result]:
         """Run *commands* in *keyspace*, a working copy of the state, and return their results."""
         commands = tuple(commands)
-        has_databases = any(
-            map(str.startswith, map(_last_argument, commands), repeat(DATABASE_MARKER))
-        )
+        last_arguments = map(_last_argument, commands)
+        has_databases = any(map(str.startswith, last_arguments, repeat(DATABASE_MARKER)))
         if not (has_databases and self.encoding.has_databases):
             return self._run_in_selected_database(keyspace, commands)
         results = []
@@ -463,15 +464,14 @@ class KeyedMachine(StateMachine):
         ):
             return [self.run_command(keyspace, command) for command in commands]
         results = []
-        for are_tree_commands, (*group,) in groupby(
-            commands, lambda command: command[0] in _TREE_COMMANDS
-        ):
+        groups = groupby(commands, lambda command: command[0] in _TREE_COMMANDS)
+        for are_tree_commands, (*group,) in groups:
             if not are_tree_commands:
                 results += self._run_non_tree_commands(keyspace, group)
                 continue
-            group_results = len(group) >= OPEN_TREES_COMMANDS_MIN and self._run_on_open_trees(
-                keyspace, group
-            )
+            group_results = None
+            if len(group) >= OPEN_TREES_COMMANDS_MIN:
+                group_results = self._run_on_open_trees(keyspace, group)
             results += group_results or [self.run_command(keyspace, command) for command in group]
         return results
 
@@ -497,7 +497,8 @@ class KeyedMachine(StateMachine):
         command cannot be undone. So if any command fails, undo all the commands and return None.
         The caller then runs them one by one.
         """
-        roll_back, results = keyspace.checkpoint(), list[Result]()
+        roll_back = keyspace.checkpoint()
+        results: list[Result] = []
         keyspace.open_trees = {}
         try:
             for _, (*group,) in groupby(commands, _name_and_key):
@@ -505,13 +506,14 @@ class KeyedMachine(StateMachine):
                     results += batch_results
                     continue
                 for command in group:
-                    results.append(result := self.run_command(keyspace, command))
+                    result = self.run_command(keyspace, command)
+                    results.append(result)
                     if type(result) is Failure:
                         roll_back()
                         return None
             for tree in keyspace.open_trees.values():
                 tree.flush()
-        except Exception as error:  # noqa: BLE001 - it is contained
+        except Exception as error:  # noqa: BLE001 - a bug must not stop the server
             # Undo everything, so that the caller retries the commands one by one. The retry matters
             # if the commands are a script's writes. They have already succeeded one by one on the
             # server that ran the script, so they must succeed on this server too.
@@ -551,7 +553,7 @@ class KeyedMachine(StateMachine):
             keyspace.size_max = self.encoding.size_max
 
     def can_batch(self, earlier: Command, later: Command) -> bool:
-        """Tell whether two consecutive commands may belong to a series, which runs as one."""
+        """Return whether two consecutive commands may run in the same batch."""
         return (
             later[0] in BATCHABLE_COMMANDS
             and later[:2] == earlier[:2]
@@ -581,7 +583,8 @@ class KeyedMachine(StateMachine):
             result = self.run_command(keyspace, command)
             return self.state_after(state, keyspace), result
         except TooCostlyError:
-            return state, READ_TOO_SLOW if self.quick_reads_only else TOO_COSTLY
+            failure = READ_TOO_SLOW if self.quick_reads_only else TOO_COSTLY
+            return state, failure
         except Exception as error:
             if not self.is_from_this_package:
                 raise  # The wrapper in guard.py handles the errors of a user's machine.
@@ -598,7 +601,8 @@ class KeyedMachine(StateMachine):
         """
         if type(self).apply is not KeyedMachine.apply:
             return super().apply_all(state, commands)
-        keyspace, commands = self.keyspace_of(state), tuple(commands)
+        keyspace = self.keyspace_of(state)
+        commands = tuple(commands)
         if self.quick_reads_only:
             keyspace.cost_max = QUICK_COST_MAX
         try:
@@ -606,7 +610,7 @@ class KeyedMachine(StateMachine):
             return self.state_after(state, keyspace), tuple(results)
         except TooCostlyError:
             pass  # Each command has limits of its own.
-        except Exception as error:  # noqa: BLE001 - it is contained
+        except Exception as error:  # noqa: BLE001 - a bug must not stop the server
             failure = report_bug(error)
             if len(commands) == 1:
                 return state, (failure,)
@@ -643,10 +647,8 @@ class KeyedMachine(StateMachine):
         Return None if a command may change keys that it does not name, as FLUSHDB does.
         """
         keys: dict[str, None] = {}
-        get_declaration, prefixes = (
-            self.commands.get,
-            DATABASE_PREFIXES[1:] if self.encoding.has_databases else (),
-        )
+        get_declaration = self.commands.get
+        prefixes = DATABASE_PREFIXES[1:] if self.encoding.has_databases else ()
         for command in commands:
             declaration = get_declaration(command[0])
             if declaration is not None and len(command) == declaration.fast_path_length:
@@ -683,10 +685,13 @@ class KeyedMachine(StateMachine):
             for database in self.flushed_databases(command)
             for key in sorted(database_entries(before, database))
         ]
-        before, after = flatten_databases(as_entries(before)), flatten_databases(as_entries(after))
-        changes, header_prefixes = [], self.encoding.header_prefixes
+        before = flatten_databases(as_entries(before))
+        after = flatten_databases(as_entries(after))
+        changes = []
+        header_prefixes = self.encoding.header_prefixes
         for key in keys:
-            old, new = value_at_time(0, before.get(key)), value_at_time(0, after.get(key))
+            old = value_at_time(0, before.get(key))
+            new = value_at_time(0, after.get(key))
             # Only string values are reported to clients that subscribe to changes. So treat a key
             # that holds a collection as missing.
             old = None if old and old.startswith(header_prefixes) else old
@@ -708,11 +713,13 @@ class KeyedMachine(StateMachine):
             or self.refusal(command) is not None
         ):
             return ()
-        database, (command, _) = self._split_database(command)[1], self._normalize(command)
-        before, after = database_entries(before, database), database_entries(after, database)
+        _, database = self._split_database(command)
+        command, _ = self._normalize(command)
+        before = database_entries(before, database)
+        after = database_entries(after, database)
         try:
             notifications = declaration.notifications(before, after, command, self.encoding)
-        except Exception as error:  # noqa: BLE001 - it is contained
+        except Exception as error:  # noqa: BLE001 - a bug must not stop the server
             report_bug(error)
             # Only the extra notifications are lost. The command stays applied, and the values that
             # it changed are still reported to clients.
@@ -724,7 +731,8 @@ class KeyedMachine(StateMachine):
         """
         Return (expiry time, key) for each key in *keys* that has an expiry.
 
-        If *keys* is None, look at all keys of *state*.
+        If *keys* is None, examine all keys of *state*. For a key that is attached to a lease key,
+        the name of the lease key takes the place of the time.
         """
         if not isinstance(state, Map):
             return ()
@@ -733,24 +741,23 @@ class KeyedMachine(StateMachine):
         keys_by_database: dict[int, list[str]] = {}
         for database, key in map(split_qualified_key, keys or ()):
             keys_by_database.setdefault(database, []).append(key)
-        return [
-            (
-                DATABASE_PREFIXES[database] + expires_at
-                if isinstance(expires_at, str)
-                else expires_at,
-                DATABASE_PREFIXES[database] + key,
-            )
-            for database in (database_numbers(state) if keys is None else keys_by_database)
-            for expires_at, key in _expiries_in_database(
-                database_entries(state, database), keys_by_database.get(database)
-            )
-        ]
+        expiries: list[KeyExpiry] = []
+        databases = database_numbers(state) if keys is None else keys_by_database
+        for database in databases:
+            prefix = DATABASE_PREFIXES[database]
+            entries = database_entries(state, database)
+            expiries += [
+                (prefix + expiry if isinstance(expiry, str) else expiry, prefix + key)
+                for expiry, key in _expiries_in_database(entries, keys_by_database.get(database))
+            ]
+        return expiries
 
     @override
     def summary(self, state: State) -> str | None:
         """Return how many keys there are."""
         count = sum(key_counts(as_entries(state)).values())
-        return f"{count} {'key' if count == 1 else 'keys'}"
+        noun = "key" if count == 1 else "keys"
+        return f"{count} {noun}"
 
 
 def _expiries_in_database(entries: Entries, keys: Iterable[str] | None) -> list[KeyExpiry]:

@@ -1,14 +1,13 @@
 """
-The counted B+ tree that stores a collection of any type as *records* (lines of text).
+The counted B+ tree that stores a Redis collection of any type as records (lines of text).
 
-The tree's nodes are called *pages*. Each page is stored under a key of its own, which clients
-cannot see. The collection's own key holds the *head*, a short text that refers to the root page. A
-tree with only one leaf has no pages, because that leaf is stored inside the head. See
-:mod:`multipaxos.machines.keyspace.pages`.
+Each node, or page, is stored under a key of its own, which clients cannot see. The collection's own
+key holds the header, a short string that refers to the root page. A tree with only one leaf has no
+pages, because that leaf is stored inside the header. See :mod:`multipaxos.machines.keyspace.pages`.
 
-A *branch* (an inner node) knows how many records lie under each child, so a record can be found by
+A branch (an inner node) stores the number of records under each child, so a record can be found by
 its position (Tatham, Counted B-Trees, 2004). If the records are sorted, a record can also be found
-by its *name*: the part before its first tab.
+by its sort key: the part before its first tab.
 
 A page is split when it is too large, and freed when it is empty. Pages are never merged, yet the
 tree stays shallow (Sen and Tarjan, Deletion Without Rebalancing in Multiway Search Trees, 2009).
@@ -54,27 +53,27 @@ LIST = "list"
 """The only type of collection whose records are not sorted."""
 
 SEARCH_COST = 8000
-"""The work, in estimated nanoseconds, of finding a leaf."""
+"""The cost, in estimated nanoseconds, of finding a leaf."""
 CHANGE_COST = 20_000
-"""The work, in estimated nanoseconds, of replacing a leaf and the branches above it."""
+"""The cost, in estimated nanoseconds, of replacing a leaf and the branches above it."""
 RECORD_COST = 1500
-"""The work, in estimated nanoseconds, of finding a record by its sort key within a leaf."""
+"""The cost, in estimated nanoseconds, of finding a record by its sort key within a leaf."""
 NON_ASCII_HEADER_COST = 15
 """
-The extra work, in estimated nanoseconds per character, of changing a long non-ASCII root leaf.
+The extra cost, in estimated nanoseconds per character, of changing a long non-ASCII root leaf.
 
-A tree's only leaf is stored in the value of the collection's key (the *head*). That value must be
-measured and hashed when it changes, which is slow if it is not ASCII.
+A tree's only leaf is stored in the header. The header must be measured and hashed when it changes,
+which is slow if it is not ASCII.
 """
 
 ITEM_BYTES = {LIST: 100, "set": 150, "hash": 250, "zset": 250, STREAM: 200}
 """
-By the type of a collection, the memory that a command holds for each record that it reads.
+The memory that a command uses for each record that it reads, by the type of the collection.
 
-Each of the record's characters is held twice on top of that: in the record, and in its item.
+In addition, each character is in memory twice: in the record, and in the item decoded from it.
 """
 UNMETERED_RECORDS_MAX = 16
-"""A change of no more records than this holds too little memory to be counted."""
+"""The memory used by a change of at most this many records is negligible, and is not tracked."""
 
 _Path: TypeAlias = list[tuple[str, Any, int]]
 """
@@ -106,7 +105,7 @@ class Tree:
     database's size limit can be checked after each command.
 
     Two other kinds of write are deferred, because one method call may repeat them many times: the
-    record counts in inner nodes, and the tree's header (its *head*). They are written:
+    record counts in inner nodes, and the tree's header. They are written:
 
     - normally, at the end of the method call;
     - when :meth:`flush` is called, if the keyspace caches trees across a series of commands
@@ -125,26 +124,29 @@ class Tree:
 
     def __init__(self, keyspace: Keyspace, key: str, type_name: str) -> None:
         """
-        Open *key*; raise FailedError if it holds another type than *type_name*.
+        Open *key*; raise CommandFailedError if it holds another type than *type_name*.
 
         A missing key is an empty tree.
         """
-        self._keyspace, self._key = keyspace, key
+        self._keyspace = keyspace
+        self._key = key
         self._dirty_branches: dict[str, tuple[tuple[str, ...], list[int], tuple[str, ...]]] = {}
         """The inner nodes whose record counts have changed but are not stored yet, by node key."""
         self._expiry: Expiry = ()
         """The expiry that the key had when the tree was opened."""
         text = entry = keyspace.entry(key)
         if isinstance(text, tuple):
-            text, self._expiry = value_at_time(keyspace.time, text), keyspace.expiry(key)
-        # The stored value may carry a version id (a "stamp"), which the first change removes. That
-        # alters the size of the stored data, so the change must be written at once. Setting the
-        # length to 0 forces that write.
-        self._stored_header_length = (
-            len(text) if text and (text is entry or not stamp_of(entry)) else 0
-        )
+            text = value_at_time(keyspace.time, text)
+            self._expiry = keyspace.expiry(key)
+        # The stored value may carry a version stamp, which the first change removes. That alters
+        # the size of the stored data, so the change must be written at once. Setting the length to
+        # 0 forces that write.
+        stored_length = 0
+        if text and (text is entry or not stamp_of(entry)):
+            stored_length = len(text)
+        self._stored_header_length = stored_length
         """
-        The length of the tree's header (its *head*) as it is currently stored under the key.
+        The length of the tree's header as it is currently stored under the key.
 
         It is 0 if the next change must store the header at once, whatever its new length.
         """
@@ -152,7 +154,7 @@ class Tree:
             raise CommandFailedError(WRONG_TYPE)
         self._encoded_header = text or ""
         """
-        The text of the tree's header (its *head*); empty if the tree has no records.
+        The text of the tree's header; empty if the tree has no records.
 
         This text may be newer than the one that is stored under the collection's key.
         """
@@ -167,11 +169,9 @@ class Tree:
         """
         self._keyspace.delete(self._key)
         self._dirty_branches.clear()
-        self._encoded_header, self.header, self._stored_header_length = (
-            "",
-            CollectionHeader(self.header.type_name),
-            0,
-        )
+        self._encoded_header = ""
+        self.header = CollectionHeader(self.header.type_name)
+        self._stored_header_length = 0
 
     def touch(self) -> None:
         """
@@ -190,11 +190,10 @@ class Tree:
         while begin < end:
             (_, _, text, count), index = self._leaf_at(begin)
             taken = min(end - begin, count - index)
-            # No bound on work ends a read, so a bug in the search must not make this loop endless.
+            # Reads have no cost limit, so a bug in the search must not make this loop endless.
             assert taken > 0, f"the leaf has no record at position {begin}"
-            self._keyspace.track_memory(
-                taken * (ITEM_BYTES[self.header.type_name] + 2 * len(text) // count)
-            )
+            record_bytes = ITEM_BYTES[self.header.type_name] + 2 * len(text) // count
+            self._keyspace.track_memory(taken * record_bytes)
             chunks, index = split_around(text, count, index, index + taken)
             records += chunks[index : index + taken]
             begin += taken
@@ -206,7 +205,8 @@ class Tree:
         """
         Replace the records from *begin* up to *end* with *records*.
 
-        All positions in that range must exist. If a list *removed_records* is given, it gets the old records.
+        All positions in that range must exist. If a list *removed_records* is given, it gets the
+        old records.
         """
         remaining = end - begin
         while remaining or records:
@@ -214,7 +214,11 @@ class Tree:
             _, _, text, count = leaf
             removed = remaining and min(remaining, count - index)
             remaining -= removed
-            added, records = ((), records) if remaining else (records, ())
+            added: Sequence[str] = ()
+            if not remaining:
+                # The new records go into the last leaf of the range.
+                added = records
+                records = ()
             chunks, index = split_around(text, count, index, index + removed)
             if removed_records is not None:
                 self._keyspace.track_memory(removed * (ITEM_BYTES[LIST] + 2 * len(text) // count))
@@ -231,35 +235,40 @@ class Tree:
 
         If *position* is just past the last record, the last leaf is returned.
         """
-        keyspace, dirty_branches, header = self._keyspace, self._dirty_branches, self.header
+        keyspace = self._keyspace
+        dirty_branches = self._dirty_branches
+        header = self.header
         path: _Path = []
-        key, total = header.root, header.record_count
-        page: Any = (
-            (dirty_branches.get(key) or keyspace.page(key))
-            if key
-            else inline_leaf_of(self._encoded_header)
-        )
+        key = header.root
+        total = header.record_count
+        page: Any
+        if key:
+            page = dirty_branches.get(key) or keyspace.page(key)
+        else:
+            page = inline_leaf_of(self._encoded_header)
         while type(page) is not str:
             children, counts, _ = page
             if position < counts[0]:
                 index = 0
             elif position >= total - counts[-1]:
-                index, position = len(counts) - 1, position - (total - counts[-1])
+                index = len(counts) - 1
+                position -= total - counts[-1]
             else:
                 ends = [*accumulate(counts)]
                 index = bisect_right(ends, position)
                 position -= ends[index - 1]
             path.append((key, page, index))
-            key, total = children[index], counts[index]
+            key = children[index]
+            total = counts[index]
             page = dirty_branches.get(key) or keyspace.page(key)
         keyspace.add_command_cost(SEARCH_COST + len(page))
         return (path, key, page, total), position
 
-    # -- by name -----------------------------------------------------------------------------------
+    # -- by sort key -------------------------------------------------------------------------------
 
     def get(self, sort_key: str) -> str | None:
         """Return the record whose sort key is *sort_key*; None if there is none."""
-        text = self._leaf_for(sort_key)[2]
+        _, _, text, _ = self._leaf_for(sort_key)
         return record_at(text, seek(text, sort_key, probably_exists=True), sort_key)
 
     def count_below(self, sort_key: str) -> int:
@@ -267,7 +276,8 @@ class Tree:
         path, _, text, count = self._leaf_for(sort_key)
         before: int = sum(sum(counts[:index]) for _, (_, counts, _), index in path)
         begin = seek(text, sort_key)
-        return before + (text.count("\n", 0, begin) if begin < len(text) else count)
+        within_leaf = text.count("\n", 0, begin) if begin < len(text) else count
+        return before + within_leaf
 
     def merge(self, records: Mapping[str, str | None], *, flush: bool = True) -> dict[str, str]:
         """
@@ -276,7 +286,7 @@ class Tree:
         *records* maps each sort key to its new record, or to None for a deletion. Return a dict
         with the previous record of each of these sort keys that already existed.
 
-        Pass ``is_last=False`` only if another merge follows at once. Storing the tree's header and
+        Pass ``flush=False`` only if another merge follows at once. Storing the tree's header and
         the record counts of its inner nodes is then left to that merge.
         """
         self._keyspace.add_command_cost(RECORD_COST * len(records))
@@ -289,14 +299,12 @@ class Tree:
         old_records: dict[str, str] = {}
         while begin < len(sort_keys):
             leaf = self._leaf_for(sort_keys[begin])
-            end = (
-                begin + 1
-                if begin + 1 == len(sort_keys)
-                else _end_of_keys_in_leaf(leaf[0], sort_keys, begin)
-            )
-            chunks, added, change = merge_into_leaf(
-                leaf[2], sort_keys[begin:end], records, old_records
-            )
+            path, _, text, _ = leaf
+            end = begin + 1
+            if end < len(sort_keys):
+                end = _end_of_keys_in_leaf(path, sort_keys, begin)
+            leaf_keys = sort_keys[begin:end]
+            chunks, added, change = merge_into_leaf(text, leaf_keys, records, old_records)
             if change:
                 self._replace_leaf(leaf, chunks, added, change)
             begin = end
@@ -306,20 +314,25 @@ class Tree:
 
     def _leaf_for(self, sort_key: str) -> _Leaf:
         """Return the leaf in which a record with the sort key *sort_key* belongs."""
-        keyspace, dirty_branches, header = self._keyspace, self._dirty_branches, self.header
+        keyspace = self._keyspace
+        dirty_branches = self._dirty_branches
+        header = self.header
         path: _Path = []
-        key, count = header.root, header.record_count
-        page: Any = (
-            (dirty_branches.get(key) or keyspace.page(key))
-            if key
-            else inline_leaf_of(self._encoded_header)
-        )
+        key = header.root
+        count = header.record_count
+        page: Any
+        if key:
+            page = dirty_branches.get(key) or keyspace.page(key)
+        else:
+            page = inline_leaf_of(self._encoded_header)
         while type(page) is not str:
-            # page[2] has a lower bound for each child. A name that is below all bounds belongs to
-            # the first child, so the search ignores the first bound.
-            index = bisect_right(page[2], sort_key, 1) - 1
+            children, counts, separators = page
+            # Each separator is the lower bound of a child. A sort key that is below all bounds
+            # belongs to the first child, so the search ignores the first bound.
+            index = bisect_right(separators, sort_key, 1) - 1
             path.append((key, page, index))
-            key, count = page[0][index], page[1][index]
+            key = children[index]
+            count = counts[index]
             page = dirty_branches.get(key) or keyspace.page(key)
         keyspace.add_command_cost(SEARCH_COST + len(page))
         return path, key, page, count
@@ -331,9 +344,11 @@ class Tree:
         Replace the text of *leaf* with the records in *chunks*, and update the nodes above it.
 
         *added* is the net change in the leaf's number of records. *change* describes the edit, and
-        is hashed into ``head.digest``, the running checksum of the collection.
+        is hashed into ``header.digest``, the running checksum of the collection.
         """
-        keyspace, header, dirty_branches = self._keyspace, self.header, self._dirty_branches
+        keyspace = self._keyspace
+        header = self.header
+        dirty_branches = self._dirty_branches
         path, key, old, count = leaf
         length = _joined_length(chunks)
         keyspace.add_command_cost(CHANGE_COST + length)
@@ -359,7 +374,8 @@ class Tree:
             header.root, inline_leaf = self._put_root(key, page)
         for key, branch, index in path:
             if key not in dirty_branches:
-                dirty_branches[key] = branch[0], [*branch[1]], branch[2]
+                children, counts, separators = branch
+                dirty_branches[key] = children, [*counts], separators
             dirty_branches[key][1][index] += added
         header.record_count += added
         header.digest = _digest(self._encoded_header, change) if header.root else ""
@@ -404,21 +420,26 @@ class Tree:
             keyspace.free_page(key)
             if not (new_nodes or path):
                 return "", ""
-            key, (children, counts, separators), index = (
-                path.pop() if path else ("", ((), (), ()), 0)
-            )
+            if path:
+                key, (children, counts, separators), index = path.pop()
+            else:
+                # The root was split, so the new nodes need a new root above them.
+                key = ""
+                children = counts = separators = ()
+                index = 0
             new_separators = [separator for _, _, separator in new_nodes]
             if new_nodes and separators:
                 new_separators[0] = separators[index]
+            new_children = keyspace.add_pages([page for page, _, _ in new_nodes])
+            new_counts = [count for _, count, _ in new_nodes]
             branch = (
-                children[:index]
-                + keyspace.add_pages([node[0] for node in new_nodes])
-                + children[index + 1 :],
-                (*counts[:index], *(node[1] for node in new_nodes), *counts[index + 1 :]),
+                children[:index] + new_children + children[index + 1 :],
+                (*counts[:index], *new_counts, *counts[index + 1 :]),
                 (*separators[:index], *new_separators, *separators[index + 1 :]),
             )
             new_nodes = [*_split_branch(branch)] if branch[0] else []
-        return key, new_nodes[0][0]
+        page, _, _ = new_nodes[0]
+        return key, page
 
     def _put_root(self, key: str, page: Page) -> tuple[str, str]:
         """
@@ -430,13 +451,14 @@ class Tree:
         """
         keyspace = self._keyspace
         while not isinstance(page, str):
-            if len(page[0]) > 1:
+            children, _, _ = page
+            if len(children) > 1:
                 if not key:
                     return keyspace.add_pages([page])[0], ""
                 keyspace.put_page(key, page)
                 return key, ""
             keyspace.free_page(key)
-            (key,) = page[0]
+            (key,) = children
             page = keyspace.page(key)
         keyspace.free_page(key)
         return "", page
@@ -457,7 +479,7 @@ def open_tree(keyspace: Keyspace, key: str, type_name: str) -> Tree:
     """
     Return the tree at *key*, reusing one that is still open from an earlier command.
 
-    Raises FailedError if the key holds another type than *type_name*.
+    Raises CommandFailedError if the key holds another type than *type_name*.
     """
     tree: Tree | None = keyspace.open_trees.get(key) if keyspace.open_trees else None
     if tree is None or not tree.header.record_count:
@@ -492,8 +514,8 @@ def _end_of_keys_in_leaf(path: _Path, sort_keys: list[str], begin: int) -> int:
     """
     Return the index of the first sort key in *sort_keys* that belongs after the current leaf.
 
-    *path* leads to the current leaf, which is that of ``names[begin]``. *sort_keys* must be sorted. If
-    all remaining sort keys belong in the current leaf, the result is ``len(names)``.
+    *path* leads to the leaf of ``sort_keys[begin]``. *sort_keys* must be sorted. If all remaining
+    sort keys belong in that leaf, the result is ``len(sort_keys)``.
     """
     for _, (_, _, separators), index in reversed(path):
         if index + 1 < len(separators):
@@ -502,7 +524,7 @@ def _end_of_keys_in_leaf(path: _Path, sort_keys: list[str], begin: int) -> int:
 
 
 def _digest(header: str, change: list[str]) -> str:
-    # Line feeds separate the hashed parts, but `head` may itself contain line feeds. So its length
+    # Line feeds separate the hashed parts, but `header` may contain line feeds too. So its length
     # is hashed too, to show where it ends.
     data = f"{len(header)}\n{header}\n"
     if sum(map(len, change)) <= CHUNK_CHARACTERS:

@@ -1,8 +1,8 @@
 """
 The commands that concern all keys of a database, such as KEYS, SCAN and FLUSHDB.
 
-Those that visit the keys are generators that yield after each batch of keys, so that the server can
-serve other clients in between.
+Commands that visit the keys are generators that yield after each batch of keys, so that the server
+can serve other clients in between.
 """
 
 from collections.abc import Iterable, Iterator
@@ -38,7 +38,8 @@ the checksum at which it continues.
 """
 
 COMMANDS = DeclarationTable()
-reads, writes = COMMANDS.reads, COMMANDS.writes
+reads = COMMANDS.reads
+writes = COMMANDS.writes
 
 
 def _sort_keys(keyspace: Keyspace, batches: Iterable[list[str]]) -> Steps[tuple[str, ...]]:
@@ -48,10 +49,13 @@ def _sort_keys(keyspace: Keyspace, batches: Iterable[list[str]]) -> Steps[tuple[
     for batch in batches:
         latin1_keys = keyspace.as_latin1(batch)
         unsorted += latin1_keys
-        originals.update(() if latin1_keys is batch else zip(latin1_keys, batch, strict=True))
+        if latin1_keys is not batch:
+            originals.update(zip(latin1_keys, batch, strict=True))
         yield
     ordered = yield from sort_incrementally(unsorted)
-    for begin in range(0, len(ordered) if originals else 0, KEYS_PER_STEP):
+    if not originals:
+        return tuple(ordered)
+    for begin in range(0, len(ordered), KEYS_PER_STEP):
         batch = ordered[begin : begin + KEYS_PER_STEP]
         ordered[begin : begin + KEYS_PER_STEP] = map(originals.pop, batch, batch)
         yield
@@ -80,7 +84,9 @@ def _get_prefix(keyspace: Keyspace, prefix: str) -> Steps[Result]:
 
     The keys are sorted.
     """
-    pattern = escape_pattern(keyspace.encoding.as_escaped(prefix)[: KEY_CHARACTERS_MAX + 1]) + "*"
+    # A longer prefix can be cut short, because no key matches it either way.
+    escaped_prefix = keyspace.encoding.as_escaped(prefix)[: KEY_CHARACTERS_MAX + 1]
+    pattern = escape_pattern(escaped_prefix) + "*"
     batches = keyspace.matching_keys(keyspace.encoding.from_escaped(pattern))
     key_names = yield from _sort_keys(keyspace, _filter_by_type(keyspace, STRING, batches))
     reply: list[str] = []
@@ -95,9 +101,8 @@ def _get_prefix(keyspace: Keyspace, prefix: str) -> Steps[Result]:
 
 
 def _parse_cursor(argument: str) -> int:
-    is_number = (
-        argument.isascii() and argument.isdigit() and len(argument) <= len(str(CURSOR_COUNT))
-    )
+    digits_max = len(str(CURSOR_COUNT))
+    is_number = argument.isascii() and argument.isdigit() and len(argument) <= digits_max
     if not is_number or int(argument) >= CURSOR_COUNT:
         raise CommandFailedError("ERR invalid cursor")
     return int(argument)
@@ -116,12 +121,15 @@ def _scan(
 ) -> Steps[Result]:
     calls = min(SCAN_STEPS_MAX, max(1, keyspace.count() // (count or SCAN_COUNT_DEFAULT)))
     checksum_range = range(cursor, min(CURSOR_COUNT, cursor + CURSOR_COUNT // calls))
-    batches = keyspace.matching_keys("*" if pattern is None else pattern, checksum_range)
+    if pattern is None:
+        pattern = "*"
+    batches = keyspace.matching_keys(pattern, checksum_range)
     if type_name is not None:
-        batches = _filter_by_type(
-            keyspace, type_name.lower() if type_name.isascii() else type_name, batches
-        )
-    return str(checksum_range.stop % CURSOR_COUNT), (yield from _sort_keys(keyspace, batches))
+        type_name = type_name.lower() if type_name.isascii() else type_name
+        batches = _filter_by_type(keyspace, type_name, batches)
+    next_cursor = checksum_range.stop % CURSOR_COUNT
+    key_names = yield from _sort_keys(keyspace, batches)
+    return str(next_cursor), key_names
 
 
 @reads("RANDOMKEY [draw]")
@@ -129,7 +137,7 @@ def _random_key(keyspace: Keyspace, seed: int = 0) -> Steps[Result]:
     """
     Return a random key; None if the database is empty.
 
-    The random number *seed* is part of the replicated command, so all servers pick the same key.
+    The receiving server appends *seed* (``draw`` in the syntax), so all servers pick the same key.
     """
     nearest: list[tuple[int, str]] = []
     for batch in keyspace.matching_keys("*"):

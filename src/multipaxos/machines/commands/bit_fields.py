@@ -10,7 +10,7 @@ from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.state_machine import CommandFailedError, Result
 
 FIELD_COST = 8000
-"""The work, in estimated nanoseconds, of reading or changing a field."""
+"""The cost, in estimated nanoseconds, of reading or changing a field."""
 INVALID_OFFSET = "ERR bit offset is not an integer or out of range"
 
 _WIDTHS = {"i": range(1, 65), "u": range(1, 64)}
@@ -39,14 +39,14 @@ class BitField(NamedTuple):
 
         Bits beyond the end of the string count as zero.
         """
-        field_bytes = string[self.byte_slice].ljust(
-            self.byte_slice.stop - self.byte_slice.start, b"\0"
-        )
+        byte_count = self.byte_slice.stop - self.byte_slice.start
+        field_bytes = string[self.byte_slice].ljust(byte_count, b"\0")
         return self._wrap(int.from_bytes(field_bytes) >> self._bits_after)
 
     def write(self, string: bytearray, number: int) -> None:
         """Store *number* in this field of *string*, which must be long enough."""
-        field_bytes, flipped = string[self.byte_slice], (self.read(string) ^ number) % 2**self.width
+        field_bytes = string[self.byte_slice]
+        flipped = (self.read(string) ^ number) % 2**self.width
         bits = int.from_bytes(field_bytes) ^ (flipped << self._bits_after)
         string[self.byte_slice] = bits.to_bytes(len(field_bytes))
 
@@ -78,13 +78,15 @@ def _parse_encoding(argument: str) -> tuple[int, int]:
             "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported "
             "but i64 is."
         )
-    return width, -(1 << (width - 1)) if argument[0] == "i" else 0
+    minimum = -(1 << (width - 1)) if argument[0] == "i" else 0
+    return width, minimum
 
 
 def _parse_field(encoding: tuple[int, int], position: str) -> BitField:
     """Return the field at *position*: a bit offset, or ``#n`` for n times the field's width."""
-    unit = encoding[0] if position.startswith("#") else 1
-    return BitField(*encoding, parse_bit_offset(position.removeprefix("#"), unit))
+    width, minimum = encoding
+    unit = width if position.startswith("#") else 1
+    return BitField(width, minimum, parse_bit_offset(position.removeprefix("#"), unit))
 
 
 def parse_bit_offset(argument: str, unit: int = 1) -> int:
@@ -96,7 +98,7 @@ def parse_bit_offset(argument: str, unit: int = 1) -> int:
 
 
 def check_length(keyspace: Keyspace, length: int) -> None:
-    """Raise FailedError unless a string may be padded to this *length*."""
+    """Raise CommandFailedError unless a string may be padded to this *length*."""
     if length > keyspace.size_max:
         # In versions 1 to 7 of the commands, the error names Redis' setting instead of ours.
         has_new_errors = keyspace.encoding.has_specific_size_errors
@@ -120,16 +122,15 @@ _CONVERTERS = {"encoding": _parse_encoding, "number": parse_int}
 )
 def _bit_field(keyspace: Keyspace, key: str, *clauses: Clause) -> Result:
     keyspace.add_command_cost(FIELD_COST * len(clauses))
-    operations, overflow = [], "WRAP"
+    operations = []
+    overflow = "WRAP"
     for subcommand, *arguments in clauses:
         if subcommand == "OVERFLOW":
             (overflow,) = arguments
         else:
             operations.append((subcommand, _parse_field(*arguments[:2]), arguments[-1], overflow))
-    end = max(
-        (field.byte_slice.stop for subcommand, field, *_ in operations if subcommand != "GET"),
-        default=0,
-    )
+    written_fields = [field for subcommand, field, *_ in operations if subcommand != "GET"]
+    end = max((field.byte_slice.stop for field in written_fields), default=0)
     old = keyspace.read(key)
     check_length(keyspace, end)
     keyspace.add_cost(max(end, len(old)))
@@ -138,7 +139,7 @@ def _bit_field(keyspace: Keyspace, key: str, *clauses: Clause) -> Result:
     if end:
         keyspace.write(key, bytes(string), added=len(string))
         if string == old:
-            keyspace.untouch()
+            keyspace.untouch()  # A write that changes nothing does not abort a WATCH.
     return results
 
 

@@ -12,15 +12,16 @@ from multipaxos.machines.state_machine import CommandFailedError, Result
 
 BYTE_COST = 2
 """
-The work, in estimated nanoseconds, of processing one byte of a bitmap.
+The cost, in estimated nanoseconds, of processing one byte of a bitmap.
 
 It covers converting the byte to or from a long integer, and the bit operation itself.
 """
 OPERAND_COST = 1500
-"""The work, in estimated nanoseconds, of looking up an operand of BITOP, however short it is."""
+"""The cost, in estimated nanoseconds, of looking up an operand of BITOP, however short it is."""
 
 COMMANDS = DeclarationTable()
-reads, writes = COMMANDS.reads, COMMANDS.writes
+reads = COMMANDS.reads
+writes = COMMANDS.writes
 
 # -------------------------------------------------------------------------------------- single bits
 
@@ -43,13 +44,16 @@ def _get(keyspace: Keyspace, key: str, offset: int) -> Result:
 
 
 def _set_batch(keyspace: Keyspace, key: str, batch: Sequence[Sequence[int]]) -> list[int]:
-    old, length = keyspace.read(key), max(offset for offset, _ in batch) // 8 + 1
+    old = keyspace.read(key)
+    length = max(offset for offset, _ in batch) // 8 + 1
     check_length(keyspace, length)
     keyspace.add_cost(BYTE_COST * max(length, len(old)))
-    string, old_bits = bytearray(old.ljust(length, b"\0")), []
+    string = bytearray(old.ljust(length, b"\0"))
+    old_bits = []
     has_changed = len(string) > len(old)
     for offset, bit in batch:
-        index, mask = offset // 8, 0x80 >> offset % 8
+        index = offset // 8
+        mask = 0x80 >> offset % 8
         old_bits.append(int(string[index] & mask > 0))
         if bit != old_bits[-1]:
             string[index] ^= mask
@@ -78,7 +82,7 @@ def _bit_range(keyspace: Keyspace, parsed: ParsedArguments) -> range:
     """Return the bit offsets that a command's range covers. *parsed* holds the parsed arguments."""
     unit = 1 if "BIT" in parsed else 8
     length = 8 * keyspace.length(parsed["key"]) // unit
-    # A negative index counts from the end. As in GETRANGE, one that reaches too far back becomes 0.
+    # A negative index counts from the end. As in GETRANGE, it is clamped to the start.
     ends = parsed.get("start", 0), parsed.get("end", -1)
     start, end = (max(0, index + length) if index < 0 else index for index in ends)
     return range(start * unit, min(end + 1, length) * unit)
@@ -105,7 +109,8 @@ def _count(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
     converters={"bit": _bit_converter("ERR The bit argument must be 1 or 0.", parse_int)},
 )
 def _find(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
-    key, seeks_zero = parsed["key"], parsed["bit"] == 0
+    key = parsed["key"]
+    seeks_zero = parsed["bit"] == 0
     if not keyspace.exists(key):
         return 0 if seeks_zero else -1
     offsets = _bit_range(keyspace, parsed)

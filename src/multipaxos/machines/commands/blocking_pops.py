@@ -47,15 +47,16 @@ _writes = partial(
 
 def _pop_from_first_nonempty(name: str, keyspace: Keyspace, *keys_and_timeout: Any) -> Result:
     pop = sorted_sets.pop if name.startswith("BZ") else lists.pop
-    popped = ((key, *pop(keyspace, key, SIDES[name], 1)) for key in keys_and_timeout[:-1])
-    return next((reply for reply in popped if reply[1:]), None)
+    for key in keys_and_timeout[:-1]:
+        if popped := pop(keyspace, key, SIDES[name], 1):
+            return key, *popped
+    return None
 
 
 for _name in SIDES:
     _shape = array(PLAIN, PLAIN, DOUBLE) if _name.startswith("BZ") else ARRAY
-    _writes(f"{_name} key [key ...] timeout", reply_shape=_shape)(
-        partial(_pop_from_first_nonempty, _name)
-    )
+    _declare = _writes(f"{_name} key [key ...] timeout", reply_shape=_shape)
+    _declare(partial(_pop_from_first_nonempty, _name))
 
 
 @_writes(

@@ -1,4 +1,4 @@
-"""The ways in which commands select from a collection of any kind: by index, at random, by scan."""
+"""Shared code for Redis commands that select from a collection: by index, at random, or by scan."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
@@ -25,7 +25,7 @@ T = TypeVar("T")
 Item = TypeVar("Item", bound=str | tuple[Any, ...])
 
 RANDOM_PICK_COST = 5000
-"""The work, in estimated nanoseconds, of choosing one random position."""
+"""The cost, in estimated nanoseconds, of choosing one random position."""
 parse_nonnegative_count = int_at_least(0, "ERR value is out of range, must be positive")
 """The parser for the count argument of LPOP and similar commands. It rejects a negative count."""
 parse_positive_count = int_at_least(1, "ERR count should be greater than 0")
@@ -45,8 +45,8 @@ COLLECTED_ITEM_BYTES = 250
 READ_BATCH_SIZE = 256
 REBUILD_DIVISOR = 4
 """
-The threshold for rebuilding a collection: if a removal keeps less than 1/FEW of the elements, the
-key is deleted and the kept elements are added again.
+The threshold for rebuilding a collection: if a removal keeps less than 1/REBUILD_DIVISOR of the
+elements, the key is deleted and the remaining elements are added again.
 
 That is quicker than removing the others, because deleting a whole key takes constant time.
 """
@@ -61,29 +61,34 @@ def slice_bounds(start: int, stop: int, length: int) -> tuple[int, int]:
     >>> slice_bounds(1, -1, 5), slice_bounds(-9, 9, 5), slice_bounds(3, 1, 5)
     ((1, 5), (0, 5), (3, 3))
     """
-    begin = min(length, max(0, start + length if start < 0 else start))
-    return begin, max(begin, min(length, (stop + length if stop < 0 else stop) + 1))
+    if start < 0:
+        start += length
+    if stop < 0:
+        stop += length
+    begin = min(length, max(0, start))
+    end = max(begin, min(length, stop + 1))
+    return begin, end
 
 
 def iter_items(collection: Collection[T], positions: range | None = None) -> Iterator[T]:
     """
-    Yield all elements, or those at the positions *positions*.
+    Yield all elements, or only the elements at *positions*.
 
-    They are read in batches, so a caller that stops early saves the work for the rest. A caller
-    that keeps them must count their memory, as :func:`collect_items` does.
+    They are read in batches, so a caller that stops early saves the cost of the rest. Their memory
+    is not tracked. A caller that keeps them must track it, as :func:`collect_items` does.
     """
-    positions = range(len(collection)) if positions is None else positions
+    if positions is None:
+        positions = range(len(collection))
     for begin in positions[::READ_BATCH_SIZE]:
         yield from collection.transient_range(begin, min(positions.stop, begin + READ_BATCH_SIZE))
 
 
 def collect_items(keyspace: Keyspace, items: Iterable[Item]) -> list[Item]:
-    """Return a list of *items*, and count their memory. Each is a member, or begins with one."""
+    """Return a list of *items* (members, or tuples with the member first); track their memory."""
     collected = []
     for item in items:
-        keyspace.track_memory(
-            COLLECTED_ITEM_BYTES + len(item if isinstance(item, str) else item[0])
-        )
+        member = item if isinstance(item, str) else item[0]
+        keyspace.track_memory(COLLECTED_ITEM_BYTES + len(member))
         collected.append(item)
     return collected
 
@@ -95,7 +100,7 @@ def random_sample(
     Return up to *count* distinct random elements.
 
     If *count* is negative, return exactly ``-count`` elements, which may repeat. The choice depends
-    only on the seed *seed*, so it is the same on every server and in every version of Python.
+    only on the *seed*, so it is the same on every server and in every version of Python.
     """
     length = len(collection)
     if count >= length or not length:
@@ -105,13 +110,15 @@ def random_sample(
     sample: list[T] = []
     swapped: dict[int, int] = {}
     for step in range(abs(count)):
-        number = int.from_bytes(blake2b(b"%d %d" % (seed or 0, step), digest_size=8).digest())
+        digest = blake2b(b"%d %d" % (seed or 0, step), digest_size=8).digest()
+        number = int.from_bytes(digest)
         if count < 0:
             position = number % length
         else:
             # Avoid repeats by running only the first *count* steps of a Fisher-Yates shuffle.
             other = step + number % (length - step)
-            position, swapped[other] = swapped.get(other, other), swapped.get(step, step)
+            position = swapped.get(other, other)
+            swapped[other] = swapped.get(step, step)
         sample += collection.range(position, position + 1)
     return sample
 
@@ -144,9 +151,8 @@ def random_pairs_reply(
         raise CommandFailedError(SYNTAX_ERROR)
     if with_values and abs(count or 0) > INTEGER_MAX // 2:
         raise CommandFailedError("ERR value is out of range")
-    pairs = random_sample(
-        keyspace, collection_class(keyspace, key), 1 if count is None else count, seed
-    )
+    sample_size = 1 if count is None else count
+    pairs = random_sample(keyspace, collection_class(keyspace, key), sample_size, seed)
     if count is None:
         return pairs[0][0] if pairs else None
     if with_values:
@@ -169,15 +175,16 @@ def scan_reply(
     first of its strings matches *pattern*.
     """
     items = None if cursor else compact_items(keyspace, collection)
-    cursor, scanned_items = (
-        (0, items) if items else collection.scan(cursor, count or SCAN_COUNT_DEFAULT)
-    )
+    scanned_items: Iterable[Any]
+    if items:
+        # Like Redis, return a small collection in a single call. The cursor stays 0.
+        scanned_items = items
+    else:
+        cursor, scanned_items = collection.scan(cursor, count or SCAN_COUNT_DEFAULT)
     rows = [(*format_item(item),) for item in scanned_items]
     if pattern is not None:
-        pattern, members = (
-            keyspace.encoding.as_latin1(pattern),
-            keyspace.as_latin1([row[0] for row in rows]),
-        )
+        pattern = keyspace.encoding.as_latin1(pattern)
+        members = keyspace.as_latin1([row[0] for row in rows])
         per_name, per_character = cost_to_match(pattern)
         cost = per_name * len(members) + per_character * sum(map(len, members))
         keyspace.add_command_cost(cost_to_compile(pattern) + cost)

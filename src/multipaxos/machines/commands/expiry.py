@@ -1,9 +1,8 @@
 """
-The commands on the expiry of keys, and those that tell whether a key has changed.
+The state machine's commands for key expiry, and for detecting that a key has changed.
 
-Two ideas here are not from Redis. A key can be *tied* to another key, its *anchor*, and then
-expires with it. And a key can have a *stamp*: a random version id that lasts until the key is next
-written.
+Two features are not from Redis. TIE attaches a key to a lease key, as in etcd, so that both expire
+together. STAMP gives a key a version stamp: a random id that lasts until the key is next written.
 """
 
 from functools import partial
@@ -44,7 +43,8 @@ TOO_MUCH_TO_WATCH = (
 STAMP_CHARACTERS_MAX = 32
 
 COMMANDS = DeclarationTable()
-reads, writes = COMMANDS.reads, COMMANDS.writes
+reads = COMMANDS.reads
+writes = COMMANDS.writes
 
 # ------------------------------------------------------------------------------------------- expiry
 
@@ -68,9 +68,9 @@ def _check_conditions(command: Command) -> None:
     "EXPIREAT key unix-seconds [NX | XX] [GT | LT]",
     "PEXPIREAT key unix-milliseconds [NX | XX] [GT | LT]",
     converters={
-        name: kind._replace(may_be_negative=True)
-        for name, kind in CONVERTERS.items()
-        if isinstance(kind, ExpiryConverter)
+        name: converter._replace(may_be_negative=True)
+        for name, converter in CONVERTERS.items()
+        if isinstance(converter, ExpiryConverter)
     },
     check=_check_conditions,
     is_cheap=True,
@@ -82,16 +82,18 @@ def _expire(
     *conditions: str,
     compares_unix_times: bool = True,
 ) -> Result:
-    options, old = {*map(ascii_upper, conditions)}, keyspace.expiry(key)
+    options = {*map(ascii_upper, conditions)}
+    old = keyspace.expiry(key)
     # For GT and LT, a key without an expiry time of its own counts as living for ever.
     remaining = keyspace.time_until(old) if options & {"GT", "LT"} else None
     if compares_unix_times and remaining is not None and ttl.unix_ms is not None and len(old) > 1:
         # If both times are absolute, compare them as the clients gave them. Converting each with a
         # server's clock could change their order, because clocks drift.
         remaining = ttl.microseconds + (int(old[1]) - ttl.unix_ms) * MILLISECOND
+    violated_option = "NX" if old else "XX"
     if (
         not keyspace.exists(key)
-        or ("NX" if old else "XX") in options
+        or violated_option in options
         or ("GT" in options and (remaining is None or ttl.microseconds <= remaining))
         or ("LT" in options and remaining is not None and ttl.microseconds >= remaining)
     ):
@@ -104,10 +106,11 @@ def _expire(
 def _get_and_expire(keyspace: Keyspace, key: str, ttl: TimeToLive | str | None = None) -> Result:
     value = keyspace.get(key)
     if value is not None and ttl is not None:
-        old, new = keyspace.expiry(key), () if isinstance(ttl, str) else keyspace.expiry_after(ttl)
+        old = keyspace.expiry(key)
+        new = () if isinstance(ttl, str) else keyspace.expiry_after(ttl)
         keyspace.expire(key, new)
         if not (old or new):
-            keyspace.untouch()
+            keyspace.untouch()  # A write that changes nothing does not abort a WATCH.
     return value
 
 
@@ -124,7 +127,7 @@ def _attach(keyspace: Keyspace, key: str, lease_key: str, value: str) -> Result:
     """
     Make *key* expire together with the key *lease_key*, provided that *key* has this *value*.
 
-    The anchor must have an expiry time of its own.
+    The lease key (``anchorkey`` in the syntax) must have an expiry time of its own.
     """
     if (
         key == lease_key
@@ -146,7 +149,9 @@ def _ttl(unit: int, keyspace: Keyspace, key: str, now: TimeToLive | None = None)
         case (_, int(unix_ms)) if now is not None:
             microseconds = unix_ms * MILLISECOND
         case expiry if (remaining := keyspace.time_until(expiry)) is not None:
-            microseconds = remaining + (0 if now is None else now.microseconds)
+            microseconds = remaining
+            if now is not None:
+                microseconds += now.microseconds
         case _:
             return TTL_NO_EXPIRY if keyspace.exists(key) else TTL_NO_KEY
     # Round to the nearest unit, as Redis does.
@@ -187,14 +192,15 @@ def _set_missing(keyspace: Keyspace, *arguments: Any) -> Result:
     count = 0
     for key, ttl, value in zip(arguments[::3], arguments[1::3], arguments[2::3], strict=True):
         if keyspace.raw_value(key) is None:
-            keyspace.put(key, value, keyspace.expiry_after(TimeToLive(ttl)) if ttl else ())
+            expiry = keyspace.expiry_after(TimeToLive(ttl)) if ttl else ()
+            keyspace.put(key, value, expiry)
             count += 1
     return count
 
 
 @writes(f"{EXPIRED} key [key ...]", is_cheap=True)
 def _remove_expired(keyspace: Keyspace, *key_names: str) -> Result:
-    """Remove those of the given keys that have expired. Servers issue this command themselves."""
+    """Remove the given keys if they have expired. Servers issue this command themselves."""
     return keyspace.remove_expired(key_names)
 
 
@@ -215,18 +221,16 @@ def _fingerprints(keyspace: Keyspace, *key_names: str) -> Result:
     On a cluster that runs version 7 or earlier of these commands, WATCH detects a change by
     comparing the hashes.
     """
-    if (
-        sum(len(keyspace.raw_value(key) or "") for key in keyspace.select_for_each(key_names))
-        > FINGERPRINTED_CHARACTERS_MAX
-    ):
+    values = (keyspace.raw_value(key) or "" for key in keyspace.select_for_each(key_names))
+    if sum(map(len, values)) > FINGERPRINTED_CHARACTERS_MAX:
         raise CommandFailedError(TOO_MUCH_TO_WATCH)
     digests: dict[str, str | None] = dict.fromkeys(key_names)
     for name, key in zip(digests, keyspace.select_for_each(digests), strict=True):
         if (value := keyspace.raw_value(key)) is not None:
             keyspace.add_cost(KEY_COST + max(len(value), cost_to_copy(value)))
-            digests[name] = fingerprint(
-                (value, *expiry) if (expiry := keyspace.expiry(key)) else value
-            )
+            expiry = keyspace.expiry(key)
+            hashed = (value, *expiry) if expiry else value
+            digests[name] = fingerprint(hashed)
     return tuple(map(digests.get, key_names))
 
 

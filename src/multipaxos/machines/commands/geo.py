@@ -28,15 +28,14 @@ from multipaxos.machines.state_machine import CommandFailedError, Result
 
 POSITION_COST = 3000
 """
-The work, in estimated nanoseconds, of converting one position: to a score, from a score, or to
+The cost, in estimated nanoseconds, of converting one position: to a score, from a score, or to
 text.
 """
 DISTANCE_COST = 8000
-"""The work, in estimated nanoseconds, of computing a distance."""
+"""The cost, in estimated nanoseconds, of computing a distance."""
 AREA_COST = 40_000
-"""The work, in estimated nanoseconds, of finding the geohash cells that cover a search area."""
+"""The cost, in estimated nanoseconds, of finding the geohash cells that cover a search area."""
 METERS_PER_UNIT = {"M": 1.0, "KM": 1000.0, "FT": 0.3048, "MI": 1609.34}
-"""The meters in each unit of length."""
 
 _GEOHASH_DIGITS = "0123456789bcdefghjkmnpqrstuvwxyz"
 _POSITION_SHAPE = array(DOUBLE)
@@ -71,10 +70,8 @@ _CONVERTERS = {
     "height": _length_converter("height", "height or width"),
     "count": int_at_least(1, "ERR COUNT must be > 0", parse_int),
 }
-reads, writes = (
-    partial(COMMANDS.reads, converters=_CONVERTERS),
-    partial(COMMANDS.writes, converters=_CONVERTERS),
-)
+reads = partial(COMMANDS.reads, converters=_CONVERTERS)
+writes = partial(COMMANDS.writes, converters=_CONVERTERS)
 
 
 def _checked_point(longitude: float, latitude: float) -> Point:
@@ -103,7 +100,7 @@ def _add(keyspace: Keyspace, key: str, *arguments: Any) -> Result:
 
 
 def _member_points(keyspace: Keyspace, key: str, members: Sequence[str]) -> list[Point | None]:
-    """Return the positions of the members with these *members*; None for one that is missing."""
+    """Return the position of each of the *members*; None for a missing member."""
     scores = map(SortedSet(keyspace, key).score, members)
     keyspace.add_command_cost(2 * POSITION_COST * len(members))
     return [None if score is None else geohash.point_of(as_unsigned(score)) for score in scores]
@@ -111,16 +108,14 @@ def _member_points(keyspace: Keyspace, key: str, members: Sequence[str]) -> list
 
 @reads("GEOPOS key [member ...]", reply_shape=array(_POSITION_SHAPE), is_cheap=True)
 def _positions(keyspace: Keyspace, key: str, *members: str) -> Result:
-    return tuple(
-        [point and _format_coordinates(point) for point in _member_points(keyspace, key, members)]
-    )
+    points = _member_points(keyspace, key, members)
+    return tuple([point and _format_coordinates(point) for point in points])
 
 
 @reads("GEOHASH key [member ...]", is_cheap=True)
 def _geohashes(keyspace: Keyspace, key: str, *members: str) -> Result:
-    return tuple(
-        [point and _standard_geohash(point) for point in _member_points(keyspace, key, members)]
-    )
+    points = _member_points(keyspace, key, members)
+    return tuple([point and _standard_geohash(point) for point in points])
 
 
 @reads("GEODIST key member member [unit]", is_cheap=True)
@@ -147,7 +142,9 @@ def _standard_geohash(point: Point) -> str:
     whereas standard geohashes reach 90. As in Redis, the last digit is always 0.
     """
     bits = geohash.cell_of(point, latitude_max=90.0).geohash
-    return "".join([_GEOHASH_DIGITS[bits >> shift & 31] for shift in range(47, 0, -5)]) + "0"
+    # Each digit takes 5 of the 52 bits, from the highest down.
+    digits = [_GEOHASH_DIGITS[bits >> shift & 0b11111] for shift in range(47, 0, -5)]
+    return "".join(digits) + "0"
 
 
 # ----------------------------------------------------------------------------------------- searches
@@ -170,32 +167,33 @@ class _Match(NamedTuple):
 
 def _search(name: str, keyspace: Keyspace, key: str, *clauses: Clause) -> Result:
     """Run the search command *name*. Its center, area and other options are all in *clauses*."""
-    members, options = (
-        SortedSet(keyspace, key),
-        {keyword: arguments for keyword, *arguments in clauses},
-    )
+    members = SortedSet(keyspace, key)
+    options = {keyword: arguments for keyword, *arguments in clauses}
     center = _center(keyspace, key, options)
     store_option, destination = _last_option(clauses, "STORE", "STOREDIST") or (None, "")
     _check_options(name, options, stores=bool(store_option))
     *lengths, unit = options.get("BYRADIUS") or options["BYBOX"]
     is_box = "BYBOX" in options
-    half_sizes = [length * unit / 2 for length in lengths] if is_box else [lengths[0] * unit] * 2
-    within = (
-        _members_within(keyspace, members, SearchArea(center, *half_sizes, is_box=is_box))
-        if center
-        else iter(())
-    )  # type: ignore[misc]
+    if is_box:
+        half_width, half_height = (length * unit / 2 for length in lengths)
+    else:
+        half_width = half_height = lengths[0] * unit
+    within: Iterator[_Match] = iter(())
+    if center:
+        area = SearchArea(center, half_width, half_height, is_box=is_box)
+        within = _members_within(keyspace, members, area)
     (count,) = options.get("COUNT", [None])
-    matches = collect_items(keyspace, islice(within, count if "ANY" in options else None))
+    search_limit = count if "ANY" in options else None
+    matches = collect_items(keyspace, islice(within, search_limit))
     order = _last_option(clauses, "ASC", "DESC")
     if order or (count and "ANY" not in options):
-        matches = sorted_in_chunks(matches, attrgetter("meters"), reverse=order == ("DESC",))[
-            :count
-        ]
+        is_descending = order == ("DESC",)
+        matches = sorted_in_chunks(matches, attrgetter("meters"), reverse=is_descending)[:count]
     if store_option:
-        scores = [
-            match.score if store_option == "STORE" else match.meters / unit for match in matches
-        ]
+        if store_option == "STORE":
+            scores = [match.score for match in matches]
+        else:
+            scores = [match.meters / unit for match in matches]
         pairs = zip([match.member for match in matches], scores, strict=True)
         return sorted_sets.replace(keyspace, destination, [*pairs])
     if options.keys().isdisjoint(_WITH_OPTIONS):
@@ -254,9 +252,8 @@ def _members_within(keyspace: Keyspace, members: SortedSet, area: SearchArea) ->
     """
     keyspace.add_command_cost(AREA_COST)
     for cell in area.cells():
-        for member, score in iter_items(
-            members, range(*map(members.count_below, cell.score_range()))
-        ):
+        ranks = range(*map(members.count_below, cell.score_range()))
+        for member, score in iter_items(members, ranks):
             keyspace.add_cost(POSITION_COST + DISTANCE_COST * (1 + area.is_box))
             point = geohash.point_of(int(score))
             if (meters := area.distance_to(point)) is not None:
@@ -275,8 +272,8 @@ def _format_match(match: _Match, options: _SearchOptions, unit: float) -> Result
 
 
 _SHAPES = {
-    words: array(array(*[PLAIN] * len(words.split()), _POSITION_SHAPE))
-    for words in (
+    options: array(array(*[PLAIN] * len(options.split()), _POSITION_SHAPE))
+    for options in (
         "WITHCOORD WITHDIST WITHHASH",
         "WITHCOORD WITHDIST",
         "WITHCOORD WITHHASH",
@@ -299,8 +296,8 @@ reads(f"GEOSEARCH key {_AREA} {_OPTIONS}", **_SEARCH_DECLARATION)(partial(_searc
     parser_class=ClauseParser,
 )
 def _search_and_store(keyspace: Keyspace, destination: str, key: str, *clauses: Clause) -> Result:
-    storing = "STOREDIST" if ("STOREDIST",) in clauses else "STORE"
-    return _search("GEOSEARCHSTORE", keyspace, key, *clauses, (storing, destination))
+    store_option = "STOREDIST" if ("STOREDIST",) in clauses else "STORE"
+    return _search("GEOSEARCHSTORE", keyspace, key, *clauses, (store_option, destination))
 
 
 @reads(f"GEORADIUS_RO key longitude latitude radius unit {_OPTIONS}", **_SEARCH_DECLARATION)

@@ -1,4 +1,9 @@
-"""Redis's commands on hashes."""
+"""
+The replicated state machine's implementation of Redis's commands on hashes.
+
+``DRAW draw`` in a command's syntax is a random seed. The receiving server appends it, so that all
+servers pick the same fields.
+"""
 
 from collections.abc import Sequence
 from decimal import Decimal
@@ -23,15 +28,15 @@ from multipaxos.machines.state_machine import CommandFailedError, Result
 from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, REPLY_TOO_LONG
 
 COMMANDS = DeclarationTable()
-reads, writes = COMMANDS.reads, COMMANDS.writes
+reads = COMMANDS.reads
+writes = COMMANDS.writes
 
 # ------------------------------------------------------------------------------------- named fields
 
 
 def _set_batch(keyspace: Keyspace, key: str, batch: list[Sequence[str]]) -> list[int]:
-    return Hash(keyspace, key).update_batch(
-        zip(pairs[::2], pairs[1::2], strict=True) for pairs in batch
-    )
+    pairs_per_command = (zip(pairs[::2], pairs[1::2], strict=True) for pairs in batch)
+    return Hash(keyspace, key).update_batch(pairs_per_command)
 
 
 @writes("HSET key field value [field value ...]", is_cheap=True, run_batch=_set_batch)
@@ -58,7 +63,8 @@ def _get(keyspace: Keyspace, key: str, field: str) -> Result:
 
 @reads("HMGET key field [field ...]", is_cheap=True)
 def _get_many(keyspace: Keyspace, key: str, *fields: str) -> Result:
-    values, characters = list[str | None](), 0
+    values: list[str | None] = []
+    characters = 0
     for value in map(Hash(keyspace, key).get, fields):
         values.append(value)
         characters += len(value or "")
@@ -102,7 +108,8 @@ def _increment_float(keyspace: Keyspace, key: str, field: str, increment: Decima
     fields = Hash(keyspace, key)
     value = fields.get(field)
     keyspace.add_command_cost(numbers.cost_to_add(value, increment))
-    number = numbers.parse_decimal("0" if value is None else value, "ERR hash value is not a float")
+    old_value = "0" if value is None else value
+    number = numbers.parse_decimal(old_value, "ERR hash value is not a float")
     total = numbers.sum_of_decimals(number, increment)
     fields.update([(field, total)])
     return total

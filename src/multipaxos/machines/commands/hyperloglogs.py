@@ -11,27 +11,28 @@ from multipaxos.machines.keyspace.legacy_cost_limits import UNION_COST_CREDIT
 from multipaxos.machines.state_machine import Result
 
 DENSE_COST = 60_000
-"""The work, in estimated nanoseconds, of decoding and then re-encoding a dense HyperLogLog."""
+"""The cost, in estimated nanoseconds, of decoding and then re-encoding a dense HyperLogLog."""
 SPARSE_BYTE_COST = 200
 """
-The work, in estimated nanoseconds, of decoding one byte of a HyperLogLog in the sparse encoding.
+The cost, in estimated nanoseconds, of decoding one byte of a HyperLogLog in the sparse encoding.
 """
 REGISTER_COST = 7000
-"""The work, in estimated nanoseconds, of updating one register of a HyperLogLog."""
+"""The cost, in estimated nanoseconds, of updating one register of a HyperLogLog."""
 HASH_BYTE_COST = 40
-"""The work, in estimated nanoseconds, of hashing a byte of an element."""
+"""The cost, in estimated nanoseconds, of hashing a byte of an element."""
 UNION_COST = 150_000
 """
-The work, in estimated nanoseconds, of merging the registers of one key into those of the other
+The cost, in estimated nanoseconds, of merging the registers of one key into those of the other
 keys.
 """
 REGISTER_SCAN_COST = 300_000
-"""The work, in estimated nanoseconds, of visiting all registers one by one, as for an estimate."""
+"""The cost, in estimated nanoseconds, of visiting all registers one by one, as for an estimate."""
 
 _EMPTY_REGISTERS = bytes(REGISTERS)
 
 COMMANDS = DeclarationTable()
-reads, writes = COMMANDS.reads, COMMANDS.writes
+reads = COMMANDS.reads
+writes = COMMANDS.writes
 
 
 def _read_hyperloglog(keyspace: Keyspace, key: str) -> bytes:
@@ -54,7 +55,9 @@ def _store(keyspace: Keyspace, key: str, hll: HyperLogLog) -> None:
 
 def _union(keyspace: Keyspace, key_names: Iterable[str]) -> tuple[bytes, bool]:
     """Return the registers of the union of these keys, and whether any of them is dense."""
-    registers, is_dense = _EMPTY_REGISTERS, False
+    registers = _EMPTY_REGISTERS
+    is_dense = False
+    # Versions 4 to 8 limit the cost of each command. The credit raises that limit for a union.
     keyspace.command_cost -= UNION_COST_CREDIT
     for key in filter(keyspace.exists, dict.fromkeys(key_names)):
         string = _read_hyperloglog(keyspace, key)
@@ -65,11 +68,9 @@ def _union(keyspace: Keyspace, key_names: Iterable[str]) -> tuple[bytes, bool]:
 
 
 def _add_batch(keyspace: Keyspace, key: str, batch: Iterable[Sequence[str]]) -> list[int]:
-    hll, has_changed, results = (
-        HyperLogLog(_read_hyperloglog(keyspace, key)),
-        not keyspace.exists(key),
-        [],
-    )
+    hll = HyperLogLog(_read_hyperloglog(keyspace, key))
+    has_changed = not keyspace.exists(key)
+    results = []
     for elements in batch:
         for element in map(keyspace.encoding.bytes_of, elements):
             keyspace.add_cost(REGISTER_COST + HASH_BYTE_COST * len(element))
@@ -96,11 +97,11 @@ def _count(keyspace: Keyspace, key: str, *others: str) -> Result:
     """
     if others:
         registers, _ = _union(keyspace, (key, *others))
-    elif (
-        count := hyperloglog.cached_count(string := _read_hyperloglog(keyspace, key))
-    ) is not None:
-        return count
     else:
+        string = _read_hyperloglog(keyspace, key)
+        count = hyperloglog.cached_count(string)
+        if count is not None:
+            return count
         registers = HyperLogLog(string).registers()
     keyspace.add_command_cost(REGISTER_SCAN_COST)
     return hyperloglog.estimate(registers)
@@ -113,9 +114,8 @@ def _merge(keyspace: Keyspace, destination: str, *key_names: str) -> Result:
     if is_dense:
         hll.set_registers(registers)
     else:
-        keyspace.add_command_cost(
-            REGISTER_SCAN_COST + REGISTER_COST * (REGISTERS - registers.count(0))
-        )
+        nonzero_count = REGISTERS - registers.count(0)
+        keyspace.add_command_cost(REGISTER_SCAN_COST + REGISTER_COST * nonzero_count)
         for index in compress(range(REGISTERS), registers):
             hll.update_register(index, registers[index])
     _store(keyspace, destination, hll)

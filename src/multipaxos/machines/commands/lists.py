@@ -1,4 +1,4 @@
-"""Redis's commands on lists."""
+"""The replicated state machine's implementation of Redis's commands on lists."""
 
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -23,7 +23,8 @@ POSITION_BYTES = 40
 """The memory of a position that a search has found."""
 
 COMMANDS = DeclarationTable()
-reads, writes = COMMANDS.reads, COMMANDS.writes
+reads = COMMANDS.reads
+writes = COMMANDS.writes
 
 # ----------------------------------------------------------------------------------------- the ends
 
@@ -69,19 +70,21 @@ def _pop(side: str, keyspace: Keyspace, key: str, count: int | None = None) -> R
     items = List(keyspace, key)
     if not items:
         return None
-    return _pop_elements(items, side, 1)[0] if count is None else _pop_elements(items, side, count)
+    if count is None:
+        return _pop_elements(items, side, 1)[0]
+    return _pop_elements(items, side, count)
 
 
 for _side in ("LEFT", "RIGHT"):
-    _push_name, _pop_usage = f"{_side[0]}PUSH", f"{_side[0]}POP key [count]"
+    _push_name = f"{_side[0]}PUSH"
+    _pop_usage = f"{_side[0]}POP key [count]"
     writes(
         f"{_push_name} key element [element ...]",
         is_cheap=True,
         run_batch=partial(_push_batch, _side),
     )(partial(_push, _side))
-    writes(f"{_push_name}X key element [element ...]", is_cheap=True)(
-        partial(_push_if_exists, _side)
-    )
+    _declare = writes(f"{_push_name}X key element [element ...]", is_cheap=True)
+    _declare(partial(_push_if_exists, _side))
     writes(
         _pop_usage,
         converters={"count": parse_nonnegative_count},
@@ -99,9 +102,11 @@ for _side in ("LEFT", "RIGHT"):
 def pop_first_nonempty(
     keyspace: Keyspace, key_names: tuple[str, ...], side: str, count: int | None
 ) -> Result:
-    """Pop from the first key in *key_names* whose list is not empty; return (key, popped elements)."""
-    popped = ((key, pop(keyspace, key, side, count or 1)) for key in key_names)
-    return next((reply for reply in popped if reply[1]), None)
+    """Pop from the first non-empty list in *key_names*; return its key and the popped elements."""
+    for key in key_names:
+        if popped := pop(keyspace, key, side, count or 1):
+            return key, popped
+    return None
 
 
 @writes(
@@ -175,6 +180,7 @@ def _trim(keyspace: Keyspace, key: str, start: int, stop: int) -> Result:
     if items:
         keyspace.touch(key)  # As in Redis, this aborts a WATCH even if no element is removed.
     if end - begin < len(items) // REBUILD_DIVISOR:
+        # Clearing takes constant time, so rebuilding is quicker if few elements remain.
         remaining = items.range(begin, end)
         items.clear()
         items.splice(0, 0, remaining)
@@ -190,9 +196,11 @@ def _trim(keyspace: Keyspace, key: str, start: int, stop: int) -> Result:
 def _find_positions(
     keyspace: Keyspace, items: List, element: str, *, backwards: bool, comparisons_max: int = 0
 ) -> Iterator[int]:
-    """Yield the positions of *element*. A nonzero *comparisons_max* limits the number of comparisons."""
-    positions = range(len(items))[:: -1 if backwards else 1][: comparisons_max or None]
-    for position, item in zip(positions, reversed(items) if backwards else items, strict=False):
+    """Yield the positions of *element*. A *comparisons_max* of 0 means no limit."""
+    step = -1 if backwards else 1
+    positions = range(len(items))[::step][: comparisons_max or None]
+    candidates = reversed(items) if backwards else items
+    for position, item in zip(positions, candidates, strict=False):
         if item == element:
             keyspace.track_memory(POSITION_BYTES)
             yield position
@@ -204,7 +212,8 @@ def _insert(keyspace: Keyspace, key: str, where: str, pivot: str, element: str) 
     position = next(_find_positions(keyspace, items, pivot, backwards=False), None)
     if position is None:
         return -1 if items else 0
-    position += where == "AFTER"
+    if where == "AFTER":
+        position += 1
     items.splice(position, position, (element,))
     return len(items)
 
@@ -212,12 +221,13 @@ def _insert(keyspace: Keyspace, key: str, where: str, pivot: str, element: str) 
 @writes("LREM key count element", converters={"count": parse_signed_count})
 def _remove(keyspace: Keyspace, key: str, count: int, element: str) -> Result:
     items = List(keyspace, key)
-    positions = sorted(
-        islice(_find_positions(keyspace, items, element, backwards=count < 0), abs(count) or None)
-    )
+    matches = _find_positions(keyspace, items, element, backwards=count < 0)
+    positions = sorted(islice(matches, abs(count) or None))
+    # Remove from the end, so that the remaining positions stay valid.
     for _, group in groupby(reversed(positions), lambda position: position // READ_BATCH_SIZE):
         nearby = [*group]
-        first, last = nearby[-1], nearby[0]
+        first = nearby[-1]
+        last = nearby[0]
         others = [item for item in items.transient_range(first, last + 1) if item != element]
         items.splice(first, last + 1, others)
     return len(positions)
@@ -257,4 +267,6 @@ def _find(
         comparisons_max=comparisons_max or 0,
     )
     matches = islice(positions, abs(rank) - 1, None)
-    return next(matches, None) if count is None else tuple(islice(matches, count or None))
+    if count is None:
+        return next(matches, None)
+    return tuple(islice(matches, count or None))

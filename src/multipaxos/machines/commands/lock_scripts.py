@@ -42,9 +42,9 @@ def _evaluate(
         return 0
     if not numbers:
         return int(keyspace.delete(key))
-    expires_at = (expiry[0] if expiry and numbers[1:] == ("0",) else keyspace.time) + int(
-        numbers[0]
-    ) * MILLISECOND
+    # A last argument of "0" adds to the current TTL instead of replacing it.
+    start_time = expiry[0] if expiry and numbers[1:] == ("0",) else keyspace.time
+    expires_at = start_time + int(numbers[0]) * MILLISECOND
     if expires_at > keyspace.time:
         keyspace.expire(key, (expires_at,))
     return 1

@@ -1,14 +1,14 @@
 """
 ACQUIRE and RELEASE: the commands behind our library's lock. They keep a queue of waiting clients.
 
-Besides its own key, a lock has a *queue key* (``linekey`` in the syntax of the commands). The value
+Besides its own key, a lock has a queue key (``linekey`` in the syntax of the commands). The value
 of the queue key lists the names of the waiters, each followed by a space. Each waiter also has a
-*ticket*: an expiring key named ``<queue key>/<waiter's name>``. A waiter whose ticket no longer
-exists is ignored.
+queue entry (``ticketkey``): an expiring key named ``<queue key>/<waiter's name>``. A waiter whose
+queue entry no longer exists is ignored.
 
-An *heir* is a waiter that has joined the queue with ACQUIRE. Its ticket holds the value that the
-lock's key must have once the heir owns the lock, so RELEASE can hand the lock straight to the heir.
-To learn of the hand-over, the heir watches a further key, its *bell*.
+If a waiter has joined with ACQUIRE, its queue entry holds the value that the lock's key must have
+once that waiter owns the lock. So RELEASE can hand the lock straight to the next waiter, which
+watches a wake-up key to learn of the handoff.
 
 ACQUIRE and RELEASE may read any key, but change only the keys in their arguments. Older releases of
 the library use LOCK and UNLOCK instead, which keep a lock's key in place while the lock is free.
@@ -60,38 +60,35 @@ COMMANDS = DeclarationTable()
 
 def would_wait(entries: Entries, command: Command) -> bool:
     """
-    Tell whether *command*, an ACQUIRE or LOCK command, asks for a lock that is held exclusively.
+    Return whether *command*, an ACQUIRE or LOCK, requests a lock that is held exclusively.
 
     This does not check whether the holder's lease has expired.
     """
-    return (value_at_time(0, entries.get(command[1])) or "").startswith(HELD_PREFIX)
+    lock_value = value_at_time(0, entries.get(command[1])) or ""
+    return lock_value.startswith(HELD_PREFIX)
 
 
 def is_related_key(name: str, lock_keys: Container[str]) -> bool:
-    """Tell whether the key *name* is one of the *lock_keys*, or could be its counter or its ticket."""
-    queues = accumulate(name.split("/"), "{}/{}".format)
-    return name.removesuffix(TOKEN_COUNTER_SUFFIX) in lock_keys or any(
-        map(lock_keys.__contains__, queues)
-    )
+    """Return whether *name* is in *lock_keys*, or could be their token counter or queue entry."""
+    lock_key = name.removesuffix(TOKEN_COUNTER_SUFFIX)
+    possible_queue_keys = accumulate(name.split("/"), "{}/{}".format)
+    return lock_key in lock_keys or any(map(lock_keys.__contains__, possible_queue_keys))
 
 
 def wakeup_notifications(
     before: Entries, after: Entries, command: Command, encoding: Encoding = CURRENT_ENCODING
 ) -> tuple[Change, ...]:
     """
-    Return the key changes that notify a waiter, if *command* has handed the lock to one.
+    Return the key changes that notify the next waiter, if *command* has handed it the lock.
 
-    Each waiter watches a notification key, called its bell. The changes say that this key was set
-    to the waiter's name and then deleted, although the key is never really stored.
+    The changes report that its wake-up key was set to the waiter's name and then deleted, although
+    that key is never really stored.
     """
     as_text = encoding.as_text
     _, key, queue_key, _, lock_value, *free_value = map(as_text, command)
     old, new = (value_at_time(0, entries.get(key)) for entries in (before, after))
-    if (old and as_text(old)) != lock_value or (new and as_text(new)) in (
-        None,
-        lock_value,
-        *free_value,
-    ):
+    was_held_by_caller = (old and as_text(old)) == lock_value
+    if not was_held_by_caller or (new and as_text(new)) in (None, lock_value, *free_value):
         return ()
     old_waiters, new_waiters = (
         as_text(value_at_time(0, entries.get(queue_key)) or "") for entries in (before, after)
@@ -111,26 +108,20 @@ def _acquire(
     Return True if the caller got the lock. If the caller has joined the queue and can expect to be
     handed the lock directly, return the number of waiters ahead of it. Otherwise return None.
 
-    *entry_key* is an expiring key that shows that the caller is still waiting. The key *queue_key* is made
-    to live at least as long as *entry_key*.
+    *entry_key* is an expiring key that shows that the caller is still waiting. The key *queue_key*
+    is made to live at least as long as *entry_key*.
     """
-    lease_expiry, queue_expiry = keyspace.expiry_after(lease), keyspace.expiry(queue_key)
+    lease_expiry = keyspace.expiry_after(lease)
+    queue_expiry = keyspace.expiry(queue_key)
+    is_free = keyspace.get(key) is None
     result = _acquire_or_enqueue(
-        keyspace,
-        key,
-        queue_key,
-        entry_key,
-        lock_value,
-        lease_expiry,
-        is_free=keyspace.get(key) is None,
+        keyspace, key, queue_key, entry_key, lock_value, lease_expiry, is_free=is_free
     )
     if result is not True:
-        keyspace.expire(
-            queue_key,
-            max(lease_expiry, queue_expiry[:1])
-            if keyspace.time_until(queue_expiry)
-            else lease_expiry,
-        )
+        new_queue_expiry: Expiry = lease_expiry
+        if keyspace.time_until(queue_expiry):
+            new_queue_expiry = max(lease_expiry, queue_expiry[:1])
+        keyspace.expire(queue_key, new_queue_expiry)
     return result
 
 
@@ -167,17 +158,11 @@ def _lock(
     value of a free lock is a record without an owner. The queue key gets no expiry.
     """
     record = _read_string(keyspace, key)
-    is_free = (record.isascii() or keyspace.encoding.uses_unicode_tables) and lock_records.is_free(
-        record
-    )
+    can_parse = record.isascii() or keyspace.encoding.uses_unicode_tables
+    is_free = can_parse and lock_records.is_free(record)
+    lease_expiry = keyspace.expiry_after(lease)
     return _acquire_or_enqueue(
-        keyspace,
-        key,
-        queue_key,
-        entry_key,
-        lock_value,
-        keyspace.expiry_after(lease),
-        is_free=is_free,
+        keyspace, key, queue_key, entry_key, lock_value, lease_expiry, is_free=is_free
     )
 
 
@@ -191,7 +176,7 @@ def _unlock(
     keyspace: Keyspace, key: str, queue_key: str, entry_key: str, lock_value: str, free_value: str
 ) -> Result:
     """
-    Hand the lock straight to the first waiter if possible, or else set *key* to the value *free_value*.
+    Hand the lock straight to the first waiter if possible, or else set *key* to *free_value*.
 
     This is the older form of RELEASE, which deletes the key of a free lock.
     """
@@ -230,7 +215,8 @@ def _acquire_or_enqueue(
     *,
     is_free: bool,
 ) -> Result:
-    waiters, current_value = _read_queue(keyspace, queue_key), _read_string(keyspace, key)
+    waiters = _read_queue(keyspace, queue_key)
+    current_value = _read_string(keyspace, key)
     if is_free and not waiters and not _has_token_counter(keyspace, key):
         keyspace.put(key, lock_value, lease_expiry)
         return True
@@ -240,15 +226,13 @@ def _acquire_or_enqueue(
         waiters = _drop_expired_waiters(keyspace, queue_key, waiters, only_leading=False)
     ahead = waiters.count(" ")
     escaped = keyspace.encoding.as_escaped
-    keyspace.put(
-        queue_key, f"{waiters}{escaped(entry_key).removeprefix(f'{escaped(queue_key)}/')} "
-    )
+    waiter_name = escaped(entry_key).removeprefix(f"{escaped(queue_key)}/")
+    keyspace.put(queue_key, f"{waiters}{waiter_name} ")
     keyspace.put(entry_key, WAITING_PREFIX + keyspace.encoding.as_text(lock_value), lease_expiry)
-    return (
-        ahead
-        if current_value.startswith(HELD_PREFIX) and waiters.count(HANDOFF_SEPARATOR) == ahead
-        else None
-    )
+    # The separator in a waiter's name shows that the waiter accepts a direct handoff.
+    if current_value.startswith(HELD_PREFIX) and waiters.count(HANDOFF_SEPARATOR) == ahead:
+        return ahead
+    return None
 
 
 def _hand_off(keyspace: Keyspace, key: str, queue_key: str, entry_key: str) -> bool:
@@ -260,7 +244,8 @@ def _hand_off(keyspace: Keyspace, key: str, queue_key: str, entry_key: str) -> b
     keyspace.delete(entry_key)
     waiters = _read_queue(keyspace, queue_key)
     first, _, later = waiters.partition(" ")
-    lease_expiry = keyspace.expiry(keyspace.encoding.append_suffix(queue_key, f"/{first}"))[:1]
+    first_entry_key = keyspace.encoding.append_suffix(queue_key, f"/{first}")
+    lease_expiry = keyspace.expiry(first_entry_key)[:1]
     if (
         HANDOFF_SEPARATOR in first
         and lease_expiry not in ((), (ATTACHED,))
@@ -291,10 +276,8 @@ def _drop_expired_waiters(
     With *only_leading*, remove names only from the front. If the search takes too long, it stops
     early and leaves the remaining names for the next command to check.
     """
-    still_waiting, cost_max = (
-        list[str](),
-        keyspace.total_cost + keyspace.encoding.waiter_search_cost_max,
-    )
+    still_waiting: list[str] = []
+    cost_max = keyspace.total_cost + keyspace.encoding.waiter_search_cost_max
     for name in _WAITER_NAME.finditer(waiters):
         is_waiting = _read_queue_entry(keyspace, queue_key, name[0])
         if (is_waiting and only_leading) or keyspace.total_cost > cost_max:
@@ -305,6 +288,7 @@ def _drop_expired_waiters(
 
 
 def _has_token_counter(keyspace: Keyspace, key: str) -> bool:
+    """Return whether the lock has a counter for fencing tokens, which a handoff would bypass."""
     return keyspace.entry(keyspace.encoding.append_suffix(key, TOKEN_COUNTER_SUFFIX)) is not None
 
 

@@ -12,6 +12,7 @@ FLOAT_EXPONENT_MAX = 4932
 FLOAT_DIGITS = 17
 """The maximum number of decimal places in the result of INCRBYFLOAT or HINCRBYFLOAT."""
 DIGIT_COST = 30
+"""The cost, in estimated nanoseconds per digit, of adding two decimal numbers."""
 NOT_A_FLOAT = "ERR value is not a valid float"
 
 _FLOAT = re.compile(r"[+-]?(?:[0-9]++(?:\.[0-9]*+)?|\.[0-9]++)(?:[eE][+-]?[0-9]{1,5})?")
@@ -32,7 +33,7 @@ _SCIENTIFIC_EXPONENT_MIN = 4
 
 
 def sum_of_integers(number: int, increment: int) -> int:
-    """Return the sum, or raise FailedError if it does not fit 64 bits."""
+    """Return the sum, or raise CommandFailedError if it does not fit 64 bits."""
     if not -INTEGER_MAX - 1 <= number + increment <= INTEGER_MAX:
         raise CommandFailedError("ERR increment or decrement would overflow")
     return number + increment
@@ -47,7 +48,7 @@ def parse_decimal(text: str, error: str = NOT_A_FLOAT) -> Decimal:
 
 
 def parse_finite(error: str, argument: str) -> Decimal:
-    """Parse *argument* as an increment. If it is infinite, raise FailedError with the text *error*."""
+    """Parse *argument* as an increment. If it is infinite, fail with the message *error*."""
     if _INFINITE.fullmatch(argument):
         raise CommandFailedError(error)
     return parse_decimal(argument)
@@ -80,10 +81,10 @@ def parse_double(
     argument: str, error: str = NOT_A_FLOAT, *, allows_out_of_range: bool = False
 ) -> float:
     """
-    Parse *argument* as a score, or raise FailedError with the text *error*.
+    Parse *argument* as a score, or raise CommandFailedError with the message *error*.
 
-    A number that is too large or too small for a double is an error, unless *allows_out_of_range* lets it
-    become infinite or 0.
+    A number that is too large or too small for a double is an error, unless *allows_out_of_range*
+    lets it become infinite or 0.
     """
     if len(argument) >= FLOAT_CHARACTERS_MAX or not _FLOAT.fullmatch(argument):
         if _INFINITE.fullmatch(argument):

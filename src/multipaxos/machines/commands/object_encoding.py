@@ -60,14 +60,14 @@ def compact_items(keyspace: Keyspace, collection: Set | Hash | SortedSet) -> lis
     Before version 8 of the state machine, the result is always None.
     """
     count = len(collection)
+    count_max_by_class = {
+        Set: INTSET_ENTRIES_MAX,
+        Hash: HASH_LISTPACK_ENTRIES_MAX,
+        SortedSet: SET_LISTPACK_ENTRIES_MAX,
+    }
     if (
         not keyspace.encoding.has_compact_order
-        or count
-        > {
-            Set: INTSET_ENTRIES_MAX,
-            Hash: HASH_LISTPACK_ENTRIES_MAX,
-            SortedSet: SET_LISTPACK_ENTRIES_MAX,
-        }[type(collection)]
+        or count > count_max_by_class[type(collection)]
         or collection.characters > STORED_CHARACTERS_MAX * count
     ):
         return None
@@ -80,9 +80,11 @@ def compact_items(keyspace: Keyspace, collection: Set | Hash | SortedSet) -> lis
         strings = [*chain.from_iterable(items)]
     else:
         strings = items = collection.all()
-        if (numbers := sort_if_intset(keyspace, items)) or count > SET_LISTPACK_ENTRIES_MAX:
+        numbers = sort_if_intset(keyspace, items)
+        if numbers or count > SET_LISTPACK_ENTRIES_MAX:
             return numbers
-    return items if max(map(byte_length, strings), default=0) <= LISTPACK_VALUE_BYTES_MAX else None
+    longest_bytes = max(map(byte_length, strings), default=0)
+    return items if longest_bytes <= LISTPACK_VALUE_BYTES_MAX else None
 
 
 _SUBCOMMANDS = ("ENCODING key", "HELP")
@@ -93,9 +95,9 @@ def _object(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
     if "HELP" in parsed:
         return _SUBCOMMANDS
     type_name = keyspace.type_name(parsed["key"])
-    return (
-        type_name if type_name in (None, STREAM) else _ENCODINGS[type_name](keyspace, parsed["key"])
-    )
+    if type_name in (None, STREAM):
+        return type_name
+    return _ENCODINGS[type_name](keyspace, parsed["key"])
 
 
 def _string_encoding(keyspace: Keyspace, key: str) -> str:

@@ -22,15 +22,19 @@ from multipaxos.machines.state_machine import (
 from multipaxos.machines.texts import as_escaped
 from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 
-PUBLISH, SPUBLISH = PUBLISH_COMMANDS = "PUBLISH", "SPUBLISH"
+PUBLISH = "PUBLISH"
+SPUBLISH = "SPUBLISH"
+PUBLISH_COMMANDS = PUBLISH, SPUBLISH
 """
 The names of the commands that publish.
 
 SPUBLISH has its own set of channels, which PSUBSCRIBE does not match.
 """
-SWITCH_MASTER_CHANNEL, REPLICA_CHANNEL = SENTINEL_CHANNELS = "+switch-master", "+slave"
+SWITCH_MASTER_CHANNEL = "+switch-master"
+REPLICA_CHANNEL = "+slave"
+SENTINEL_CHANNELS = SWITCH_MASTER_CHANNEL, REPLICA_CHANNEL
 """
-The channels on which servers announce a newly elected leader, as Sentinel announces a new master.
+The channels on which servers announce a newly elected master, as Redis Sentinel does.
 
 ``+slave`` is included because the client node-redis listens only to that channel.
 """
@@ -60,23 +64,23 @@ def _publish(_keyspace: Keyspace, _name: str, _message: str) -> Result:
 
 
 def can_publish(machine: StateMachine, name: str = PUBLISH) -> bool:
-    """Tell whether *machine* has the built-in command called *name*, not a user-defined one."""
+    """Return whether *machine* has the built-in command called *name*, not a user-defined one."""
     return name in COMMANDS and machine.forms.get(name) == COMMANDS[name].form
 
 
 def is_publish(machine: StateMachine, command: Command) -> bool:
-    """Tell whether *command* is a valid PUBLISH or SPUBLISH."""
+    """Return whether *command* is a valid PUBLISH or SPUBLISH."""
     return can_publish(machine, command[0]) and machine.refusal(command) is None
 
 
 def may_publish(request: Command) -> bool:
-    """Tell whether *request* may contain a PUBLISH or SPUBLISH, without unpacking it."""
+    """Return whether *request* may contain a PUBLISH or SPUBLISH, without unpacking it."""
     command_names = possible_command_names(request)
     return PUBLISH in command_names or SPUBLISH in command_names
 
 
 def has_published(machine: StateMachine, request: Command, result: Result) -> bool:
-    """Tell whether *request* has published a message, given that it had this *result*."""
+    """Return whether *request* has published a message, given that it had this *result*."""
     if result is None or not may_publish(request):
         return False
     has_run = result == RESULT_TOO_LARGE or not isinstance(result, Failure)

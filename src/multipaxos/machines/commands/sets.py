@@ -1,4 +1,9 @@
-"""Redis's commands on sets."""
+"""
+The replicated state machine's implementation of Redis's commands on sets.
+
+``DRAW draw`` in a command's syntax is a random seed. The receiving server appends it, so that all
+servers pick the same members.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
@@ -26,7 +31,8 @@ from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.state_machine import CommandFailedError, Result
 
 COMMANDS = DeclarationTable()
-reads, writes = COMMANDS.reads, COMMANDS.writes
+reads = COMMANDS.reads
+writes = COMMANDS.writes
 
 # ------------------------------------------------------------------------------------------ one set
 
@@ -83,7 +89,8 @@ def _random_members(
     keyspace: Keyspace, key: str, count: int | None = None, seed: int | None = None
 ) -> Result:
     collection = Set(keyspace, key)
-    members = random_sample(keyspace, collection, 1 if count is None else count, seed)
+    sample_size = 1 if count is None else count
+    members = random_sample(keyspace, collection, sample_size, seed)
     return _sample_reply(keyspace, members, count, len(collection))
 
 
@@ -95,7 +102,8 @@ def _random_members(
 )
 def _pop(keyspace: Keyspace, key: str, count: int | None = None, seed: int | None = None) -> Result:
     collection = Set(keyspace, key)
-    members = random_sample(keyspace, collection, 1 if count is None else count, seed)
+    sample_size = 1 if count is None else count
+    members = random_sample(keyspace, collection, sample_size, seed)
     result = _sample_reply(keyspace, members, count, len(collection))
     collection.remove(members)
     return result
@@ -170,6 +178,5 @@ def _refuse_missing_keys(_: str) -> NoReturn:
     converters={"limit": parse_limit, MISSING_KEYS: _refuse_missing_keys},
 )
 def _intersection_size(keyspace: Keyspace, key_names: tuple[str, ...], limit: int | None) -> Result:
-    return sum(
-        1 for _ in islice(_intersection([Set(keyspace, key) for key in key_names]), limit or None)
-    )
+    members = _intersection([Set(keyspace, key) for key in key_names])
+    return sum(1 for _ in islice(members, limit or None))

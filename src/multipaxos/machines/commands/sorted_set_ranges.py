@@ -29,7 +29,8 @@ _RangeBound: TypeAlias = Callable[[SortedSet], int]
 """A function that returns the rank at which a range begins or ends in a sorted set."""
 
 COMMANDS = DeclarationTable()
-reads, writes = COMMANDS.reads, COMMANDS.writes
+reads = COMMANDS.reads
+writes = COMMANDS.writes
 
 # ------------------------------------------------------------------------------------ finding ranks
 
@@ -38,9 +39,8 @@ def _parse_score_bound(argument: str, *, is_upper: bool) -> _RangeBound:
     """Parse one end of a range of scores. A ``(`` before the score excludes it from the range."""
     number = argument.removeprefix("(").lstrip(" ") or "0"
     score = parse_double(number, "ERR min or max is not a float", allows_out_of_range=True)
-    return lambda members: members.count_below(
-        score, inclusive=is_upper != argument.startswith("(")
-    )
+    counts_equal_scores = is_upper != argument.startswith("(")
+    return lambda members: members.count_below(score, inclusive=counts_equal_scores)
 
 
 def _parse_lex_bound(argument: str, *, is_upper: bool) -> _RangeBound:
@@ -49,15 +49,18 @@ def _parse_lex_bound(argument: str, *, is_upper: bool) -> _RangeBound:
 
     As in Redis, the search assumes that the members are in the order of their bytes.
     """
-    if argument in ("-", "+"):
-        return len if argument == "+" else lambda _: 0
+    if argument == "-":
+        return lambda _: 0
+    if argument == "+":
+        return len
     if not argument.startswith(("(", "[")):
         raise CommandFailedError("ERR min or max not valid string range item")
     search = bisect_right if is_upper != argument.startswith("(") else bisect_left
 
     def rank_in(members: SortedSet) -> int:
         def member_at(rank: int) -> bytes:
-            return bytes_of(members.range(rank, rank + 1)[0][0])
+            member, _ = members.range(rank, rank + 1)[0]
+            return bytes_of(member)
 
         return search(range(len(members)), bytes_of(argument)[1:], key=member_at)
 
@@ -70,14 +73,17 @@ def _open_rank_range(
     """
     Open the sorted set at *key*, and return it with the ranks from *low* to *high*.
 
-    *range_type* says what *low* and *high* are: scores for BYSCORE, members for BYLEX, and indices for
-    None.
+    *range_type* says what *low* and *high* are: scores for BYSCORE, members for BYLEX, and indices
+    for None.
     """
     if range_type is None:
-        start, stop, members = parse_int(low), parse_int(high), SortedSet(keyspace, key)
+        start = parse_int(low)
+        stop = parse_int(high)
+        members = SortedSet(keyspace, key)
         return members, range(*slice_bounds(start, stop, len(members)))
     parse = _parse_score_bound if range_type == "BYSCORE" else _parse_lex_bound
-    begin, end = parse(low, is_upper=False), parse(high, is_upper=True)
+    begin = parse(low, is_upper=False)
+    end = parse(high, is_upper=True)
     members = SortedSet(keyspace, key)
     return members, range(begin(members), end(members))
 
@@ -96,13 +102,16 @@ def _select(
         raise CommandFailedError(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"
         )
-    members, ranks = _open_rank_range(
-        range_type, keyspace, key, *((stop, start) if range_type and backwards else (start, stop))
-    )
+    if range_type and backwards:
+        start, stop = stop, start
+    members, ranks = _open_rank_range(range_type, keyspace, key, start, stop)
+    step = -1 if backwards else 1
     if range_type is None:
-        ranks = range(len(members))[:: -1 if backwards else 1][ranks.start : ranks.stop]
+        ranks = range(len(members))[::step][ranks.start : ranks.stop]
     else:
-        ranks = ranks[:: -1 if backwards else 1][offset:][: None if count < 0 else count]
+        ranks = ranks[::step][offset:]
+        if count >= 0:
+            ranks = ranks[:count]
     if not ranks or (range_type and offset < 0):
         return []
     lowest = min(ranks[0], ranks[-1])
@@ -113,9 +122,10 @@ def _select(
 
 REMOVAL_BATCH_SIZE = 2**17
 """
-More members are removed in parts, because freeing their copies at once would stall a server.
+The most members that are removed at once. Freeing the copies of more would stall a server.
 
-Versions with allowances must not do that, since it leaves other pages than they have logged.
+State machine versions with legacy cost limits must not remove in batches: the resulting B+ tree
+would differ from the tree that they built when the command was first applied.
 """
 _CONVERTERS = {"start": str, "stop": str, "offset": parse_int, "count": parse_int}
 _LIMIT = "[LIMIT offset count]"
@@ -137,9 +147,8 @@ def _range(
         raise CommandFailedError(
             "ERR syntax error, WITHSCORES not supported in combination with BYLEX"
         )
-    return members_reply(
-        _select(keyspace, key, start, stop, range_type, backwards, limit), with_scores
-    )
+    pairs = _select(keyspace, key, start, stop, range_type, backwards, limit)
+    return members_reply(pairs, with_scores)
 
 
 def _range_by(
@@ -156,9 +165,10 @@ for _usage, _by, _backwards in (
     ("ZRANGEBYLEX key min max", "BYLEX", None),
     ("ZREVRANGEBYLEX key max min", "BYLEX", "REV"),
 ):
-    reads(f"{_usage} {_LIMIT} [WITHSCORES]", converters=_CONVERTERS, shape_by_option=WITH_SCORES)(
-        partial(_range_by, _by, _backwards)
+    _declare = reads(
+        f"{_usage} {_LIMIT} [WITHSCORES]", converters=_CONVERTERS, shape_by_option=WITH_SCORES
     )
+    _declare(partial(_range_by, _by, _backwards))
 
 
 @writes(f"ZRANGESTORE destinationkey sourcekey {_RANGE}", converters=_CONVERTERS)
@@ -167,12 +177,14 @@ def _store(keyspace: Keyspace, destination: str, *arguments: Any) -> Result:
 
 
 def _count(range_type: str, keyspace: Keyspace, key: str, low: str, high: str) -> Result:
-    return len(_open_rank_range(range_type, keyspace, key, low, high)[1])
+    _, ranks = _open_rank_range(range_type, keyspace, key, low, high)
+    return len(ranks)
 
 
 def _remove(range_type: str | None, keyspace: Keyspace, key: str, low: str, high: str) -> Result:
     members, ranks = _open_rank_range(range_type, keyspace, key, low, high)
     if len(members) - len(ranks) < len(members) // REBUILD_DIVISOR:
+        # Clearing takes constant time, so rebuilding is quicker if few members remain.
         survivors = members.range(0, ranks.start) + members.range(ranks.stop, len(members))
         members.clear()
         members.update(survivors)

@@ -1,4 +1,9 @@
-"""Redis's commands on sorted sets. Those on ranges are in ``sorted_set_ranges.py``."""
+"""
+The replicated state machine's implementation of Redis's commands on sorted sets.
+
+The commands on ranges are in ``sorted_set_ranges.py``. ``DRAW draw`` in a command's syntax is a
+random seed. The receiving server appends it, so that all servers pick the same members.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
@@ -39,11 +44,12 @@ ScoredMember: TypeAlias = tuple[str, float]
 """A member and its score."""
 
 SORT_COST = 2000
-"""The work, in estimated nanoseconds, of sorting one member of a reply."""
+"""The cost, in estimated nanoseconds, of sorting one member of a reply."""
 WITH_SCORES = {"WITHSCORES": SCORED_PAIRS}
 
 COMMANDS = DeclarationTable()
-reads, writes = COMMANDS.reads, COMMANDS.writes
+reads = COMMANDS.reads
+writes = COMMANDS.writes
 
 
 def members_reply(
@@ -77,7 +83,7 @@ class AddConditions(NamedTuple):
     only_less: str | None = None
 
     def check(self) -> None:
-        """Raise FailedError if the options contradict each other."""
+        """Raise CommandFailedError if the options contradict each other."""
         if self.only_new and self.only_existing:
             raise CommandFailedError("ERR XX and NX options at the same time are not compatible")
         if sum(map(bool, (self.only_new, self.only_greater, self.only_less))) > 1:
@@ -86,7 +92,7 @@ class AddConditions(NamedTuple):
             )
 
     def allow(self, old: float | None, new: float) -> bool:
-        """Tell whether a member with the *old* score, if any, may get the *new* one."""
+        """Return whether a member with the *old* score, if any, may get the *new* one."""
         if old is None:
             return not self.only_existing
         return not (
@@ -95,6 +101,7 @@ class AddConditions(NamedTuple):
 
 
 def _add_batch(keyspace: Keyspace, key: str, batch: list[Sequence[Any]]) -> list[int] | None:
+    # ZADD's parsed arguments are its six options, and then alternating scores and members.
     if any(any(arguments[:6]) for arguments in batch):
         return None  # With options, each command depends on the scores that the others have set.
     pairs_per_command = (zip(arguments[7::2], arguments[6::2], strict=True) for arguments in batch)
@@ -131,7 +138,8 @@ def add_conditionally(
 
     Return how many members were added, and how many were added or changed.
     """
-    scores, changed = dict[str, float](), 0
+    scores: dict[str, float] = {}
+    changed = 0
     for score, member in pairs:
         old = scores[member] if member in scores else members.score(member)
         if score != old and conditions.allow(old, score):
@@ -185,8 +193,11 @@ def _rank(side: str, keyspace: Keyspace, key: str, member: str, with_score: str 
     rank = members.rank(member)
     if rank is None:
         return None
-    rank = rank if side == "MIN" else len(members) - 1 - rank
-    return (rank, _score(keyspace, key, member)) if with_score else rank
+    if side != "MIN":
+        rank = len(members) - 1 - rank
+    if with_score:
+        return rank, _score(keyspace, key, member)
+    return rank
 
 
 for _name, _side in {"ZRANK": "MIN", "ZREVRANK": "MAX"}.items():
@@ -261,9 +272,8 @@ def _random_members(keyspace: Keyspace, *arguments: Any) -> Result:
 
 @reads(f"ZSCAN {SCAN_USAGE}", converters=SCAN_CONVERTERS)
 def _scan(keyspace: Keyspace, key: str, *arguments: Any) -> Result:
-    return scan_reply(
-        keyspace, SortedSet(keyspace, key), lambda pair: members_reply([pair]), *arguments
-    )
+    members = SortedSet(keyspace, key)
+    return scan_reply(keyspace, members, lambda pair: members_reply([pair]), *arguments)
 
 
 # ------------------------------------------------------------------------------ several sorted sets
@@ -277,10 +287,13 @@ class _Operand:
     """
 
     def __init__(self, keyspace: Keyspace, key: str, weight: float) -> None:
-        self.members = (
-            Set(keyspace, key) if keyspace.type_name(key) == "set" else SortedSet(keyspace, key)
-        )
-        self.keyspace, self.weight = keyspace, weight
+        self.members: Set | SortedSet
+        if keyspace.type_name(key) == "set":
+            self.members = Set(keyspace, key)
+        else:
+            self.members = SortedSet(keyspace, key)
+        self.keyspace = keyspace
+        self.weight = weight
 
     def __len__(self) -> int:
         return len(self.members)
@@ -288,10 +301,8 @@ class _Operand:
     def __iter__(self) -> Iterator[ScoredMember]:
         if isinstance(self.members, Set):
             return ((member, self.weight) for member in iter_items(self.members))
-        return (
-            (member, _nan_to_zero(self.weight * score))
-            for member, score in iter_items(self.members)
-        )
+        pairs = iter_items(self.members)
+        return ((member, _nan_to_zero(self.weight * score)) for member, score in pairs)
 
     def score(self, member: str) -> float | None:
         if isinstance(self.members, Set):
@@ -354,24 +365,22 @@ def _combine_sets(
     aggregate: str | None = None,
 ) -> Iterable[ScoredMember]:
     weighted = zip(key_names, weights or [1.0] * len(key_names), strict=True)
-    return combine(
-        [_Operand(keyspace, *key_and_weight) for key_and_weight in weighted],
-        _AGGREGATES[aggregate or "SUM"],
-    )
+    operands = [_Operand(keyspace, key, weight) for key, weight in weighted]
+    return combine(operands, _AGGREGATES[aggregate or "SUM"])
 
 
 def _combined_reply(combine: _Combine, keyspace: Keyspace, *arguments: Any) -> Result:
     pairs = collect_items(keyspace, _combine_sets(combine, keyspace, *arguments[:-1]))
     order = keyspace.as_latin1([member for member, _ in pairs])
     keyspace.add_command_cost(SORT_COST * len(pairs))
-    ranked = sorted_in_chunks([*zip([score for _, score in pairs], order, pairs, strict=True)])
-    return members_reply([pair for _, _, pair in ranked], arguments[-1])
+    scores = [score for _, score in pairs]
+    ranked = sorted_in_chunks([*zip(scores, order, pairs, strict=True)])
+    return members_reply([pair for _, _, pair in ranked], with_scores=arguments[-1])
 
 
 def _store(combine: _Combine, keyspace: Keyspace, destination: str, *arguments: Any) -> Result:
-    return replace(
-        keyspace, destination, collect_items(keyspace, _combine_sets(combine, keyspace, *arguments))
-    )
+    pairs = collect_items(keyspace, _combine_sets(combine, keyspace, *arguments))
+    return replace(keyspace, destination, pairs)
 
 
 def _converters_for(name: str) -> dict[str, Callable[[str], Any]]:
@@ -391,9 +400,10 @@ for _name, _combine, _usage in (
         converters=_converters_for(_name),
         shape_by_option=WITH_SCORES,
     )(partial(_combined_reply, _combine))
-    writes(f"{_name}STORE destinationkey {_usage}", converters=_converters_for(f"{_name}STORE"))(
-        partial(_store, _combine)
+    _declare = writes(
+        f"{_name}STORE destinationkey {_usage}", converters=_converters_for(f"{_name}STORE")
     )
+    _declare(partial(_store, _combine))
 
 
 @reads("ZINTERCARD numkeys key [key ...] [LIMIT limit]", converters=_converters_for("ZINTERCARD"))

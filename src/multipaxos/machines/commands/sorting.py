@@ -1,9 +1,9 @@
 """
-SORT and SORT_RO.
+The replicated state machine's implementation of Redis's SORT and SORT_RO.
 
-A *template* is the pattern of a BY or GET option, such as ``weight:*`` or ``job:*->name``. With an
-element in place of its star, it names a key or a field of a hash. So SORT reads keys that are not
-among its arguments. Texts are compared by their bytes, whatever the locale.
+BY and GET take a pattern (``template`` in the syntax), such as ``weight:*`` or ``job:*->name``.
+With an element in place of its star, it names a key or a field of a hash. So SORT reads keys that
+are not among its arguments. Strings are compared by their bytes, whatever the locale.
 """
 
 from functools import partial
@@ -23,9 +23,9 @@ from multipaxos.machines.state_machine import Result
 from multipaxos.machines.texts import bytes_of, text_of
 
 LOOKUP_COST = 3000
-"""The work, in estimated nanoseconds, of one lookup for the BY or GET option of SORT."""
+"""The cost, in estimated nanoseconds, of one lookup for the BY or GET option of SORT."""
 SORT_COST = 3000
-"""The work, in estimated nanoseconds, of sorting one element."""
+"""The cost, in estimated nanoseconds, of sorting one element."""
 INVALID_SCORE = "ERR One or more scores can't be converted into double"
 
 COMMANDS = DeclarationTable()
@@ -71,11 +71,13 @@ _SORT_DECLARATION = {
 @COMMANDS.writes(f"SORT key {_OPTIONS} [STORE destinationkey]", **_SORT_DECLARATION)
 def _sort(keyspace: Keyspace, key: str, *clauses: Clause) -> Result:
     options = {keyword: arguments for keyword, *arguments in clauses}
-    is_descending = [clause for clause in clauses if clause[0] in ("ASC", "DESC")][-1:] == [
-        ("DESC",)
-    ]
+    directions = [clause for clause in clauses if clause[0] in ("ASC", "DESC")]
+    is_descending = directions[-1:] == [("DESC",)]
     offset, count = options.get("LIMIT", (0, -1))
-    limit = slice(max(0, offset), None if count < 0 else max(0, offset) + count)
+    begin = max(0, offset)
+    end = None if count < 0 else begin + count
+    limit = slice(begin, end)
+    # As in Redis, a BY pattern without a star turns sorting off.
     if all(clause[1].star for clause in clauses if clause[0] == "BY"):
         sort_key = partial(
             _sort_key,
@@ -103,24 +105,25 @@ def _sort(keyspace: Keyspace, key: str, *clauses: Clause) -> Result:
 
 def _intset_members(keyspace: Keyspace, key: str) -> list[str] | None:
     """If *key* holds a small set of integers, return them in ascending order; otherwise None."""
-    members = (
-        compact_items(keyspace, Set(keyspace, key))
-        if keyspace.type_name(key) == Set.type_name
-        else None
-    )
+    if keyspace.type_name(key) != Set.type_name:
+        return None
+    members = compact_items(keyspace, Set(keyspace, key))
     return members and sort_if_intset(keyspace, members)
 
 
 def _read_elements(
     keyspace: Keyspace, key: str, limit: slice, *, is_descending: bool = False
 ) -> list[str]:
-    """Return a *limit* of the collection at *key*, in its own order or the reverse."""
-    step, type_name = -1 if is_descending else 1, keyspace.type_name(key)
+    """Return the slice *limit* of the collection at *key*, in its own order or the reverse."""
+    step = -1 if is_descending else 1
+    type_name = keyspace.type_name(key)
     if type_name == Set.type_name:
         return Set(keyspace, key).all()[::step][limit]
-    collection = (
-        SortedSet(keyspace, key) if type_name == SortedSet.type_name else List(keyspace, key)
-    )
+    collection: SortedSet | List
+    if type_name == SortedSet.type_name:
+        collection = SortedSet(keyspace, key)
+    else:
+        collection = List(keyspace, key)
     indices = range(len(collection))[::step][limit][::step]
     items = collection.range(indices.start, indices.stop) if indices else []
     return [item if isinstance(item, str) else item[0] for item in items][::step]
@@ -134,16 +137,13 @@ def _sort_key(
     weight = _look_up(keyspace, pattern, element)
     if is_alphabetic:
         return weight is not None, _to_bytes(keyspace, weight or ""), _to_bytes(keyspace, element)
-    return (
-        parse_double(weight.lstrip(" "), INVALID_SCORE) if weight else 0,
-        b"",
-        _to_bytes(keyspace, element),
-    )
+    score = parse_double(weight.lstrip(" "), INVALID_SCORE) if weight else 0
+    return score, b"", _to_bytes(keyspace, element)
 
 
 def _look_up(keyspace: Keyspace, pattern: KeyPattern, element: str) -> str | None:
     """
-    Look up a value for the BY or GET pattern *pattern*, with *element* in place of its star.
+    Look up a value for the BY or GET *pattern*, with *element* in place of its star.
 
     Return None if there is no such value. For the pattern ``#``, return *element* itself.
     """
@@ -153,7 +153,8 @@ def _look_up(keyspace: Keyspace, pattern: KeyPattern, element: str) -> str | Non
         # Cut a very long name to save time. The result is the same, because the cut name is still
         # too long to be a key.
         name = name[: 4 * KEY_CHARACTERS_MAX + 1]
-        keyspace.add_command_cost(LOOKUP_COST + len(name) * (1 if name.isascii() else ESCAPE_COST))
+        byte_cost = 1 if name.isascii() else ESCAPE_COST
+        keyspace.add_command_cost(LOOKUP_COST + len(name) * byte_cost)
         key = text_of(name)
         if not pattern.field:
             value = keyspace.get_if_string(key)

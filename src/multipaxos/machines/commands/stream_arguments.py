@@ -30,7 +30,8 @@ _EXTREME_IDS = {"-": 0, "+": ID_MAX}
 def parse_id(argument: str, sequence: int = 0) -> int:
     """Parse an id. If it has only milliseconds, it gets this *sequence* number."""
     if match := _ID.fullmatch(argument):
-        milliseconds, sequence = int(match[1]), int(match[2] or sequence)
+        milliseconds = int(match[1])
+        sequence = int(match[2] or sequence)
         if milliseconds < IDS_PER_MILLISECOND and sequence < IDS_PER_MILLISECOND:
             return milliseconds * IDS_PER_MILLISECOND + sequence
     raise CommandFailedError(INVALID_ID)
@@ -64,12 +65,11 @@ def _parse_start(argument: str) -> int:
 
 
 def _parse_end(argument: str) -> int:
-    last = IDS_PER_MILLISECOND - 1
-    end = (
-        parse_id(argument[1:], last) - 1
-        if argument.startswith("(")
-        else parse_range_id(argument, last)
-    )
+    sequence_max = IDS_PER_MILLISECOND - 1
+    if argument.startswith("("):
+        end = parse_id(argument[1:], sequence_max) - 1
+    else:
+        end = parse_range_id(argument, sequence_max)
     if end < 0:
         raise CommandFailedError("ERR invalid end ID for the interval")
     return end
@@ -80,22 +80,22 @@ def _parse_timeout(argument: str) -> int:
     if milliseconds is None:
         raise CommandFailedError("ERR timeout is not an integer or out of range")
     if not 0 <= milliseconds <= TTL_MICROSECONDS_MAX:
-        raise CommandFailedError(
-            f"ERR timeout is {'negative' if milliseconds < 0 else 'out of range'}"
-        )
+        problem = "negative" if milliseconds < 0 else "out of range"
+        raise CommandFailedError(f"ERR timeout is {problem}")
     return milliseconds
 
 
 def _unbalanced_error(name: str) -> str:
+    special_id = LAST_ID if name == "XREAD" else UNDELIVERED_ID
     return (
         f"ERR Unbalanced '{name.lower()}' list of streams: for each stream key an ID or "
-        f"'{LAST_ID if name == 'XREAD' else UNDELIVERED_ID}' must be specified."
+        f"'{special_id}' must be specified."
     )
 
 
 STREAM_CONVERTERS: Mapping[str, Converter] = {
     **dict.fromkeys(("id", "last-id", "deleted-id"), parse_id),
-    **dict.fromkeys(("count", "min-idle"), lambda word: max(0, parse_int(word))),
+    **dict.fromkeys(("count", "min-idle"), lambda argument: max(0, parse_int(argument))),
     **dict.fromkeys(("group", "consumer"), length_limited("name", KEY_CHARACTERS_MAX)),
     "start": _parse_start,
     "end": _parse_end,

@@ -1,4 +1,8 @@
-"""Redis's commands that change the consumer groups of streams."""
+"""
+The replicated state machine's commands that change the consumer groups of Redis streams.
+
+``NOW now`` in a command's syntax is the Unix time in milliseconds, which the receiving server adds.
+"""
 
 from collections.abc import Iterable
 from functools import partial
@@ -46,7 +50,7 @@ A longer idle time would have begun before 1970, so XCLAIM replaces it with 0.
 
 def require_group(keyspace: Keyspace, key: str, name: str, error_suffix: str = "") -> ConsumerGroup:
     """
-    Return the group *name* of the stream at *key*, or raise FailedError if there is none.
+    Return the group *name* of the stream at *key*, or raise CommandFailedError if there is none.
 
     *error_suffix* is appended to the error's text.
     """
@@ -60,7 +64,8 @@ def require_group(keyspace: Keyspace, key: str, name: str, error_suffix: str = "
 
 def no_group_error(parsed: ParsedArguments) -> CommandFailedError:
     """Return the NOGROUP error for the key and the group in *parsed*, the parsed arguments."""
-    group, key = _quote(parsed["group"]), _quote(parsed["key"])
+    group = _quote(parsed["group"])
+    key = _quote(parsed["key"])
     return CommandFailedError(f"NOGROUP No such consumer group {group} for key name {key}")
 
 
@@ -86,8 +91,8 @@ _SUBCOMMANDS = (
     parser_class=GrammarParser,
     converters={
         **STREAM_CONVERTERS,
-        "id": lambda word: None if word == LAST_ID else parse_id(word),
-        "last-id": lambda word: None if word == LAST_ID else parse_range_id(word),
+        "id": lambda argument: None if argument == LAST_ID else parse_id(argument),
+        "last-id": lambda argument: None if argument == LAST_ID else parse_range_id(argument),
         "read": int_at_least(-1, "ERR value for ENTRIESREAD must be positive or -1", parse_int),
     },
 )
@@ -108,7 +113,8 @@ def _xgroup(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
         return _set_position(group, parsed["last-id"], parsed)
     if "DELCONSUMER" in parsed:
         return group.remove_consumer(parsed["consumer"])
-    if is_new := group.consumer(parsed["consumer"]) is None:
+    is_new = group.consumer(parsed["consumer"]) is None
+    if is_new:
         group.touch_consumer(parsed["consumer"])
     return int(is_new)
 
@@ -127,10 +133,11 @@ def _existing_stream(keyspace: Keyspace, parsed: ParsedArguments) -> Stream:
 
 def _set_position(group: ConsumerGroup, last_id: int | None, parsed: ParsedArguments) -> Result:
     entries_read = parsed.get("read", -1)
-    group.set_position(
-        group.stream.last_id if last_id is None else last_id,
-        None if entries_read < 0 else entries_read,
-    )
+    if entries_read < 0:
+        entries_read = None
+    if last_id is None:
+        last_id = group.stream.last_id
+    group.set_position(last_id, entries_read)
     return True
 
 
@@ -142,7 +149,7 @@ def _set_position(group: ConsumerGroup, last_id: int | None, parsed: ParsedArgum
     "STREAMS key [key ...] id [id ...]",
     converters={
         **STREAM_CONVERTERS,
-        "id": lambda word: ID_MAX if word == UNDELIVERED_ID else parse_id(word),
+        "id": lambda argument: ID_MAX if argument == UNDELIVERED_ID else parse_id(argument),
     },
     reply_shape=named_rows(array(array(PLAIN, ARRAY))),
 )
@@ -163,13 +170,12 @@ def _read(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
 
 
 def _deliver_new(group: ConsumerGroup, parsed: ParsedArguments) -> Result:
-    consumer, entries = parsed["consumer"], entries_after(group.stream, group.last_id, parsed)
+    consumer = parsed["consumer"]
+    entries = entries_after(group.stream, group.last_id, parsed)
     ids = [entry_id for entry_id, _ in entries]
-    pending = (
-        []
-        if "NOACK" in parsed
-        else [PendingEntry(entry_id, consumer, group.now_ms, 1) for entry_id in ids]
-    )
+    pending: list[PendingEntry] = []
+    if "NOACK" not in parsed:
+        pending = [PendingEntry(entry_id, consumer, group.now_ms, 1) for entry_id in ids]
     if ids:
         group.advance(ids)
     group.put_pending(pending)
@@ -215,15 +221,17 @@ def _claim(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
         group.set_position(parsed["last-id"], group.entries_read)
     delivered_at_ms = group.now_ms - _requested_idle_ms(parsed)
     claimed: dict[int, PendingEntry] = {}
-    ids, deleted = [], []
+    ids = []
+    deleted = []
     for entry_id in parsed["id"]:
         pending = claimed.get(entry_id) or group.find_pending(entry_id)
         if entry_id not in group.stream:
             deleted.append(entry_id)
-        elif is_idle(keyspace, pending, parsed) if pending else "FORCE" in parsed:
-            claimed[entry_id] = _reassign(
-                pending or PendingEntry(entry_id, "", 0, 1), parsed, delivered_at_ms
-            )
+            continue
+        can_claim = is_idle(keyspace, pending, parsed) if pending else "FORCE" in parsed
+        if can_claim:
+            entry = pending or PendingEntry(entry_id, "", delivered_at_ms=0, delivery_count=1)
+            claimed[entry_id] = _reassign(entry, parsed, delivered_at_ms)
             ids.append(entry_id)
     return _finish_claim(group, [claimed[claimed_id] for claimed_id in ids], deleted, parsed)
 
@@ -251,10 +259,8 @@ def _parse_claim_count(argument: str) -> int:
     converters={**STREAM_CONVERTERS, "count": _parse_claim_count},
 )
 def _autoclaim(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
-    group, count = (
-        require_group(keyspace, parsed["key"], parsed["group"]),
-        parsed.get("count", AUTOCLAIM_COUNT_DEFAULT),
-    )
+    group = require_group(keyspace, parsed["key"], parsed["group"])
+    count = parsed.get("count", AUTOCLAIM_COUNT_DEFAULT)
     claimed: list[PendingEntry] = []
     deleted: list[int] = []
     cursor = 0
@@ -266,19 +272,16 @@ def _autoclaim(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
             deleted.append(pending.id)
         elif is_idle(keyspace, pending, parsed):
             claimed.append(_reassign(pending, parsed, group.now_ms))
-    return (
-        format_id(cursor),
-        _finish_claim(group, claimed, deleted, parsed),
-        (*map(format_id, deleted),),
-    )
+    entries = _finish_claim(group, claimed, deleted, parsed)
+    return format_id(cursor), entries, tuple(map(format_id, deleted))
 
 
 def is_idle(keyspace: Keyspace, pending: PendingEntry, parsed: ParsedArguments) -> bool:
-    """Tell whether the pending entry *pending* has been idle for at least the command's min-idle."""
+    """Return whether the entry *pending* has been idle for at least the command's min-idle."""
     min_idle_ms = parsed.get("min-idle")
-    return not min_idle_ms or keyspace.has_reached(
-        (pending.delivered_at_ms + min_idle_ms) * MILLISECOND
-    )
+    if not min_idle_ms:
+        return True
+    return keyspace.has_reached((pending.delivered_at_ms + min_idle_ms) * MILLISECOND)
 
 
 def _reassign(pending: PendingEntry, parsed: ParsedArguments, delivered_at_ms: int) -> PendingEntry:

@@ -1,4 +1,8 @@
-"""Redis's commands that report on streams and their groups: XPENDING and XINFO."""
+"""
+The replicated state machine's commands that report on Redis streams: XPENDING and XINFO.
+
+``NOW now`` in a command's syntax is the Unix time in milliseconds, which the receiving server adds.
+"""
 
 from collections.abc import Mapping
 from functools import partial
@@ -39,7 +43,7 @@ FULL_COUNT_DEFAULT = 10
 NEVER = -1
 _SUMMARY_ARGUMENTS_MAX = 3
 """
-The maximum length, in words, of an XPENDING or XINFO command that asks only for a summary.
+The most arguments, counting the name, of an XPENDING or XINFO that requests only a summary.
 
 A summary contains no idle times.
 """
@@ -47,17 +51,16 @@ A summary contains no idle times.
 
 def reports_idle_times(read: Command) -> bool:
     """
-    Tell whether *read* (a command or a batch) may report idle times of stream entries or consumers.
+    Return whether *read* (a command or pipeline) may report idle times of entries or consumers.
 
     Such a read must go through the replicated log, so that the time of the read is recorded for all
-    servers. Without that record, a newly elected leader might report a shorter idle time after a
+    servers. Without that record, a newly elected master might report a shorter idle time after a
     failover.
     """
-    may_report = (
-        not COMMANDS.keys().isdisjoint(possible_command_names(read))
-        if read[0] == READ_PIPELINE
-        else read[0] in COMMANDS
-    )
+    if read[0] == READ_PIPELINE:
+        may_report = not COMMANDS.keys().isdisjoint(possible_command_names(read))
+    else:
+        may_report = read[0] in COMMANDS
     return may_report and any(
         command[0] in COMMANDS and len(split_database(command)[0]) > _SUMMARY_ARGUMENTS_MAX
         for command in commands_of(read)
@@ -65,7 +68,8 @@ def reports_idle_times(read: Command) -> bool:
 
 
 def _elapsed_ms(keyspace: Keyspace, milliseconds: int) -> int:
-    return max(0, -(keyspace.time_until((milliseconds * MILLISECOND,)) or 0) // MILLISECOND)
+    microseconds_until = keyspace.time_until((milliseconds * MILLISECOND,)) or 0
+    return max(0, -microseconds_until // MILLISECOND)
 
 
 @_declare_report(
@@ -79,21 +83,17 @@ def _pending(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
     if "count" not in parsed:
         return _summary(group)
     pending = group.pending(parsed.get("consumer"), parsed["start"], parsed["end"])
-    return tuple(
-        (
-            format_id(entry.id),
-            entry.consumer,
-            _elapsed_ms(keyspace, entry.delivered_at_ms),
-            entry.delivery_count,
-        )
-        for entry in islice(
-            (entry for entry in pending if is_idle(keyspace, entry, parsed)), parsed["count"]
-        )
-    )
+    idle_entries = (entry for entry in pending if is_idle(keyspace, entry, parsed))
+    rows = []
+    for entry in islice(idle_entries, parsed["count"]):
+        idle_ms = _elapsed_ms(keyspace, entry.delivered_at_ms)
+        rows.append((format_id(entry.id), entry.consumer, idle_ms, entry.delivery_count))
+    return tuple(rows)
 
 
 def _summary(group: ConsumerGroup) -> Result:
-    if not (total := group.count_pending()):
+    total = group.count_pending()
+    if not total:
         return 0, None, None, None
     counts = [(consumer.name, group.count_pending(consumer.name)) for consumer in group.consumers()]
     holders = tuple([(name, str(count)) for name, count in counts if count])
@@ -146,15 +146,12 @@ def _info(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
         group = ConsumerGroup(keyspace, stream, parsed["group"])
         if not group.exists:
             raise no_group_error(parsed)
-        return tuple(
-            [_describe_consumer(keyspace, group, consumer) for consumer in group.consumers()]
-        )
+        consumers = group.consumers()
+        return tuple([_describe_consumer(keyspace, group, consumer) for consumer in consumers])
     if "FULL" in parsed:
         return _counters(stream) + _FullReport(keyspace, parsed).describe_stream(stream)
-    first_and_last = format_entries(
-        stream.range(0, 1) + stream.range(max(0, len(stream) - 1), len(stream))
-    )
-    first, last = first_and_last or (None, None)
+    first_and_last = stream.range(0, 1) + stream.range(max(0, len(stream) - 1), len(stream))
+    first, last = format_entries(first_and_last) or (None, None)
     rest = {
         "groups": len(ConsumerGroups(keyspace, stream)),
         "first-entry": first,
@@ -168,7 +165,7 @@ def _flatten(fields: Mapping[str, Result]) -> tuple[Result, ...]:
 
 
 def _counters(stream: Stream) -> tuple[Result, ...]:
-    # We have no radix tree, but clients expect its sizes, so they get plausible ones.
+    # We have no radix tree, but clients expect its sizes, so report plausible numbers.
     nodes = len(range(0, len(stream), TRIM_BATCH_ENTRIES_MAX))
     return _flatten(
         {
@@ -194,16 +191,14 @@ def _describe_group(group: ConsumerGroup) -> Result:
 
 
 def _describe_consumer(keyspace: Keyspace, group: ConsumerGroup, consumer: Consumer) -> Result:
-    return _flatten(
-        {
-            "name": consumer.name,
-            "pending": group.count_pending(consumer.name),
-            "idle": _elapsed_ms(keyspace, consumer.seen_at_ms),
-            "inactive": NEVER
-            if consumer.active_at_ms is None
-            else _elapsed_ms(keyspace, consumer.active_at_ms),
-        }
-    )
+    fields: dict[str, Result] = {
+        "name": consumer.name,
+        "pending": group.count_pending(consumer.name),
+        "idle": _elapsed_ms(keyspace, consumer.seen_at_ms),
+    }
+    active_at_ms = consumer.active_at_ms
+    fields["inactive"] = NEVER if active_at_ms is None else _elapsed_ms(keyspace, active_at_ms)
+    return _flatten(fields)
 
 
 class _FullReport:
@@ -215,10 +210,8 @@ class _FullReport:
 
     def __init__(self, keyspace: Keyspace, parsed: ParsedArguments) -> None:
         count = parsed.get("count", -1)
-        self._keyspace, self._count = (
-            keyspace,
-            FULL_COUNT_DEFAULT if count < 0 else count or INTEGER_MAX,
-        )
+        self._keyspace = keyspace
+        self._count = FULL_COUNT_DEFAULT if count < 0 else count or INTEGER_MAX
         self._now: int = parsed["now"]
 
     def describe_stream(self, stream: Stream) -> tuple[Result, ...]:
@@ -237,25 +230,18 @@ class _FullReport:
             "seen-time": self._to_unix_ms(consumer.seen_at_ms),
             "active-time": self._to_unix_ms(consumer.active_at_ms),
         }
-        return _flatten(
-            {"name": consumer.name, **times, **self._describe_pending(group, consumer.name)}
-        )
+        pending = self._describe_pending(group, consumer.name)
+        return _flatten({"name": consumer.name, **times, **pending})
 
     def _describe_pending(self, group: ConsumerGroup, consumer: str | None) -> dict[str, Result]:
         rows = []
         for entry in islice(group.pending(consumer), self._count):
             holder = (entry.consumer,) if consumer is None else ()
-            rows.append(
-                (
-                    format_id(entry.id),
-                    *holder,
-                    self._to_unix_ms(entry.delivered_at_ms),
-                    entry.delivery_count,
-                )
-            )
+            delivered_at_ms = self._to_unix_ms(entry.delivered_at_ms)
+            rows.append((format_id(entry.id), *holder, delivered_at_ms, entry.delivery_count))
         return {"pel-count": group.count_pending(consumer), "pending": tuple(rows)}
 
     def _to_unix_ms(self, milliseconds: int | None) -> int:
-        return (
-            NEVER if milliseconds is None else self._now - _elapsed_ms(self._keyspace, milliseconds)
-        )
+        if milliseconds is None:
+            return NEVER
+        return self._now - _elapsed_ms(self._keyspace, milliseconds)

@@ -1,4 +1,8 @@
-"""Redis's commands on the entries of streams."""
+"""
+The replicated state machine's commands on the entries of Redis streams.
+
+``NOW now`` in a command's syntax is the Unix time in milliseconds, which the receiving server adds.
+"""
 
 from functools import partial
 from sys import maxsize
@@ -59,9 +63,8 @@ _TRIM_CONVERTERS = {
 
 def _check_trim(parsed: ParsedArguments) -> None:
     if "threshold" in parsed:
-        parsed["threshold"] = (_parse_maxlen if "MAXLEN" in parsed else parse_id)(
-            parsed["threshold"]
-        )
+        parse_threshold = _parse_maxlen if "MAXLEN" in parsed else parse_id
+        parsed["threshold"] = parse_threshold(parsed["threshold"])
     if "LIMIT" in parsed and "~" not in parsed:
         raise CommandFailedError(
             f"{SYNTAX_ERROR}, LIMIT cannot be used without the special ~ option"
@@ -79,9 +82,9 @@ def _trim_stream(stream: Stream, parsed: ParsedArguments) -> int:
         default_limit = min(TRIM_BATCHES_MAX * batch_size, 1 + TRIMMED_BYTES_MAX // size)
         count = min(count, parsed.get("limit", default_limit) or count)
         if count < len(stream):
-            # Remove only whole batches of *step* entries. The batches are counted from the first
-            # entry that was ever added to the stream.
-            count = max(0, count - (stream.entries_added - len(stream) + count) % batch_size)
+            # Remove only whole batches, counted from the first entry that was ever added.
+            removed_before = stream.entries_added - len(stream)
+            count = max(0, count - (removed_before + count) % batch_size)
     stream.trim(count)
     return count
 
@@ -97,7 +100,8 @@ def _parse_new_id(argument: str) -> tuple[int, int] | None:
     if argument.endswith("-*"):
         lowest = parse_id(f"{argument[:-1]}0")
         return lowest, lowest + IDS_PER_MILLISECOND - 1
-    if not (explicit_id := parse_id(argument)):
+    explicit_id = parse_id(argument)
+    if not explicit_id:
         raise CommandFailedError("ERR The ID specified in XADD must be greater than 0-0")
     return explicit_id, explicit_id
 
@@ -158,7 +162,8 @@ def _delete(keyspace: Keyspace, key: str, *ids: int) -> Result:
     },
 )
 def _set_id(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
-    last_id, too_small = parsed["last-id"], "ERR The {} specified in XSETID is smaller than {}"
+    last_id = parsed["last-id"]
+    too_small = "ERR The {} specified in XSETID is smaller than {}"
     if last_id < parsed.get("deleted-id", 0):
         raise CommandFailedError(too_small.format("ID", "the provided max_deleted_entry_id"))
     stream = Stream(keyspace, parsed["key"])
@@ -168,7 +173,8 @@ def _set_id(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
         raise CommandFailedError(too_small.format("ID", "current max_deleted_entry_id"))
     if stream.count_below(last_id + 1) < len(stream):
         raise CommandFailedError(too_small.format("ID", "the target stream top item"))
-    stream.last_id, stream.entries_added = last_id, parsed.get("added", stream.entries_added)
+    stream.last_id = last_id
+    stream.entries_added = parsed.get("added", stream.entries_added)
     if stream.entries_added < len(stream):
         raise CommandFailedError(too_small.format("entries_added", "the target stream length"))
     stream.max_deleted_id = parsed.get("deleted-id") or stream.max_deleted_id
@@ -188,7 +194,8 @@ def _range(keyspace: Keyspace, parsed: ParsedArguments, *, is_reversed: bool = F
     stream = Stream(keyspace, parsed["key"])
     if parsed.get("count") == 0 and stream.exists:
         return None
-    begin, end = stream.count_below(parsed["start"]), stream.count_below(parsed["end"] + 1)
+    begin = stream.count_below(parsed["start"])
+    end = stream.count_below(parsed["end"] + 1)
     count = min(end - begin, parsed.get("count", end))
     if is_reversed:
         return format_entries(reversed(stream.range(end - count, end)))
@@ -202,7 +209,8 @@ _declare_range("XREVRANGE key end start [COUNT count]")(partial(_range, is_rever
 
 def read_count(parsed: ParsedArguments) -> int:
     """Return the maximum number of entries that XREAD or XREADGROUP reads from each stream."""
-    return parsed.get("count") or (BLOCKING_COUNT_DEFAULT if "BLOCK" in parsed else maxsize)
+    default = BLOCKING_COUNT_DEFAULT if "BLOCK" in parsed else maxsize
+    return parsed.get("count") or default
 
 
 def entries_after(stream: Stream, after_id: int, parsed: ParsedArguments) -> list[StreamEntry]:
@@ -216,7 +224,7 @@ def entries_after(stream: Stream, after_id: int, parsed: ParsedArguments) -> lis
     parser_class=GrammarParser,
     converters={
         **STREAM_CONVERTERS,
-        "id": lambda word: ID_MAX if word == LAST_ID else parse_id(word),
+        "id": lambda argument: ID_MAX if argument == LAST_ID else parse_id(argument),
     },
     reply_shape=named_rows(PLAIN),
 )
@@ -226,9 +234,8 @@ def _read(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
 
     BLOCK is handled elsewhere: the server waits and then runs the command again (:mod:`.waits`).
     """
-    keys_and_ids = zip(parsed["key"], parsed["id"], strict=True)
-    replies = [
-        (key, format_entries(entries_after(Stream(keyspace, key), after_id, parsed)))
-        for key, after_id in keys_and_ids
-    ]
-    return tuple([row for row in replies if row[1]]) or None
+    reply: list[Result] = []
+    for key, after_id in zip(parsed["key"], parsed["id"], strict=True):
+        if entries := entries_after(Stream(keyspace, key), after_id, parsed):
+            reply.append((key, format_entries(entries)))
+    return tuple(reply) or None

@@ -1,4 +1,9 @@
-"""Redis's commands on strings. `Its documentation <https://redis.io/commands>`_ has the details."""
+"""
+The replicated state machine's implementation of Redis's commands on strings and keys.
+
+`Redis's documentation <https://redis.io/commands>`_ has the details. ``bytes_max`` in a command's
+syntax is the limit on the size of values, which the receiving server appends.
+"""
 
 from decimal import Decimal
 from functools import partial
@@ -24,7 +29,8 @@ STRING_BYTES_MAX = 512 * 1024 * 1024
 EXPIRY_OPTIONS = "EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds"
 
 COMMANDS = DeclarationTable()
-reads, writes = COMMANDS.reads, COMMANDS.writes
+reads = COMMANDS.reads
+writes = COMMANDS.writes
 
 # ------------------------------------------------------------------------------------- whole values
 
@@ -43,12 +49,10 @@ def _set(
         return old if get else False
     if ttl is None:
         keyspace.put(key, value)
-    else:
-        keyspace.put(
-            key,
-            value,
-            keyspace.expiry_after(ttl) if type(ttl) is TimeToLive else keyspace.expiry(key),
-        )
+    elif type(ttl) is TimeToLive:
+        keyspace.put(key, value, keyspace.expiry_after(ttl))
+    else:  # KEEPTTL
+        keyspace.put(key, value, keyspace.expiry(key))
     return old if get else True
 
 
@@ -88,7 +92,8 @@ def _get(keyspace: Keyspace, key: str) -> Result:
 @reads("MGET key [key ...]", is_cheap=True)
 def _get_many(keyspace: Keyspace, *key_names: str) -> Result:
     values = tuple(map(keyspace.get_if_string, key_names))
-    return values if sum(map(len, filter(None, values))) <= REPLY_CHARACTERS_MAX else REPLY_TOO_LONG
+    characters = sum(map(len, filter(None, values)))
+    return values if characters <= REPLY_CHARACTERS_MAX else REPLY_TOO_LONG
 
 
 @writes("DEL key [key ...]", "UNLINK key [key ...]", is_cheap=True)
@@ -119,7 +124,7 @@ def _rename(keyspace: Keyspace, key: str, new_key: str) -> Result:
         raise CommandFailedError("ERR no such key")
     keyspace.move(key, new_key)
     if key == new_key:
-        keyspace.untouch()
+        keyspace.untouch()  # A write that changes nothing does not abort a WATCH.
     return True
 
 
@@ -153,7 +158,8 @@ def _move(keyspace: Keyspace, key: str, database: int) -> Result:
 @writes("INCR key", "INCRBY key increment", is_cheap=True)
 def _increment(keyspace: Keyspace, key: str, increment: int = 1) -> Result:
     value = keyspace.get(key)
-    total = numbers.sum_of_integers(0 if value is None else parse_int(value), increment)
+    number = 0 if value is None else parse_int(value)
+    total = numbers.sum_of_integers(number, increment)
     keyspace.put(key, str(total), keyspace.expiry(key))
     return total
 
@@ -177,9 +183,8 @@ def _subtract(keyspace: Keyspace, key: str, decrement: int = 1) -> Result:
 def _increment_float(keyspace: Keyspace, key: str, increment: Decimal) -> Result:
     value = keyspace.get(key)
     keyspace.add_cost(numbers.cost_to_add(value, increment))
-    total = numbers.sum_of_decimals(
-        numbers.parse_decimal("0" if value is None else value), increment
-    )
+    number = numbers.parse_decimal("0" if value is None else value)
+    total = numbers.sum_of_decimals(number, increment)
     keyspace.put(key, total, keyspace.expiry(key))
     return total
 
@@ -189,10 +194,8 @@ def _increment_float(keyspace: Keyspace, key: str, increment: Decimal) -> Result
 
 @writes("APPEND key value [bytes_max]")
 def _append(keyspace: Keyspace, key: str, value: str, bytes_max: str | None = None) -> Result:
-    size_max, suffix = (
-        None if bytes_max is None else parse_int(bytes_max),
-        keyspace.encoding.bytes_of(value),
-    )
+    size_max = None if bytes_max is None else parse_int(bytes_max)
+    suffix = keyspace.encoding.bytes_of(value)
     data = keyspace.read(key) + suffix
     keyspace.write(key, data, added=len(suffix), size_max=size_max)
     return len(data)
@@ -211,11 +214,11 @@ def _set_range(
         return keyspace.length(key)
     # This raises for a key of the wrong type, which Redis reports before any other error.
     keyspace.get(key)
-    if end > STRING_BYTES_MAX or (
-        bytes_max is not None and offset > (try_parse_int(bytes_max) or 0)
-    ):
+    starts_past_limit = bytes_max is not None and offset > (try_parse_int(bytes_max) or 0)
+    if end > STRING_BYTES_MAX or starts_past_limit:
         raise CommandFailedError("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
-    size_max, old = None if bytes_max is None else parse_int(bytes_max), keyspace.read(key)
+    size_max = None if bytes_max is None else parse_int(bytes_max)
+    old = keyspace.read(key)
     keyspace.add_cost(offset // 4)
     data = old[:offset].ljust(offset, b"\0") + new_bytes + old[end:]
     keyspace.write(key, data, added=end - min(offset, len(old)), size_max=size_max)
@@ -226,10 +229,11 @@ def _set_range(
 def _get_range(keyspace: Keyspace, key: str, start: int, end: int) -> Result:
     if keyspace.get(key) is None or end < start < 0:
         return ""
-    # A negative index counts from the end. One that reaches too far back becomes 0.
-    start, end = (
-        max(0, index + keyspace.length(key)) if index < 0 else index for index in (start, end)
-    )
+    # A negative index counts from the end. An index that reaches too far back becomes 0.
+    if start < 0:
+        start = max(0, start + keyspace.length(key))
+    if end < 0:
+        end = max(0, end + keyspace.length(key))
     return keyspace.value_from_bytes(keyspace.read(key, start, end + 1))
 
 
@@ -254,6 +258,6 @@ def _memory(keyspace: Keyspace, _: object, key: str, *_samples: object) -> Resul
     if not keyspace.exists(key):
         return None
     header = keyspace.header(key)
-    return keyspace.encoding.byte_length(key) + (
-        header.characters if header else keyspace.length(key)
-    )
+    key_bytes = keyspace.encoding.byte_length(key)
+    value_bytes = header.characters if header else keyspace.length(key)
+    return key_bytes + value_bytes

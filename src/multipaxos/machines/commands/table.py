@@ -49,5 +49,5 @@ _MODULES = (
     lock_scripts,
 )
 COMMANDS = DeclarationTable(
-    {name: one for module in _MODULES for name, one in module.COMMANDS.items()}
+    {name: declaration for module in _MODULES for name, declaration in module.COMMANDS.items()}
 )

@@ -47,7 +47,7 @@ class WakeCondition(NamedTuple):
     """For XREAD, a stream id: the client waits for entries with greater ids."""
 
     def satisfiable_clients(self, keyspace: Keyspace, key: str) -> int:
-        """Return the maximum number of clients with this Want that *key* could satisfy now."""
+        """Return the maximum number of clients with this condition that *key* could satisfy now."""
         header = keyspace.header(key)
         if header is None or header.type_name != self.type:
             # A missing key satisfies nobody, except that all readers of a consumer group can be
@@ -79,14 +79,14 @@ class BlockingWait(NamedTuple):
     """For XREADGROUP, the name of the consumer."""
 
     def wake_conditions(self) -> Iterable[tuple[str, WakeCondition]]:
-        """Return what the command waits for at each key, as distinct (key, Want) pairs."""
+        """Return what the command waits for at each key, as distinct (key, condition) pairs."""
         conditions = [WakeCondition(STREAM, after_id=entry_id) for entry_id in self.ids]
         conditions = conditions or [WakeCondition(self.type, self.group)] * len(self.keys)
         return dict.fromkeys(zip(self.keys, conditions, strict=True))
 
     def must_run(self, keyspace: Keyspace, key: str) -> bool:
         """
-        Tell whether the command must run even though *key* has nothing for it.
+        Return whether the command must run even though *key* has nothing for it.
 
         That is so if the command would fail with an error. For XREADGROUP, it is also so if the
         consumer must be created, or its ``seen-time`` is due for an update.
@@ -101,7 +101,8 @@ class BlockingWait(NamedTuple):
 
 
 def _parse_arguments(command: Command) -> Sequence[Any]:
-    return BLOCKING_COMMANDS[command[0]].syntax.parse(split_size_limit(command)[0])
+    command, _ = split_size_limit(command)
+    return BLOCKING_COMMANDS[command[0]].syntax.parse(command)
 
 
 def parse_wait(command: Command) -> BlockingWait | None:
@@ -113,17 +114,22 @@ def parse_wait(command: Command) -> BlockingWait | None:
     """
     command, database = split_database(command)
     wait = _parse_wait(command)
-    return wait and wait._replace(keys=tuple([qualify_key(database, key) for key in wait.keys]))
+    if wait is None:
+        return None
+    return wait._replace(keys=tuple([qualify_key(database, key) for key in wait.keys]))
 
 
 def _parse_wait(command: Command) -> BlockingWait | None:
-    name, arguments = command[0], _parse_arguments(command)
+    name = command[0]
+    arguments = _parse_arguments(command)
     if name not in _STREAM_READS:
-        keys = BLOCKING_COMMANDS[name].form.keys(split_size_limit(command)[0])[
-            : 1 if name in _MOVE_COMMANDS else None
-        ]
+        command, _ = split_size_limit(command)
+        keys = BLOCKING_COMMANDS[name].form.keys(command)
+        if name in _MOVE_COMMANDS:
+            keys = keys[:1]  # A move waits only for its source.
         seconds = next(argument for argument in arguments if isinstance(argument, float))
-        return BlockingWait("zset" if "Z" in name else "list", keys, seconds)
+        type_name = "zset" if "Z" in name else "list"
+        return BlockingWait(type_name, keys, seconds)
     (parsed,) = arguments
     if "BLOCK" not in parsed or ("GROUP" in parsed and min(parsed["id"]) < ID_MAX):
         return None
@@ -182,11 +188,17 @@ def push_back_command(command: Command, result: Any) -> Command | None:
     if result is None or isinstance(result, Failure) or command[0] not in _POPS:
         return None
     command, database = split_database(command)
-    name, arguments = command[0], _parse_arguments(command)
+    name = command[0]
+    arguments = _parse_arguments(command)
     key, *popped = result
     if "Z" in name:
         pairs = [popped] if name in SIDES else popped[0]
         scored = (argument for pair in pairs for argument in reversed(pair))
         return append_database(("ZADD", key, "NX", *scored), database)
-    side, elements = (SIDES[name], popped) if name in SIDES else (arguments[2], popped[0])
+    if name in SIDES:
+        side = SIDES[name]
+        elements = popped
+    else:  # BLMPOP
+        side = arguments[2]
+        elements = popped[0]
     return append_database((f"{side[0]}PUSH", key, *reversed(elements)), database)

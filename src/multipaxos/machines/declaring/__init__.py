@@ -1,1 +1,1 @@
-"""How a command is declared: its usage line, its function, and the shape of its reply."""
+"""How a Redis command is declared: its syntax, its function, and the RESP types of its reply."""

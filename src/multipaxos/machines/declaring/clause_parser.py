@@ -16,7 +16,7 @@ from multipaxos.machines.declaring.grammar_parser import (
 from multipaxos.machines.state_machine import Command, CommandFailedError, CommandForm
 
 Clause: TypeAlias = tuple[Any, ...]
-"""One option of a command as it was given: its name in capitals, then its converted arguments."""
+"""One option of a command as it was given: its name in upper case, then its converted arguments."""
 
 
 class ClauseParser(GrammarParser):
@@ -34,6 +34,7 @@ class ClauseParser(GrammarParser):
 
     @override
     def form(self, *, reads: bool, tells_time: bool) -> CommandForm:
+        """Return the command's arity and keys. *tells_time*: its result depends on the time."""
         return MovableKeysForm(
             usage=self.usage.line,
             reads=reads,
@@ -60,7 +61,7 @@ class ClauseParser(GrammarParser):
     @override
     def split(self, command: Command) -> ParsedArguments:
         """
-        Return a dictionary that maps each argument's name to its word in *command*.
+        Return a dictionary that maps each argument's name to its string in *command*.
 
         If an option is repeated, its last occurrence counts. In addition, the keyword of each
         option that is present maps to True, and ``key`` maps to a list of all the command's keys.
@@ -73,8 +74,8 @@ class ClauseParser(GrammarParser):
     def _split_clauses(self, command: Command) -> Iterator[tuple[str, list[tuple[str, str]]]]:
         if len(command) <= self._arguments_min:
             raise self._arity_error()
-        last: Any = self.usage.variants[0][-1]
-        options = last.by_keyword
+        option_group: Any = self.usage.variants[0][-1]
+        options = option_group.by_keyword
         remaining = iter(command[1 + len(self.required) :])
         for keyword in map(self.to_upper, remaining):
             names = options.get(keyword, ())[1:]

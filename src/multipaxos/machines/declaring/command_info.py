@@ -19,10 +19,10 @@ from multipaxos.machines.state_machine import CommandForm
 
 
 class CommandInfo(NamedTuple):
-    """A command's arity and key positions. Its name is at position 0, and -1 is its last word."""
+    """A command's arity and key positions. Position 0 is its name, and -1 its last argument."""
 
     arity: int
-    """The number of words, counting the name. As in Redis, -N means at least N words."""
+    """The number of arguments, counting the name. As in Redis, -N means at least N arguments."""
     first_key: int = 0
     last_key: int = 0
     key_step: int = 0
@@ -32,9 +32,9 @@ class CommandInfo(NamedTuple):
 
 def info_by_subcommand(usages: Iterable[str]) -> dict[str, CommandInfo]:
     """
-    Return the outline of each subcommand in *usages*, by the subcommand's name.
+    Return the arity and key positions of each subcommand in *usages*, by the subcommand's name.
 
-    The outline of the command itself is under the empty name.
+    The entry for the command itself is under the empty name.
 
     >>> info_by_subcommand(["MSET key value [key value ...]"])[""][:4]
     (-3, 1, -1, 2)
@@ -43,7 +43,8 @@ def info_by_subcommand(usages: Iterable[str]) -> dict[str, CommandInfo]:
     by_subcommand = {subcommand_of(elements): _info_from_syntax(elements) for elements in variants}
     if by_subcommand.keys() == {""}:
         return by_subcommand
-    return by_subcommand | {"": CommandInfo(-1 if "" in by_subcommand else -2)}
+    arity = -1 if "" in by_subcommand else -2
+    return by_subcommand | {"": CommandInfo(arity)}
 
 
 def info_from_form(form: CommandForm) -> CommandInfo:
@@ -56,9 +57,9 @@ def info_from_form(form: CommandForm) -> CommandInfo:
     arity = minimum if form.arguments_max == form.arguments_min else -minimum
     if form.first_key is None:
         return CommandInfo(arity)
-    return CommandInfo(
-        arity, form.first_key + 1, form.last_key + (form.last_key >= 0), form.key_step
-    )
+    # Redis counts the command's name as a position, and *form* does not.
+    last_key = form.last_key + 1 if form.last_key >= 0 else form.last_key
+    return CommandInfo(arity, form.first_key + 1, last_key, form.key_step)
 
 
 def _info_from_syntax(elements: SyntaxElements) -> CommandInfo:
@@ -69,26 +70,27 @@ def _info_from_syntax(elements: SyntaxElements) -> CommandInfo:
     rest: SyntaxElements = []
     for index, element in enumerate(elements, 1):
         if isinstance(element, Repetition) and element.names[0] == "key":
-            return CommandInfo(
-                arity, min([*key_positions, index]), -1 - len(elements[index:]), len(element.names)
-            )
+            first_key = min([*key_positions, index])
+            last_key = -1 - len(elements[index:])
+            return CommandInfo(arity, first_key, last_key, key_step=len(element.names))
         if element == "numkeys" or not isinstance(element, str):
             rest = elements[index - 1 :]
             break
         if element.endswith("key"):
             key_positions.append(index)
+    # "template" is the key pattern of SORT's BY and GET options.
     has_movable_keys = any(name.endswith(("key", "template")) for name in all_names(rest))
     return CommandInfo(
         arity,
-        min(key_positions, default=0),
-        max(key_positions, default=0),
-        int(bool(key_positions)),
-        has_movable_keys,
+        first_key=min(key_positions, default=0),
+        last_key=max(key_positions, default=0),
+        key_step=1 if key_positions else 0,
+        has_movable_keys=has_movable_keys,
     )
 
 
 def _is_injected(element: SyntaxElement) -> bool:
-    """Tell whether *element* holds only optional arguments that the server adds, not the client."""
-    return isinstance(element, OptionGroup) and all(
-        name in INJECTED_ARGUMENTS for name in all_names([element])
-    )
+    """Return whether *element* holds only optional arguments that the server adds."""
+    if not isinstance(element, OptionGroup):
+        return False
+    return all(name in INJECTED_ARGUMENTS for name in all_names([element]))

@@ -1,9 +1,9 @@
 """
 Parses a command by its usage line (such as ``GET key``), and derives its arity and key positions.
 
-A *kind*, or converter, is a function that checks and converts one argument. The argument's name in
-the usage line decides which converter is used. A name that ends with ``key`` is treated as a key.
-The names in :data:`CONVERTERS` get the converters listed there. Other arguments are passed as they are.
+A converter checks and converts one argument. The argument's name in the usage line decides which
+converter is used. A name that ends with ``key`` is treated as a key. The names in
+:data:`CONVERTERS` get the converters listed there. Other arguments are passed as they are.
 
 Brackets hold options, an optional argument, or a repetition. ``numkeys`` counts the keys that
 follow it.
@@ -43,9 +43,9 @@ from multipaxos.machines.texts.patterns import PATTERN_CHARACTERS_MAX
 
 KEY_CHARACTERS_MAX = 4096
 KEY_VALUE_COMMAND_LENGTH = 3
-"""The number of words in a command that has only its name, a key and a value."""
+"""The length of a command that has only its name, a key and a value."""
 PRECOMPUTED_LENGTHS = 16
-"""For commands with fewer words than this, the parser precomputes how to convert each argument."""
+"""For commands shorter than this, the parser precomputes how to convert each argument."""
 
 NOW_KEYWORD = "NOW"
 """
@@ -66,21 +66,21 @@ NUMKEYS = "numkeys key [key ...]"
 """
 The part of a usage line that stands for a count followed by that many keys.
 
-The parser treats it as one argument. The function ``KINDS[NUMKEYS]`` checks the count.
+The parser treats it as one argument. The function ``CONVERTERS[NUMKEYS]`` checks the count.
 """
 MISSING_KEYS = "missing keys"
 """
-A special key in ``kinds``, the dictionary of functions that convert a command's arguments.
+A special key in ``converters``, the dictionary of functions that convert a command's arguments.
 
 The function stored under this key is called if the command has fewer keys than ``numkeys`` says. It
 may raise its own error, which then replaces the usual syntax error.
 """
 UPPERCASE_KEYWORD = "in capitals"
 """
-A special key in ``kinds``, the dictionary of functions that convert a command's arguments.
+A special key in ``converters``, the dictionary of functions that convert a command's arguments.
 
-The function stored under this key converts a word to capitals, so that the word can be compared
-with the keywords of options.
+The function stored under this key converts an argument to upper case, so that the argument can be
+compared with the keywords of options.
 """
 
 NOT_AN_INTEGER = Failure("ERR value is not an integer or out of range")
@@ -93,9 +93,10 @@ _INTEGER = re.compile(r"0|-?[1-9][0-9]{,18}")
 
 def ascii_upper(argument: str) -> str:
     """
-    Return *argument* in capitals if it is ASCII, or else unchanged.
+    Return *argument* in upper case if it is ASCII, or else unchanged.
 
-    Other words are left alone because ``str.upper`` would turn some of them into valid keywords.
+    Other arguments are left alone because ``str.upper`` would turn some of them into valid
+    keywords.
 
     >>> ascii_upper("get"), ascii_upper("\N{LATIN SMALL LIGATURE FI}rst") == "FIRST"
     ('GET', False)
@@ -106,11 +107,13 @@ def ascii_upper(argument: str) -> str:
 def try_parse_int(text: str) -> int | None:
     """Parse *text* as an integer by Redis's rules; None if it is invalid."""
     number = int(text) if _INTEGER.fullmatch(text) else None
-    return number if number is not None and -INTEGER_MAX - 1 <= number <= INTEGER_MAX else None
+    if number is not None and -INTEGER_MAX - 1 <= number <= INTEGER_MAX:
+        return number
+    return None
 
 
 def parse_int(text: str) -> int:
-    """Parse *text* as an integer, or raise FailedError."""
+    """Parse *text* as an integer, or raise CommandFailedError."""
     number = try_parse_int(text)
     if number is None:
         raise CommandFailedError(NOT_AN_INTEGER.text)
@@ -123,8 +126,8 @@ def int_at_least(
     """
     Return a converter for an integer argument that must be *minimum* or more.
 
-    The converter reads the argument with *parse*. It raises FailedError with the text *error* if
-    the number is too low, or if *parse* returns None.
+    The converter reads the argument with *parse*. It raises CommandFailedError with the message
+    *error* if the number is too low, or if *parse* returns None.
     """
 
     def convert(argument: str) -> int:
@@ -137,7 +140,7 @@ def int_at_least(
 
 
 def parse_database(argument: str, databases: range = DATABASES) -> int:
-    """Parse the number of one of the *databases*, or raise FailedError."""
+    """Parse the number of one of the *databases*, or raise CommandFailedError."""
     if parse_int(argument) not in databases:
         raise CommandFailedError("ERR DB index is out of range")
     return int(argument)
@@ -177,26 +180,25 @@ class ExpiryConverter(NamedTuple):
         if now is None:
             raise CommandFailedError(NO_TIME_OF_DAY)
         unix_ms = min(unix_ms, INTEGER_MAX)
-        return TimeToLive(
-            min(unix_ms - now, TTL_MICROSECONDS_MAX // MILLISECOND) * MILLISECOND, unix_ms
-        )
+        ttl_ms = min(unix_ms - now, TTL_MICROSECONDS_MAX // MILLISECOND)
+        return TimeToLive(ttl_ms * MILLISECOND, unix_ms)
 
 
 Converter: TypeAlias = Callable[[str], Any] | ExpiryConverter
-"""A converter for an argument. It raises FailedError if the argument is invalid."""
+"""A converter for an argument. It raises CommandFailedError if the argument is invalid."""
 _Conversion: TypeAlias = tuple[Converter, Any]
-"""A converter and its input, which is a word, a tuple of words, or None for an omitted option."""
+"""A converter and its input: an argument, a tuple of arguments, or None for an omitted option."""
 
 
 def length_limited(
     argument_name: str, characters_max: int, decode: Callable[[str], str] = str
 ) -> Converter:
     """
-    Return a converter that refuses a text with more than *characters_max* characters.
+    Return a converter that refuses a string with more than *characters_max* characters.
 
-    A text may be longer in its encoded form than it really is. So a text that seems too long is
-    decoded with the function *decode*, and measured again. *argument_name* names the argument in the error
-    message.
+    A string may be longer in its encoded form than it really is. So a string that seems too long is
+    decoded with the function *decode*, and measured again. *argument_name* names the argument in
+    the error message.
     """
 
     def convert(text: str) -> str:
@@ -228,7 +230,7 @@ CONVERTERS: Mapping[str, Converter] = {
 VALUE_ARGUMENTS = ("value", "expected", "new", "message", *_ELEMENT_ARGUMENTS)
 """The names of the arguments that are values. Binary data in these arguments is held in base64."""
 INJECTED_ARGUMENTS = ("now", "draw", "bytes_max")
-"""The names of the optional last arguments that the receiving server fills in."""
+"""The optional last arguments that the receiving server fills in: time, seed and size limit."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -240,10 +242,8 @@ class NumkeysForm(CommandForm):
 
     @override
     def keys(self, command: Command) -> tuple[str, ...]:
-        before, rest = (
-            command[1:][self.first_key : self.numkeys_index],
-            command[1 + self.numkeys_index :],
-        )
+        before = command[1:][self.first_key : self.numkeys_index]
+        rest = command[1 + self.numkeys_index :]
         count = max(0, try_parse_int(rest[0]) or 0) if rest else 0
         return tuple(dict.fromkeys((*before, *rest[1 : 1 + count])))
 
@@ -278,7 +278,7 @@ class CommandParser:
     """
     Whether a server inserts the time of day right after the key, and not at the end.
 
-    XADD needs that, because any words at its end could be the client's data.
+    XADD needs that, because any arguments at its end could be the client's data.
     """
 
     def __init__(
@@ -288,12 +288,15 @@ class CommandParser:
         check: Callable[[Command], None] | None = None,
     ) -> None:
         """
-        Set up a parser for the syntax in *usage*, with the argument converters in *converters*.
+        Set up a parser for the syntax in *usage*.
 
         If the function *check* is given, the options are not parsed but passed on as they are.
-        *check* then gets the whole command, and must raise FailedError if it is invalid.
+        *check* then gets the whole command, and must raise CommandFailedError if it is invalid.
         """
-        self.usage, self.name, self.converters, self.check = usage, usage.name, converters, check
+        self.usage = usage
+        self.name = usage.name
+        self.converters = converters
+        self.check = check
         self.to_upper: Callable[[str], str] = self._converter(UPPERCASE_KEYWORD)
         elements = _merge_numkeys(usage.variants[0])
         brackets = [item.alternatives for item in outer_brackets(elements)]
@@ -320,9 +323,8 @@ class CommandParser:
         self._arguments_max = arguments_max(elements)
         self._numkeys_index = self.required.index(NUMKEYS) if NUMKEYS in self.required else None
         self._required_converters = [self._converter(name) for name in self.required]
-        self._extra_converters = [
-            self._converter(name) for name in self.repeated or [self.optional or ""]
-        ]
+        extra_names = self.repeated or [self.optional or ""]
+        self._extra_converters = [self._converter(name) for name in extra_names]
         used = map(self._converter, all_names(elements))
         self.takes_unix_time = any(
             isinstance(converter, ExpiryConverter) and converter.is_absolute for converter in used
@@ -334,7 +336,7 @@ class CommandParser:
         needs_no_check = not (check or self.injected == "now")
         self.fast_path_length = 1 + len(self.required) if has_fast_path and needs_no_check else 0
         """
-        The number of words in the command's simplest form: 2 for ``NAME key``, 3 for
+        The length of the command's simplest form: 2 for ``NAME key``, 3 for
         ``NAME key value``, and 0 if it has neither form. In these forms, only the key's length
         needs checking.
         """
@@ -354,7 +356,11 @@ class CommandParser:
         ]
 
     def form(self, *, reads: bool, tells_time: bool) -> CommandForm:
-        """Return the command's arity and the positions of its keys, for clients and tools."""
+        """
+        Return the command's arity and the positions of its keys, for clients and tools.
+
+        *reads* means that it is read-only, and *tells_time* that its result depends on the time.
+        """
         keys = [index for index, name in enumerate(self.required) if name.endswith("key")]
         step = len(self.repeated) if "key" in self.repeated else None
         common = {"usage": self.usage.line, "reads": reads, "tells_time": tells_time}
@@ -368,19 +374,19 @@ class CommandParser:
                 numkeys_index=self._numkeys_index,
                 **common,  # type: ignore[arg-type]
             )
+        trailing_count = len(self.required) - self.leading_count
+        last_key = -trailing_count - step if step else max(keys, default=0)
         return CommandForm(
             arguments_min=len(self.required),
             arguments_max=None if self.repeated else int(self._arguments_max),
             first_key=keys[0] if keys else None,
-            last_key=self.leading_count - len(self.required) - step
-            if step
-            else max(keys, default=0),
+            last_key=last_key,
             key_step=step or 1,
             **common,  # type: ignore[arg-type]
         )
 
     def is_value(self, index: int) -> bool:
-        """Tell whether the argument at index *index* is a data value, as opposed to, say, a key."""
+        """Return whether the argument at *index* is a data value, as opposed to, say, a key."""
         if self.repeated and self.options:
             # This also reports options and numbers as values. That does no harm, because ASCII text
             # is encoded in the same way whether it is a value or not.
@@ -388,46 +394,40 @@ class CommandParser:
         extra_count = index - len(self.required)
         if extra_count < 0:
             return self.required[index] in VALUE_ARGUMENTS
-        return (
-            bool(self.repeated)
-            and self.repeated[extra_count % len(self.repeated)] in VALUE_ARGUMENTS
-        )
+        repeated = self.repeated
+        return bool(repeated) and repeated[extra_count % len(repeated)] in VALUE_ARGUMENTS
 
     def split_current_time(self, command: Command) -> tuple[Command, int | None]:
         """Remove ``NOW <time of day>`` from *command*; return the rest and that time (or None)."""
-        has_current_time = self.takes_unix_time and command[1 + len(self.required) :][-2:-1] == (
-            NOW_KEYWORD,
-        )
-        now = try_parse_int(command[-1]) if has_current_time else None
-        return (command, None) if now is None else (command[:-2], now)
+        if self.takes_unix_time and command[1 + len(self.required) :][-2:-1] == (NOW_KEYWORD,):
+            now = try_parse_int(command[-1])
+            return (command, None) if now is None else (command[:-2], now)
+        return command, None
 
     def with_seed(self, command: Command, seed: int) -> Command:
         """Return *command* with the random number *seed* appended, unless it already has one."""
         rest = command[1 + len(self.required) :]
         if self.injected:
             return command if rest else (*command, str(seed))
-        lacks_seed = len(command) > len(self.required) and SEED_KEYWORD not in map(
-            self.to_upper, rest
-        )
+        has_required = len(command) > len(self.required)
+        lacks_seed = has_required and SEED_KEYWORD not in map(self.to_upper, rest)
         return (*command, SEED_KEYWORD, str(seed)) if lacks_seed else command
 
     def present_options(self, command: Command) -> list[str]:
         """
         Return the optional parts that the valid *command* has.
 
-        Each is named by the first word in its brackets in the usage line.
+        Each is named by the first token in its brackets in the usage line.
         """
-        has_no_options = len(command) == 1 + len(self.required)
-        options = zip(
-            self._brackets,
-            () if has_no_options else self.parse(command)[self.leading_count :],
-            strict=False,
-        )
+        if len(command) == 1 + len(self.required):
+            return []
+        arguments = self.parse(command)[self.leading_count :]
+        options = zip(self._brackets, arguments, strict=False)
         return [name for name, argument in options if argument is not None]
 
     def parse(self, command: Command) -> Sequence[Any]:
         """
-        Return the arguments of *command*, converted; raise FailedError if it is invalid.
+        Return the arguments of *command*, converted; raise CommandFailedError if it is invalid.
 
         Each pair of brackets in the usage line gives one item of the result:
 
@@ -441,11 +441,10 @@ class CommandParser:
         if len(command) == self.fast_path_length and len(command[1]) <= KEY_CHARACTERS_MAX:
             return command[1:]
         length = len(command)
-        converters = (
-            self._converters_by_length[length]
-            if length < PRECOMPUTED_LENGTHS
-            else self._converters_for(length)
-        )
+        if length < PRECOMPUTED_LENGTHS:
+            converters = self._converters_by_length[length]
+        else:
+            converters = self._converters_for(length)
         if converters and not (
             self._omitted_options and self.to_upper(command[1 + self.leading_count]) in self.options
         ):
@@ -459,12 +458,10 @@ class CommandParser:
         for converter, argument in self._conversions(command):
             if argument is None or converter is str:
                 arguments.append(argument)
+            elif isinstance(converter, ExpiryConverter):
+                arguments.append(converter.parse_ttl(argument, self.name, now))
             else:
-                arguments.append(
-                    converter.parse_ttl(argument, self.name, now)
-                    if isinstance(converter, ExpiryConverter)
-                    else converter(argument)
-                )
+                arguments.append(converter(argument))
         if now is not None and not any(
             type(item) is TimeToLive and item.unix_ms is not None for item in arguments
         ):
@@ -475,13 +472,17 @@ class CommandParser:
 
     def _converters_for(self, length: int) -> list[Any]:
         """
-        Return the converter for each argument of a command that has this number of *length*.
+        Return the converter for each argument of a command of this *length*, counting its name.
 
-        Return an empty list if the converters depend on more than the positions of the words, for
-        example on options.
+        Return an empty list if the converters depend on more than the positions of the arguments,
+        for example on options.
         """
         extra_count = length - 1 - len(self.required)
-        count, rest = divmod(extra_count, len(self.repeated)) if self.repeated else (0, extra_count)
+        if self.repeated:
+            count, rest = divmod(extra_count, len(self.repeated))
+        else:
+            count = 0
+            rest = extra_count
         if not self._is_positional or count < 0 or rest:
             return []
         leading_count = self.leading_count
@@ -499,15 +500,14 @@ class CommandParser:
             return self._numkeys_conversions(command, 1 + self._numkeys_index)
         required = zip(self._required_converters[: self.leading_count], command[1:], strict=False)
         if self.repeated and self.options:
-            return chain(
-                required, self._options_before_repetition(command[1 + self.leading_count :])
-            )
+            rest = command[1 + self.leading_count :]
+            return chain(required, self._options_before_repetition(rest))
         rest = command[1 + len(self.required) :]
-        if (
-            len(rest) % len(self.repeated)
-            if self.repeated
-            else len(command) > 1 + self._arguments_max
-        ):
+        if self.repeated:
+            has_wrong_arity = len(rest) % len(self.repeated) != 0
+        else:
+            has_wrong_arity = len(command) > 1 + self._arguments_max
+        if has_wrong_arity:
             raise self._arity_error()
         if self.injected == "now" and not rest:
             raise CommandFailedError(NO_TIME_OF_DAY)
@@ -519,7 +519,8 @@ class CommandParser:
 
     def _numkeys_conversions(self, command: Command, index: int) -> Iterable[_Conversion]:
         count = self._converter(NUMKEYS)(command[index])
-        end, after = index + 1 + count, len(self.required) - index
+        end = index + 1 + count
+        after = len(self.required) - index
         if len(command) < end + after:
             self._converter(MISSING_KEYS)(command[index])
             raise CommandFailedError(SYNTAX_ERROR)
@@ -557,14 +558,12 @@ class CommandParser:
             if len(arguments) < count or conversions[index][1] is not None:
                 raise CommandFailedError(SYNTAX_ERROR)
             if is_per_key or count > 1:
-                conversions[index] = (
-                    partial(_convert_each, [*map(self._converter, names)]),
-                    arguments,
-                )
+                convert_all = partial(_convert_each, [*map(self._converter, names)])
+                conversions[index] = convert_all, arguments
+            elif names:
+                conversions[index] = self._converter(names[0]), arguments[0]
             else:
-                conversions[index] = (
-                    (self._converter(names[0]), arguments[0]) if names else (str, keyword)
-                )
+                conversions[index] = str, keyword
         return conversions
 
     def _converter(self, name: str) -> Any:
@@ -573,8 +572,9 @@ class CommandParser:
         return self.converters.get("key" if name.endswith("key") else name, str)
 
     def _parse_choice(self, choices: Sequence[str], argument: str) -> str:
-        """Return *argument* in capitals, or raise FailedError unless it is among the *choices*."""
-        if (chosen := self.to_upper(argument)) not in choices:
+        """Return *argument* in upper case; fail unless it is among the *choices*."""
+        chosen = self.to_upper(argument)
+        if chosen not in choices:
             raise CommandFailedError(SYNTAX_ERROR)
         return chosen
 
@@ -585,7 +585,7 @@ class CommandParser:
 
 
 def _merge_numkeys(elements: SyntaxElements) -> SyntaxElements:
-    """Return *elements* with ``numkeys`` and its keys merged into the single part :data:`NUMKEYS`."""
+    """Return *elements* with ``numkeys`` and its keys merged into the element :data:`NUMKEYS`."""
     for index in range(len(elements)):
         if elements[index : index + 2] == ["numkeys", Repetition(["key"], minimum=1)]:
             return [*elements[:index], NUMKEYS, *elements[index + 2 :]]

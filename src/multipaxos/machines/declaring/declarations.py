@@ -9,7 +9,7 @@ The function gets the keyspace (a working copy of the data) and the parsed argum
 only the keys that the usage line names, unless it clears whole databases, as FLUSHDB does. If it
 fails, or stores a value that is too large, its writes are undone.
 
-A function that yields is called a *walk*: it visits all keys, and may be paused at each ``yield``.
+A function that visits all keys is a generator, which may be paused at each ``yield``.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -47,8 +47,8 @@ class Declaration:
     """
     All that is known about one command.
 
-    Only *usage*, *function* and *is_read* are required. The defaults of the other fields are correct
-    for most commands, though not always the fastest choice.
+    Only *usage*, *function* and *is_read* are required. The defaults of the other fields are
+    correct for most commands, though not always the fastest choice.
     """
 
     usage: str
@@ -61,12 +61,12 @@ class Declaration:
     """
     Functions that check and convert its arguments, by argument name.
 
-    They add to or replace the common ones in :data:`~.syntax.CONVERTERS`.
+    They add to or replace the shared converters in :data:`~.command_parser.CONVERTERS`.
     """
     check: Callable[[Command], None] | None = None
     """A function that validates the whole command, in place of the usual parsing of its options."""
     parser_class: type[CommandParser] = CommandParser
-    """The class that parses it. An irregular usage line needs a subclass of :class:`CommandParser`."""
+    """The class that parses it. An irregular usage line needs a subclass of the default."""
     is_cheap: bool = False
     """
     Whether the command is cheap: it neither copies a value nor visits all keys.
@@ -96,7 +96,7 @@ class Declaration:
     The RESP types of the reply when certain options, such as WITHSCORES, are given.
 
     Each key of this mapping is one option, or several separated by spaces. The first entry whose
-    options are all present in the command is used. If no entry matches, ``shape`` is used.
+    options are all present in the command is used. If no entry matches, ``reply_shape`` is used.
     """
     is_quota_exempt: bool = False
     """
@@ -111,8 +111,8 @@ class Declaration:
     """
     may_delay: Callable[[Entries, Command], bool] | None = None
     """
-    A function that tells whether the command may be delayed a little, because its client must wait
-    for another client anyway. An example is a request for a lock that is held.
+    A function that returns whether the command may be delayed a little, because its client must
+    wait for another client anyway. An example is a request for a lock that is held.
     """
     notifications: Callable[[Entries, Entries, Command, Encoding], tuple[Change, ...]] | None = None
     """
@@ -125,18 +125,19 @@ class Declaration:
     A function that runs several of these commands on one key together, and returns their results.
 
     It gets the keyspace, the key, and the further arguments of each command. If it returns None
-    or raises FailedError, the commands run one by one, so it must not have written anything.
+    or raises CommandFailedError, the commands run one by one, so it must not have written anything.
     """
 
     syntax: CommandParser = field(init=False)
     form: CommandForm = field(init=False)
+    """Its arity and key positions."""
     scans_keys: bool = field(init=False)
     """Whether its function is a generator that visits all keys, and can be paused on the way."""
     builds_values: bool = field(init=False)
     """Whether it may store a long value that is not one of its arguments, as APPEND does."""
     fast_path_length: int = field(init=False)
     """
-    The length in words of a form of the command that is simple enough to skip the parser: 2 for
+    The length of a form of the command that is simple enough to skip the parser: 2 for
     ``GET key``, 3 for ``SET key value``. It is 0 if the command must always be parsed.
     """
     has_one_key: bool = field(init=False)
@@ -147,16 +148,16 @@ class Declaration:
     """Whether it changes keys without naming them, as FLUSHDB does."""
 
     def __post_init__(self) -> None:
-        """Derive the remaining fields from the given ones."""
-        self.syntax = self.parser_class(
-            parse_usage(self.usage), {**CONVERTERS, **self.converters}, self.check
-        )
+        """Compute the derived fields."""
+        converters = {**CONVERTERS, **self.converters}
+        self.syntax = self.parser_class(parse_usage(self.usage), converters, self.check)
         self.form = self.syntax.form(reads=self.is_read, tells_time=self.depends_on_time)
         self.scans_keys = isgeneratorfunction(self.function)
         self.builds_values = not (self.is_read or self.is_cheap)
-        self.fast_path_length = (
-            0 if self.is_quota_exempt or self.builds_values else self.syntax.fast_path_length
-        )
+        if self.is_quota_exempt or self.builds_values:
+            self.fast_path_length = 0
+        else:
+            self.fast_path_length = self.syntax.fast_path_length
         self.crosses_databases = " database" in self.usage
         self.has_one_key = not self.crosses_databases and (
             self.form.first_key == self.form.last_key == 0 and type(self.form) is CommandForm
@@ -165,32 +166,33 @@ class Declaration:
 
     def is_ready_to_parse(self, command: Command) -> bool:
         """
-        Tell whether *command* can go to the parser as it is.
+        Return whether *command* can go to the parser as it is.
 
         Two conditions must hold. First, no required argument is missing (clients may omit the key
-        if the store is a single register). Second, the last word is not one that a server has
-        appended, such as the word that selects the database.
+        if the store is a single register). Second, the server has not appended a size limit or a
+        database prefix.
         """
-        return len(command) > len(self.syntax.required) and not command[-1].startswith(
-            _INJECTED_PREFIXES
-        )
+        if len(command) <= len(self.syntax.required):
+            return False
+        return not command[-1].startswith(_INJECTED_PREFIXES)
 
     def prefixes_read_by(self, command: Command) -> list[str]:
         """Return the prefixes of the keys that *command* reads without naming them."""
         if self.extra_read_prefixes is not None:
             with suppress(CommandFailedError):
-                return self.extra_read_prefixes(
-                    *self.syntax.parse(split_size_limit(split_database(command)[0])[0])
-                )
+                command, _ = split_database(command)
+                command, _ = split_size_limit(command)
+                return self.extra_read_prefixes(*self.syntax.parse(command))
         return []
 
     def reply_shape_for(self, command: Command) -> ReplyShape:
         """Return the RESP types of the reply to *command*, which must be valid."""
         if not self.shape_by_option:
             return self.reply_shape
-        if present_options := {
-            *self.syntax.present_options(split_size_limit(split_database(command)[0])[0])
-        }:
+        command, _ = split_database(command)
+        command, _ = split_size_limit(command)
+        present_options = {*self.syntax.present_options(command)}
+        if present_options:
             for options, shape in self.shape_by_option.items():
                 if present_options.issuperset(options.split()):
                     return shape
@@ -198,27 +200,32 @@ class Declaration:
 
     def run(self, keyspace: Keyspace, command: Command, size_max: int | None = None) -> Result:
         """
-        Run *command* on *keyspace* to its end, and undo its writes if it raises FailedError.
+        Run *command* on *keyspace* to its end, and undo its writes if it raises CommandFailedError.
 
         *size_max* replaces the default limit on the size of values.
         """
-        growth, written = keyspace.growth_bytes, len(keyspace.written_keys)
-        keyspace.undo_log, keyspace.size_max = [], size_max or keyspace.encoding.size_max
+        growth = keyspace.growth_bytes
+        written = len(keyspace.written_keys)
+        keyspace.undo_log = []
+        keyspace.size_max = size_max or keyspace.encoding.size_max
         if (
             len(command) > MANY_ARGUMENTS
             and self.is_cheap
             and keyspace.encoding.allows_large_requests
         ):
+            # Raise the legacy per-command cost limit, so that the arguments alone do not exceed it.
             keyspace.credit_arguments(command)
         try:
             result: Any = self.function(keyspace, *self.syntax.parse(command))
-            result = run_to_completion(result) if self.scans_keys else result
+            if self.scans_keys:
+                result = run_to_completion(result)
         except CommandFailedError:
             keyspace.undo()
             del keyspace.written_keys[written:]
             raise
         finally:
-            keyspace.undo_log, keyspace.size_max = None, keyspace.encoding.size_max
+            keyspace.undo_log = None
+            keyspace.size_max = keyspace.encoding.size_max
         if self.is_quota_exempt:
             keyspace.quota_exempt_bytes += max(0, keyspace.growth_bytes - growth)
         return result  # type: ignore[no-any-return]

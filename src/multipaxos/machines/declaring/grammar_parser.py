@@ -8,7 +8,6 @@ function gets one dictionary with all arguments by name.
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import takewhile
 from typing import Any, TypeAlias
 
 from typing_extensions import override
@@ -37,19 +36,19 @@ ParsedArguments: TypeAlias = dict[str, Any]
 """
 A parsed command: a dictionary from each argument's name to its value.
 
-Each keyword that is present maps to True. The words of a repetition such as ``field value [field
-value ...]`` form one tuple, which is stored under the first name (``field``).
+Each keyword that is present maps to True. The arguments of a repetition such as ``field value
+[field value ...]`` form one tuple, which is stored under the first name (``field``).
 """
 FINAL_CHECK = "whole command"
 """
-A special key in ``kinds``, the dictionary of functions that convert a command's arguments.
+A special key in ``converters``, the dictionary of functions that convert a command's arguments.
 
 The function stored under this key is called last, with all parsed arguments. It can check them
 against each other, or convert them further.
 """
 UNBALANCED_ERROR = "unbalanced"
 """
-A special key in ``kinds``, the dictionary of functions that convert a command's arguments.
+A special key in ``converters``, the dictionary of functions that convert a command's arguments.
 
 The function stored under this key is called if two lists of arguments must be equally long but are
 not, such as the keys and ids of XREAD. It gets the command's name, and returns the error text.
@@ -75,7 +74,7 @@ class MovableKeysForm(CommandForm):
 
 class GrammarParser(CommandParser):
     """
-    Parses a command by matching its words against a usage line, which gives the command's syntax.
+    Parses a command by matching its arguments against its syntax, given as a usage line.
 
     If the command has subcommands, each of them has its own usage line.
 
@@ -94,22 +93,26 @@ class GrammarParser(CommandParser):
         """
         Set up a parser for the syntax in *usage*.
 
-        The base class is told only about the arguments that come before the first bracket.
+        The base class gets only the arguments that come before the first bracket.
         """
         variants = usage.variants
         self._subcommands = {elements[0]: elements for elements in variants if variants[1:]}
         leading = ["subcommand", "key"] if self._subcommands else leading_names(variants[0])
         super().__init__(usage._replace(variants=[[*leading]]), converters)
         names = [name for elements in variants for name in all_names(elements)]
-        self.usage, self.fast_path_length, self.takes_unix_time = usage, 0, NOW_KEYWORD in names
+        self.usage = usage
+        self.fast_path_length = 0
+        self.takes_unix_time = NOW_KEYWORD in names
         self.has_time_after_key = names[:2] == ["key", NOW_KEYWORD]
         self._has_values = any(name in VALUE_ARGUMENTS for name in names)
         self._arguments_min = min(map(arguments_min, variants))
 
     @override
     def form(self, *, reads: bool, tells_time: bool) -> CommandForm:
-        common: dict[str, Any] = {"usage": self.usage.line, "reads": reads}
-        common |= {
+        """Return the command's arity and keys. *tells_time*: its result depends on the time."""
+        common: dict[str, Any] = {
+            "usage": self.usage.line,
+            "reads": reads,
             "tells_time": tells_time,
             "arguments_min": self._arguments_min,
             "arguments_max": None,
@@ -136,17 +139,16 @@ class GrammarParser(CommandParser):
         converters: Mapping[str, Any] = self.converters
         for name, argument in parsed.items():
             if converter := converters.get(name):
-                parsed[name] = (
-                    tuple(map(converter, argument))
-                    if type(argument) is tuple
-                    else converter(argument)
-                )
+                if type(argument) is tuple:
+                    parsed[name] = tuple(map(converter, argument))
+                else:
+                    parsed[name] = converter(argument)
         if FINAL_CHECK in converters:
             converters[FINAL_CHECK](parsed)
         return [parsed]
 
     def split(self, command: Command) -> ParsedArguments:
-        """Return the arguments of *command* by name, unconverted; raise FailedError if invalid."""
+        """Return the arguments of *command* by name, unconverted; fail if it is invalid."""
         if len(command) <= self._arguments_min:
             raise self._arity_error()
         parsed: ParsedArguments = {}
@@ -174,7 +176,7 @@ class GrammarParser(CommandParser):
         """
         Match *elements* of the usage line against *arguments*, from the index *position* on.
 
-        Add what matches to *parsed*, and return the index of the first word that is left.
+        Add what matches to *parsed*, and return the index of the first argument that is left.
         """
         for index, element in enumerate(elements):
             if isinstance(element, str):
@@ -187,9 +189,9 @@ class GrammarParser(CommandParser):
             elif isinstance(element, OptionGroup):
                 position = self._match_options(element, arguments, position, parsed)
             else:
-                parsed[element.names[0]] = matched = self._match_repetition(
-                    arguments[position:], *elements[index + 1 :][:1]
-                )
+                following = elements[index + 1 : index + 2]
+                matched = self._match_repetition(arguments[position:], *following)
+                parsed[element.names[0]] = matched
                 if len(element.names) > 1 and (not matched or len(matched) % len(element.names)):
                     raise self._arity_error()
                 position += len(matched)
@@ -199,9 +201,10 @@ class GrammarParser(CommandParser):
         self, options: OptionGroup, arguments: Command, position: int, parsed: ParsedArguments
     ) -> int:
         by_keyword = options.by_keyword
-        while position < len(arguments) and (
-            option := by_keyword.get(self._as_keyword(arguments[position]))
-        ):
+        while position < len(arguments):
+            option = by_keyword.get(self._as_keyword(arguments[position]))
+            if not option:
+                break
             position = self._match(option, arguments, position, parsed)
         for alternatives, is_required in options.brackets:
             if is_required and not any(alternative[0] in parsed for alternative in alternatives):
@@ -217,25 +220,23 @@ class GrammarParser(CommandParser):
         Return the leading *arguments* that match a repetition, such as ``key [key ...]``.
 
         *following* is the next part of the usage line. If it is a group of options, the repetition
-        ends at the first word that is one of their keywords. If it is another repetition, each of
-        the two gets half of the words.
+        ends at the first argument that is one of their keywords. If it is another repetition, each
+        of the two gets half of the arguments.
         """
         if isinstance(following, OptionGroup):
-            return tuple(
-                takewhile(
-                    lambda argument: self._as_keyword(argument) not in following.by_keyword,
-                    arguments,
-                )
-            )
+            for index, argument in enumerate(arguments):
+                if self._as_keyword(argument) in following.by_keyword:
+                    return arguments[:index]
+            return arguments
         if following and (not arguments or len(arguments) % 2):
             raise CommandFailedError(self._converter(UNBALANCED_ERROR)(self.name))
         return arguments[: len(arguments) // 2] if following else arguments
 
     def _as_keyword(self, text: str) -> str:
         """
-        Return *text* in capitals, to look it up among the keywords of options.
+        Return *text* in upper case, to look it up among the keywords of options.
 
-        A long text is cut short, since no keyword is long. An empty text becomes a space, so that
-        it does not match an option without a keyword, which is listed under the empty string.
+        A long string is cut short, since no keyword is long. An empty string becomes a space, so
+        that it does not match an option without a keyword, which is listed under the empty string.
         """
         return self.to_upper(text[:32]) or " "

@@ -16,6 +16,7 @@ class ReplyType(Enum):
     """A type of reply."""
 
     PLAIN = auto()
+    """The RESP type follows from the result's Python type."""
     STATUS = auto()
     DOUBLE = auto()
     ARRAY = auto()
@@ -38,17 +39,13 @@ class ReplyShape(NamedTuple):
     """
 
 
-PLAIN, STATUS, DOUBLE = (
-    ReplyShape(ReplyType.PLAIN),
-    ReplyShape(ReplyType.STATUS),
-    ReplyShape(ReplyType.DOUBLE),
-)
-ARRAY, SET, MAP, PAIRS = (
-    ReplyShape(ReplyType.ARRAY),
-    ReplyShape(ReplyType.SET),
-    ReplyShape(ReplyType.MAP),
-    ReplyShape(ReplyType.PAIRS),
-)
+PLAIN = ReplyShape(ReplyType.PLAIN)
+STATUS = ReplyShape(ReplyType.STATUS)
+DOUBLE = ReplyShape(ReplyType.DOUBLE)
+ARRAY = ReplyShape(ReplyType.ARRAY)
+SET = ReplyShape(ReplyType.SET)
+MAP = ReplyShape(ReplyType.MAP)
+PAIRS = ReplyShape(ReplyType.PAIRS)
 
 
 def array(*items: ReplyShape) -> ReplyShape:

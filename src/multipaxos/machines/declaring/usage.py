@@ -4,7 +4,7 @@ Parses usage lines, which give a command's syntax, such as ``HDEL key field [fie
 The parsed lines are used to parse commands, to build the manual's tables, and to generate random
 workloads. The notation is::
 
-    GET                     a word in capitals is a keyword, and must be given literally
+    GET                     a word in upper case is a keyword, and must be given literally
     key                     any other word is the name of an argument
     LEFT|RIGHT              one of these keywords
     [NX | EX seconds]       at most one of these alternatives; brackets may be nested
@@ -88,11 +88,13 @@ def parse_usage(line: str) -> CommandUsage:
 def subcommand_of(elements: SyntaxElements) -> str:
     """Return the keyword with which *elements* begin, or the empty string if there is none."""
     first = elements[0] if elements else ""
-    return first if isinstance(first, str) and first.isupper() and "|" not in first else ""
+    if isinstance(first, str) and first.isupper() and "|" not in first:
+        return first
+    return ""
 
 
 def required_names(elements: SyntaxElements) -> list[str]:
-    """Return the mandatory keywords and argument names in *elements*, ignoring ``<...>`` choices."""
+    """Return the mandatory keywords and argument names in *elements*, ignoring ``<...>``."""
     names = []
     for element in elements:
         if isinstance(element, str):
@@ -125,18 +127,19 @@ def all_names(elements: SyntaxElements) -> Iterator[str]:
             for brackets in element.brackets:
                 for alternative in brackets.alternatives:
                     yield from all_names(alternative)
+        elif isinstance(element, str):
+            yield element
         else:
-            yield from [element] if isinstance(element, str) else element.names
+            yield from element.names
 
 
 def arguments_min(elements: SyntaxElements) -> int:
     """Return the smallest number of arguments, counting keywords, that can match *elements*."""
-    required = (
-        brackets.alternatives for brackets in outer_brackets(elements) if brackets.is_required
-    )
-    return len(required_names(elements)) + sum(
-        min(map(arguments_min, alternatives)) for alternatives in required
-    )
+    count = len(required_names(elements))
+    for brackets in outer_brackets(elements):
+        if brackets.is_required:
+            count += min(map(arguments_min, brackets.alternatives))
+    return count
 
 
 def arguments_max(elements: SyntaxElements) -> float:
@@ -147,26 +150,25 @@ def arguments_max(elements: SyntaxElements) -> float:
     """
     if any(isinstance(element, Repetition) for element in elements):
         return inf
-    longest = (
-        max(map(arguments_max, brackets.alternatives)) for brackets in outer_brackets(elements)
-    )
-    return len(required_names(elements)) + sum(longest)
+    count: float = len(required_names(elements))
+    for brackets in outer_brackets(elements):
+        count += max(map(arguments_max, brackets.alternatives))
+    return count
 
 
 def _parse_alternatives(tokens: Iterator[str]) -> list[SyntaxElements]:
     """Consume *tokens* up to a closing bracket, and return the parsed alternatives."""
     alternatives: list[SyntaxElements] = [[]]
-    for token in takewhile(lambda token: token not in ("]", ">"), tokens):
-        if token == "|":
+    for lexeme in takewhile(lambda lexeme: lexeme not in ("]", ">"), tokens):
+        if lexeme == "|":
             alternatives.append([])
-        elif token == "...":
+        elif lexeme == "...":
             alternatives[-1] = _parse_repetition(required_names(alternatives[-1]))
-        elif token in ("[", "<"):
-            _append_brackets(
-                alternatives[-1], Brackets(_parse_alternatives(tokens), is_required=token == "<")
-            )
+        elif lexeme in ("[", "<"):
+            brackets = Brackets(_parse_alternatives(tokens), is_required=lexeme == "<")
+            _append_brackets(alternatives[-1], brackets)
         else:
-            alternatives[-1].append(token)
+            alternatives[-1].append(lexeme)
     return alternatives
 
 
@@ -187,7 +189,7 @@ def _append_brackets(elements: SyntaxElements, brackets: Brackets) -> None:
     Append a pair of *brackets* to *elements*, merging it with the end of *elements* where possible.
 
     For example, ``field [field ...]`` becomes one Repetition that must be given at least once, and
-    ``[NX] [GET]`` becomes one Options object.
+    ``[NX] [GET]`` becomes one OptionGroup.
     """
     first = brackets.alternatives[0][0]
     if isinstance(first, Repetition):
@@ -198,7 +200,8 @@ def _append_brackets(elements: SyntaxElements, brackets: Brackets) -> None:
         return
     options = elements[-1] if elements else None
     if not isinstance(options, OptionGroup):
-        elements.append(options := OptionGroup([], {}))
+        options = OptionGroup([], {})
+        elements.append(options)
     options.brackets.append(brackets)
     for alternative in brackets.alternatives:
         first = alternative[0]

@@ -5,11 +5,9 @@ A request runs atomically in a *keyspace*, which is a private working copy of th
 does not advance while it runs. If the request is too costly, exceeds the storage quota or hits a
 bug of ours, the keyspace is discarded, so nothing of the request remains.
 
-*Work* is an estimate of the time that commands take, in units of about a nanosecond.
+A request is a tuple of strings. Its cost is its estimated running time, in nanoseconds. Older
+versions of the state machine are still needed, to replay old entries of the replicated log.
 
-A request is a tuple of *words* (strings). The *machine* is the state machine that applies it. Older
-versions of the machine are still needed, to replay old entries of the replicated log.
-
-Read ``applying`` and then ``running`` for the way of a write. ``pipelined`` offers requests to the
-protocol as a state machine.
+To follow a write, read ``applying`` and then ``running``. ``pipelined`` wraps a state machine, so
+that the consensus layer can apply any request as a single command.
 """

@@ -74,6 +74,7 @@ def apply_within_quota(
             return outcome
         failure = over_quota_failure(quota_mib)
     except Exception as error:
+        # own_keyed is the underlying built-in machine. A user's machine has none.
         if getattr(machine, "own_keyed", None) is None:
             raise  # The wrapper in guard.py handles the errors of a user's machine.
         failure = report_deterministic_bug(error)
@@ -109,6 +110,7 @@ def _apply_if_it_fits(
     written = () if keyspace is None else keyspace.written_keys
     if after is before:
         if keyspace is not None and keyspace.new_change_marker:
+            # A new marker makes the server check the written keys for expiries and freed memory.
             before = replace(before, change_marker=keyspace.new_change_marker)
         applied = (command,) if has_published(machine, command, result) else ()
         return before, result, applied, written
@@ -125,15 +127,14 @@ def _apply_if_it_fits(
             and after.bytes - before.bytes - keyspace.quota_exempt_bytes <= max(0, free_bytes)
         )
     if not fits and keyspace is not None and command[0] != PIPELINE and has_quota_reserve(machine):
+        # The reserve is the number of bytes by which this request may exceed the quota.
         commands = commands_of(command)
         if machine.version < SinceVersion.EXPLICIT_QUOTA_RESERVE:
-            reserve = reserve_bytes_for(
-                before.state, keyspace, commands, machine.keys(command), quota_mib
-            )
+            named_keys = machine.keys(command)
+            reserve = reserve_bytes_for(before.state, keyspace, commands, named_keys, quota_mib)
         else:
-            reserve = max(
-                (split_injected(subcommand)[1].reserve_bytes for subcommand in commands), default=0
-            )
+            reserves = (injected.reserve_bytes for _, injected in map(split_injected, commands))
+            reserve = max(reserves, default=0)
         fits = after.bytes - before.bytes - keyspace.quota_exempt_bytes <= free_bytes + reserve
     return (after, result, (command,), written) if fits else None
 
@@ -152,8 +153,8 @@ def _apply_ignoring_quota(
     invalid pipeline or too costly, or if it ran without a Keyspace, as the commands of a user's
     machine do.
 
-    If *command* holds a script's writes, the caller may pass the script's Keyspace as *script_keyspace*. The
-    writes are already in that Keyspace, so they are not run again.
+    If *command* holds a script's writes, the caller may pass the script's Keyspace as
+    *script_keyspace*. The writes are already in that Keyspace, so they are not run again.
     """
     built_in: KeyedMachine | None = getattr(machine, "own_keyed", None)
     state = before.state
@@ -164,17 +165,11 @@ def _apply_ignoring_quota(
     ):
         after, result = apply_safely(machine.at(time), state, command)
         named_keys = machine.keys_of_all([command]) if machine.is_keyed else None
-        return (
-            before if after is state else remeasure_state(before, after, named_keys),
-            result,
-            None,
-        )
+        sized_after = before if after is state else remeasure_state(before, after, named_keys)
+        return sized_after, result, None
     if script_keyspace is not None:
-        return (
-            sized_state_after(built_in, before, script_keyspace),
-            script_result_of(command),
-            script_keyspace,
-        )
+        sized_after = sized_state_after(built_in, before, script_keyspace)
+        return sized_after, script_result_of(command), script_keyspace
     if command[0] not in PIPELINE_NAMES:
         working_copy = Keyspace(state, time, built_in.encoding, before)
         try:
@@ -182,21 +177,19 @@ def _apply_ignoring_quota(
         except TooCostlyError:
             return before, TOO_COSTLY, None
         return sized_state_after(built_in, before, working_copy), result, working_copy
-    is_checked = built_in is not machine and (
+    can_defer_validation = built_in is not machine and (
         not first_condition_of(command)
         or (is_script_effects(command) and supports_script_effects(built_in))
     )
-    keyspace, result = None, None
-    if is_checked or not machine.refusal(command):
+    keyspace = None
+    result = None
+    if can_defer_validation or not machine.refusal(command):
         new_keyspace = partial(Keyspace, state, time, built_in.encoding, before)
         keyspace, result = run_within_limits(built_in, new_keyspace, command)
     if not _has_succeeded(result) and (error_text := machine.refusal(command)):
         return before, Failure(error_text), None
-    return (
-        before if keyspace is None else sized_state_after(built_in, before, keyspace),
-        result,
-        keyspace,
-    )
+    sized_after = before if keyspace is None else sized_state_after(built_in, before, keyspace)
+    return sized_after, result, keyspace
 
 
 def sized_state_after(built_in: KeyedMachine, before: SizedState, keyspace: Keyspace) -> SizedState:
@@ -214,28 +207,29 @@ def sized_state_after(built_in: KeyedMachine, before: SizedState, keyspace: Keys
         # measure it from scratch. This happens in the state machine called "register": while it
         # holds only one value, its state is that bare value.
         return before if after is before.state else measure_state(after)
-    era = keyspace.new_change_marker or before.change_marker
+    change_marker = keyspace.new_change_marker or before.change_marker
     return SizedState(
         after,
         before.bytes + keyspace.growth_bytes,
         keyspace.key_index,
-        era,
+        change_marker,
         before.replaced_bytes + keyspace.replaced_bytes,
         keyspace.database_summaries(before),
     )
 
 
 def _has_succeeded(result: Result) -> bool:
-    """Tell whether a pipeline's *result* shows that its commands have run and none has failed."""
+    """Return whether a pipeline's *result* shows that its commands have run and none has failed."""
     return type(result) is tuple and bool(result) and Failure not in map(type, result)
 
 
 def _exceeds_by_estimate(machine: StateMachine, pipeline: Command, free_bytes: float) -> bool:
     """
-    Tell whether to refuse *pipeline* without running it, on an estimate that it exceeds the quota.
+    Return whether to refuse *pipeline* without running it, as it is estimated to exceed the quota.
 
     The estimate is used in only two cases: for an invalid pipeline, and in the oldest versions of
-    the state machine, which do not measure the state's growth while commands run.
+    the state machine, which do not measure the state's growth while commands run. It counts the
+    padding that SETRANGE and INCRBYFLOAT might add.
     """
     return definitions.exceeds_by_padding(pipeline, free_bytes) and (
         not has_cost_limit(machine) or machine.refusal(pipeline) is not None

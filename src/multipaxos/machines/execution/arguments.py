@@ -1,4 +1,4 @@
-"""Turns the bytes that a client has sent into a command for its database."""
+"""Decodes the bytes that a client has sent into a command, and binds it to a database."""
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -39,10 +39,12 @@ def decode_command(machine: StateMachine, name: str, arguments: Iterable[bytes])
     unwrapped = unwrap_machine(machine)
     if not (has_cost_limit(machine) and isinstance(unwrapped, KeyedMachine)):
         return (name, *map(text_of, arguments))
-    if name in PIPELINE_NAMES and (decoded := _decode_if_ascii(arguments := [*arguments])):
-        return (name, *decoded)
-    # Encoding in base64 ("packing") is quick, and escaping is slow. So first pack every binary
-    # argument. Afterwards, escape only the arguments that are not stored values, such as keys.
+    if name in PIPELINE_NAMES:
+        arguments = [*arguments]
+        if decoded := _decode_if_ascii(arguments):
+            return (name, *decoded)
+    # Encoding in base64 is quick, and escaping is slow. So first encode every binary argument in
+    # base64. Afterwards, escape only the arguments that are not stored values, such as keys.
     command = (name, *map(compact_value_of, arguments))
     if not any(map(is_base64, command)):
         return command
@@ -64,7 +66,7 @@ def _decode_if_ascii(arguments: Sequence[bytes]) -> list[str] | None:
 
 def _escape_non_values(machine: KeyedMachine, command: Command) -> Command:
     """
-    Return *command* with its base64-encoded ("packed") arguments converted to escaped text.
+    Return *command* with its base64-encoded arguments converted to escaped text.
 
     Arguments that are values, such as the value of SET, are left as they are.
     """
@@ -72,7 +74,9 @@ def _escape_non_values(machine: KeyedMachine, command: Command) -> Command:
         # The command has no key, which only the state machine called "register" allows. All its
         # arguments are therefore values, and none needs converting.
         return command
-    declaration = machine.commands.get("SET" if command[0] == WATCHED else command[0])
+    # WATCHED is a transaction's condition that a key has a value, so its arguments are as in SET.
+    name = "SET" if command[0] == WATCHED else command[0]
+    declaration = machine.commands.get(name)
     is_value = declaration.syntax.is_value if declaration else lambda _: False
     arguments = (
         argument if is_value(index) else as_text(argument)
@@ -92,14 +96,17 @@ def bind_to_database(machine: StateMachine, command: Command, database: int) -> 
     if not database:
         return command
     if name in COMMANDS and not COMMANDS[name].publishes:
-        return append_database(
-            cast("KeyedMachine", unwrap_machine(machine)).with_key(command), database
-        )
+        built_in = cast("KeyedMachine", unwrap_machine(machine))
+        return append_database(built_in.with_key(command), database)
     if name in PIPELINE_NAMES:
         subcommands = [
             bind_to_database(machine, subcommand, database) for subcommand in unpack(command)
         ]
         return (name, *pack(subcommands, reads=False)[1:])
     if name == EXPECT:
-        return (*command[:2], *bind_to_database(machine, read_for_condition(command), database))
-    return (name, qualify_key(database, command[1]), *command[2:]) if name == WATCHED else command
+        # This condition holds the hash of the expected result, followed by a read command.
+        read = bind_to_database(machine, read_for_condition(command), database)
+        return (*command[:2], *read)
+    if name == WATCHED:
+        return (name, qualify_key(database, command[1]), *command[2:])
+    return command

@@ -1,4 +1,4 @@
-"""Finds the databases that requests flush, and the keys that they leave there."""
+"""Finds the databases that requests clear by FLUSHDB or FLUSHALL, and the keys that remain."""
 
 from collections.abc import Iterable, Sequence
 from itertools import chain
@@ -42,10 +42,8 @@ def flush_changes(
     built_in = unwrap_machine(machine)
     if not (supports_databases(machine) and isinstance(built_in, KeyedMachine)):
         return None
-    commands, cleared = (
-        chain.from_iterable(map(commands_of, requests)),
-        flushed_databases(built_in, requests),
-    )
+    commands = chain.from_iterable(map(commands_of, requests))
+    cleared = flushed_databases(built_in, requests)
     qualified_keys = {*chain.from_iterable(map(built_in.keys, commands))}
     if not built_in.encoding.flush_preserves_valkeys:
         qualified_keys = {
@@ -55,7 +53,8 @@ def flush_changes(
         entries = isolate_database(after.state, database)
         surviving_keys: Iterable[str] = entries
         if built_in.encoding.flush_preserves_valkeys:
-            # A Valkey's keys are unchanged, and too many to list. Only locks have survived besides.
+            # The keys in which ``multipaxos valkey`` stores a Valkey server's data are unchanged,
+            # and too many to list. The only other survivors are held locks.
             surviving_keys = dict(flush_survivors(0, entries, after.key_index_of(database).keys))
         qualified_keys.update(qualify_key(database, key) for key in surviving_keys)
     return FlushChanges(cleared, tuple(sorted(qualified_keys)))

@@ -1,4 +1,4 @@
-"""Runs a long read in short steps, so that the server can do other work between them."""
+"""Runs a slow read in short steps, so that the server can do other work between them."""
 
 from collections.abc import Mapping
 from math import inf
@@ -58,39 +58,37 @@ def read_incrementally(
     """
     Run *read*, a read-only command or pipeline, as a generator that pauses after each short step.
 
-    *scan_indexes* maps a database's number to an index of its keys, which speeds up SCAN. A database need
-    not have an index.
+    *scan_indexes* maps a database's number to an index of its keys, which speeds up SCAN. A
+    database need not have an index.
 
-    Only a command that visits all keys can pause. If any other takes long, the result is NOT_BRIEF,
-    unless *bytes_max* is given. The read may then take any time, and that much memory.
+    Only a command that visits all keys can pause. If any other command is slow, the result is
+    READ_TOO_SLOW. With *bytes_max*, the read may instead take any time, and that much memory.
     """
-    keyspace, results, characters_left = (
-        machine.keyspace_of(state),
-        list[Result](),
-        REPLY_CHARACTERS_MAX,
-    )
+    keyspace = machine.keyspace_of(state)
+    results: list[Result] = []
+    characters_left = REPLY_CHARACTERS_MAX
     keyspace.memory_bytes_max = bytes_max or keyspace.memory_bytes_max
     must_be_quick = bytes_max is None and has_uniform_cost_limit(machine)
     for command in commands_of(read):
         if characters_left < 0:
             return REPLY_TOO_LONG
         memory_before = keyspace.memory_bytes
-        keyspace.cost_max = (
-            keyspace.total_cost + QUICK_COST_MAX
-            if must_be_quick and command[0] not in SCANNING_COMMANDS
-            else inf
-        )
+        if must_be_quick and command[0] not in SCANNING_COMMANDS:
+            keyspace.cost_max = keyspace.total_cost + QUICK_COST_MAX
+        else:
+            keyspace.cost_max = inf
         try:
-            results.append((yield from _run_command(machine, keyspace, command, scan_indexes)))
+            result = yield from _run_command(machine, keyspace, command, scan_indexes)
         except TooCostlyError:
             return READ_TOO_SLOW if must_be_quick else TOO_MUCH_TO_READ
-        except Exception as error:  # noqa: BLE001 - it is contained
-            results.append(report_bug(error))
+        except Exception as error:  # noqa: BLE001 - a bug must not stop the server
+            result = report_bug(error)
+        results.append(result)
         keyspace.select(0)
-        keyspace.memory_bytes = min(
-            keyspace.memory_bytes, memory_before + result_memory_bytes(results[-1])
-        )
-        characters_left -= result_characters(results[-1])
+        # Of the memory that the command has used, only its result is still alive.
+        retained_bytes = memory_before + result_memory_bytes(result)
+        keyspace.memory_bytes = min(keyspace.memory_bytes, retained_bytes)
+        characters_left -= result_characters(result)
         yield
     return tuple(results) if read[0] == READ_PIPELINE else results[0]
 

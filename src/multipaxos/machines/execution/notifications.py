@@ -1,4 +1,4 @@
-"""Finds what a transaction tells waiting clients, such as a lock's next holder."""
+"""Computes a transaction's notifications to waiting clients, such as a lock's next holder."""
 
 from collections.abc import Iterator, Sequence
 from itertools import dropwhile
@@ -30,12 +30,13 @@ def transaction_notifications(
     if not NOTIFYING_COMMANDS.isdisjoint(map(itemgetter(0), commands)):
         machine = machine.at(transaction_time(conditions, machine.time))
         for command in _commands_to_replay(machine, commands):
-            before, (state, _) = state, machine.apply(state, command)
+            before = state
+            state, _ = machine.apply(state, command)
             yield from machine.notifications(before, state, command)
 
 
 def _commands_to_replay(machine: KeyedMachine, commands: Sequence[Command]) -> list[Command]:
-    """Return those *commands* that notify, and the earlier ones on which they depend."""
+    """Return the *commands* that notify, and the earlier commands on which they depend."""
     needed_keys: set[str] = set()
     to_replay: list[Command] = []
     backwards = dropwhile(lambda command: command[0] not in NOTIFYING_COMMANDS, reversed(commands))

@@ -66,8 +66,8 @@ _COPIED_ATTRIBUTES = (
     "keeps_time",
     "upgraded",
     "upgraded_from",
-    "ends",
-    "can_wait",
+    "ends",  # The expiry times of keys.
+    "can_wait",  # Whether a command may be delayed.
     "summary",
 )
 """The attributes that :class:`PipelinedMachine` copies unchanged from the machine that it wraps."""
@@ -84,14 +84,15 @@ class PipelinedMachine(StateMachine):
     """
 
     def __init__(self, machine: StateMachine) -> None:
-        """Wrap *machine*, which runs the individual commands."""
         self.machine = machine
         for name in _COPIED_ATTRIBUTES:
             setattr(self, name, getattr(machine, name))
         self.own_keyed = machine.own_keyed if isinstance(machine, KeyedMachine) else None
-        self._pipeline_names = (
-            PIPELINE_NAMES if supports_transactions(machine) else PIPELINE_NAMES - {TRANSACTION}
-        )
+        """The wrapped machine if it is built in; None for a user's machine."""
+        if supports_transactions(machine):
+            self._pipeline_names = PIPELINE_NAMES
+        else:
+            self._pipeline_names = PIPELINE_NAMES - {TRANSACTION}
         self._read_names = {
             READ_PIPELINE,
             *(name for name, form in machine.forms.items() if form.reads),
@@ -104,10 +105,10 @@ class PipelinedMachine(StateMachine):
 
     @override
     def of_version(self, version: int) -> StateMachine:
-        """Return the given *version* of the machine, also wrapped in a Pipelined."""
-        return (
-            self if version == self.version else PipelinedMachine(self.machine.of_version(version))
-        )
+        """Return the given *version* of the machine, also wrapped in a PipelinedMachine."""
+        if version == self.version:
+            return self
+        return PipelinedMachine(self.machine.of_version(version))
 
     @override
     def at(self, time: int) -> StateMachine:
@@ -145,6 +146,13 @@ class PipelinedMachine(StateMachine):
         return next(filter(None, map(self.machine.refusal, commands)), None)
 
     def _is_valid_condition(self, condition: Command) -> bool:
+        """
+        Return whether a transaction's *condition* is well formed, and supported by this version.
+
+        WATCHED requires that a key has a given value. UNWRITTEN implements WATCH, and WRITTEN
+        records that a watched key was written. SCRIPT_REPLY carries the reply of the script whose
+        writes follow. AT_TIME sets the time at which the commands run.
+        """
         if condition[0] == WATCHED:
             return len(condition) in (2, 3)
         if condition[0] == SCRIPT_REPLY:
@@ -173,11 +181,11 @@ class PipelinedMachine(StateMachine):
             try:
                 new_keyspace = partial(self.machine.keyspace_of, state)
                 keyspace, result = run_within_limits(self.machine, new_keyspace, command)
-                return state if keyspace is None else self.machine.state_after(
-                    state, keyspace
-                ), result
-            except Exception as error:  # noqa: BLE001 - it is contained
+                after = state if keyspace is None else self.machine.state_after(state, keyspace)
+            except Exception as error:  # noqa: BLE001 - a bug must not stop the server
                 failure = report_bug(error)
+            else:
+                return after, result
             if command[0] == TRANSACTION:
                 return state, failure
             # The commands of a pipeline may come from many clients. They are run again below, so
@@ -214,7 +222,7 @@ class PipelinedMachine(StateMachine):
 
     @override
     def is_read(self, command: Command) -> bool:
-        """Tell whether *command* is read-only."""
+        """Return whether *command* is read-only."""
         return command[0] in self._read_names
 
     @override
@@ -225,10 +233,10 @@ class PipelinedMachine(StateMachine):
         named_keys = self.machine.keys_of_all(commands_of(command))
         if named_keys is None or command[0] != TRANSACTION:
             return named_keys or ()
-        read = self.machine.keys_of_all(
-            filter(None, map(read_for_condition, split_request(command).conditions))
-        )
-        return tuple(dict.fromkeys((*named_keys, *(read or ()))))
+        conditions = split_request(command).conditions
+        condition_reads = filter(None, map(read_for_condition, conditions))
+        read_keys = self.machine.keys_of_all(condition_reads) or ()
+        return tuple(dict.fromkeys((*named_keys, *read_keys)))
 
     @override
     def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
@@ -238,11 +246,11 @@ class PipelinedMachine(StateMachine):
         Return None if a command may change keys that it does not name, as FLUSHDB does.
         """
         flattened: list[Command] = []
-        for command in (requests := [*commands]):
+        requests = [*commands]
+        for command in requests:
             if type(command) is LargeRequest and len(requests) == 1 and self.is_built_in:
-                return command.cached(
-                    (IndexedKeyTuple, self.kind, self.version), self._keys_of_large_request
-                )
+                cache_key = (IndexedKeyTuple, self.kind, self.version)
+                return command.cached(cache_key, self._keys_of_large_request)
             if command[0] not in PIPELINE_NAMES:
                 flattened.append(command)
             else:
@@ -259,7 +267,7 @@ class PipelinedMachine(StateMachine):
 
     @override
     def steps(self, command: Command) -> tuple[Command, ...]:
-        """Split a plain pipeline into its commands. Any other request stays in one piece."""
+        """Split a plain pipeline into its commands. Any other request is not split."""
         return commands_of(command) if command[0] == PIPELINE else (command,)
 
     @override
@@ -267,20 +275,24 @@ class PipelinedMachine(StateMachine):
         """Return what *command* changed; a key that changed twice usually appears only once."""
         if command[0] not in self._pipeline_names:
             return self.machine.changes(before, after, command)
-        machine, commands = self.machine, commands_of(command)
+        machine = self.machine
+        commands = commands_of(command)
         if after is not before and is_stepwise(commands, machine):
+            # The request is marked to report the changes of each command separately.
             return changes_of(commands, before, machine)
         # Commands that name no keys are compared only once for each name and database, so that a
         # thousand FLUSHDBs cost no more than one.
-        distinct = {
-            subcommand
-            if machine.keys(subcommand)
-            else (subcommand[0], split_database(subcommand)[1]): subcommand
-            for subcommand in commands
-        }.values()
-        built_in = (
-            machine if isinstance(machine, KeyedMachine) and has_cost_limit(machine) else None
-        )
+        by_identity: dict[object, Command] = {}
+        for subcommand in commands:
+            if machine.keys(subcommand):
+                by_identity[subcommand] = subcommand
+            else:
+                _, database = split_database(subcommand)
+                by_identity[subcommand[0], database] = subcommand
+        distinct = by_identity.values()
+        built_in: KeyedMachine | None = None
+        if isinstance(machine, KeyedMachine) and has_cost_limit(machine):
+            built_in = machine
         compare = machine.changes if built_in is None else built_in.differences
         changes = chain.from_iterable(compare(before, after, subcommand) for subcommand in distinct)
         merged: Iterable[Change]
@@ -290,9 +302,9 @@ class PipelinedMachine(StateMachine):
             merged = (change for change in changes if seen.add(change[0]))
         else:
             merged = dict(changes).items()
-        return *merged, *(
-            () if built_in is None else transaction_notifications(built_in, before, command)
-        )
+        if built_in is None:
+            return tuple(merged)
+        return *merged, *transaction_notifications(built_in, before, command)
 
 
 def unwrap_machine(machine: StateMachine) -> StateMachine:
@@ -301,13 +313,13 @@ def unwrap_machine(machine: StateMachine) -> StateMachine:
 
 
 def has_uniform_cost_limit(machine: StateMachine) -> bool:
-    """Tell whether *machine* is of a version in which all requests have the same bound on work."""
+    """Return whether *machine* is of a version in which all requests have the same cost limit."""
     built_in = unwrap_machine(machine)
     return isinstance(built_in, KeyedMachine) and not built_in.encoding.has_legacy_cost_limits
 
 
 def for_quick_reads(machine: StateMachine, time: int) -> StateMachine:
-    """Return *machine* at *time*, for reads that get the result NOT_BRIEF if they take long."""
+    """Return *machine* at *time*, set up so that a slow read gets the result READ_TOO_SLOW."""
     machine_at_time = machine.at(time)
     built_in = unwrap_machine(machine_at_time)
     if (
@@ -320,9 +332,7 @@ def for_quick_reads(machine: StateMachine, time: int) -> StateMachine:
 
 
 def request_cost_limit(machine: StateMachine, request: Command) -> int:
-    """Return the most work that *machine* lets *request* spend, if that is a pipeline."""
-    return (
-        REQUEST_COST_MAX
-        if has_uniform_cost_limit(machine)
-        else legacy_cost_limits.pipeline_cost_limit(request)
-    )
+    """Return the limit, in estimated nanoseconds, on the cost of the pipeline *request*."""
+    if has_uniform_cost_limit(machine):
+        return REQUEST_COST_MAX
+    return legacy_cost_limits.pipeline_cost_limit(request)

@@ -1,4 +1,8 @@
-"""Runs a request in a keyspace, within its limits on time and memory."""
+"""
+Runs a command, pipeline or transaction in a keyspace, within limits on its cost and memory.
+
+The cost is the estimated running time in nanoseconds, and is the same on all servers.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
@@ -48,7 +52,7 @@ from multipaxos.machines.version_gates import SinceVersion
 
 ALLOCATED_BYTES_MAX = BYTES_PER_COST_UNIT * QUICK_COST_MAX
 """
-The most bytes of memory that a long request may allocate for its results and for the data that it
+The most bytes of memory that a slow request may allocate for its results and for the data that it
 stores. The memory taken by the request's own text is allowed on top of this.
 """
 BYTES_PER_CHARACTER = 4
@@ -74,17 +78,18 @@ def run_within_limits(
 
     Return that copy and the result. The copy is None if the pipeline is too costly.
     """
+    cost_limits: Sequence[float]
     if machine.encoding.has_legacy_cost_limits:
-        cost_limit = (
-            legacy_cost_limits.pipeline_cost_limit(pipeline) if has_cost_limit(machine) else inf
-        )
-        cost_limits: Sequence[float] = (cost_limit,)
+        if has_cost_limit(machine):
+            cost_limits = (legacy_cost_limits.pipeline_cost_limit(pipeline),)
+        else:
+            cost_limits = (inf,)
+    elif machine.quick_reads_only:
+        cost_limits = (QUICK_COST_MAX,)
     else:
         # Measuring the memory of each command would slow down all pipelines, so it is only done in
         # a second attempt.
-        cost_limits = (
-            (QUICK_COST_MAX,) if machine.quick_reads_only else (QUICK_COST_MAX, REQUEST_COST_MAX)
-        )
+        cost_limits = (QUICK_COST_MAX, REQUEST_COST_MAX)
     for cost_max in cost_limits:
         keyspace = new_keyspace()
         keyspace.cost_max = cost_max
@@ -94,7 +99,8 @@ def run_within_limits(
             continue
     if machine.encoding.has_legacy_cost_limits:
         return None, legacy_cost_limits.PIPELINE_TOO_COSTLY
-    return None, READ_TOO_SLOW if machine.quick_reads_only else TOO_COSTLY
+    failure = READ_TOO_SLOW if machine.quick_reads_only else TOO_COSTLY
+    return None, failure
 
 
 def run_request(machine: KeyedMachine, keyspace: Keyspace, command: Command) -> Result:
@@ -125,9 +131,8 @@ def run_request(machine: KeyedMachine, keyspace: Keyspace, command: Command) -> 
         and machine.is_built_in
         and machine.version >= SinceVersion.BOUNDED_MEMORY
     ):
-        keyspace.allocation_budget_bytes = (
-            ALLOCATED_BYTES_MAX + BYTES_PER_CHARACTER * count_characters(command)
-        )
+        request_bytes = BYTES_PER_CHARACTER * count_characters(command)
+        keyspace.allocation_budget_bytes = ALLOCATED_BYTES_MAX + request_bytes
         run_commands = partial(_run_within_memory_limit, machine, keyspace)
     return run_pipeline(machine, command[0], commands, run_commands)
 
@@ -136,30 +141,28 @@ def _run_within_memory_limit(
     machine: KeyedMachine, keyspace: Keyspace, commands: Iterable[Command]
 ) -> list[Result]:
     """
-    Run the *commands* of a long request; raise TooCostlyError if they allocate too much memory.
+    Run the *commands* of a slow request; raise TooCostlyError if they allocate too much memory.
 
-    Memory needs its own limit here, because a long request is allowed so much running time that it
+    Memory needs its own limit here, because a slow request is allowed so much running time that it
     could fill the server's memory.
     """
     results: list[Result] = []
     for chunk in _split_into_chunks(machine, tuple(commands), 1):
-        cost_before, growth, keyspace.memory_bytes = keyspace.total_cost, keyspace.growth_bytes, 0
-        chunk_results = (
-            machine.run_commands(keyspace, chunk)
-            if chunk[1:]
-            else [machine.run_command(keyspace, chunk[0])]
-        )
+        cost_before = keyspace.total_cost
+        growth_before = keyspace.growth_bytes
+        keyspace.memory_bytes = 0
+        if len(chunk) > 1:
+            chunk_results = machine.run_commands(keyspace, chunk)
+        else:
+            chunk_results = [machine.run_command(keyspace, chunk[0])]
         results += chunk_results
-        if keyspace.total_cost > cost_before:
-            # Count memory only if the command has recorded some work in keys.spent. A command that
-            # records none allocates nothing: its strings are its own arguments, or are shared with
-            # the state.
-            size = BYTES_PER_CHARACTER * max(0, keyspace.growth_bytes - growth) + sum(
-                map(result_memory_bytes, chunk_results)
-            )
-            keyspace.track_allocation(
-                min(size, BYTES_PER_COST_UNIT * (keyspace.total_cost - cost_before))
-            )
+        cost = keyspace.total_cost - cost_before
+        if cost > 0:
+            # A command without a cost allocates nothing: its strings are its own arguments, or are
+            # shared with the state.
+            stored_bytes = BYTES_PER_CHARACTER * max(0, keyspace.growth_bytes - growth_before)
+            result_bytes = sum(map(result_memory_bytes, chunk_results))
+            keyspace.track_allocation(min(stored_bytes + result_bytes, BYTES_PER_COST_UNIT * cost))
     return results
 
 
@@ -172,10 +175,12 @@ def result_memory_bytes(result: Result) -> int:
 def _split_into_chunks(
     machine: StateMachine, commands: Sequence[Command], count: int
 ) -> Iterator[Sequence[Command]]:
-    """Cut *commands* into pieces of *count*, but never within a series on one key."""
-    begin, built_in = 0, machine if isinstance(machine, KeyedMachine) else None
+    """Split *commands* into chunks of *count*, but never within a batch of writes to one key."""
+    begin = 0
+    built_in = machine if isinstance(machine, KeyedMachine) else None
     while begin < len(commands):
-        end, end_max = begin + count, min(len(commands), begin + BATCH_COMMANDS_MAX)
+        end = begin + count
+        end_max = min(len(commands), begin + BATCH_COMMANDS_MAX)
         while built_in and end < end_max and built_in.can_batch(commands[end - 1], commands[end]):
             end += 1
         yield commands[begin:end]
@@ -183,13 +188,16 @@ def _split_into_chunks(
 
 
 def condition_holds(machine: KeyedMachine, keyspace: Keyspace, condition: Command) -> bool:
-    """Tell whether a transaction's *condition* holds in *keyspace*, a working copy of the state."""
+    """
+    Return whether a transaction's *condition* holds in *keyspace*, a working copy of the state.
+
+    EXPECT requires that a read's result has a given hash, and WATCHED that a key has a given value.
+    WRITTEN records that a watched key was written, so it never holds.
+    """
     if condition[0] == EXPECT:
         result = machine.run_command(keyspace, read_for_condition(condition))
-        keyspace.add_cost(
-            result_characters(result)
-            + (KEY_COST // 2 * len(result) if type(result) is tuple else 0)
-        )
+        item_count = len(result) if type(result) is tuple else 0
+        keyspace.add_cost(result_characters(result) + KEY_COST // 2 * item_count)
         return fingerprint(result) == condition[1]
     if condition[0] == WATCHED:
         if not condition[1].startswith(DATABASE_MARKER):
@@ -203,14 +211,14 @@ def condition_holds(machine: KeyedMachine, keyspace: Keyspace, condition: Comman
 
 
 def _has_value(keyspace: Keyspace, key: str, value: str | None = None) -> bool:
-    """Tell whether *key* holds the string *value*, or is missing if that is None."""
+    """Return whether *key* holds the string *value*, or is missing if that is None."""
     if value is None:
         return not keyspace.exists(key)
     return keyspace.type_name(key) == STRING and keyspace.has_value(key, value)
 
 
 def transaction_time(conditions: Iterable[Command], default: int) -> int:
-    """Return the time at which a transaction with these *conditions* runs, if they name one."""
+    """Return the time that a transaction's *conditions* specify for it, or else *default*."""
     return next((int(condition[1]) for condition in conditions if condition[0] == AT_TIME), default)
 
 
@@ -223,7 +231,7 @@ def run_pipeline(
     """
     Run the *commands* of a pipeline with *run_commands*, and return the pipeline's result.
 
-    *kind* is the pipeline's first word. Once the results are too long to be sent, only the writes
+    *kind* is the pipeline's command name. Once the results are too long to be sent, only the writes
     are still run, and the result is an error.
     """
     if kind == READ_PIPELINE and any(
@@ -238,7 +246,8 @@ def run_pipeline(
         if characters_left < 0:
             run_commands(filterfalse(machine.is_read, chunk))
         else:
-            results += (chunk_results := tuple(run_commands(chunk)))
+            chunk_results = tuple(run_commands(chunk))
+            results += chunk_results
             characters_left -= result_characters(chunk_results)
     if characters_left < 0:
         return REPLY_TOO_LONG if kind == READ_PIPELINE else RESULT_TOO_LARGE
@@ -247,7 +256,7 @@ def run_pipeline(
 
 def _may_write(machine: StateMachine, command: Command) -> bool:
     """
-    Tell whether *command* may be a write, given that *machine* does not list it as a read.
+    Return whether *command* may be a write, given that *machine* does not list it as a read.
 
     If a built-in machine does not know the command at all, the command is assumed to be a read from
     a later version. Only that command then fails, and the rest of its pipeline still runs.

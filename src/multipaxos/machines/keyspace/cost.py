@@ -1,11 +1,12 @@
 """
-Counts the *work* of commands: an estimate of their time, in units of about a nanosecond.
+Meters the cost of commands: an estimate of their running time, in units of about a nanosecond.
 
-Work is computed from sizes and counts, never measured with a clock. So all servers count the same,
-and refuse the same commands as too costly.
+The cost is computed from sizes and counts, never measured with a clock. So all servers compute the
+same cost, and refuse the same commands as too costly.
 
-A write, a transaction and the writes of a script have one bound on their work, and one on the
-memory that a command holds while it runs. Earlier versions have other limits: :mod:`.legacy_cost_limits`.
+A write, a transaction and the writes of a script all have the same cost limit. The memory that a
+command uses while it runs is limited too. Earlier versions of the state machine have other limits:
+see :mod:`.legacy_cost_limits`.
 """
 
 from collections.abc import Callable
@@ -15,56 +16,56 @@ from math import inf
 from multipaxos.machines.state_machine import Failure
 
 KEY_COST = 600
-"""The work of visiting a key."""
+"""The cost of visiting a key."""
 MATCHED_KEY_COST = 500
-"""The extra work, in estimated nanoseconds, for a key that matches a pattern and must be sorted."""
+"""The extra cost, in estimated nanoseconds, for a key that matches a pattern and must be sorted."""
 NON_ASCII_COST = 6
-"""The work per character of encoding a non-ASCII text as bytes, or of decoding it."""
+"""The cost per character of encoding a non-ASCII string as bytes, or of decoding it."""
 ESCAPE_COST = 50
-"""The work of converting one character of a text in which invalid UTF-8 is escaped."""
+"""The cost of converting one character of a string in which invalid UTF-8 is escaped."""
 PAGE_COST = 4000
-"""The work of adding one node (a page) to the tree of a collection."""
+"""The cost of adding one node (a page) to the tree of a collection."""
 BYTES_PER_COST_UNIT = 2
 """
-The most bytes of memory that a command allocates per unit of work.
+The most bytes of memory that a command allocates per unit of cost.
 
 This covers both the memory for its result and the memory that it adds to the state.
 """
 REQUEST_COST_MAX = 17_000_000_000
 """
-The most work of one request that writes. All later writes wait for it.
+The maximum cost of one request that writes. All later writes wait for that request.
 
-No earlier version accepts a command or a transaction that takes more.
+No earlier version accepts a command or a transaction that costs more.
 """
 QUICK_COST_MAX = 150_000_000
 """
-The most work that is done without precautions.
+The cost limit for the first attempt to run a request.
 
-It is too little to fill a server's memory or to cost a master its lease. A request that needs more
-starts again: a write with its memory measured, and a read in a thread of the server that was asked.
+Such a request cannot fill a server's memory, or make a master lose its lease. A costlier request is
+run again: a write with its memory measured, and a read in a thread of the receiving server.
 """
 COMMAND_MEMORY_BYTES_MAX = 512 * 2**20
 """The most memory that one command of a write may hold while it runs, by its own estimate."""
 OBJECT_BYTES = 100
-"""The memory of a short text or number in a list, apart from its characters."""
+"""The memory of a short string or number in a list, apart from its characters."""
 COST_BETWEEN_CHECKS = 100_000
 """
-The amount of work between two checks of whether the running commands must stop.
+The cost that accumulates between two checks of whether the running commands must stop.
 
-They must stop if the server has given up on them, or if they have exceeded ``CostMeter.cost_max``.
-Since the first check only comes after this much work, never set ``cost_max`` below this value.
+They must stop if the server has abandoned them, or if they have exceeded ``CostMeter.cost_max``.
+Since the first check only comes at this cost, never set ``cost_max`` below this value.
 """
 
 TOO_COSTLY = Failure(
-    f"REFUSED this would take each server more than about {REQUEST_COST_MAX // 10**9} s, or too much "
-    "memory, while all other writes wait: do it in parts"
+    f"REFUSED this would take each server more than about {REQUEST_COST_MAX // 10**9} s, "
+    "or too much memory, while all other writes wait: do it in parts"
 )
 READ_TOO_SLOW = Failure("REFUSED this read takes too long to be answered at once")
-"""The result of a read that needs more than BRIEF_WORK. A server then runs it again."""
+"""The result of a read that costs more than QUICK_COST_MAX. The server then runs it again."""
 
 
 class TooCostlyError(Exception):
-    """The commands need too much work or memory. Their changes must be discarded."""
+    """The commands exceed their cost or memory limit. Their changes must be discarded."""
 
 
 class AbandonedError(Exception):
@@ -93,20 +94,20 @@ def raise_if_abandoned() -> None:
 
 
 class CostMeter:
-    """Counts the work of the commands that run in one keyspace, and enforces the limits on it."""
+    """Counts the cost of the commands that run in one keyspace, and enforces the limits on it."""
 
     total_cost = 0
-    """The work of all commands so far."""
+    """The cost of all commands so far."""
     cost_max: float = REQUEST_COST_MAX
-    """The most work that all commands together may spend."""
+    """The limit on ``total_cost``."""
     memory_bytes = 0
     """The bytes of memory that the commands hold: elements that they have read, and copies."""
     memory_bytes_max: float = COMMAND_MEMORY_BYTES_MAX
-    """The most bytes that they may hold."""
+    """The limit on ``memory_bytes``."""
     allocation_budget_bytes: float = inf
-    """How many more bytes a long request may build in results and new data."""
+    """How many more bytes a slow request may allocate for results and new data."""
     _next_check_cost: float = COST_BETWEEN_CHECKS
-    """The value of ``spent`` above which the limits are checked again."""
+    """The value of ``total_cost`` above which the limits are checked again."""
 
     def add_cost(self, cost: int) -> None:
         """Count *cost*; raise TooCostlyError once the total exceeds ``cost_max``."""
@@ -134,10 +135,10 @@ class CostMeter:
 
 
 def cost_to_copy(text: str) -> int:
-    """Return the work of turning *text* into bytes, or back."""
+    """Return the cost of turning *text* into bytes, or back."""
     return len(text) // 4 if text.isascii() else NON_ASCII_COST * len(text)
 
 
 def cost_to_store(text: str) -> int:
-    """Return the work of adding *text* to the state, which includes saving and loading it."""
+    """Return the cost of adding *text* to the state, which includes saving and loading it."""
     return len(text) // BYTES_PER_COST_UNIT if text.isascii() else NON_ASCII_COST * len(text)

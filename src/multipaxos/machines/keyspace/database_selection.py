@@ -1,9 +1,4 @@
-"""
-Lets the working copy of a state switch between its databases.
-
-A database's *notable* keys are the few that FLUSHDB and upgrades must find without visiting all
-keys, such as the keys of held locks. A *tag* is the prefix that says which database a key is in.
-"""
+"""Lets the working copy of a state switch between its databases, like Redis's SELECT."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, TypeAlias
@@ -29,8 +24,8 @@ _SavedDatabase: TypeAlias = tuple[Entries, Any, Any, Any, int]
 """
 The saved attributes of a database that is not selected.
 
-They are ``_original_entries``, ``_entries``, ``_mutable_entries``, ``notable``, and the bytes by which the database
-has grown.
+They are ``_original_entries``, ``_entries``, ``_mutable_entries``, ``key_index``, and the bytes by
+which the database has grown.
 """
 
 
@@ -40,7 +35,7 @@ class DatabaseSelection(WorkingCopy):
     database = 0
     """The number of the selected database. Between two commands, it is 0."""
     _other_growth_bytes = 0
-    """By how many bytes the other databases have grown. ``growth`` includes this amount."""
+    """By how many bytes the other databases have grown. ``growth_bytes`` includes this amount."""
     key_index: KeyIndex | None
     """
     An index of the selected database's keys that must be found quickly, such as the held locks
@@ -68,30 +63,31 @@ class DatabaseSelection(WorkingCopy):
                 growth,
             )
             if database not in saved:
-                entries = database_entries(saved[0][0], database)
+                original_state = saved[0][0]  # Database 0 contains the other databases.
+                entries = database_entries(original_state, database)
                 key_index = self._sized_state and self._sized_state.key_index_of(database)
                 saved[database] = entries, entries, None, key_index, 0
             self._original_entries, self._entries, self._mutable_entries, self.key_index, growth = (
                 saved[database]
             )
-            self.database, self._other_growth_bytes = database, self.growth_bytes - growth
+            self.database = database
+            self._other_growth_bytes = self.growth_bytes - growth
         return previous
 
     def select_for_each(self, qualified_keys: Iterable[str]) -> Iterator[str]:
         """
-        For each of *qualified_keys*, select the database that it belongs to, and yield the plain key.
+        For each of *qualified_keys*, select its database, and yield the key without the prefix.
 
-        A name is a key with an optional prefix that identifies a database. A name without a prefix
-        belongs to the database that was selected at first. That database is selected again at the
-        end.
+        A qualified key has an optional prefix that identifies a database. A key without a prefix
+        belongs to the database that was selected at first, which is selected again at the end.
         """
         previous = self.database
         for qualified_key in qualified_keys:
-            database, key = (
-                split_qualified_key(qualified_key)
-                if self.encoding.has_databases
-                else (0, qualified_key)
-            )
+            if self.encoding.has_databases:
+                database, key = split_qualified_key(qualified_key)
+            else:
+                database = 0
+                key = qualified_key
             self.select(database or previous)
             yield key
         self.select(previous)
@@ -105,7 +101,7 @@ class DatabaseSelection(WorkingCopy):
 
     def database_summaries(self, before: SizedState) -> Mapping[int, DatabaseSummary]:
         """
-        Return the current size and index of special keys of each non-empty database except 0.
+        Return the current size and key index of each non-empty database except 0.
 
         *before* supplies the sizes and indexes from before the commands ran.
         """
@@ -113,9 +109,8 @@ class DatabaseSelection(WorkingCopy):
             return before.other_databases
         summaries = dict(before.other_databases)
         for database, (*_, key_index, growth) in self._saved_databases.items():
-            summaries[database] = DatabaseSummary(
-                summaries.get(database, EMPTY_SUMMARY).bytes + growth, key_index
-            )
+            old_bytes = summaries.get(database, EMPTY_SUMMARY).bytes
+            summaries[database] = DatabaseSummary(old_bytes + growth, key_index)
         return {
             database: summary
             for database, summary in summaries.items()
@@ -125,9 +120,8 @@ class DatabaseSelection(WorkingCopy):
     def _select_each_database(self) -> Iterator[int]:
         """Go through the databases that may have entries: select each, and yield its number."""
         previous = self.select(0)
-        for database in sorted(
-            {*database_numbers(self._original_entries), *(self._saved_databases or ())}
-        ):
+        databases = {*database_numbers(self._original_entries), *(self._saved_databases or ())}
+        for database in sorted(databases):
             self.select(database)
             yield database
         self.select(previous)
@@ -144,4 +138,7 @@ class DatabaseSelection(WorkingCopy):
         *finished* maps a database's number to its new entries, or to None if it is unchanged.
         """
         changed = {number: entries for number, entries in finished.items() if entries is not None}
-        return with_databases(changed.pop(0, self._original_entries), changed) if changed else None
+        if not changed:
+            return None
+        state = changed.pop(0, self._original_entries)
+        return with_databases(state, changed)

@@ -1,11 +1,11 @@
 """
 How each version of the built-in state machines stores bytes as text, and which limits it has.
 
-A *coding* holds the conversion functions and the limits of one version. Commands take both from the
-coding of the running version, so the same command code can replay the log of any version.
-:mod:`multipaxos.machines.texts` explains the *packed* (base64) and the *escaped* form of bytes.
+Commands take the conversion functions and the limits from the :class:`Encoding` of the running
+version, so the same command code can replay the log of any version. Bytes that are not valid UTF-8
+are either encoded in base64 or escaped: see :mod:`multipaxos.machines.texts`.
 
-*Work* is an estimate of the time that commands take, in units of about a nanosecond.
+A cost is an estimate of the time that commands take, in units of about a nanosecond.
 """
 
 from collections.abc import Callable
@@ -40,11 +40,11 @@ class Encoding(NamedTuple):
     size_max: float = VALUE_LIMIT_DEFAULT
     """The default limit on the size of a value that a command builds, in bytes."""
     has_legacy_cost_limits: bool = False
-    """Whether it has the small limits of :mod:`.legacy_cost_limits`, in place of one bound on work."""
+    """Whether the low limits of :mod:`.legacy_cost_limits` apply, in place of one cost limit."""
     flush_preserves_valkeys: bool = True
-    """Whether FLUSHDB and FLUSHALL keep the keys of ``multipaxos valkey``."""
+    """Whether a flush keeps the keys where ``multipaxos valkey`` stores a Valkey server's data."""
     batches_writes: bool = True
-    """Whether consecutive writes to one key may change it once: see ``Declaration.series``."""
+    """Whether consecutive writes to a key may run as one change: see ``Declaration.run_batch``."""
     allows_large_requests: bool = True
     """
     Whether this version has the higher limits for large requests. If so, a collection accepts
@@ -54,7 +54,7 @@ class Encoding(NamedTuple):
     """Whether the error for a stream entry or a bitmap that is too large names our own limit."""
     waiter_search_cost_max: float = 64_000_000
     """
-    The most work, in estimated nanoseconds, for one search through a lock's queue of waiters.
+    The maximum cost of one search through a lock's queue of waiters.
 
     It is enough for the longest queue that our client library can build.
     """
@@ -65,7 +65,7 @@ class Encoding(NamedTuple):
     """
     header_prefixes: tuple[str, ...] = (HEADER_PREFIX,)
     """
-    The prefix that marks a stored text as a collection, in a tuple for ``str.startswith``.
+    The prefix that marks a stored string as a collection, in a tuple for ``str.startswith``.
 
     The tuple is empty in a version without collections.
     """
@@ -89,7 +89,7 @@ class Encoding(NamedTuple):
 
     def append_suffix(self, key: str, suffix: str) -> str:
         """
-        Return *key* with the suffix *suffix* appended, as if their bytes were concatenated.
+        Return *key* with the *suffix* appended, as if their bytes were concatenated.
 
         In *suffix*, bytes that are not valid UTF-8 must be escaped, and not encoded in base64.
         """
@@ -97,13 +97,10 @@ class Encoding(NamedTuple):
 
 
 CURRENT_ENCODING = Encoding()
-"""The coding of the newest version."""
 
 ENCODING_V9 = CURRENT_ENCODING._replace(flush_preserves_valkeys=False)
-"""The coding of version 9."""
 
 ENCODING_V8 = ENCODING_V9._replace(has_legacy_cost_limits=True, batches_writes=False)
-"""The coding of version 8."""
 
 BASE_ENCODING_V1_TO_V7 = ENCODING_V8._replace(
     value_from_bytes=texts.value_from_bytes,
@@ -113,7 +110,7 @@ BASE_ENCODING_V1_TO_V7 = ENCODING_V8._replace(
     has_specific_size_errors=False,
 )
 """
-The common basis for the codings of versions 1 to 7.
+The common basis for the encodings of versions 1 to 7.
 
 Its limit on the size of values is lower than in the newest version. A value is measured in its JSON
 form, including escapes.
@@ -121,7 +118,7 @@ form, including escapes.
 
 ENCODING_V7 = BASE_ENCODING_V1_TO_V7._replace(uses_unicode_tables=True, has_compact_order=False)
 """
-The coding of version 7.
+The encoding of version 7.
 
 Its results could depend on the Unicode tables of a server's Python, and it did not imitate Redis'
 order of small collections.
@@ -129,20 +126,20 @@ order of small collections.
 
 ENCODING_V6 = ENCODING_V7._replace(large_value_bytes=inf, has_databases=False)
 """
-The coding of version 6.
+The encoding of version 6.
 
 That version had only one database. Copying a long value to another key was free: it did not count
 against a request's limit on running time.
 """
 
 ENCODING_V5 = ENCODING_V6._replace(header_prefixes=())
-"""The coding of version 5, which had no collections."""
+"""The encoding of version 5, which had no collections."""
 
 ENCODING_V4 = ENCODING_V5._replace(
     as_escaped=str, from_escaped=str, as_latin1=str, size_max=inf, waiter_search_cost_max=inf
 )
 """
-The coding of version 4.
+The encoding of version 4.
 
 That version treated keys as characters, not bytes, when it matched them against patterns or
 appended suffixes to them. Only some of its commands enforced the limit on the size of values.
@@ -166,7 +163,7 @@ def _encoding_without_base64(
 
 
 ENCODING_V2_V3 = _encoding_without_base64(escapes.bytes_of, escapes.text_of)
-"""The coding of versions 2 and 3, which escaped the bytes of binary values and used no base64."""
+"""The encoding of versions 2 and 3, which escaped the bytes of binary values and used no base64."""
 
 ENCODING_V1 = _encoding_without_base64(str.encode, bytes.decode)
-"""The coding of version 1, whose values had to be valid UTF-8."""
+"""The encoding of version 1, whose values had to be valid UTF-8."""

@@ -2,8 +2,8 @@
 How a key's value is stored: as a plain string, or in a tuple together with its expiry.
 
 Times are in microseconds, but are not Unix times: they come from a clock that all servers share
-through the replicated log. Instead of having an expiry time, a key can be *tied* to another key,
-its *anchor*. The tied key then expires when its anchor does.
+through the replicated log. Instead of having an expiry time, a key can be attached to a lease key,
+as in etcd. The attached key then expires when its lease key does.
 
 Commands treat an expiry as an opaque value. Only the Keyspace class and the server's own code look
 inside an entry.
@@ -23,9 +23,9 @@ TTL_MICROSECONDS_MAX = INTEGER_MAX // 4
 """The maximum time to live in microseconds, about 73,000 years."""
 ATTACHED = INTEGER_MAX
 """
-The placeholder for the expiry time of a key that is tied to another key.
+The placeholder for the expiry time of a key that is attached to a lease key.
 
-The clock never reaches this time. Servers remove the tied key once the other key is gone.
+The clock never reaches this time. Servers remove the attached key once the lease key is gone.
 """
 TTL_NO_KEY = -2
 """The time to live that TTL reports for a missing key."""
@@ -37,7 +37,7 @@ Expiry: TypeAlias = tuple[()] | tuple[int] | tuple[int, int | str]
 A key's expiry: the empty tuple for never, or else a tuple that begins with the expiry time.
 
 If a client gave an absolute time, the second item is that time in Unix milliseconds. If the first
-item is :data:`ATTACHED`, the second item is the anchor: the key that this one expires with.
+item is :data:`ATTACHED`, the second item is the name of the lease key.
 """
 Entry: TypeAlias = str | tuple[Any, ...] | None
 """
@@ -47,7 +47,7 @@ None stands for a missing key.
 
 A key may also have a *stamp*, a random version id that lasts until the key is next written. Its
 entry is then ``(text, *expiry, (stamp,))``. If a key has a stamp but never expires, its entry is
-``(text, TIED, (stamp,))``, where :data:`ATTACHED` serves as a time that is never reached.
+``(text, ATTACHED, (stamp,))``, where :data:`ATTACHED` serves as a time that is never reached.
 """
 Entries: TypeAlias = Map[str, Any]
 """The :data:`Entry` of each key."""
@@ -89,22 +89,25 @@ def expiry_of(entry: Entry) -> Expiry:
 
 
 def is_held_lock(entry: object) -> bool:
-    """Tell whether *entry* looks like a lock (or similar) that is held via our client library."""
+    """Return whether *entry* looks like a lock (or similar) that is held via our client library."""
     text = entry[0] if type(entry) is tuple and entry else None
     return type(text) is str and text.startswith(HELD_PREFIX)
 
 
 def stamp_of(entry: Entry) -> str | None:
     """Return the stamp (the version id) of *entry*, if it has one."""
-    return entry[-1][0] if isinstance(entry, tuple) and isinstance(entry[-1], tuple) else None
+    if isinstance(entry, tuple) and isinstance(entry[-1], tuple):
+        stamp: str = entry[-1][0]
+        return stamp
+    return None
 
 
 def expiry_time_or_lease_key(get_entry: Callable[[str], Entry], entry: Entry) -> int | str | None:
     """
     Return the time at which *entry* expires; None if it never does.
 
-    For an entry that is tied to another key, return the name of the other key, or 0 if the other
-    key is gone. *get_entry* looks up the entry of a key.
+    For an entry that is attached to a lease key, return the name of the lease key, or 0 if that key
+    is gone. *get_entry* looks up the entry of a key.
     """
     match expiry_of(entry):
         case (_, str(lease_key)):

@@ -1,13 +1,12 @@
 """
-Presents all databases of a state as one flat mapping, which can be saved and sent in slices.
+Presents all databases of a state as one flat mapping, which can be saved and sent in chunks.
 
-Each key appears under its *stored name*: a short prefix that names its database (the *tag*),
-followed by the key.
+Each key is qualified with a short prefix that identifies its database.
 
 In a state, databases 1 to 15 are nested in one hidden entry. In the flat mapping, that entry is
-replaced by an empty marker. If a mapping has no such marker, all its names are taken as plain keys
-of database 0, even those that seem to begin with a tag. The reason is that early versions and
-users' own state machines allow any key.
+replaced by a placeholder. If a mapping has no placeholder, all its keys belong to database 0, even
+keys that seem to begin with a database prefix. The reason is that early versions and users' own
+state machines allow any key.
 
 A *page* is a node of the tree in which a collection is stored. Pages are hidden entries too.
 """
@@ -45,11 +44,9 @@ def flatten_databases(state: State) -> Any:
     In the view, a key outside database 0 has a prefix that identifies its database. If *state* has
     only database 0, return *state* itself.
     """
-    return (
-        _FlatView(state)
-        if type(state) is Map and OTHER_DATABASES_KEY in state and other_databases(state)
-        else state
-    )
+    if type(state) is Map and OTHER_DATABASES_KEY in state and other_databases(state):
+        return _FlatView(state)
+    return state
 
 
 def entry_count(state: State) -> int:
@@ -58,18 +55,19 @@ def entry_count(state: State) -> int:
 
     The count includes the hidden entries (pages) that hold the elements of collections.
     """
-    return len(state) + sum(map(len, other_databases(state).values())) if type(state) is Map else 0
+    if type(state) is not Map:
+        return 0
+    return len(state) + sum(map(len, other_databases(state).values()))
 
 
 def changed_pages(
     old_state: Entries, new_state: Entries, qualified_keys: Iterable[str]
 ) -> Iterator[str]:
     """
-    Yield the names of the internal entries that differ between the states *old_state* and *new_state*.
+    Yield the qualified keys of the hidden entries that differ between *old_state* and *new_state*.
 
-    Most internal entries are pages: nodes of the trees in which collections are stored. *qualified_keys* are
-    the keys used by the commands that ran between the two states. All names, both given and
-    yielded, have the prefix that identifies their database.
+    Most hidden entries are pages. *qualified_keys* are the keys used by the commands that ran
+    between the two states.
     """
     if not (other_databases(old_state) or other_databases(new_state)):
         yield from pages.changed_pages(old_state, new_state, qualified_keys)
@@ -79,17 +77,16 @@ def changed_pages(
     for database, key in map(split_qualified_key, qualified_keys):
         keys[database].append(key)
     for database, prefix in enumerate(DATABASE_PREFIXES):
-        old, new = database_entries(old_state, database), database_entries(new_state, database)
+        old = database_entries(old_state, database)
+        new = database_entries(new_state, database)
         yield from map(prefix.__add__, pages.changed_pages(old, new, keys[database]))
 
 
 def _split_databases(state: Entries) -> dict[int, Entries]:
     databases = {number: database_entries(state, number) for number in database_numbers(state)}
-    return (
-        databases | {0: state.set(OTHER_DATABASES_KEY, _DATABASES_PLACEHOLDER)}
-        if len(databases) > 1
-        else databases
-    )
+    if len(databases) > 1:
+        databases[0] = state.set(OTHER_DATABASES_KEY, _DATABASES_PLACEHOLDER)
+    return databases
 
 
 class _FlatView(Mapping[str, State]):
@@ -105,12 +102,7 @@ class _FlatView(Mapping[str, State]):
 
     @override
     def __iter__(self) -> Iterator[str]:
-        return chain(
-            *[
-                map(DATABASE_PREFIXES[number].__add__, entries)
-                for number, entries in self._databases.items()
-            ]
-        )
+        return chain(*[map(prefix.__add__, entries) for prefix, entries in self._by_prefix.items()])
 
     @override
     def __getitem__(self, qualified_key: str) -> State:
@@ -125,27 +117,22 @@ class _FlatView(Mapping[str, State]):
 
     @override
     def items(self) -> Any:
-        return zip(
-            self, chain(*[entries.values() for entries in self._databases.values()]), strict=True
-        )
+        values = chain(*[entries.values() for entries in self._databases.values()])
+        return zip(self, values, strict=True)
 
 
 class StateBuilder:
-    """Rebuilds a state from the form that :func:`flatten_databases` gives, a few entries at a time."""
+    """Rebuilds a state from its flat mapping, a few entries at a time."""
 
     def __init__(self, state: Entries | None = None) -> None:
         """Begin with a copy of the entries of *state*, or with no entries if *state* is None."""
         self._databases = defaultdict[int, Any](Map().mutate)
         """The entries of each database so far, as a mutable Map, by the database's number."""
-        self._databases.update(
-            {
-                number: entries.mutate()
-                for number, entries in _split_databases(state or Map()).items()
-            }
-        )
+        for number, entries in _split_databases(state or Map()).items():
+            self._databases[number] = entries.mutate()
 
     def __contains__(self, qualified_key: str) -> bool:
-        """Tell whether *qualified_key* has an entry."""
+        """Return whether *qualified_key* has an entry."""
         entries, key = self._locate(qualified_key)
         return key in entries
 
@@ -175,17 +162,15 @@ class StateBuilder:
         state = others.pop(0)
         if state.get(OTHER_DATABASES_KEY) == _DATABASES_PLACEHOLDER:
             return with_databases(state.delete(OTHER_DATABASES_KEY), others)
-        return state.update(
-            {
-                DATABASE_PREFIXES[number] + key: entry
-                for number, entries in others.items()
-                for key, entry in entries.items()
-            }
-        )
+        prefixed_entries = {
+            DATABASE_PREFIXES[number] + key: entry
+            for number, entries in others.items()
+            for key, entry in entries.items()
+        }
+        return state.update(prefixed_entries)
 
     def _locate(self, qualified_key: str) -> tuple[Any, str]:
-        is_unprefixed = (
-            not qualified_key.startswith(DATABASE_MARKER) or qualified_key in self._databases[0]
-        )
-        database, key = (0, qualified_key) if is_unprefixed else split_qualified_key(qualified_key)
+        if not qualified_key.startswith(DATABASE_MARKER) or qualified_key in self._databases[0]:
+            return self._databases[0], qualified_key
+        database, key = split_qualified_key(qualified_key)
         return self._databases[database], key

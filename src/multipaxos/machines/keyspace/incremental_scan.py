@@ -28,24 +28,22 @@ That function uses the samples to split its input into parts of similar size.
 """
 BUCKET_BITS = 12
 """
-The number of leading bits of a key's checksum that choose its group in :class:`ScanIndex`.
+The number of leading bits of a key's checksum that choose its bucket in :class:`ScanIndex`.
 
-With a million keys, each group has about 250.
+With a million keys, each bucket has about 250.
 """
 
 
 def filter_by_checksum(checksum_range: range | None, keys: Iterable[str]) -> Iterable[str]:
     """
-    Return those *keys* whose checksums are in the range *checksum_range*; all of them if it is None.
+    Return the *keys* whose checksums are in *checksum_range*; all keys if the range is None.
 
     SCAN visits keys in the order of their checksums. That order does not change when keys are added
     or deleted, so a scan finds every key that exists throughout.
     """
-    return (
-        keys
-        if checksum_range is None
-        else [key for key in keys if crc32(key.encode()) in checksum_range]
-    )
+    if checksum_range is None:
+        return keys
+    return [key for key in keys if crc32(key.encode()) in checksum_range]
 
 
 class ScanIndex:
@@ -62,7 +60,7 @@ class ScanIndex:
         self._buckets: list[list[str]] = [[] for _ in range(2**BUCKET_BITS)]
         """The keys, grouped by the leading bits of their checksums."""
         self._unindexed_keys: Iterator[str] | None = iter(state)
-        """The keys of the initial state that are not in their groups yet; None once all are."""
+        """The keys of the initial state that are not in their buckets yet; None once all are."""
         self._added_keys: set[str] = set()
         """The keys that were added, and that the initial state did not have."""
         self._add_count = 0
@@ -81,7 +79,7 @@ class ScanIndex:
         self._put(new)
 
     def build(self) -> Steps[None]:
-        """Put all keys into their groups, in steps. Several scans may share this work."""
+        """Put all keys into their buckets, in steps. Several scans may share this work."""
         while self._unindexed_keys is not None:
             keys = list(islice(self._unindexed_keys, KEYS_PER_STEP))
             self._put(keys)
@@ -90,12 +88,15 @@ class ScanIndex:
             yield
 
     def buckets_in_range(self, checksum_range: range) -> list[list[str]]:
-        """Return the groups that hold all keys whose checksums are in the range *checksum_range*."""
+        """Return the buckets that hold all keys whose checksums are in *checksum_range*."""
         shift = 32 - BUCKET_BITS
-        return self._buckets[checksum_range.start >> shift : (checksum_range.stop - 1 >> shift) + 1]
+        first = checksum_range.start >> shift
+        last = (checksum_range.stop - 1) >> shift
+        return self._buckets[first : last + 1]
 
     def _put(self, keys: Iterable[str]) -> None:
-        buckets, shift = self._buckets, 32 - BUCKET_BITS
+        buckets = self._buckets
+        shift = 32 - BUCKET_BITS
         for key in keys:
             buckets[crc32(key.encode()) >> shift].append(key)
 
@@ -109,12 +110,8 @@ def sort_incrementally(strings: list[str]) -> Steps[list[str]]:
     sample of the input (Shi and Schaeffer, Parallel sorting by regular sampling, 1992).
     """
     samples = sorted(strings[::SAMPLE_INTERVAL])
-    pivots = [
-        "",
-        *samples[
-            KEYS_SORTED_PER_STEP // SAMPLE_INTERVAL :: KEYS_SORTED_PER_STEP // SAMPLE_INTERVAL
-        ],
-    ]
+    samples_per_step = KEYS_SORTED_PER_STEP // SAMPLE_INTERVAL
+    pivots = ["", *samples[samples_per_step::samples_per_step]]
     # Shrink the lists gradually: freeing a million strings at once would also take too long.
     runs = []
     while strings:

@@ -1,15 +1,14 @@
 """
-The extra arguments ("words") that a server appends to a client's command.
+The extra arguments that a server appends to a client's command before it is replicated.
 
 There are at most two, and no client can send them itself. The first holds the server's limit on the
 size of values. It may also hold the *reserve*: the number of bytes by which the command may exceed
-the storage quota. The second is a *tag* that names the command's database. Commands for database 0
-have no tag.
+the storage quota. The second is the prefix that identifies the command's database. Database 0 has
+no prefix.
 
->>> split_injected(
-...     inject_arguments(("SET", "k", "v"), InjectedArguments(database=1, reserve_bytes=500))
-... )
-(('SET', 'k', 'v'), Additions(database=1, bytes_max=16777216, reserve_bytes=500))
+>>> injected = InjectedArguments(database=1, reserve_bytes=500)
+>>> split_injected(inject_arguments(("SET", "k", "v"), injected))
+(('SET', 'k', 'v'), InjectedArguments(database=1, bytes_max=16777216, reserve_bytes=500))
 """
 
 from typing import NamedTuple
@@ -37,13 +36,11 @@ class InjectedArguments(NamedTuple):
 
 
 def inject_arguments(command: Command, injected: InjectedArguments) -> Command:
-    """Return *command*, which has no additions yet, with the words for *injected* appended."""
+    """Return *command*, which has no injected arguments yet, with *injected* appended."""
     database, bytes_max, reserve = injected
     if reserve:
-        argument = (
-            f"{SIZE_LIMIT_PREFIX}{bytes_max or VALUE_LIMIT_DEFAULT}{_RESERVE_SEPARATOR}{reserve}"
-        )
-        command = *command, argument
+        size_limit = bytes_max or VALUE_LIMIT_DEFAULT
+        command = *command, f"{SIZE_LIMIT_PREFIX}{size_limit}{_RESERVE_SEPARATOR}{reserve}"
     elif bytes_max is not None:
         command = *command, f"{SIZE_LIMIT_PREFIX}{bytes_max}"
     return append_database(command, database)
@@ -66,13 +63,12 @@ def split_size_limit(command: Command) -> tuple[Command, int | None]:
     Return *command* without the appended limit on the size of values, and that limit.
 
     The limit is None if the command has none. The limit is looked for in the last argument, so the
-    caller must first remove the tag that names the database.
+    caller must first remove the database prefix.
     """
     if not command[-1].startswith(SIZE_LIMIT_PREFIX):
         return command, None
-    bytes_max = _parse_digits(
-        command[-1][len(SIZE_LIMIT_PREFIX) :].partition(_RESERVE_SEPARATOR)[0]
-    )
+    digits, _, _ = command[-1][len(SIZE_LIMIT_PREFIX) :].partition(_RESERVE_SEPARATOR)
+    bytes_max = _parse_digits(digits)
     return (command, None) if bytes_max is None else (command[:-1], bytes_max)
 
 

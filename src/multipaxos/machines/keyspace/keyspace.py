@@ -1,15 +1,14 @@
 """
 The keyspace: the interface through which commands read and change the state.
 
-Every key holds a text. For a Redis string, the text is the value, and a binary value is *packed* in
-base64 (:mod:`multipaxos.machines.texts`). For a collection, the text is its *head*: a short summary
-that refers to the *pages*, the tree nodes that hold the elements (:mod:`.pages`).
+Every key holds a ``str``. For a Redis string, that is the value, encoded in base64 if it is binary
+(:mod:`multipaxos.machines.texts`). For a collection, it is a short header that refers to the pages,
+the tree nodes that hold the elements (:mod:`.pages`).
 
-*Work* is an estimate of the time that commands take, in units of about a nanosecond.
+A cost is an estimate of the time that commands take, in units of about a nanosecond.
 """
 
 from collections.abc import Callable, Iterable
-from itertools import compress
 from typing import Any, TypeAlias
 
 from immutables import Map
@@ -75,7 +74,7 @@ PreservedEntries: TypeAlias = Callable[
 """
 A function that returns the entries that survive a FLUSHDB.
 
-It gets the time, all entries, the few keys that may survive (such as held locks), and a
+It gets the time, all entries, the few keys that may survive (such as held locks), and an
 :class:`Encoding`, which says how the running version of the state machine stores bytes as text.
 """
 
@@ -84,8 +83,11 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
     """
     The keys and their values at one point in time. Expired keys count as missing.
 
-    While ``journal`` is a list, all writes are recorded in it, so that :meth:`undo` can take them
+    While ``undo_log`` is a list, all writes are recorded in it, so that :meth:`undo` can take them
     back if the command fails.
+
+    A write that may change an expiry or drop a large value sets ``new_change_marker`` to a new
+    object. The server then checks the written keys for new expiries and freed memory.
     """
 
     quota_exempt_bytes = 0
@@ -99,11 +101,13 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         """
         Begin with the contents of *state*. Writes go to a copy, so *state* is never changed.
 
-        *sized_state*, if given, holds the size of the state and a list of the few keys that may survive a
-        FLUSHDB, such as held locks. Without that list, FLUSHDB must visit all keys to find them.
+        *sized_state*, if given, holds the size of the state and a list of the few keys that may
+        survive a FLUSHDB, such as held locks. Without that list, FLUSHDB must visit all keys to
+        find them.
         """
         if type(state) is not Map:
-            state, sized_state = as_entries(state), None
+            state = as_entries(state)
+            sized_state = None
         self.time = time
         self.encoding = encoding
         self.size_max = encoding.size_max
@@ -125,9 +129,8 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         """Return the entries as they are now; None if they have not changed."""
         if self._saved_databases is None:
             return self._finish_selected()
-        return self._combine_databases(
-            {number: self._finish_selected() for number in self._select_each_database()}
-        )
+        finished = {number: self._finish_selected() for number in self._select_each_database()}
+        return self._combine_databases(finished)
 
     def _finish_selected(self) -> Entries | None:
         if self._mutable_entries is None:
@@ -146,8 +149,8 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         """
         Return the value of *key* in its stored form; None if it is missing.
 
-        If the key holds a collection, raise FailedError with Redis' WRONGTYPE error. The methods
-        that build on this one, such as :meth:`read`, do the same.
+        If the key holds a collection, raise CommandFailedError with Redis' WRONGTYPE error. The
+        methods that build on this one, such as :meth:`read`, do the same.
         """
         value = self.raw_value(key)
         if value and value.startswith(self.encoding.header_prefixes):
@@ -155,7 +158,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         return value
 
     def exists(self, key: str) -> bool:
-        """Tell whether *key* holds anything."""
+        """Return whether *key* holds anything."""
         return self.raw_value(key) is not None
 
     def type_name(self, key: str) -> str | None:
@@ -171,14 +174,15 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         return None if text and text.startswith(self.encoding.header_prefixes) else text
 
     def header(self, key: str) -> CollectionHeader | None:
-        """Return the head (the summary) of the collection at *key*; None if there is none."""
-        return (
-            collection_header(self.entry(key), self.time) if self.encoding.header_prefixes else None
-        )
+        """Return the header of the collection at *key*; None if there is no collection."""
+        if not self.encoding.header_prefixes:
+            return None  # This version of the state machine has no collections.
+        return collection_header(self.entry(key), self.time)
 
     def has_value(self, key: str, value: str) -> bool:
-        """Tell whether the value stored at *key* equals *value*, byte for byte."""
-        actual, expected = self.get(key), self.encoding.as_value(value)
+        """Return whether the value stored at *key* equals *value*, byte for byte."""
+        actual = self.get(key)
+        expected = self.encoding.as_value(value)
         if (
             actual
             and actual != expected
@@ -200,7 +204,9 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         """Return the bytes of the value of *key*, or those from *begin* up to *end*."""
         text = self.get(key) or ""
         if texts.is_plain_ascii(text):
-            text, begin, end = text[begin:end], 0, None
+            text = text[begin:end]
+            begin = 0
+            end = None
         self.add_cost(self._cost_to_convert(text))
         return self.encoding.bytes_of(text)[begin:end]
 
@@ -228,7 +234,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         return expiry[0] - self.time if expiry and expiry[0] != ATTACHED else None
 
     def has_reached(self, time: int) -> bool:
-        """Tell whether the time at which the commands run is *time* or later."""
+        """Return whether the time at which the commands run is *time* or later."""
         return self.time >= time
 
     def stamp(self, key: str) -> str | None:
@@ -236,7 +242,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         return stamp_of(self.entry(key)) if self.exists(key) else None
 
     def count(self) -> int:
-        """Return how many keys there are. As in Redis, expired ones count until removed."""
+        """Return how many keys there are. As in Redis, expired keys count until removed."""
         return key_count(self._freeze_entries())
 
     # -- writing -----------------------------------------------------------------------------------
@@ -276,10 +282,11 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         Set the value of *key* to *data*, and keep the key's expiry.
 
         *added* is an upper bound on the number of bytes in *data* that differ from the old value.
-        Raise FailedError if the new value is too large. The limit is *size_max* if given, or else
-        ``self.size_max``.
+        Raise CommandFailedError if the new value is too large. The limit is *size_max* if given, or
+        else ``self.size_max``.
         """
-        value, limit = self.value_from_bytes(data), self.size_max if size_max is None else size_max
+        value = self.value_from_bytes(data)
+        limit = self.size_max if size_max is None else size_max
         if ESCAPE_BYTES_MAX * len(value) + _JSON_QUOTES_BYTES > limit:
             # Measuring a value takes much longer than copying it. So during a series of changes to
             # one value, keep an upper bound on its size, and measure the value only when the bound
@@ -298,10 +305,10 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
 
     def put_header(self, key: str, header: str | None, expiry: Expiry) -> None:
         """
-        Store *header*, the new summary of the collection at *key*. If *header* is None, delete the key.
+        Store the new *header* of the collection at *key*. If *header* is None, delete the key.
 
-        The tree nodes (pages) that the old summary refers to are not freed, because the new summary
-        goes on using them.
+        The pages that the old header refers to are not freed, because the new header still uses
+        them.
         """
         old = self.entry(key)
         if header and type(old) is str:
@@ -321,7 +328,9 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
     def put_stamp(self, key: str, stamp: str) -> None:
         """Give the existing *key* a *stamp*: a version id that lasts until the key is written."""
         self.touch(key)
-        self._store(key, (self.raw_value(key), *(self.expiry(key) or (ATTACHED,)), (stamp,)))
+        value = self.raw_value(key)
+        expiry = self.expiry(key) or (ATTACHED,)  # ATTACHED alone is a time that is never reached.
+        self._store(key, (value, *expiry, (stamp,)))
 
     def delete(self, key: str) -> bool:
         """Delete *key*; return whether it existed."""
@@ -331,7 +340,9 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
 
     def move(self, key: str, new_key: str) -> None:
         """Rename the existing *key* to *new_key*, and keep its expiry."""
-        text, expiry, is_string = self.raw_value(key) or "", self.expiry(key), not self.header(key)
+        text = self.raw_value(key) or ""
+        expiry = self.expiry(key)
+        is_string = not self.header(key)
         self._store(key, None, frees_pages=False)
         if is_string:
             self.put(new_key, text, expiry)
@@ -350,12 +361,15 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         database = self.database if database is None else database
         if (database, new_key) == (self.database, key):
             raise CommandFailedError("ERR source and destination objects are the same")
-        text, header, expiry = self.raw_value(key), self.header(key), self.expiry(key)
+        text = self.raw_value(key)
+        header = self.header(key)
+        expiry = self.expiry(key)
         if expiry and expiry[0] == ATTACHED and database != self.database:
             # The source expires together with another key. That cannot work across databases, so
             # the copy gets the other key's current expiry time instead.
             expiry = self.expiry(str(expiry[-1]))[:1] or (self.time,)
-        get_entry, previous_database = self._entries.get, self.select(database)
+        get_entry = self._entries.get
+        previous_database = self.select(database)
         try:
             if text is None or (self.exists(new_key) and not replaces):
                 return False
@@ -381,7 +395,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
 
     def remove_expired(self, key_names: Iterable[str]) -> int:
         """
-        Remove those keys in *key_names* that have expired; return how many there were.
+        Remove the keys in *key_names* that have expired; return how many there were.
 
         A key can be set to expire together with another key. Such a key counts as expired once the
         other key is gone.
@@ -394,21 +408,16 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
             for key in self.select_for_each(distinct_keys)
         ]
         expired = [
-            *compress(
-                distinct_keys,
-                (
-                    isinstance(expires_at, int) and expires_at <= self.time
-                    for expires_at in expiry_times
-                ),
-            )
+            key
+            for key, expires_at in zip(distinct_keys, expiry_times, strict=True)
+            if isinstance(expires_at, int) and expires_at <= self.time
         ]
         for key in self.select_for_each(expired):
             self._store(key, None)
         for _ in self._select_each_database():
             if has_pages_to_free(self._original_entries):
-                # Deleted collections have left tree nodes (pages) behind. finish() frees some of
-                # them, but only if something was written. So rewrite the bookkeeping entry at the
-                # key ROLL with its current contents.
+                # Deleted collections have left pages behind. finish() frees some of them, but only
+                # if something was written. So rewrite the meta page with its current contents.
                 self.put_page(META_PAGE_KEY, self.page(META_PAGE_KEY))
         return len(expired)
 
@@ -419,44 +428,39 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
 
     def clear(self, preserved: PreservedEntries = flush_survivors) -> None:
         """
-        Delete all keys of the selected database, except those that the function *preserved* returns.
+        Delete all keys of the selected database, except the entries that *preserved* returns.
 
         By default, the locks that are held through our client library are kept. Each is marked to
-        show that its holder has lost it. From version 10 on, each stored Valkey is kept too.
+        show that its holder has lost it. From version 10 on, the keys in which
+        ``multipaxos valkey`` stores the data of Valkey servers are kept too.
         """
         entries = self._freeze_entries()
         key_index = build_key_index(entries) if self.key_index is None else self.key_index
         surviving: dict[str, Entry] = {}
         for key, entry in preserved(self.time, entries, key_index.keys, self.encoding):
-            self.add_cost(
-                0
-                if key in surviving
-                else KEY_COST + MATCHED_KEY_COST + len(value_at_time(0, entry) or "")
-            )
+            cost = KEY_COST + MATCHED_KEY_COST + len(value_at_time(0, entry) or "")
+            self.add_cost(0 if key in surviving else cost)
             surviving[key] = entry
-        valkeys = (
-            self._valid_valkeys(key_index.valkeys)
-            if self.encoding.flush_preserves_valkeys
-            else ValkeyIndex()
-        )
+        if self.encoding.flush_preserves_valkeys:
+            valkeys = self._valid_valkeys(key_index.valkeys)
+        else:
+            valkeys = ValkeyIndex()
         self.growth_bytes = self._growth_if_emptied() + sum(valkeys.sizes.values())
         indexed_keys = Map({key: None for key in key_index.keys if key in valkeys.entries})
-        self.key_index, self.new_change_marker = (
-            KeyIndex(indexed_keys, valkeys) if self._sized_state else None,
-            object(),
-        )
+        self.key_index = KeyIndex(indexed_keys, valkeys) if self._sized_state else None
+        self.new_change_marker = object()
         self._entries = self._mutable_entries = valkeys.entries.mutate()
         if other_databases(entries):
             self._entries[OTHER_DATABASES_KEY] = entries[OTHER_DATABASES_KEY]
         for key, entry in surviving.items():
             if not (self.encoding.header_prefixes and collection_header(entry)):
-                # Restore the spared key only if it is not a collection. The elements of a
+                # Restore the preserved key only if it is not a collection. The elements of a
                 # collection are in separate entries, which have just been deleted.
                 self.touch(key)
                 self._store(key, entry)
 
     def _valid_valkeys(self, valkeys: ValkeyIndex) -> ValkeyIndex:
-        """Return *valkeys* without an application's keys that only look like those of a Valkey."""
+        """Return *valkeys* without application keys that only resemble a Valkey server's data."""
         self.add_cost(PAGE_COST * len(valkeys.sizes))
         valid_names = valkeys.valid_names(self.time)
         if len(valid_names) == len(valkeys.sizes):
@@ -465,8 +469,9 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         return valkeys.restricted_to(valid_names)
 
     def undo(self) -> None:
-        """Take back the writes in the journal."""
-        undo_log, self.undo_log = self.undo_log or [], None
+        """Roll back the writes in the undo log."""
+        undo_log = self.undo_log or []
+        self.undo_log = None
         for key, entry in dict(reversed(undo_log)).items():
             if self.encoding.header_prefixes and key.startswith(PAGE_PREFIX):
                 self.put_page(key, entry[0] if entry else None)
@@ -475,17 +480,14 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
 
     def _check_size(self, value: str) -> None:
         replaced = (entry for _, entry in self.undo_log or ())
-        stored_values = (
-            value_at_time(0, old_entry)
-            for old_entry in (*replaced, *map(self._entries.get, self.command))
-        )
+        old_entries = (*replaced, *map(self._entries.get, self.command))
+        stored_values = (value_at_time(0, old_entry) for old_entry in old_entries)
         accepted_values = [*self.command, *filter(None, stored_values)]
         if value not in accepted_values:
             self.add_cost(len(value) + cost_to_copy(value))
             size = self.encoding.size_of(value)
-            if size > self.size_max and size > max(
-                map(self.encoding.size_of, accepted_values), default=0
-            ):
+            accepted_sizes = map(self.encoding.size_of, accepted_values)
+            if size > self.size_max and size > max(accepted_sizes, default=0):
                 raise _too_large_error(size, self.size_max, self.encoding)
 
     # -- the entries themselves --------------------------------------------------------------------
@@ -494,8 +496,8 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         """
         Replace the entry of *key* with *entry*. If *entry* is None, delete the key.
 
-        If the key held a collection and *frees_pages* is true, also free the tree nodes (pages) that hold
-        the collection's elements.
+        If the key held a collection and *frees_pages* is true, also free the tree nodes (pages)
+        that hold the collection's elements.
         """
         old = self._entries.get(key)
         if type(old) is str and type(entry) is str and old.isascii() and entry.isascii():
@@ -523,7 +525,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         self._put(key, old, entry, growth)
 
     def _is_counter_update(self, old: tuple[Any, ...], new: tuple[Any, ...]) -> bool:
-        """Tell whether *old* and *new* are numbers with the same expiry, as in a rate limiter."""
+        """Return whether *old* and *new* are numbers with the same expiry, as in a rate limiter."""
         return (
             len(old[0]) + len(new[0]) < SHORT_VALUE_CHARACTERS_MAX
             and (digits := old[0] + new[0]).isdigit()
@@ -533,7 +535,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         )
 
     def _cost_to_convert(self, text: str) -> int:
-        # Estimate more time for a text with escaped bytes, which is slow to convert. Such texts
+        # Estimate more time for a string with escaped bytes, which is slow to convert. Such strings
         # remain from version 3 of the state machine, which did not use base64 for binary values.
         is_slow = self.encoding.is_bytewise and not text.isascii() and has_escapes(text)
         return ESCAPE_COST * len(text) if is_slow else cost_to_copy(text)
