@@ -24,7 +24,7 @@ from multipaxos.client.transport.blocking_backend import BlockingBackend, Connec
 from multipaxos.client.watching import Change, link_before, newest_link
 
 
-def connect(  # noqa: PLR0913 - all but the first have names and defaults
+def connect(  # noqa: PLR0913 - all but the first are optional keyword arguments
     addresses: AddressesOrConfig,
     *,
     timeout_seconds: float = TIMEOUT_SECONDS,
@@ -117,7 +117,7 @@ class Value(BaseValue, BlockingMethods):
     execute = blocking(BaseValue._execute_command)
     stale_get = blocking(BaseValue._stale_get)
     status = blocking(BaseValue._status)
-    meet = blocking(BaseValue._check_reachable)
+    meet = blocking(BaseValue._check_reachable)  # Raises unless a server is reachable.
     close = blocking(BaseValue._close)
 
     @property
@@ -214,7 +214,11 @@ class Watch(BaseWatch):
         key: StrOrBytes | None,
         prefix: StrOrBytes | None = None,
     ) -> None:
-        """Start after log entry number *link*. Applications should use :meth:`Value.watch`."""
+        """
+        Watch through the session pool *lanes*, starting after log entry number *link*.
+
+        Applications should use :meth:`Value.watch`.
+        """
         self._clock = lanes.clock
         self._subscription = Subscription(lanes, link, key, prefix)
 

@@ -1,5 +1,5 @@
 """
-The logic of a watch: it gets every change once and in order, even if its server fails.
+The client's side of a watch: it gets every change once and in order, even if its server fails.
 
 The server from which a watch currently gets its changes is its *source*.
 """
@@ -53,9 +53,9 @@ cut off from the cluster, and switches servers.
 PROBE_INTERVAL_SECONDS = 2.0
 """The interval at which an idle watch asks another server whether it is ahead of the source."""
 ACTIVE_PROBE_INTERVAL_SECONDS = 15.0
-"""The same interval while the source advances. It is not cut off then, and can only be slow."""
+"""The probe interval while the source advances. Such a source may be slow, but is not cut off."""
 SCOUT_SECONDS_MAX = 0.5
-"""The timeout for asking another server whether it is ahead. The watch is held up meanwhile."""
+"""The timeout of a probe, which asks another server whether it is ahead. It blocks the watch."""
 GAP_SECONDS_MAX = 3.0
 """
 How long a watch waits for an unreachable server when the reachable servers have discarded changes
@@ -93,7 +93,7 @@ class WatchTarget(NamedTuple):
     key: str | None
     """The watched key; None if a prefix or everything is watched."""
     prefix: str
-    """The text that all watched keys begin with."""
+    """The prefix of all watched keys."""
     wants_bytes: bool
     """Whether changes are reported as bytes instead of strings."""
 
@@ -102,24 +102,27 @@ class WatchTarget(NamedTuple):
         """The arguments of ``MULTIPAXOS WATCH`` that select this target."""
         if self.key is not None:
             return (self.key,)
-        return ("PREFIX", self.prefix) if self.prefix or self.wants_bytes else ()
+        if self.prefix or self.wants_bytes:
+            return ("PREFIX", self.prefix)
+        return ()
 
     def covers(self, key: str | None) -> bool:
-        """Tell whether a change of *key* is wanted. The servers apply the same rule."""
-        if self.key is None:
-            return key is None or bool(
-                strings_to_bytes(key).startswith(strings_to_bytes(self.prefix))
-            )
-        return key == self.key
+        """Return whether *key* is watched. The servers apply the same rule."""
+        if self.key is not None:
+            return key == self.key
+        if key is None:
+            return True
+        key_bytes: bytes = strings_to_bytes(key)
+        return key_bytes.startswith(strings_to_bytes(self.prefix))
 
 
 class WatchPosition(NamedTuple):
-    """The place of a change in the chain. Later changes compare as greater."""
+    """The position of a change in the chain. Later changes compare as greater."""
 
     rewind_count: int
     """
     The number of times that link numbers had gone backwards before this change. That can happen
-    when the cluster is restored from a backup; see :class:`Progress`.
+    when the cluster is restored from a backup.
     """
     link: int
     change_index: int
@@ -145,12 +148,14 @@ async def newest_link(
     # Any read will do. If *key* is None, try several reads, because each may be refused: a cluster
     # that stores only keys refuses a GET without a key, and the user's permissions may be limited
     # to the keys that begin with *prefix*.
-    fallback_reads: list[RawCommand] = [
-        *([("EXISTS", prefix)] if prefix else []),
-        ("GET",),
-        ("DBSIZE",),
-    ]
-    for command in fallback_reads if key is None else [("GET", key)]:
+    reads: list[RawCommand]
+    if key is not None:
+        reads = [("GET", key)]
+    elif prefix:
+        reads = [("EXISTS", prefix), ("GET",), ("DBSIZE",)]
+    else:
+        reads = [("GET",), ("DBSIZE",)]
+    for command in reads:
         outcome = await execute(command)
         try:
             return chosen_or_raise(outcome).link
@@ -190,8 +195,8 @@ class FailoverWatcher:
         """
         Set up a watch for the changes after *position*. It does not connect yet.
 
-        *session* receives the changes. *probe_session* is a second session, used to ask the other servers
-        which link they have reached.
+        *session* receives the changes. *probe_session* is used to ask the other servers which link
+        they have reached.
         """
         self.position = position
         """All changes up to here have been reported."""
@@ -213,7 +218,7 @@ class FailoverWatcher:
         the watch leaves the source.
         """
         self._catch_up_started_at = 0.0
-        """The time at which *_goal* was set."""
+        """When *_catch_up_link* was set."""
         self._silence_seconds = 0.0
         """How long the watch has waited since the source's last message."""
         self._probed_at = 0.0
@@ -234,7 +239,10 @@ class FailoverWatcher:
         """
         self._call_deadline = deadline
         while self._has_time():
-            change = await (self._subscribe() if self.source is None else self._receive_change())
+            if self.source is None:
+                change = await self._subscribe()
+            else:
+                change = await self._receive_change()
             if change is not None and self._target.wants_bytes:
                 return replace(
                     change, key=strings_to_bytes(change.key), value=strings_to_bytes(change.value)
@@ -245,10 +253,10 @@ class FailoverWatcher:
 
     def _master_for_lock_watch(self) -> Endpoint | None:
         """
-        Return the master's address, if this watch waits for the hand-over of a lock.
+        Return the master's address, if this watch is on the key that wakes a lock's next waiter.
 
         A follower learns of a write with the next write, or else after a delay. The next write of a
-        busy lock comes from the waiter itself, so every hand-over would take that delay.
+        busy lock comes from the waiter itself, so every lock handoff would take that delay.
         """
         is_for_lock = WAKEUP_INFIX in (self._target.key or "")
         return self._session.master if is_for_lock else None
@@ -266,14 +274,11 @@ class FailoverWatcher:
         try:
             match await self._next_push():
                 case [b"change", int(link), int(index), key, bytes(value)]:
-                    decoded = decode_stored_value(
-                        from_json(value), wants_bytes=self._target.wants_bytes
-                    )
-                    change = self._accept_if_new(
-                        Change(
-                            link=link, index=index, key=decode_optional_string(key), value=decoded
-                        )
-                    )
+                    wants_bytes = self._target.wants_bytes
+                    new_value = decode_stored_value(from_json(value), wants_bytes=wants_bytes)
+                    changed_key = decode_optional_string(key)
+                    received = Change(link=link, index=index, key=changed_key, value=new_value)
+                    change = self._accept_if_new(received)
                     self._check_progress(link + 1)
                 case [b"beat", int(link)]:
                     # A heartbeat: all changes below this link have been reported.
@@ -290,11 +295,10 @@ class FailoverWatcher:
 
     async def _next_push(self) -> Any:
         """Return the source's next message, and count how long the source has been silent."""
-        started_at, silence = self._session.clock(), self._silence_seconds
+        started_at = self._session.clock()
         try:
-            push = await self._session.backend.receive(
-                self._deadline(SILENCE_SECONDS_MAX - silence)
-            )
+            deadline = self._deadline(SILENCE_SECONDS_MAX - self._silence_seconds)
+            push = await self._session.backend.receive(deadline)
         finally:
             self._silence_seconds += self._session.clock() - started_at
         self._silence_seconds = 0.0
@@ -326,10 +330,12 @@ class FailoverWatcher:
         if link > self._source_link:
             self._advanced_at = now
         self._source_link = link
-        if (master := self._master_for_lock_watch()) not in (None, self.source):
+        master = self._master_for_lock_watch()
+        if master not in (None, self.source):
             self._disconnect_source(master)
         elif link >= self._catch_up_link:
-            self._catch_up_link, self._catch_up_started_at = progress.link, now
+            self._catch_up_link = progress.link
+            self._catch_up_started_at = now
         elif now - self._catch_up_started_at > BEHIND_SECONDS_MAX:
             self._disconnect_source(progress.server)
 
@@ -340,8 +346,8 @@ class FailoverWatcher:
         interval = ACTIVE_PROBE_INTERVAL_SECONDS if is_advancing else PROBE_INTERVAL_SECONDS
         if self.source is None or now < self._probed_at + interval:
             return
-        # With only one known server there is no other to ask. But go on when the member list is due
-        # to be refreshed, because that may reveal new servers.
+        # With only one known server there is no other to ask. But continue if the member list is
+        # due to be refreshed, because that may reveal new servers.
         if len(servers.endpoints) == 1 and now < servers.next_discovery_at:
             return
         self._probed_at = now
@@ -367,11 +373,13 @@ class FailoverWatcher:
 
         If no server has all the needed changes any more, return a change marked *missed* instead.
         """
-        session, servers = self._session, self._session.servers
+        session = self._session
+        servers = session.servers
         gap_found_at: dict[Endpoint, float] = {}
         attempt_count = 0
         while self._has_time():
-            attempt_count, server = attempt_count + 1, self._candidate
+            attempt_count += 1
+            server = self._candidate
             has_all_changes = await self._request_watch(server)
             if has_all_changes:
                 self._set_source(server)
@@ -380,25 +388,30 @@ class FailoverWatcher:
                 session.route.record_failure(server, session.clock())
             if has_all_changes is False:
                 gap_found_at.setdefault(server, session.clock())
-                change = (await self._skip_gap()) if self._should_report_gap(gap_found_at) else None
-                if change is not None:
-                    return change
+                if self._should_report_gap(gap_found_at):
+                    change = await self._skip_gap()
+                    if change is not None:
+                        return change
             self._candidate = servers.next_after(server)
             if attempt_count % len(servers.endpoints) == 0:
+                # Every server has been tried. Back off before the next round.
                 await session.backend.pause(self._deadline(REST_SECONDS_MAX) - session.clock())
         return None
 
     def _set_source(self, source: Endpoint) -> None:
         now = self._session.clock()
-        self.source, self._silence_seconds, self._mismatched_endpoints = source, 0.0, {}
-        self._catch_up_link, self._catch_up_started_at = 0, now
+        self.source = source
+        self._silence_seconds = 0.0
+        self._mismatched_endpoints = {}
+        self._catch_up_link = 0
+        self._catch_up_started_at = now
         self._probed_at = now
 
     def _should_report_gap(self, gap_found_at: Mapping[Endpoint, float]) -> bool:
         """
-        Tell whether to stop looking for a server that still has the changes that the watch needs.
+        Return whether to stop looking for a server that still has the changes that the watch needs.
 
-        *gap_found_at* maps each server that no longer has them to the time at which that was found out.
+        *gap_found_at* maps each server that has discarded them to the time when it reported that.
         """
         if len(gap_found_at) == len(self._session.servers.endpoints):
             return True
@@ -418,7 +431,7 @@ class FailoverWatcher:
         try:
             await session.ensure_connected(server, deadline=deadline)
             if session.server_lacks_chain:
-                # The server has lost its state, and might go on to report the changes of an
+                # The server has lost its state, and might later report the changes of an
                 # unrelated chain.
                 self._disconnect_source(server)
                 return None
@@ -446,10 +459,10 @@ class FailoverWatcher:
         Raises OtherServerError once that is true of every endpoint.
         """
         self._mismatched_endpoints[server] = reason
-        if all(
-            endpoint in self._mismatched_endpoints for endpoint in self._session.servers.endpoints
-        ):
-            reasons, self._mismatched_endpoints = self._mismatched_endpoints.values(), {}
+        endpoints = self._session.servers.endpoints
+        if all(endpoint in self._mismatched_endpoints for endpoint in endpoints):
+            reasons = self._mismatched_endpoints.values()
+            self._mismatched_endpoints = {}
             raise OtherServerError("; ".join(reasons))
 
     async def _skip_gap(self) -> Change | None:
@@ -466,7 +479,9 @@ class FailoverWatcher:
         link = await self._newest_link() if read is None else read.link
         if link is None:
             return None
-        value = read.result if read is not None and isinstance(read.result, str) else None
+        value = None
+        if read is not None and isinstance(read.result, str):
+            value = read.result
         key = self._target.key
         return self._accept_if_new(
             Change(link=link, index=END_OF_LINK, key=key, value=value, missed=True)
@@ -476,8 +491,10 @@ class FailoverWatcher:
         """Return the newest link in the connected server's status; None if it gives none."""
         with suppress(*NO_REPLY_ERRORS):
             reply = await self._query("STATUS")
-            if isinstance(reply, bytes) and isinstance(link := json.loads(reply)["link"], int):
-                return link
+            if isinstance(reply, bytes):
+                link = json.loads(reply)["link"]
+                if isinstance(link, int):
+                    return link
         return None
 
     async def _read_stale(self) -> Chosen | None:
@@ -490,6 +507,5 @@ class FailoverWatcher:
 
     async def _query(self, *arguments: str) -> Any:
         deadline = self._deadline(SUBSCRIBE_SECONDS_MAX)
-        return await self._session.round_trip(
-            encode_resp("MULTIPAXOS", *arguments), deadline=deadline
-        )
+        request = encode_resp("MULTIPAXOS", *arguments)
+        return await self._session.round_trip(request, deadline=deadline)

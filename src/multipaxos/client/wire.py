@@ -1,4 +1,8 @@
-"""Encode requests as bytes, and decode replies into outcomes. Pure functions."""
+"""
+Encodes a client's requests in RESP, and decodes the replies into outcomes. Does no I/O.
+
+An outcome is Chosen (committed), Refused (never takes effect) or Unknown (may take effect).
+"""
 
 import json
 from collections.abc import Iterable
@@ -56,14 +60,14 @@ def encode_resp(*arguments: str | bytes | int) -> bytes:
     pack_command: Any = hiredis.pack_command
     # Pass only bytes to hiredis. To format a number, hiredis would call repr, which can run signal
     # handlers. If a handler raises an exception there, hiredis crashes.
-    encoded_arguments = [
-        argument.encode(errors="surrogateescape")
-        if isinstance(argument, str)
-        else b"%d" % argument
-        if isinstance(argument, int)
-        else argument
-        for argument in arguments
-    ]
+    encoded_arguments = []
+    for argument in arguments:
+        if isinstance(argument, str):
+            encoded_arguments.append(argument.encode(errors="surrogateescape"))
+        elif isinstance(argument, int):
+            encoded_arguments.append(b"%d" % argument)
+        else:
+            encoded_arguments.append(argument)
     request: bytes = pack_command(tuple(encoded_arguments))
     return request
 
@@ -87,7 +91,7 @@ def refusal_if_invalid(command: RawCommand) -> Refused | None:
 
 
 def has_bytes(command: Iterable[object]) -> bool:
-    """Tell whether *command* has a bytes argument. If so, its result is given as bytes too."""
+    """Return whether *command* has a bytes argument. If so, its result is given as bytes too."""
     return any(map(isinstance, command, repeat(bytes)))
 
 
@@ -95,13 +99,16 @@ def strings_to_bytes(value: Any) -> Any:
     """Return *value* with each string in it converted to bytes."""
     if isinstance(value, str):
         return value.encode(errors="surrogateescape")
-    return tuple(map(strings_to_bytes, value)) if isinstance(value, tuple) else value
+    if isinstance(value, tuple):
+        return tuple(map(strings_to_bytes, value))
+    return value
 
 
 def decode_stored_value(value: Any, *, wants_bytes: bool) -> Any:
     """Convert a stored *value* to what the program gets: strings, or bytes if *wants_bytes*."""
-    is_result = isinstance(value, str | tuple)
-    return map_strings(bytes_of, value) if wants_bytes and is_result else to_python_strings(value)
+    if wants_bytes and isinstance(value, str | tuple):
+        return map_strings(bytes_of, value)
+    return to_python_strings(value)
 
 
 def parse_outcome(reply: Any, *, wants_bytes: bool = False) -> Outcome:
@@ -126,8 +133,10 @@ def parse_error_code(reply: object) -> Code | None:
     if not isinstance(reply, hiredis.ReplyError):
         return None
     text = str(reply)
-    if name := text.partition(" ")[0].partition(":")[2]:
-        return Code.__members__.get(name)
+    prefix, _, _ = text.partition(" ")
+    _, _, code_name = prefix.partition(":")
+    if code_name:
+        return Code.__members__.get(code_name)
     return legacy_error_code(text)
 
 
@@ -140,7 +149,7 @@ def raise_if_permanent(error: str) -> None:
 
 
 def decode_optional_string(argument: Any) -> str | None:
-    """Return a reply's *argument* as text, or None for nil. Raises ProtocolError otherwise."""
+    """Decode an element of a reply: a string, or None for nil. Raises ProtocolError otherwise."""
     if argument is None:
         return None
     if isinstance(argument, bytes):
@@ -168,8 +177,9 @@ def _parse_result(result: bytes, *, wants_bytes: bool) -> Any:
 
 
 def _error_to_outcome(text: str, code: Code | None) -> Outcome:
-    kind, _, reason = text.partition(" ")
-    match kind.partition(":")[0]:
+    prefix, _, reason = text.partition(" ")
+    kind, _, _ = prefix.partition(":")
+    match kind:
         case "REFUSED":
             return Refused(reason=reason, code=code)
         case "UNKNOWN":

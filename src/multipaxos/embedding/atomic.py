@@ -1,5 +1,9 @@
-"""Atomic functions of an embedded server, which may run under Twisted as well as asyncio."""
-# ruff: noqa: SLF001 - the runner is a part of its store
+"""
+Runs atomic functions (optimistic transactions) at a server that is embedded in the application.
+
+The base class supports only asyncio. This subclass adds support for Twisted.
+"""
+# ruff: noqa: SLF001 - the runner uses the internals of its store, a ReplicatedValue
 
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
@@ -14,7 +18,7 @@ from multipaxos.embedding.event_loop import EventLoop, LoopFuture
 
 
 class EmbeddedAtomicRunner(AsyncAtomicRunner):
-    """Waits on the event loop of the store's server."""
+    """Waits and starts workers on the embedded server's event loop."""
 
     _loop: EventLoop
 
@@ -25,7 +29,9 @@ class EmbeddedAtomicRunner(AsyncAtomicRunner):
 
     @override
     def _new_event(self) -> Any:
-        return _TwistedEvent(None) if self._loop.is_twisted else super()._new_event()
+        if self._loop.is_twisted:
+            return _TwistedEvent(None)
+        return super()._new_event()
 
     @override
     async def _wait(self, event: Any, seconds: float) -> None:

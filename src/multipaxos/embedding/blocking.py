@@ -1,4 +1,4 @@
-"""An embedded server for programs without an event loop: it runs one in a thread of its own."""
+"""An embedded server for programs without an event loop. It runs in a thread of its own."""
 
 import asyncio
 import threading
@@ -70,9 +70,10 @@ class BlockingReplicatedValue(BlockingMethods):
         self._run_in_loop(lambda: self._value.wait_until_ready(timeout_seconds))
 
     def stop(self) -> None:
-        """Stop the server and its thread. Open requests have an unknown outcome."""
+        """Stop the server and its thread. Requests in flight have an unknown outcome."""
         check_for_fork()
-        if (thread := self._thread) is not None:
+        thread = self._thread
+        if thread is not None:
             self._run_in_loop(self._value.stop)
             self._thread = None
             thread.stop()
@@ -152,7 +153,7 @@ class BlockingReplicatedValue(BlockingMethods):
 
 
 class BlockingWatch(BaseWatch):
-    """The changes at an embedded server, until it stops. Any thread may close it."""
+    """Iterates over an embedded server's changes until it stops. Any thread may close the watch."""
 
     def __init__(self, watch: LocalWatch, thread: "_LoopThread") -> None:
         self._watch = watch
@@ -192,10 +193,11 @@ class _BootTimeLoop(asyncio.SelectorEventLoop):
 
 
 class _LoopThread:
-    """An event loop in a daemon thread. *is_open*: true until it ends, or the process forks."""
+    """An event loop in a daemon thread."""
 
     def __init__(self, name: str) -> None:
         self.is_open = True
+        """False once the loop is stopped, and in a forked child."""
         self._loop = _BootTimeLoop()
         self._lock = threading.Lock()
         self._thread = threading.Thread(target=self._run_loop, name=name, daemon=True)
@@ -232,7 +234,8 @@ class _LoopThread:
         close_reactors()
 
     def after_fork(self) -> None:
-        self.is_open, self._lock = False, threading.Lock()
+        self.is_open = False
+        self._lock = threading.Lock()
 
     def _run_loop(self) -> None:
         # The runner cancels the tasks that are left, and closes the loop.

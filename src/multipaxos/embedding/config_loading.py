@@ -1,4 +1,4 @@
-"""Reads an embedded server's configuration, including the table ``[options]``."""
+"""Loads the configuration of a server that is embedded in an application, and checks it."""
 
 import os
 from collections.abc import Iterator
@@ -35,15 +35,15 @@ def state_directory(config: Config, uid: str) -> Path:
 
 def config_warnings(options: ServerOptions, *, has_explicit_directory: bool) -> Iterator[str]:
     """Yield what is invalid in the configuration of *options*, and what the server ignores."""
-    for mistake in config_problems(options.config):
-        yield f"a file with its configuration would be refused: {mistake}"
+    for problem in config_problems(options.config):
+        yield f"a file with its configuration would be refused: {problem}"
     configured = options.config.options
     if not has_explicit_directory and configured.state_dir not in (None, options.directory):
         yield (
             f"it ignores options.state_dir, because it has a state in {options.directory}. Stop "
             f"it, and move the files {options.uid}.* from there to {configured.state_dir}"
         )
-    # To obey these two would change what a program of an earlier release does.
+    # Applying these two options would change the behaviour of programs written for older releases.
     if configured.state_machine not in (None, options.state):
         yield f"it ignores options.state_machine, and runs {options.state}: pass state= to change"
     if configured.elect_master and not options.is_master:

@@ -1,4 +1,4 @@
-"""Run an embedded server under asyncio, or under Twisted's reactor."""
+"""Adapts an embedded server to the application's event loop (the host): asyncio or Twisted."""
 
 import asyncio
 import threading
@@ -17,7 +17,7 @@ from multipaxos.system.forking import release_descriptor
 A = TypeVar("A")
 
 _reactors: dict[asyncio.AbstractEventLoop, Any] = {}
-"""The reactor of each loop. Those of closed loops stay until :func:`close_reactors`."""
+"""The Twisted reactor of each asyncio loop. :func:`close_reactors` removes the closed loops."""
 
 
 class NotRunningError(MultipaxosError):
@@ -25,16 +25,18 @@ class NotRunningError(MultipaxosError):
 
 
 class RestartingError(NotRunningError, NotReachableError):
-    """The embedded server has halted, but will start again. For a recipe, that is an outage."""
+    """The embedded server has halted, but will restart. Locks and the like retry on this error."""
 
 
 class LoopFuture(Generic[A]):
     """A result that can be awaited once, and set once: in an asyncio *loop*, or under Twisted."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None) -> None:
-        self._pending: asyncio.Future[A] | Deferred[A] = (
-            Deferred() if loop is None else loop.create_future()
-        )
+        self._pending: asyncio.Future[A] | Deferred[A]
+        if loop is None:
+            self._pending = Deferred()
+        else:
+            self._pending = loop.create_future()
 
     def __await__(self) -> Generator[Any, Any, A]:
         awaitable: Awaitable[A] = self._pending
@@ -66,8 +68,12 @@ class EventLoop:
         self._loop = _current_task_loop() if reactor is None else None
         self.is_twisted = self._loop is None
         self._thread = threading.get_ident()
-        self._host = _twisted_host(reactor) if self._loop is None else _asyncio_host(self._loop)
+        if self._loop is None:
+            self._host = _twisted_host(reactor)
+        else:
+            self._host = _asyncio_host(self._loop)
         self.reactor = GuestReactor(self._host)
+        """The server's own reactor, which runs inside the host loop."""
 
     def check_thread(self) -> None:
         """Raise NotRunningError unless called from the event loop's thread."""
@@ -84,7 +90,7 @@ class EventLoop:
                 release_descriptor(descriptor.fileno())
 
     def new_future(self) -> LoopFuture[Any]:
-        """Return a promise that the caller's event loop can await."""
+        """Return a future that the caller's event loop can await."""
         return LoopFuture(self._loop)
 
     def call_later(self, seconds: float, action: Callable[[], object]) -> Any:
@@ -109,10 +115,10 @@ def _current_task_loop() -> asyncio.AbstractEventLoop | None:
 
 def _twisted_host(reactor: Any) -> HostLoop:
     if reactor is None:
-        from twisted.internet import reactor  # noqa: PLC0415 - it installs one
+        from twisted.internet import reactor  # noqa: PLC0415 - the import installs a reactor
 
     def call_later(seconds: float, action: Callable[[], object]) -> TimerHandle:
-        # Only a thread can wait regardless of the time of day, which the reactor's timers follow.
+        # The reactor's timers follow the wall clock, which may jump. A thread's timer does not.
         timer = threading.Timer(seconds, partial(reactor.callFromThread, action))
         timer.daemon = True
         timer.start()

@@ -1,4 +1,8 @@
-"""The reactor of an embedded server: its own timers, and sockets that the program's loop serves."""
+"""
+The Twisted reactor of an embedded server, which runs inside the application's loop (the host).
+
+It keeps its own timers, and leaves the polling of its sockets to the host.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -13,7 +17,7 @@ from multipaxos.loop.timers import use_boot_time
 from multipaxos.system.clock import boot_seconds
 
 RESCHEDULE_THRESHOLD_SECONDS = 0.0001
-"""An alarm is moved only by more than this: two readings of the clock always differ."""
+"""The host timer is not moved by less than this, because two clock readings always differ."""
 _SOCKET_EVENTS = frozenset({"doRead", "doWrite", "connectionLost", "readConnectionLost"})
 
 
@@ -29,7 +33,7 @@ class HostLoop:
     """
     The program's event loop, whose *reactor* watches sockets.
 
-    Any thread may have the loop make a call *call_soon*. *call_later* does not depend on the time of day.
+    *call_soon* is thread-safe. *call_later* does not depend on the wall clock.
     """
 
     reactor: Any
@@ -39,10 +43,10 @@ class HostLoop:
 
 class GuestReactor(PosixReactorBase):
     """
-    Gives a server in the *host*'s loop what the reactor of a dedicated process gives.
+    Gives a server in the *host* loop the same guarantees as the reactor of a dedicated process.
 
-    Its timers count boot time, while Twisted's follow the time of day. And an exception in any of
-    its calls reaches *on_fault*, because the server cannot be trusted after that.
+    Its timers use the monotonic time since boot, while Twisted's follow the wall clock. An
+    exception in any callback triggers *on_exception*, because the server cannot be trusted then.
     """
 
     def __init__(self, host: HostLoop, clock: Callable[[], float] = boot_seconds) -> None:
@@ -52,7 +56,7 @@ class GuestReactor(PosixReactorBase):
         """The timer in the host's loop for the earliest of this reactor's timers."""
         self._host_timer_at = inf
         self._is_iteration_scheduled = False
-        """Whether the host's loop has already been asked to give this reactor a turn."""
+        """Whether the host has already been asked to run an iteration of this reactor."""
         self._is_initialized = False
         super().__init__()
         self._is_initialized = True
@@ -68,9 +72,8 @@ class GuestReactor(PosixReactorBase):
 
     @override
     def callLater(self, delay: float, callable: Any, *args: Any, **kwargs: Any) -> Any:
-        return self.call_later_unguarded(
-            delay, partial(self._call_guarded, callable, *args, **kwargs)
-        )
+        guarded = partial(self._call_guarded, callable, *args, **kwargs)
+        return self.call_later_unguarded(delay, guarded)
 
     @override
     def callFromThread(self, f: Any, *args: Any, **kwargs: Any) -> None:
@@ -95,7 +98,9 @@ class GuestReactor(PosixReactorBase):
     @override
     def addSystemEventTrigger(self, *args: Any, **kwargs: Any) -> Any:
         # The base class's constructor adds triggers for a shutdown that this reactor never has.
-        return self._is_initialized and self._host.reactor.addSystemEventTrigger(*args, **kwargs)
+        if not self._is_initialized:
+            return False
+        return self._host.reactor.addSystemEventTrigger(*args, **kwargs)
 
     @override
     def installWaker(self) -> None:
@@ -111,7 +116,7 @@ class GuestReactor(PosixReactorBase):
     def _call_guarded(self, action: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         try:
             return action(*args, **kwargs)
-        except Exception:  # noqa: BLE001 - on_fault reports it
+        except Exception:  # noqa: BLE001 - on_exception reports it
             self.on_exception()
             return None
 
@@ -122,24 +127,22 @@ class GuestReactor(PosixReactorBase):
         if seconds == 0:
             self._is_iteration_scheduled = True
             self._host.call_soon(self._run_iteration)
-        elif (
-            deadline := self.seconds() + seconds
-        ) < self._host_timer_at - RESCHEDULE_THRESHOLD_SECONDS:
+            return
+        deadline = self.seconds() + seconds
+        if deadline < self._host_timer_at - RESCHEDULE_THRESHOLD_SECONDS:
             if self._host_timer is not None:
                 self._host_timer.cancel()
-            self._host_timer_at, self._host_timer = (
-                deadline,
-                self._host.call_later(seconds, self._on_host_timer),
-            )
+            self._host_timer = self._host.call_later(seconds, self._on_host_timer)
+            self._host_timer_at = deadline
 
     def _on_host_timer(self) -> None:
-        self._host_timer, self._host_timer_at = None, inf
+        self._host_timer = None
+        self._host_timer_at = inf
         self._run_iteration()
 
     def _run_iteration(self) -> None:
-        self._is_iteration_scheduled = (
-            True  # Timers that are set during this turn are planned at its end.
-        )
+        # Timers that are set during this iteration are scheduled at its end.
+        self._is_iteration_scheduled = True
         try:
             self.runUntilCurrent()
         finally:
@@ -149,7 +152,7 @@ class GuestReactor(PosixReactorBase):
 
 @dataclass(frozen=True, slots=True)
 class _GuardedSocket:
-    """Stands for one of Twisted's sockets at the host. Two for the same socket are equal."""
+    """Wraps a socket to catch its callbacks' exceptions. Wrappers of the same socket are equal."""
 
     socket: Any
     guard: Callable[..., Any]

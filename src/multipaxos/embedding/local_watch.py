@@ -1,4 +1,4 @@
-"""Watch the state of an embedded server."""
+"""Watches the keys of a server that is embedded in the application, by reading its change log."""
 
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
@@ -31,7 +31,7 @@ from multipaxos.runtime.server import Server
 
 
 class LocalWatch(AsyncIterator[Change]):
-    """The changes at an embedded server, each once and in order, until it stops."""
+    """Yields each change at an embedded server once and in order, until the server stops."""
 
     def __init__(
         self,
@@ -41,16 +41,17 @@ class LocalWatch(AsyncIterator[Change]):
         prefix: StrOrBytes | None = None,
         from_link: int | None = None,
     ) -> None:
-        """Begin with the next change, or with those of *from_link*."""
-        if key is not None and (
-            reason := key_watch_problem(unwrap_machine(server.replica.machine))
-        ):
-            raise CommandError(reason)
+        """Start with the next change, or with the changes in *from_link*."""
+        if key is not None:
+            problem = key_watch_problem(unwrap_machine(server.replica.machine))
+            if problem:
+                raise CommandError(problem)
         self._server = server
         self._event_loop = event_loop
         self._key = None if key is None else from_python_string(*to_strings([key]))
         self._prefix = "" if prefix is None else from_python_string(*to_strings([prefix]))
-        self._wants_bytes = isinstance(prefix if key is None else key, bytes)
+        key_or_prefix = prefix if key is None else key
+        self._wants_bytes = isinstance(key_or_prefix, bytes)
         self._change_log = server.change_log
         self._next_change_number = self._change_log.next_number
         """The number of the next change in the server's change log."""
@@ -59,10 +60,9 @@ class LocalWatch(AsyncIterator[Change]):
         self._is_closed = False
         self._from_link = from_link or 0
         if from_link is not None:
+            position = ChangePosition(link_before(from_link), END_OF_LINK)
             try:
-                self._next_change_number = self._change_log.number_after(
-                    ChangePosition(link_before(from_link), END_OF_LINK)
-                )
+                self._next_change_number = self._change_log.number_after(position)
             except ChangesMissingError:
                 self._buffered.append(_gap_notice(server, self._key))
 
@@ -142,6 +142,7 @@ def _to_client_change(change: LoggedChange, *, wants_bytes: bool) -> Change:
 
 
 def _gap_notice(server: Server, key: str | None) -> Change:
+    """Return a Change that reports missed changes, and carries the current value of *key*."""
     position = server.change_log.complete_after
     value = _current_value(server.replica, key)
     return Change(
@@ -156,10 +157,11 @@ def _gap_notice(server: Server, key: str | None) -> Change:
 def _current_value(replica: BaseReplicatedValue, key: str | None) -> Any:
     state = replica.snapshot.value
     if replica.machine.is_built_in:
-        machine, read = replica.machine, ("GET",) if key is None else ("GET", key)
-        value = upgrade_output(
-            machine, apply_safely(machine, state, downgrade_command(machine, read))[1]
-        )
+        machine = replica.machine
+        read = ("GET",) if key is None else ("GET", key)
+        # The cluster may run an older version of the state machine, with another encoding.
+        _, result = apply_safely(machine, state, downgrade_command(machine, read))
+        value = upgrade_output(machine, result)
         return value if isinstance(value, str) else None
     if key is not None:
         return state.get(key) if isinstance(state, Map) else None

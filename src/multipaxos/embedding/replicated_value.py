@@ -1,4 +1,9 @@
-"""An embedded server as an object: a replicated value inside the program."""
+"""
+``ReplicatedValue``: a server that runs in the application's event loop, with a client interface.
+
+A request's outcome is Chosen (committed), Refused (never takes effect) or Unknown (may take
+effect). The server's driver is the component that performs the protocol's I/O.
+"""
 
 import json
 import logging
@@ -73,7 +78,7 @@ from multipaxos.text_file import user_path
 _log = logging.getLogger("multipaxos")
 
 RETRY_SECONDS_MAX = 0.1
-"""A request that finds the server busy is retried after a random part of this time."""
+"""The longest random delay before a request that found the server busy is retried."""
 PREVIOUS_PROCESS_WAIT_SECONDS = 35.0
 """How long a start waits for another process; gunicorn gives an old worker 30 seconds to end."""
 PYTHON_OPTIONS_HINT = (
@@ -84,13 +89,13 @@ USE_JOIN_HINT = (
     "program, use multipaxos.join, which is made for that."
 )
 CHILD_WAIT_SECONDS_MAX = 5.0
-"""How long a stop waits for forked processes to let go of the server's sockets."""
+"""How long a stop waits for forked processes to close their copies of the server's sockets."""
 CHILD_POLLS = 100
 """How many times a stop checks on the forked processes while it waits for them."""
 
 
 class EmbeddedOptions(TypedDict, total=False):
-    """The keyword arguments of :class:`ReplicatedValue`, for those who pass them on."""
+    """The keyword arguments of :class:`ReplicatedValue`, for wrappers that pass them on."""
 
     state: str | type[StateMachine]
     storage: str | None
@@ -152,7 +157,7 @@ class ReplicatedValue(AsyncMethods):
         Raises ConfigError. Pass a *reactor* only if the program has several.
         """
         config = read_config(config)
-        config.server(uid)
+        config.server(uid)  # Raises ConfigError for an unknown uid.
         if storage is not None and storage not in STORAGES:
             raise ConfigError(f"storage must be one of {', '.join(STORAGES)}, not {storage!r}")
         if not 0 < timeout_seconds <= SECONDS_MAX:
@@ -247,18 +252,17 @@ class ReplicatedValue(AsyncMethods):
                 self._children = self._children or ForkedChildren()
             server.listen()
             options = self.options
-            unreachable_reason = (
-                None if options.listen else why_unreachable(options.config, options.uid)
-            )
+            unreachable_reason = None
+            if not options.listen:
+                unreachable_reason = why_unreachable(options.config, options.uid)
             if unreachable_reason is not None:
                 warnings.warn(f"server {self.options.uid}: {unreachable_reason}", stacklevel=4)
             for warning in server.startup_warnings():
                 if warning != unreachable_reason:
                     self._warn(warning)
-            # A listener makes the server work out every change, even those of a large FLUSHDB.
-            server.change_log.set_listener(
-                self, None if self._on_change is None else self._queue_changes
-            )
+            # A listener makes the server compute every change, even for a large FLUSHDB.
+            listener = None if self._on_change is None else self._queue_changes
+            server.change_log.set_listener(self, listener)
             self.server = server
             server.start()
         except BaseException:
@@ -272,7 +276,8 @@ class ReplicatedValue(AsyncMethods):
         return server
 
     def _cancel_supervisor(self) -> None:
-        supervisor, self._supervisor = self._supervisor, None
+        supervisor = self._supervisor
+        self._supervisor = None
         if supervisor is not None:
             supervisor.cancel()
 
@@ -293,34 +298,34 @@ class ReplicatedValue(AsyncMethods):
         NotReachableError after *timeout_seconds*, and NotRunningError if this server stops.
         """
         wait_seconds = inf if timeout_seconds is None else check_timeout(timeout_seconds)
-        gives_up_at = self._require_running()[0].clock.seconds() + wait_seconds
+        server, _ = self._require_running()
+        gives_up_at = server.clock.seconds() + wait_seconds
         while True:
             server, event_loop = self._require_running()
             seconds = min(self.timeout_seconds, gives_up_at - server.clock.seconds())
             if seconds <= 0:
                 reason = server.why_not_ready() or "the cluster has not answered"
                 raise NotReachableError(
-                    f"server {self.options.uid} is not ready after {wait_seconds:g} seconds: {reason}"
+                    f"server {self.options.uid} is not ready after {wait_seconds:g} seconds: "
+                    f"{reason}"
                 )
             deadline = server.clock.seconds() + seconds
-            if isinstance(
-                await self._submit_and_wait(
-                    self._request_ids.take(), READ_BARRIER, deadline, seconds
-                ),
-                Chosen,
-            ):
+            request_id = self._request_ids.take()
+            outcome = await self._submit_and_wait(request_id, READ_BARRIER, deadline, seconds)
+            if isinstance(outcome, Chosen):
                 return
             await event_loop.sleep(RETRY_SECONDS_MAX)
 
     async def stop(self) -> None:
         """
-        Stop the server. Its saved state stays; open requests have an unknown outcome.
+        Stop the server. Its saved state stays; unfinished requests have an unknown outcome.
 
         First it finishes the requests that it has, and a master hands over to another server. That
         takes a second at most.
         """
         check_for_fork()
-        server, event_loop = self.server, self._event_loop
+        server = self.server
+        event_loop = self._event_loop
         if event_loop is None:
             return
         event_loop.check_thread()
@@ -334,7 +339,7 @@ class ReplicatedValue(AsyncMethods):
         finally:
             if self.server is server:
                 self._shut_down("it was stopped")
-        # The reactor closes the sockets in its next turn; wait so that a restart can bind them.
+        # The reactor closes the sockets in its next iteration. Wait, so that a restart can bind.
         await event_loop.sleep(0)
         for _ in range(CHILD_POLLS):
             if (
@@ -347,16 +352,19 @@ class ReplicatedValue(AsyncMethods):
             self._forget_children()
 
     def _forget_children(self) -> None:
-        children, self._children = self._children, None
+        children = self._children
+        self._children = None
         if children is not None:
             children.close()
 
     def after_fork(self) -> None:
-        """Leave the server to the parent: two under one uid would break each other's promises."""
+        """Leave the server to the parent. Two servers with one uid would break Paxos promises."""
         if self.server is not None and self._event_loop is not None:
             self._event_loop.close_inherited_sockets()
             # Keep a reference: a forked process must not close a database that it did not open.
-            self._parent_server, self.server, self._event_loop = self.server, None, None
+            self._parent_server = self.server
+            self.server = None
+            self._event_loop = None
             self._stop_reason = (
                 "it runs in the process that this one was forked from. Use connect() here, or "
                 "start it after the fork"
@@ -380,7 +388,7 @@ class ReplicatedValue(AsyncMethods):
         check_for_fork()
         return self.server is not None and not self.server.driver.halted
 
-    # -- asking ------------------------------------------------------------------------------------
+    # -- requests ----------------------------------------------------------------------------------
 
     @override
     async def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
@@ -393,9 +401,10 @@ class ReplicatedValue(AsyncMethods):
         parsed_command = _parse_command(command, server)
         if isinstance(parsed_command, Refused):
             return parsed_command
-        seconds = (
-            self.timeout_seconds if timeout_seconds is None else check_timeout(timeout_seconds)
-        )
+        if timeout_seconds is None:
+            seconds = self.timeout_seconds
+        else:
+            seconds = check_timeout(timeout_seconds)
         deadline = server.clock.seconds() + seconds
         request_id = self._request_ids.take()
         while True:
@@ -406,7 +415,8 @@ class ReplicatedValue(AsyncMethods):
                 break
             await event_loop.sleep(SystemRandom().uniform(0, RETRY_SECONDS_MAX))
         if not isinstance(outcome, Unknown):
-            # Reuse a client only after its request is settled: a later one would supersede it.
+            # Reuse a client name only if the outcome is known, because the next request under that
+            # name would supersede this request.
             self._request_ids.release(request_id)
         if isinstance(outcome, Chosen):
             return _decode_result(outcome, command)
@@ -488,7 +498,7 @@ class ReplicatedValue(AsyncMethods):
 
     @property
     def _restarts_after_halt(self) -> bool:
-        """Whether the server runs with *restarts*, or will. Recipes then wait for it."""
+        """Whether the server restarts after a halt. Locks and other recipes then wait for it."""
         return self._supervisor is not None and self._supervisor.would_restart
 
     async def _submit_and_wait(
@@ -526,7 +536,7 @@ class ReplicatedValue(AsyncMethods):
             try:
                 self._on_change(change)
             except BaseException:
-                # The loop reports the exception; deliver the rest in its next turn.
+                # The loop reports the exception; deliver the rest in its next iteration.
                 if len(self._undelivered) > 1 and self._event_loop is not None:
                     self._event_loop.call_later(0, self._deliver_changes)
                 raise
@@ -534,7 +544,7 @@ class ReplicatedValue(AsyncMethods):
                 self._undelivered.popleft()
 
     def _handle_halt(self, reason: str) -> None:
-        # Defer it: the driver is in the middle of the event that stops it.
+        # Defer the shutdown: the driver is still handling the event that caused the halt.
         assert self._event_loop is not None, "it was started before it stops"
         self._stop_reason = reason
         self._event_loop.call_later(0, lambda: self._shut_down_after_halt(reason))
@@ -549,7 +559,8 @@ class ReplicatedValue(AsyncMethods):
             self._on_halt(reason)
 
     def _shut_down(self, reason: str) -> None:
-        server, self.server = self.server, None
+        server = self.server
+        self.server = None
         if server is None:
             return
         self._stop_reason = reason
@@ -573,9 +584,8 @@ def _parse_command(arguments: Sequence[Argument], server: Server) -> Command | R
 
 
 def _decode_result(chosen: Chosen, command: Sequence[Argument]) -> Chosen:
-    return Chosen(
-        link=chosen.link, result=decode_stored_value(chosen.result, wants_bytes=has_bytes(command))
-    )
+    result = decode_stored_value(chosen.result, wants_bytes=has_bytes(command))
+    return Chosen(link=chosen.link, result=result)
 
 
 def _machine_name(state: object) -> str:

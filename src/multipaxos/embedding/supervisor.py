@@ -1,4 +1,4 @@
-"""Looks after an embedded server, which has neither a service manager nor a console of its own."""
+"""Supervises a server that is embedded in an application, and so has no service manager."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -10,17 +10,17 @@ from multipaxos.runtime.server import Server
 
 RESTART_SECONDS = 5.0
 FIRST_REMINDER_SECONDS = 10.0
-"""By then, a server that was started together with the others has its vote."""
+"""After this time, a server that was started together with the others should be voting."""
 REMINDER_SECONDS = 30.0
 
 
 @dataclass(eq=False)
 class EmbeddedSupervisor:
     """
-    Warns while a server has no vote or is cut off, and restarts it after a halt that can pass.
+    Warns while a server cannot vote or is partitioned, and restarts it after a transient failure.
 
-    It serves for one run of the *server*, and has at most one call pending. Without *restart*, a
-    server that halts stays down.
+    Each start of the server creates a new supervisor, which has at most one timer pending. Without
+    *restart*, a server that halts stays down.
     """
 
     server: Server
@@ -34,23 +34,22 @@ class EmbeddedSupervisor:
 
     @property
     def would_restart(self) -> bool:
-        """Whether a halt of the server, past or future, is followed by a new start."""
+        """Whether a halt of the server, past or future, is followed by a restart."""
         return self.restart is not None and not self.server.driver.halted_permanently
 
     def handle_halt(self, reason: str) -> None:
-        """Plan a new start, unless that would only end for the same *reason*."""
+        """Schedule a restart, unless the failure is permanent."""
         self.cancel()
         if self.restart is None:
             return
         if self.server.driver.halted_permanently:
             self._warn_still_down(reason)
         else:
-            self._timer = self._call_later(
-                RESTART_SECONDS, partial(self._try_restart, self.restart)
-            )
+            try_restart = partial(self._try_restart, self.restart)
+            self._timer = self._call_later(RESTART_SECONDS, try_restart)
 
     def cancel(self) -> None:
-        """Cancel the pending call."""
+        """Cancel the pending timer."""
         if self._timer.active():
             self._timer.cancel()
 
@@ -67,7 +66,7 @@ class EmbeddedSupervisor:
     def _try_restart(self, restart: Callable[[], object]) -> None:
         try:
             restart()
-        except Exception as error:  # noqa: BLE001 - a lack of memory or descriptors passes too
+        except Exception as error:  # noqa: BLE001 - a lack of memory or descriptors is transient
             self._timer = self._call_later(RESTART_SECONDS, partial(self._try_restart, restart))
             self.warn(f"it cannot start yet, and tries again in {RESTART_SECONDS:g} s: {error}")
         else:
@@ -79,13 +78,15 @@ class EmbeddedSupervisor:
 
 
 def _membership_hint(server: Server) -> str:
-    uid, membership = server.uid, server.replica.snapshot.charter
+    uid = server.uid
+    membership = server.replica.snapshot.charter
     if membership is None:
         return (
             "A new cluster needs all its servers once. If this server is new to a running cluster, "
             f"run 'multipaxos members add {uid}', or 'multipaxos members replace OLD {uid}'"
         )
-    if not server.replica.is_outsider:
+    is_member = not server.replica.is_outsider
+    if is_member:
         return "It gets one once it has caught up with a majority: see 'multipaxos status'"
     if server.replica.was_member:
         return f"It was removed: stop it, or run 'multipaxos members add {uid}'"

@@ -1,4 +1,9 @@
-"""``join`` and ``join_async``: a store whose servers are the program's replicas, and its URL."""
+"""
+The public functions ``join``, ``join_async`` and ``redis_url``.
+
+With them, the replicas (instances) of an application run a cluster's servers in the background. The
+application uses the data through a client object, the *store*, or through a local Redis proxy.
+"""
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -31,7 +36,7 @@ S = TypeVar("S", bound=BaseValue)
 LAST_DATABASE = 15
 
 supervisors: dict[Path, Supervisor] = {}
-"""This process's supervisor for each directory. A second would release the locks of the first."""
+"""This process's supervisor for each directory. Two would release each other's file locks."""
 
 
 def join(
@@ -117,9 +122,8 @@ def redis_url(
 
     Raises BadArgumentError, also if an earlier call gave this database another *cache_mib*.
     """
-    supervisor = next(
-        (candidate for candidate in [*supervisors.values()] if candidate.owns_store(store)), None
-    )
+    candidates = list(supervisors.values())  # Copied, because another thread may call join.
+    supervisor = next((candidate for candidate in candidates if candidate.owns_store(store)), None)
     if supervisor is None:
         raise BadArgumentError("redis_url needs an open store from join or join_async")
     if type(database) is not int or not 1 <= database <= LAST_DATABASE:
@@ -133,7 +137,8 @@ def redis_url(
         raise BadArgumentError("a frozen program has no Python with which to start a proxy")
     with _convert_to_bad_argument_error():
         settings = supervisor.start_proxy(database, cache_mib)
-        return f"redis://:{proxy_passwords(settings)[0]}@{settings.proxy_address}/{database}"
+        password = proxy_passwords(settings)[0]
+        return f"redis://:{password}@{settings.proxy_address}/{database}"
 
 
 def _join(
@@ -142,12 +147,16 @@ def _join(
     load_settings: Callable[[], JoinSettings],
     seconds: float,
 ) -> S:
-    """Make this process a part of its replica, and return a store that is not connected yet."""
+    """Start supervising this replica's server, and return a store that is not connected yet."""
     with _convert_to_bad_argument_error():
         check_uwsgi()
         settings = load_settings()
-        pool, key = _build_pool(make_backend, settings), settings.directory.resolve()
-        supervisor = supervisors.get(key) or supervisors.setdefault(key, Supervisor(settings))
+        pool = _build_pool(make_backend, settings)
+        directory = settings.directory.resolve()
+        supervisor = supervisors.get(directory)
+        if supervisor is None:
+            # If two threads get here at once, setdefault gives both the same supervisor.
+            supervisor = supervisors.setdefault(directory, Supervisor(settings))
         supervisor.register_pool(settings, pool)
     pool.servers.explain_outage = supervisor.explain_outage
     store = store_type(pool, timeout_seconds=seconds)
@@ -158,10 +167,8 @@ def _join(
 def _build_pool(
     make_backend: Callable[[TlsConnector], IOBackend], settings: JoinSettings
 ) -> SessionPool:
-    servers, tls = (
-        build_server_list(settings),
-        SharedSecretTlsConnector(settings, *client_credentials(settings)),
-    )
+    servers = build_server_list(settings)
+    tls = SharedSecretTlsConnector(settings, *client_credentials(settings))
     return SessionPool(
         name="client",
         servers=servers,

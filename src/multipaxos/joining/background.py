@@ -1,8 +1,13 @@
 """
-A replica's server or proxy: ``python -m multipaxos.joining.background DIRECTORY [proxy]``.
+The background process in which ``join`` runs a server or a Redis proxy beside an application.
 
-Several of the program's processes may start it at once. Only the first gets the lock, and the
-others exit before they have imported anything large. The exit code is never 3 or 4, because
+Usage: ``python -m multipaxos.joining.background DIRECTORY [proxy]``.
+
+Each application process that needs it holds a shared lock on one byte of a lock file. The byte's
+offset depends on the fingerprint (hash) of the settings. Without such a lock, this process exits.
+
+Several application processes may start it at once. Only the first copy gets the server lock, and
+the others exit before they have imported anything large. The exit code is never 3 or 4, because
 gunicorn stops if it reaps such a child.
 """
 
@@ -32,40 +37,44 @@ LAUNCH_CONFIG_VARIABLE = "MULTIPAXOS_JOINED"
 """Holds the settings as JSON. Other users could read the secrets in a command line."""
 POLL_SECONDS = 0.5
 LINGER_SECONDS = 5.0
-"""How long the server outlasts the last process that wants it. That carries it through a reload."""
+"""How long the server keeps running while unused, so that it survives an application reload."""
 PORT_WAIT_SECONDS = 2.0
-"""Within this time, the proxy of a deleted directory gives up its port."""
-LOCK_ATTEMPTS, LOCK_PAUSE_SECONDS = 10, 0.05
-"""A process of the program holds the server's lock for a moment, while it writes the files."""
+"""How long to wait for an old proxy, whose directory was deleted, to release the port."""
+LOCK_ATTEMPTS = 10
+"""Retries are needed because an application process briefly holds the lock to write the files."""
+LOCK_PAUSE_SECONDS = 0.05
 
 
 def main() -> int:
-    """Run the server or the proxy, unless the directory has it already; return the exit code."""
+    """Run the server or the proxy, unless it is running already; return the exit code."""
     native.detach_from_parent()
-    directory, launch_config = Path(sys.argv[1]), json.loads(os.environ.pop(LAUNCH_CONFIG_VARIABLE))
-    return (_run_proxy if "proxy" in sys.argv[2:] else _run_server)(directory, launch_config)
+    directory = Path(sys.argv[1])
+    launch_config = json.loads(os.environ.pop(LAUNCH_CONFIG_VARIABLE))
+    if "proxy" in sys.argv[2:]:
+        return _run_proxy(directory, launch_config)
+    return _run_server(directory, launch_config)
 
 
 def _run_server(directory: Path, launch_config: dict[str, Any]) -> int:
     locks = ByteLocks(directory)
+    # Continue in an orphaned child, so that an application that waits for its children cannot hang.
     if not native.as_orphan(lambda: _take_lock(locks)):
         return 0
-    fingerprint, failure = launch_config["fingerprint"], read_status(directory).failure
+    fingerprint = launch_config["fingerprint"]
+    failure = read_status(directory).failure
     status = ServerStatus(
         fingerprint, "is starting", failure, has_ended=False, network=network_namespace_id()
     )
     write_status(directory, status)
-    Thread(
-        target=_stop_when_unused, args=(locks, FIRST_IN_USE_BYTE + fingerprint), daemon=True
-    ).start()
+    in_use_byte = FIRST_IN_USE_BYTE + fingerprint
+    Thread(target=_stop_when_unused, args=(locks, in_use_byte), daemon=True).start()
     try:
-        from multipaxos.joining.server import serve  # noqa: PLC0415 - only the winner needs it
+        from multipaxos.joining.server import serve  # noqa: PLC0415 - only the lock holder needs it
 
         return serve(directory, launch_config, status, locks)
     except Exception as error:
-        write_status(
-            directory, ServerStatus(fingerprint, failure=f"{type(error).__name__}: {error}")
-        )
+        failure = f"{type(error).__name__}: {error}"
+        write_status(directory, ServerStatus(fingerprint, failure=failure))
         raise
 
 
@@ -81,19 +90,18 @@ def _take_lock(locks: ByteLocks) -> bool:
 def _run_proxy(directory: Path, launch_config: dict[str, Any]) -> int:
     locks = ByteLocks(directory, PROXY_LOCK_FILE)
     # A client that connects during the slow imports waits in the socket's backlog.
-    if (
-        listener := native.as_orphan(lambda: _listen_and_lock(locks, *launch_config["address"]))
-    ) is None:
+    listener = native.as_orphan(lambda: _listen_and_lock(locks, *launch_config["address"]))
+    if listener is None:
         return 0
     in_use_byte = FIRST_IN_USE_BYTE + launch_config["fingerprint"]
     Thread(target=_stop_when_unused, args=(locks, in_use_byte), daemon=True).start()
-    from multipaxos.joining.proxy import serve  # noqa: PLC0415 - only the winner needs it
+    from multipaxos.joining.proxy import serve  # noqa: PLC0415 - only the lock holder needs it
 
     return serve(directory, launch_config, listener, lambda: _is_used(locks, in_use_byte))
 
 
 def _listen_and_lock(locks: ByteLocks, host: str, port: int) -> socket.socket | None:
-    """Listen, and then take the lock, which so tells the program that the port is open."""
+    """Listen before taking the lock, because the lock signals that the port is open."""
     locks.open()
     deadline = boot_seconds() + PORT_WAIT_SECONDS
     while not locks.has_server():
@@ -121,7 +129,7 @@ def _stop_when_unused(locks: ByteLocks, in_use_byte: int) -> None:
 
 
 def _is_used(locks: ByteLocks, in_use_byte: int) -> bool:
-    """Tell whether a process of the program shares the lock on the byte *in_use_byte*."""
+    """Return whether an application process holds a shared lock on *in_use_byte*."""
     if not locks.try_lock(in_use_byte):
         return True
     locks.release(in_use_byte)

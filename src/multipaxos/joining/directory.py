@@ -1,7 +1,10 @@
 """
-A replica's directory: the locks and files through which its processes cooperate.
+The locks and files in the state directory of ``join``.
 
-All locks are bytes of one file, taken with ``lockf``. Such a lock ends with its process, and a
+Through them, the processes of one application instance (a replica) coordinate with each other and
+with the server that they run in the background.
+
+Each lock covers one byte of a file, and is taken with ``lockf``. It ends with its process, and a
 forked child does not inherit it. But closing any descriptor of the file releases all the locks of a
 process, so each process has only one :class:`ByteLocks` for a file.
 """
@@ -19,23 +22,21 @@ from multipaxos.system.platforms import IS_WINDOWS
 SERVER_LOCK_BYTE = 0
 """The byte that the server locks. Only the holder of this lock may write the server's files."""
 LOG_FORWARDER_LOCK_BYTE = 1
-"""The byte that is locked by the one process of the program that writes the replica's log lines."""
+"""The byte that is locked by the one application process that forwards the server's log."""
 FIRST_IN_USE_BYTE = 2
-"""Each process that wants a server shares the lock on this byte plus its settings' fingerprint."""
+"""A process that needs a server takes a shared lock at this offset plus its settings' hash."""
 FINGERPRINT_BYTES = 7
-"""The fingerprint is a position in a file, so it must be well below 2**63."""
+"""The size of the settings' hash (fingerprint). As a file offset, it must be well below 2**63."""
 
-CONFIG_FILE, LOG_FILE, STATUS_FILE, OWNER_FILE = (
-    "cluster.toml",
-    "server.log",
-    "server.note",
-    "replica",
-)
-"""The names of the files. The owner is the entry to which the directory belongs."""
+CONFIG_FILE = "cluster.toml"
+LOG_FILE = "server.log"
+STATUS_FILE = "server.note"
+OWNER_FILE = "replica"
+"""Holds the address of the replica to which the directory belongs."""
 PROXY_LOCK_FILE = "proxy.lock"
-"""A second file of locks, in which the proxy takes the place of the server."""
+"""The lock file of the local Redis proxy. It has the same layout as the server's lock file."""
 CACHE_LOCK_FILE = "cache.lock"
-"""A third file of locks, with a byte for each database. The holder evicts from that database."""
+"""A lock file with a byte for each Redis database. The holder evicts keys from that database."""
 CERTIFICATE_FILE = "replica.pem"
 """The server's certificate and key. Each start of the server makes new ones."""
 STOPPED_SUFFIX = ".stopped"
@@ -43,10 +44,9 @@ STOPPED_SUFFIX = ".stopped"
 
 
 class ByteLocks:
-    """The locks of this process in *directory*. No method waits."""
+    """The locks of this process on one file in *directory*. No method blocks."""
 
     def __init__(self, directory: Path, name: str = "join.lock") -> None:
-        """Open nothing yet."""
         self._path = directory / name
         self._descriptor_and_stat: tuple[int, os.stat_result] | None = None
         self._fingerprint_in_use: int | None = None
@@ -56,10 +56,8 @@ class ByteLocks:
         if self._descriptor_and_stat is not None:
             descriptor, opened_stat = self._descriptor_and_stat
             with suppress(OSError):
-                if all(
-                    os.path.samestat(opened_stat, os.stat(file))
-                    for file in (descriptor, self._path)
-                ):  # noqa: PTH116
+                current_stats = map(os.stat, (descriptor, self._path))
+                if all(os.path.samestat(opened_stat, stat) for stat in current_stats):
                     return
         directory = self._path.parent
         # Root would leave files behind that the directory's user cannot open.
@@ -75,10 +73,11 @@ class ByteLocks:
     def descriptor(self) -> int:
         """The descriptor of the open file."""
         assert self._descriptor_and_stat is not None, "the file is opened first"
-        return self._descriptor_and_stat[0]
+        descriptor, _ = self._descriptor_and_stat
+        return descriptor
 
     def try_lock(self, byte: int, *, is_shared: bool = False) -> bool:
-        """Lock *byte*, unless another process is in the way; return whether it is locked now."""
+        """Try to lock *byte*; return False if another process holds a conflicting lock."""
         return native.lock_bytes(self.descriptor, byte, is_shared=is_shared)
 
     def release(self, byte: int) -> None:
@@ -87,19 +86,20 @@ class ByteLocks:
             native.unlock_bytes(self.descriptor, byte)
 
     def mark_in_use(self, fingerprint: int | None) -> None:
-        """Show that this process wants the server with these settings, and no other server."""
-        previous, self._fingerprint_in_use = self._fingerprint_in_use, fingerprint
+        """Signal that this process needs only the server with *fingerprint*, or none if None."""
+        previous = self._fingerprint_in_use
+        self._fingerprint_in_use = fingerprint
         if previous is not None and previous != fingerprint:
             self.release(FIRST_IN_USE_BYTE + previous)
         if fingerprint is not None:
             self.try_lock(FIRST_IN_USE_BYTE + fingerprint, is_shared=True)
 
     def has_server(self) -> bool:
-        """Tell whether another process has the lock SERVER."""
+        """Return whether another process has locked SERVER_LOCK_BYTE."""
         return native.is_first_byte_locked(self.descriptor)
 
     def is_in_use(self) -> bool:
-        """Tell whether another process wants a server, with whatever settings."""
+        """Return whether another process needs a server, with any settings."""
         with suppress(OSError):
             if native.lock_bytes(self.descriptor, FIRST_IN_USE_BYTE, 256**FINGERPRINT_BYTES):
                 native.unlock_bytes(self.descriptor, FIRST_IN_USE_BYTE, 256**FINGERPRINT_BYTES)
@@ -108,18 +108,18 @@ class ByteLocks:
 
 
 class ServerStatus(NamedTuple):
-    """What the newest server of a directory says about itself."""
+    """The content of the status file, written by the most recently started server."""
 
     fingerprint: int = 0
     """The fingerprint of its settings."""
     trouble: str = ""
-    """Why it takes no part in decisions."""
+    """Why it does not take part in consensus; empty if it does."""
     failure: str = ""
     """Why it has stopped. The next server keeps this until it has started."""
     has_ended: bool = True
     """False while it runs, and after it was killed."""
     is_retired: bool = False
-    """Whether it has ended because it is neither on the list nor a member."""
+    """Whether it has exited because it is neither on the peer list nor a cluster member."""
     network: int = 0
     """The network namespace in which it runs; 0 if that is unknown."""
 
@@ -135,15 +135,14 @@ def read_status(directory: Path) -> ServerStatus:
     """Return the status in *directory*, or an empty status. Another release may have written it."""
     try:
         fields = json.loads((directory / STATUS_FILE).read_bytes())
-        return ServerStatus(
-            **{name: fields[name] for name in ServerStatus._fields if name in fields}
-        )
+        known_fields = {name: fields[name] for name in ServerStatus._fields if name in fields}
+        return ServerStatus(**known_fields)
     except (OSError, ValueError, TypeError):
         return ServerStatus()
 
 
 def write_status(directory: Path, status: ServerStatus) -> None:
-    """Replace the status in *directory*, if the disk allows that."""
+    """Replace the status file in *directory*, ignoring disk errors."""
     with suppress(OSError):
         write_file(directory / STATUS_FILE, json.dumps(status._asdict()).encode(), is_durable=False)
 
@@ -157,6 +156,6 @@ def read_text_or_empty(path: Path) -> str:
 
 
 def write_file(path: Path, content: bytes, *, is_durable: bool = True) -> None:
-    """Replace the private file *path*."""
+    """Atomically replace *path* with a file that only its owner can read."""
     with atomic_file(path, is_durable=is_durable) as file:
         file.write(content)

@@ -1,9 +1,10 @@
 """
-Keeps a database that ``redis_url`` has declared a cache within its size.
+Evicts keys from a database that the application has declared a cache, with ``redis_url``.
 
-The evictor is an ordinary client of the replica's proxy, so the cluster knows nothing of caches,
-and eviction ends with the last process that asks for it. A lock lets one process of each replica do
-the work. The program may fork at any moment, so the thread uses neither TLS nor the store.
+The evictor is a thread in the application, and an ordinary client of the local Redis proxy. So the
+cluster knows nothing of caches, and eviction ends with the last process that asks for it. A file
+lock lets one process of each application instance (replica) do the work. The application may fork
+at any moment, so the thread uses neither TLS nor this package's client.
 """
 
 import logging
@@ -30,11 +31,11 @@ from multipaxos.system.threads import sleep_for_new_thread, start_daemon
 POLL_SECONDS = 0.2
 TIMEOUT_SECONDS = 10.0
 WARN_AFTER_SECONDS = 30.0
-"""How long eviction must fail before the log says so."""
+"""How long eviction must keep failing before a warning is logged."""
 KEYS_PER_ROUND_MAX = 8000
-"""The most keys in one DEL. With far fewer, a crowd would write keys faster than we delete them."""
+"""The most keys in one DEL. With far fewer, eviction could not keep up with many writers."""
 EXTRA_EVICTION_FRACTION = 0.02
-"""A round may delete this part of the keys beyond the excess, so that rounds are rare."""
+"""A round may delete this fraction of the keys beyond the excess, so that rounds are rare."""
 READ_BYTES = 2**16
 
 
@@ -54,9 +55,10 @@ def evict_some(call: Callable[..., Any], *, database: int, cursor: int, bytes_ma
     if size <= bytes_max:
         return cursor
 
-    key_count = int(fields[f"db{database}"].split(",")[0].removeprefix("keys="))
+    keys_field, _, _ = fields[f"db{database}"].partition(",")
+    key_count = int(keys_field.removeprefix("keys="))
     excess_keys = key_count * (size - bytes_max) / size
-    # A busy server is slow to SCAN many small keys, and the other databases need room.
+    # A busy server is slow to SCAN many small keys, and the other databases need free space.
     is_far_behind = size > 2 * bytes_max and excess_keys > KEYS_PER_ROUND_MAX
     is_half_full = int(fields["used_memory_dataset"]) > int(fields["maxmemory"]) / 2
     if is_far_behind and is_half_full:
@@ -75,7 +77,7 @@ def evict_some(call: Callable[..., Any], *, database: int, cursor: int, bytes_ma
 
 
 class CacheDatabases:
-    """What this process has declared about the databases of the replica in *directory*."""
+    """The databases that this process has declared as caches, and their evictors."""
 
     def __init__(self, directory: Path) -> None:
         self._locks = ByteLocks(directory, CACHE_LOCK_FILE)
@@ -83,7 +85,7 @@ class CacheDatabases:
         self._evictors: dict[int, Evictor] = {}
 
     def declare(self, database: int, cache_mib: float | None) -> None:
-        """Note whether *database* is a cache. Raises ConfigError if an earlier call disagrees."""
+        """Record whether *database* is a cache. Raises ConfigError if an earlier call disagrees."""
         declared_mib = self._sizes_mib.setdefault(database, cache_mib)
         if declared_mib != cache_mib:
             raise ConfigError(
@@ -119,7 +121,7 @@ class CacheDatabases:
 
 
 class Evictor:
-    """Evicts from one database, while this process has the lock on the byte with its number."""
+    """Evicts from one database, while this process holds that database's byte of the lock file."""
 
     def __init__(
         self, settings: JoinSettings, locks: ByteLocks, *, database: int, size_mib: float
@@ -130,21 +132,21 @@ class Evictor:
         self._locks = locks
         self._database = database
         self._bytes_max = size_mib * 2**20
-        # Otherwise workers that are often replaced would always evict the same keys.
+        # Start at random, or workers that are often replaced would always evict the same keys.
         self._cursor = Random().getrandbits(32)
         self._warn_at: float | None = boot_seconds() + WARN_AFTER_SECONDS
-        # A later patch by gevent must not change these under a real thread.
+        # Bind these now: if gevent monkey-patches them later, a native thread needs the originals.
         self._sleep = sleep_for_new_thread()
         self._new_socket = socket.socket
 
     def run(self) -> None:
-        """Evict until it is stopped."""
+        """Evict until *is_stopped* is set."""
         while not self.is_stopped:
             try:
                 if self._take_lock():
                     self._evict_while_locked()
                 self._warn_at = boot_seconds() + WARN_AFTER_SECONDS
-            except Exception as error:  # noqa: BLE001 - the cache would grow without a word
+            except Exception as error:  # noqa: BLE001 - or the cache would grow unnoticed
                 if self._warn_at is not None and boot_seconds() > self._warn_at:
                     self._warn_at = None
                     text = f"nothing is evicted from database {self._database}: {error}"

@@ -1,9 +1,9 @@
 """
-Writes to the program's log from the threads of ``join``, but never during a fork.
+Lets this package's background threads write to the application's log, but never during a fork.
 
 A stream such as stderr is locked while a thread writes to it. A child that is forked meanwhile
 inherits the lock without the thread, and hangs at its first output. Celery and gunicorn fork their
-workers just when a starting server has the most to say.
+workers at start-up, just when these threads log the most.
 """
 
 import _thread

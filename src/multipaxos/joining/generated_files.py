@@ -1,9 +1,10 @@
 """
-Derives a replica's configuration, keys and certificates from its settings.
+Generates the configuration, keys and certificates of the server that ``join`` runs.
 
-Each secret gives a cluster key, and the private key of a certificate authority (CA). So every
-replica can issue its own certificate, and no password crosses the network. Replicas of different
-releases must derive the same keys, so the derivation must never change.
+All replicas (instances) of the application share a secret, or several during a rotation. Each
+secret yields a cluster key for the traffic between servers, and the private key of a certificate
+authority (CA). So every replica can issue its own certificate, and no password crosses the network.
+Replicas of different releases must derive the same keys, so the derivation must never change.
 """
 
 import hmac
@@ -34,26 +35,30 @@ ca_file = "ca.pem"
 client_ca_file = "ca.pem"
 """
 SINGLE_SERVER_SETTINGS = {"founding_grace_seconds": 0.01, "rejoin_seconds": 0.05}
-"""A cluster of one on loopback need not wait: no other server could know of an earlier cluster."""
+"""A lone server on loopback can bootstrap at once: no peer could know of an earlier cluster."""
 
 
 def write_files(settings: JoinSettings, local_entry: Entry | None) -> None:
-    """Write the files of the server *local_entry*, or only those for commands. Needs the lock SERVER."""
-    entries = sorted({*settings.entries, *filter(None, [local_entry])})
-    text = CONFIG_TEMPLATE.format(cluster=CLUSTER_NAME) + format_server_tables(
-        entry.server for entry in entries
-    )
-    is_single_server = len(entries) == 1 and settings.is_local_only
-    if table := (SINGLE_SERVER_SETTINGS if is_single_server else {}) | config_file_settings(
-        settings.tuning
-    ):
+    """
+    Write the files of the server for *local_entry*, this replica's entry on the peer list.
+
+    With None, the files serve only the command-line tools. The caller must hold the server lock.
+    """
+    entries = set(settings.entries)
+    if local_entry is not None:
+        entries.add(local_entry)
+    text = CONFIG_TEMPLATE.format(cluster=CLUSTER_NAME)
+    text += format_server_tables(entry.server for entry in sorted(entries))
+    table = config_file_settings(settings.tuning)
+    if len(entries) == 1 and settings.is_local_only:
+        table = SINGLE_SERVER_SETTINGS | table
+    if table:
         text += "\n[settings]\n" + "".join(f"{key} = {value}\n" for key, value in table.items())
     # Servers prefer the last key of the file.
     keys = [_cluster_key(secret) for secret in reversed(settings.secrets)]
+    key_file = cluster_key.format_key_file(keys, advice="join derives it from the secret.")
     files = {
-        "cluster.key": cluster_key.format_key_file(
-            keys, advice="join derives it from the secret."
-        ).encode(),
+        "cluster.key": key_file.encode(),
         "ca.pem": ca_certificates(settings),
         CERTIFICATE_FILE: issue_certificate(settings, local_entry),
         CONFIG_FILE: text.encode(),
@@ -82,8 +87,14 @@ def ca_certificates(settings: JoinSettings) -> bytes:
 
 def issue_certificate(settings: JoinSettings, local_entry: Entry | None) -> bytes:
     """Return a certificate with its key. A client's certificate is valid for no real host."""
-    uid, host = (local_entry.uid, local_entry.host) if local_entry else ("client", "client.invalid")
-    return b"".join(issue(_certificate_authority(settings.secrets[0]), uid, [host], expires=False))
+    if local_entry is None:
+        uid = "client"
+        host = "client.invalid"
+    else:
+        uid = local_entry.uid
+        host = local_entry.host
+    authority = _certificate_authority(settings.secrets[0])
+    return b"".join(issue(authority, uid, [host], expires=False))
 
 
 def client_credentials(settings: JoinSettings) -> tuple[str, str]:
@@ -92,11 +103,11 @@ def client_credentials(settings: JoinSettings) -> tuple[str, str]:
 
 
 def proxy_passwords(settings: JoinSettings) -> list[str]:
-    """Return the proxy's password for each secret."""
-    # Two private clusters may have the same port and secret, and must not mix their data.
-    directory_salt = (
-        os.fsencode(settings.directory.resolve()).hex() if settings.is_local_only else ""
-    )
+    """Return the local Redis proxy's password for each secret."""
+    directory_salt = ""
+    if settings.is_local_only:
+        # Two local-only clusters may have the same port and secret, and must not mix their data.
+        directory_salt = os.fsencode(settings.directory.resolve()).hex()
     return [
         _derive_key(secret, f"multipaxos join: proxy {directory_salt}").hex()
         for secret in settings.secrets

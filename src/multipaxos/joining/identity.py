@@ -1,4 +1,9 @@
-"""Decides which entry's server a replica runs, and whether that server may start."""
+"""
+Finds this replica's entry on the peer list of ``join``, and checks that its server may start.
+
+A replica is an instance of the application. A listed replica runs a voting server, and any other
+replica is only a client. The setting ``me`` names this replica's entry explicitly.
+"""
 
 import socket
 import tempfile
@@ -12,11 +17,11 @@ from multipaxos.joining.peer_list import Entry, format_entries, parse_entry, res
 from multipaxos.joining.settings import ENVIRONMENT_VARIABLES, JoinSettings
 
 FREE_BYTES_MIN = 2**16
-"""With this much room, a server can at least write its files, and say why it cannot go on."""
+"""With this much free space, a server can at least write its files and report why it fails."""
 
 
 class ClientOnly(NamedTuple):
-    """The *reason* why a replica is only a client. That may change while names do not resolve."""
+    """Why a replica runs no server. The result is uncertain while some names do not resolve."""
 
     reason: str
     is_certain: bool = True
@@ -30,9 +35,11 @@ def read_directory_owner(directory: Path) -> Entry | None:
 
 def check_owner(directory: Path, entry: Entry) -> None:
     """Raise ConfigError if *directory* belongs to another entry, whose state would be ignored."""
-    if (owner := read_directory_owner(directory)) is None:
+    owner = read_directory_owner(directory)
+    if owner is None:
         others = (state for state in directory.glob("*.state") if state.stem != entry.uid)
-        if other := next((state for state in others if state.with_suffix(".lock").exists()), None):
+        other = next((state for state in others if state.with_suffix(".lock").exists()), None)
+        if other is not None:
             raise ConfigError(
                 f"{other} is the state of another server than {entry.uid}: give {entry} a "
                 "directory of its own. To keep that data, back it up and restore it"
@@ -57,7 +64,8 @@ def check_directory_expanded(settings: JoinSettings) -> str | None:
         f"the directory {directory} has quotes or an unexpanded variable in its name, so it is "
         "probably not on the volume that you mean"
     )
-    remedy = f"give a path without them in {ENVIRONMENT_VARIABLES['directory']}, or in the argument directory"
+    variable = ENVIRONMENT_VARIABLES["directory"]
+    remedy = f"give a path without them in {variable}, or in the argument directory"
     if read_directory_owner(directory) is None and not any(directory.glob("*.state")):
         raise ConfigError(f"{problem}: {remedy}")
     return (
@@ -67,7 +75,9 @@ def check_directory_expanded(settings: JoinSettings) -> str | None:
 
 def find_local_entry(settings: JoinSettings) -> Entry | ClientOnly:
     """Return the entry whose server this replica runs. May wait for DNS; raises ConfigError."""
-    entries, me, owner = settings.entries, settings.me, read_directory_owner(settings.directory)
+    entries = settings.entries
+    me = settings.me
+    owner = read_directory_owner(settings.directory)
     lookups = {entry: resolve_entry(entry) for entry in entries if me is None}
     matches = [
         entry for entry in entries if entry == me or (entry in lookups and lookups[entry].local)
@@ -76,7 +86,8 @@ def find_local_entry(settings: JoinSettings) -> Entry | ClientOnly:
         return owner
     if len(matches) > 1:
         raise ConfigError(
-            f"{format_entries(matches)} are all on this machine: pass me, or set {ENVIRONMENT_VARIABLES['me']}"
+            f"{format_entries(matches)} are all on this machine: pass me, or set "
+            f"{ENVIRONMENT_VARIABLES['me']}"
         )
     if matches:
         check_owner(settings.directory, matches[0])
@@ -87,10 +98,10 @@ def find_local_entry(settings: JoinSettings) -> Entry | ClientOnly:
     if me is not None:
         return ClientOnly(f"{me} is not among {format_entries(entries)}")
     reason = f"its machine, {socket.gethostname()}, is not among {format_entries(entries)}"
-    if unresolved := [entry for entry, addresses in lookups.items() if not addresses.remote]:
-        return ClientOnly(
-            f"{reason}, unless it is {format_entries(unresolved)}, unknown to DNS", is_certain=False
-        )
+    unresolved = [entry for entry, addresses in lookups.items() if not addresses.remote]
+    if unresolved:
+        reason += f", unless it is {format_entries(unresolved)}, unknown to DNS"
+        return ClientOnly(reason, is_certain=False)
     return ClientOnly(reason)
 
 
@@ -104,19 +115,21 @@ def check_writable(directory: Path) -> None:
 
 
 def check_startable(directory: Path, local_entry: Entry) -> None:
-    """Raise ConfigError if the server of *local_entry* must not start here now. May wait for DNS."""
+    """Raise ConfigError if the server of *local_entry* must not start now. May wait for DNS."""
     stop_marker = directory / f"{local_entry.uid}{STOPPED_SUFFIX}"
     if reason := read_text_or_empty(stop_marker):
         raise ConfigError(
-            f"{local_entry.uid} has stopped, and a restart alone would not help: {reason.rstrip('.')}. "
+            f"{local_entry.uid} has stopped, and a restart alone would not help: "
+            f"{reason.rstrip('.')}. "
             f"When you have dealt with that, run '{REMOVE_COMMAND} {shell_quote(stop_marker)}'"
         )
     check_writable(directory)
     addresses = resolve_entry(local_entry)
     if addresses.local and addresses.remote:
-        # Each of those replicas would take itself for the one voter of that name.
+        # Each replica behind this name would act as the same voter.
+        address_list = ", ".join(addresses.local + addresses.remote)
         raise ConfigError(
-            f"{local_entry} stands for several replicas ({', '.join(addresses.local + addresses.remote)}): "
+            f"{local_entry} stands for several replicas ({address_list}): "
             "list a name for each voter"
         )
     if addresses.remote:

@@ -1,4 +1,9 @@
-"""Gives each ``join`` in a test run, and in its subprocesses, one private cluster."""
+"""
+The temporary single-server cluster of the pytest plugin.
+
+Every call of ``multipaxos.join`` in the test run, and in its subprocesses, connects to this cluster
+instead of the application's real cluster.
+"""
 
 import atexit
 import os
@@ -20,28 +25,31 @@ from multipaxos.joining.peer_list import PEER_PORT_OFFSET, PROXY_PORT_OFFSET
 from multipaxos.recipes.configuration import Configuration, live_views
 from multipaxos.recipes.leasing.leases import all_lease_sets
 
-FIRST_PORT, PORT_BLOCKS = 12_000, 20
-"""The ports lie below those that systems give to outgoing connections."""
+FIRST_PORT = 12_000
+"""All ports lie below the ephemeral range that systems use for outgoing connections."""
+PORT_BLOCKS = 20
+"""The number of port ranges to choose from. Each range has client, peer and proxy ports."""
 PORT_ATTEMPTS = 100
 TIMEOUT_SECONDS = 60.0
-"""The servers of many test processes may start at once."""
+"""Generous, because the servers of many test processes may start at once."""
 
 
 class IsolatedTestCluster:
-    """From now until this process ends, ``join`` ignores its arguments and variables."""
+    """Once this is created, ``join`` ignores its arguments and environment variables."""
 
     def __init__(self) -> None:
-        """Start nothing yet. Raises ConfigError."""
+        """Reserve a port and a directory, without starting the server. Raises ConfigError."""
         if supervisors:
             raise ConfigError(
                 "join has run before the plugin, so the tests could reach a real cluster. Do not "
                 "import the program from a plugin, or before pytest starts"
             )
         self._port_reservation = socket.socket(type=socket.SOCK_DGRAM)
-        port, self._directory = self._reserve_port(), Path(mkdtemp(prefix="multipaxos-")).resolve()
-        os.environ[settings.ISOLATED_VARIABLE] = settings.isolated_port_and_directory = (
-            f"{port} {self._directory}"
-        )
+        port = self._reserve_port()
+        self._directory = Path(mkdtemp(prefix="multipaxos-")).resolve()
+        port_and_directory = f"{port} {self._directory}"
+        os.environ[settings.ISOLATED_VARIABLE] = port_and_directory
+        settings.isolated_port_and_directory = port_and_directory
         os.environ["MULTIPAXOS_CONFIG"] = str(self._directory / CONFIG_FILE)
         # Python calls this after the functions that the program registers, which may use the store.
         atexit.register(self._clean_up, os.getpid())
@@ -51,13 +59,14 @@ class IsolatedTestCluster:
         return join(timeout_seconds=TIMEOUT_SECONDS)
 
     def reset(self) -> None:
-        """Delete all data, free all locks, and bring the views up to date."""
-        store, supervisor = self._store, supervisors[self._directory]
+        """Delete all data, free all locks, and refresh the cached ``Configuration`` views."""
+        store = self._store
+        supervisor = supervisors[self._directory]
         for leases in [*all_lease_sets]:
             if supervisor.owns_store(leases.runner.store):
                 leases.forget_all()
         store.call("FLUSHALL")
-        for key in store.keys("*"):  # A flush only revokes what is held.
+        for key in store.keys("*"):  # FLUSHALL revokes held locks, but leaves their keys.
             store.call("DEL", key)
         for view in live_views():
             if supervisor.owns_store(view.value) and isinstance(view, Configuration):
@@ -65,7 +74,7 @@ class IsolatedTestCluster:
                     view.refresh()
 
     def _reserve_port(self) -> int:
-        """Return a free port for clients. Its twin for UDP keeps other test processes away."""
+        """Return a free TCP port. Binding the same UDP port reserves it against other test runs."""
         offsets = (0, PEER_PORT_OFFSET, PROXY_PORT_OFFSET)
         for _ in range(PORT_ATTEMPTS):
             block = FIRST_PORT + len(offsets) * PEER_PORT_OFFSET * randbelow(PORT_BLOCKS)

@@ -1,4 +1,4 @@
-"""Starts the background process of a server or a proxy."""
+"""Starts the server or the Redis proxy that ``join`` runs in an application's background."""
 
 import json
 import os
@@ -13,17 +13,17 @@ from multipaxos.joining.settings import JoinSettings
 from multipaxos.system.native import native
 
 EXCLUDED_VARIABLE_PREFIXES = ("MULTIPAXOS_", "NOTIFY_SOCKET", "WATCHDOG_")
-"""The server gets no variable that begins like this. Those variables are meant for the program."""
+"""These environment variables are meant for the application, so the child does not inherit them."""
 
 
 def launch_server(settings: JoinSettings, local_entry: Entry) -> int:
-    """Start the server of *local_entry*, and return the id of the child to reap. Raises OSError."""
+    """Start the server for an entry of the peer list; return the pid to reap. Raises OSError."""
     return _launch(settings, local_entry)
 
 
 def launch_proxy(settings: JoinSettings) -> int:
-    """Start the replica's proxy, and return the id of the child to reap. Raises OSError."""
-    # The library that derives the keys would take a fifth of the proxy's memory.
+    """Start the local Redis proxy; return the pid to reap. Raises OSError."""
+    # Derive the keys here, because the library for that would take a fifth of the proxy's memory.
     credentials = {"keys": client_credentials(settings), "passwords": proxy_passwords(settings)}
     return _launch(
         settings, settings.me, "proxy", address=settings.proxy_address.endpoint, **credentials
@@ -34,9 +34,9 @@ def _launch(
     settings: JoinSettings, local_entry: Entry | None, *role: str, **extra_config: object
 ) -> int:
     launch_config = extra_config | {
-        "fingerprint": settings.fingerprint,
+        "fingerprint": settings.fingerprint,  # A hash of the settings.
         "own": local_entry and astuple(local_entry),
-        "entries": [*map(astuple, settings.entries)],
+        "entries": [*map(astuple, settings.entries)],  # The peer list.
         "secrets": settings.secrets,
         "tuning": settings.tuning,
         "metrics": settings.metrics and asdict(settings.metrics),

@@ -1,4 +1,4 @@
-"""Passes the warnings in the server's log on to the program's log, and limits that file's size."""
+"""Forwards warnings from the background server's log file to the application, and rotates it."""
 
 import json
 import logging
@@ -9,16 +9,17 @@ from multipaxos.joining.fork_safe_log import log
 from multipaxos.system.native import native
 
 LOG_BYTES_MAX = 2**20
-"""A longer log is moved to a second file, which replaces the previous one."""
+"""A longer log is rotated. Only one rotated file is kept."""
 LEVELS = {"warning": logging.WARNING, "error": logging.ERROR}
 POSITION_BYTES = 8
 
 
 def forward_log(directory: Path, locks: ByteLocks, *, discards: bool = False) -> None:
     """
-    Log the lines that no process has relayed yet, unless it *discards* them. Needs the lock RELAY.
+    Log the lines that no process has forwarded yet, or skip them if *discards* is true.
 
-    The position in the log is the content of the locks' file, so that another process can continue.
+    The caller must have locked LOG_FORWARDER_LOCK_BYTE. The read position is stored in the lock
+    file, so that another process can take over.
     """
     path = directory / LOG_FILE
     size = path.stat().st_size if path.exists() else 0
@@ -36,17 +37,22 @@ def forward_log(directory: Path, locks: ByteLocks, *, discards: bool = False) ->
             # The server appends to this file, so it continues at the beginning.
             position = file.truncate(0)
     native.file_calls.pwrite(locks.descriptor, position.to_bytes(POSITION_BYTES), 0)
-    for line in () if discards else whole_lines.decode(errors="replace").splitlines():
+    if discards:
+        return
+    for line in whole_lines.decode(errors="replace").splitlines():
         _forward_line(line)
 
 
 def _forward_line(line: str) -> None:
     try:
         record = json.loads(line)
-        level, text = LEVELS.get(record["level"]), str(record["text"])
+        level = LEVELS.get(record["level"])
+        text = str(record["text"])
         if record["event"] != "message":
             text = f"server {record['server']}: {text}".replace("server proxy:", "proxy:", 1)
     except (ValueError, KeyError, TypeError):
-        level, text = logging.ERROR, line  # Python itself has printed this, as in a traceback.
+        # Python itself has printed this line, as in a traceback.
+        level = logging.ERROR
+        text = line
     if level is not None:
         log(level, text)

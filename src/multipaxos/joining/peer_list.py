@@ -1,4 +1,4 @@
-"""The entries on the list of voters, and which of them stands for this machine."""
+"""Parses and resolves the peer list of ``join``, which has an entry for each voting server."""
 
 import re
 import socket
@@ -15,13 +15,17 @@ from multipaxos.configuration.config import ServerConfig
 from multipaxos.configuration.limits import is_uid
 
 CLIENT_PORT = 7001
-PEER_PORT_OFFSET, PROXY_PORT_OFFSET = 100, 200
-UID_NAME_LENGTH, UID_DIGEST_LENGTH = 9, 6
+PEER_PORT_OFFSET = 100
+"""Servers reach each other at the client port plus this offset."""
+PROXY_PORT_OFFSET = 200
+"""The local Redis proxy listens at the client port plus this offset."""
+UID_NAME_LENGTH = 9
+UID_DIGEST_LENGTH = 6
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Entry:
-    """A replica's *host*, and the *port* at which its server takes clients."""
+    """An entry of the peer list: a server's host and client port."""
 
     host: str
     port: int = CLIENT_PORT
@@ -44,9 +48,11 @@ class Entry:
         if self.is_ip_address:
             name = "ip-" + re.split(r"[.:]", self.host)[-1]
         else:
-            label = self.host.partition(".")[0]
+            # Shorten the first DNS label, but keep its trailing number.
+            label, _, _ = self.host.partition(".")
             number = re.findall(r"-?[0-9]{1,4}$|$", label)[0]
-            name = label.removesuffix(number)[: UID_NAME_LENGTH - len(number)].rstrip("-") + number
+            stem = label.removesuffix(number)[: UID_NAME_LENGTH - len(number)]
+            name = stem.rstrip("-") + number
         digest = sha256(f"{self.host} {self.port}".encode()).hexdigest()
         return f"{name}-{digest[:UID_DIGEST_LENGTH]}"
 
@@ -64,14 +70,17 @@ class Entry:
     @property
     def is_loopback(self) -> bool:
         """Whether only this machine can reach the host, whatever DNS says."""
-        return ip_address(self.host).is_loopback if self.is_ip_address else self.host == "localhost"
+        if self.is_ip_address:
+            return ip_address(self.host).is_loopback
+        return self.host == "localhost"
 
 
 def parse_entry(text: str, description: str) -> Entry:
     """Parse ``host`` or ``host:port``, or raise a ConfigError that names *description*."""
     text = text.strip()
-    has_port = ":" in text.rpartition("]")[2]
-    address = parse_address(text if has_port else f"{text}:{CLIENT_PORT}", description)
+    _, _, after_ipv6_address = text.rpartition("]")
+    host_and_port = text if ":" in after_ipv6_address else f"{text}:{CLIENT_PORT}"
+    address = parse_address(host_and_port, description)
     if address.port + PEER_PORT_OFFSET > PORT_MAX:
         raise ConfigError(
             f"{description} must have a port of at most {PORT_MAX - PEER_PORT_OFFSET}, because the "
@@ -81,7 +90,7 @@ def parse_entry(text: str, description: str) -> Entry:
 
 
 def format_entries(entries: Iterable[Entry]) -> str:
-    """Return *entries* for a message."""
+    """Return *entries* as a comma-separated string."""
     return ", ".join(map(str, entries))
 
 
@@ -93,7 +102,7 @@ def entries_matching_hostname(entries: Sequence[Entry]) -> list[Entry]:
 
 @dataclass(frozen=True, slots=True)
 class ResolvedAddresses:
-    """The addresses of a host: those that are *local*, on this machine, and those *remote*."""
+    """The IP addresses of a host, split by whether they belong to this machine."""
 
     local: tuple[str, ...] = ()
     remote: tuple[str, ...] = ()
@@ -113,7 +122,8 @@ def resolve_entry(entry: Entry) -> ResolvedAddresses:
         return ResolvedAddresses()
     addresses = sorted({str(socket_address[0]) for *_, socket_address in results})
     local = tuple(filter(_is_local_address, addresses))
-    return ResolvedAddresses(local, tuple(address for address in addresses if address not in local))
+    remote = tuple(address for address in addresses if address not in local)
+    return ResolvedAddresses(local, remote)
 
 
 def _is_local_address(address: str) -> bool:

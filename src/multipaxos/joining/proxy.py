@@ -1,4 +1,9 @@
-"""Runs a replica's proxy, with the options that follow from the arguments of ``join``."""
+"""
+Runs the local Redis proxy behind ``redis_url``, in a background process of the application.
+
+The proxy forwards commands to the cluster that the application has formed with ``join``. Database 0
+of that cluster holds the Python API's shared dicts and locks.
+"""
 
 import socket
 from collections.abc import Callable, Mapping
@@ -24,10 +29,9 @@ TERMINATED_IN_USE_WARNING = (
 
 
 class JoinedProxyProcess(ProxyProcess):
-    """A proxy that warns if a signal ends it while it *is_used*."""
+    """A proxy that warns if a signal terminates it while the application still uses it."""
 
     def __init__(self, options: ProxyOptions, is_used: Callable[[], bool]) -> None:
-        """Take over the listening socket in *options*."""
         super().__init__(options)
         self._is_used = is_used
 
@@ -44,16 +48,16 @@ def serve(
     listener: socket.socket,
     is_used: Callable[[], bool],
 ) -> int:
-    """Serve the clients of *listener* with the settings in *launch_config*; return the exit code."""
+    """Run the proxy on *listener* with the settings in *launch_config*; return the exit code."""
     settings = JoinSettings.from_launch_config(directory, launch_config)
-    access = ConnectionSettings(
+    connection_settings = ConnectionSettings(
         servers=build_server_list(settings),
         tls=SharedSecretTlsConnector(settings, *launch_config["keys"]),
         own_credentials=(),
     )
     options = ProxyOptions(
-        settings=access,
-        reread=lambda: access,
+        settings=connection_settings,
+        reread=lambda: connection_settings,
         listen=settings.proxy_address,
         listener=listener,
         restrictions=ClientRestrictions(
@@ -63,7 +67,7 @@ def serve(
         metrics=None,
         timeout_seconds=TIMEOUT_SECONDS,
         log_format="json",
-        ends_with_input=False,
+        ends_with_input=False,  # Keep running when stdin is closed.
     )
     process = JoinedProxyProcess(options, is_used)
     process.run()

@@ -1,4 +1,4 @@
-"""Keeps the replica's proxy running, once this process has called ``redis_url``."""
+"""Keeps the local Redis proxy running, once this application process has called ``redis_url``."""
 
 import logging
 import time
@@ -20,7 +20,11 @@ RESTART_DELAY_SECONDS = 3.0
 
 
 class ProxySupervisor:
-    """Does for the proxy in *directory* what a supervisor does for the server, in its thread."""
+    """
+    Starts and restarts the proxy for *directory*. The server's supervisor thread polls this object.
+
+    File locks show whether the proxy is running, and whether any process still needs it.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._locks = ByteLocks(directory, PROXY_LOCK_FILE)
@@ -30,26 +34,28 @@ class ProxySupervisor:
         self._last_logged_error = ""
 
     def start(self, settings: JoinSettings) -> None:
-        """Want a proxy, and wait until it has opened its port, or has failed."""
+        """Enable the proxy, and wait until it has opened its port or has failed."""
         self._next_launch_at = -inf
         self._launch_if_missing(settings)
-        self._is_enabled, deadline = True, boot_seconds() + START_TIMEOUT_SECONDS
+        deadline = boot_seconds() + START_TIMEOUT_SECONDS
+        self._is_enabled = True
         while self._has_child() and not self._locks.has_server() and boot_seconds() < deadline:
             time.sleep(POLL_SECONDS)
 
     def poll(self, settings: JoinSettings) -> None:
-        """Start the proxy if it is wanted and missing."""
+        """Start the proxy if it is enabled but not running."""
         if self._is_enabled:
             self._launch_if_missing(settings)
 
     def disable(self) -> bool:
-        """Want no proxy; return whether no child is left for this process to reap."""
+        """Stop using the proxy; return whether no child is left for this process to reap."""
         self._is_enabled = False
         self._locks.mark_in_use(None)
         return not self._has_child()
 
     def _has_child(self) -> bool:
-        if (pid := self._child_pid) is not None and native.has_ended(pid):
+        pid = self._child_pid
+        if pid is not None and native.has_ended(pid):
             self._child_pid = None
         return self._child_pid is not None
 

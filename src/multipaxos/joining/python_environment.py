@@ -1,4 +1,4 @@
-"""How the program was packaged and started, as far as that matters to its server."""
+"""Inspects the application's Python environment, so that ``join`` can start a server process."""
 
 import os
 import sys
@@ -14,7 +14,9 @@ UWSGI_FALSE = (b"false", b"off", b"no", b"0")
 def interpreter() -> str:
     """Return the program's Python. Under uWSGI, ``sys.executable`` is the web server."""
     is_python = Path(sys.executable or "").name.lower().startswith("python")
-    return sys.executable if is_python else str(Path(sys.prefix, "bin", "python3"))
+    if is_python:
+        return sys.executable
+    return str(Path(sys.prefix, "bin", "python3"))
 
 
 def python_path() -> str:
@@ -41,12 +43,12 @@ def _has_libraries(folder: Path) -> bool:
 
 
 def is_frozen() -> bool:
-    """Tell whether the program is bundled with its Python, which then runs nothing else."""
+    """Return whether the program is a bundle, as from PyInstaller, which runs no other module."""
     return bool(getattr(sys, "frozen", False))
 
 
 def check_uwsgi() -> None:
-    """Raise ConfigError if uWSGI would not run our threads, or would fork beside them unsafely."""
+    """Raise ConfigError if uWSGI would not run our threads, or would fork unsafely as they run."""
     uwsgi: Any = sys.modules.get("uwsgi")
     if not hasattr(uwsgi, "worker_id"):
         return
@@ -54,7 +56,7 @@ def check_uwsgi() -> None:
     if not uwsgi.has_threads:
         problems.append("uWSGI has threads turned off: start it with --enable-threads")
     if _will_fork(uwsgi) and not _is_set(uwsgi.opt.get("py-call-uwsgi-fork-hooks", False)):
-        # A worker would wait for ever if our thread held the interpreter's lock at the fork.
+        # A worker would hang if our thread held the GIL at the fork.
         problems.append(
             "uWSGI is going to fork this process without telling Python: start it with "
             "--lazy-apps, so that each worker imports the program"
@@ -70,5 +72,8 @@ def _will_fork(uwsgi: Any) -> bool:
 
 
 def _is_set(option: object) -> bool:
-    last = option[-1] if isinstance(option, list) else option
-    return last.lower() not in UWSGI_FALSE if isinstance(last, bytes) else bool(last)
+    # uWSGI gives a list for an option that was repeated.
+    value = option[-1] if isinstance(option, list) else option
+    if isinstance(value, bytes):
+        return value.lower() not in UWSGI_FALSE
+    return bool(value)

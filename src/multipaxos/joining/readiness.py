@@ -1,8 +1,9 @@
 """
-Decides whether the next voter may be stopped, as far as this replica is concerned.
+The check ``multipaxos ready``, which decides whether a rolling restart may stop the next voter.
 
-A replica cannot know that by itself. Its server may reach a majority only through the voter that is
-stopped next, and a server that has yet to be added never hears so. So all servers are asked.
+It runs in a replica (an application instance) that has started a server with ``join``. That server
+cannot answer the question alone. It may reach a majority only through the voter that is stopped
+next, and a server that has yet to be added is never notified of that. So all servers are probed.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -38,7 +39,7 @@ class NotReadyError(ConfigError):
 
 
 class ProbeResult(NamedTuple):
-    """A server's *status*, and the voters that it *reachable_voters*; or the *failure* to ask it."""
+    """A server's status and the voters that it can reach, or else why the probe failed."""
 
     status: Mapping[str, Any]
     reachable_voters: Collection[str] = ()
@@ -56,30 +57,22 @@ def check_ready(settings: JoinSettings, timeout_seconds: float) -> str:
         )
     if isinstance(local_entry, ClientOnly) and settings.me is not None:
         return f"this replica is only a client, because {local_entry.reason}"
-    probe = partial(
-        _probe,
-        SharedSecretTlsConnector(settings, *client_credentials(settings)).open_socket,
-        timeout_seconds,
-    )
+    tls = SharedSecretTlsConnector(settings, *client_credentials(settings))
+    probe = partial(_probe, tls.open_socket, timeout_seconds)
     results = _probe_all(probe, settings.entries)
-    # While voters are being removed, the list lacks some of them.
-    addresses = [
-        address
+    # While voters are being removed, the peer list lacks some of them.
+    unlisted_voters = [
+        parse_entry(address, "the address of a member")
         for uid, address in _voter_addresses(results).items()
         if address and uid not in results
     ]
-    results |= _probe_all(
-        probe, [parse_entry(address, "the address of a member") for address in addresses]
-    )
+    results |= _probe_all(probe, unlisted_voters)
     voters = _voter_addresses(results)
     if voters and (isinstance(local_entry, ClientOnly) or local_entry.uid not in voters):
         return f"this replica is not among the voters, {', '.join(voters)}"
     if isinstance(local_entry, Entry):
-        _check_server(
-            settings,
-            local_entry,
-            results.get(local_entry.uid, ProbeResult({}, failure="it is not listed")),
-        )
+        local_result = results.get(local_entry.uid, ProbeResult({}, failure="it is not listed"))
+        _check_server(settings, local_entry, local_result)
     if isinstance(local_entry, ClientOnly) or not voters:
         states = (
             f"{uid}: {result.failure or result.status['phase']}" for uid, result in results.items()
@@ -93,7 +86,7 @@ def check_ready(settings: JoinSettings, timeout_seconds: float) -> str:
 def readiness_problems(
     local_uid: str, voters: Collection[str], results: Mapping[str, ProbeResult]
 ) -> Iterator[str]:
-    """Yield why the voter *local_uid*, which has answered, could not stand in for any other voter."""
+    """Yield why a quorum cannot rely on the voter *local_uid*, which has answered its probe."""
     status = results[local_uid].status
     if status["phase"] != "serving":
         yield f"{local_uid} does not serve ({status['phase']})"
@@ -102,13 +95,15 @@ def readiness_problems(
     responding = {
         uid: result for uid, result in results.items() if uid in voters and not result.failure
     }
-    if cannot_reach_us := [
+    cannot_reach_us = [
         uid for uid, result in responding.items() if local_uid not in result.reachable_voters
-    ]:
+    ]
+    if cannot_reach_us:
         yield f"{local_uid} is not heard as an up-to-date voter by {', '.join(cannot_reach_us)}"
     # With stale DNS, a voter may run although neither this command nor our server can reach it.
     running = {uid for result in responding.values() for uid in result.reachable_voters}
-    if unreachable := sorted(running - {local_uid, *results[local_uid].reachable_voters}):
+    unreachable = sorted(running - {local_uid, *results[local_uid].reachable_voters})
+    if unreachable:
         yield f"{local_uid} does not hear {', '.join(unreachable)}"
 
 
@@ -118,7 +113,7 @@ def _check_server(settings: JoinSettings, local_entry: Entry, result: ProbeResul
             f"{settings.directory} does not exist: the program has not called join yet, or "
             "cannot create that directory"
         )
-    # On a full disk, a server runs on until it has used up the space that it has set aside.
+    # On a full disk, a server keeps running until it has used up its preallocated space.
     check_writable(settings.directory)
     if result.failure:
         status = read_status(settings.directory)
@@ -131,7 +126,10 @@ def _check_server(settings: JoinSettings, local_entry: Entry, result: ProbeResul
 def _voter_addresses(results: Mapping[str, ProbeResult]) -> dict[str, str | None]:
     """Return each voter's address for clients, according to the server with the most links."""
     initialized = [result.status for result in results.values() if result.status.get("members")]
-    members = max(initialized, key=lambda status: status["link"])["members"] if initialized else ()
+    if not initialized:
+        return {}
+    newest_status = max(initialized, key=lambda status: status["link"])
+    members = newest_status["members"]
     return {member["uid"]: member["client"] for member in members if member["votes"]}
 
 
@@ -147,14 +145,12 @@ def _probe(connect: Connect, seconds: float, entry: Entry) -> ProbeResult:
     try:
         with Client([*identities], identities=identities, connect=connect) as client:
             status = client.status(timeout_seconds=seconds)
-            reachable_voters = (
-                client.voters_heard(timeout_seconds=seconds) if status["members"] else ()
-            )
+            reachable_voters: Collection[str] = ()
+            if status["members"]:
+                reachable_voters = client.voters_heard(timeout_seconds=seconds)
     except ClientError as error:
-        hint = (
-            ""
-            if cached_host(entry.host).is_resolved
-            else f" (DNS gave no address for {entry.host})"
-        )
-        return ProbeResult({}, failure=f"{error}{hint}")
+        failure = str(error)
+        if not cached_host(entry.host).is_resolved:
+            failure += f" (DNS gave no address for {entry.host})"
+        return ProbeResult({}, failure=failure)
     return ProbeResult(status, reachable_voters)

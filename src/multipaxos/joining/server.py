@@ -1,4 +1,8 @@
-"""Runs a replica's server, with the options that follow from the arguments of ``join``."""
+"""
+Runs the background server of an application instance (replica) that has called ``join``.
+
+The server's options follow from the arguments of ``join``. An entry is an address on its peer list.
+"""
 
 import socket
 import time
@@ -25,26 +29,30 @@ DNS_RETRY_SECONDS = 1.0
 def serve(
     directory: Path, launch_config: Mapping[str, Any], status: ServerStatus, locks: ByteLocks
 ) -> int:
-    """Write the files for the settings in *launch_config*, run their server, and return its exit code."""
+    """Write the server's files from *launch_config*, run the server, and return its exit code."""
     settings = JoinSettings.from_launch_config(directory, launch_config)
-    local_entry, entries = Entry(*launch_config["own"]), settings.entries
+    local_entry = Entry(*launch_config["own"])
+    entries = settings.entries
     check_owner(directory, local_entry)
     write_files(settings, local_entry)
     peers = [entry for entry in entries if entry != local_entry]
+    disabled_features = () if settings.tuning.get(LEASE_READS, True) else ("reads",)
     options = ServerOptions(
         config=load_config(directory / CONFIG_FILE),
         uid=local_entry.uid,
         directory=directory,
-        is_master=True,
-        without=() if settings.tuning.get(LEASE_READS, True) else ("reads",),
+        is_master=True,  # Take part in master elections.
+        without=disabled_features,
         transport=str(settings.tuning.get(TRANSPORT, "auto")),
         metrics=settings.metrics,
         listen=_listen_address(local_entry, peers),
         log_format="json",
         is_quiet=True,
         is_brief=True,
+        # Keep the Python API's dicts and locks writable even if other databases fill the quota.
         protects_database_0=True,
-        # A developer who stops the program and then deletes its data wants a fresh start.
+        # Rewrite state files that are deleted while the server runs. The exception is a developer
+        # who stops the application and then deletes its data, in order to start afresh.
         rescues_state=lambda: not settings.is_local_only or locks.is_in_use(),
     )
     if peers and options.listen == WILDCARD_ADDRESSES[6]:
@@ -58,7 +66,11 @@ def serve(
 
 
 def _listen_address(local_entry: Entry, peers: Sequence[Entry]) -> str | None:
-    """Listen at all addresses if the replica has a name, because its address may change."""
+    """
+    Return a wildcard address to listen at, or None to use the entry's own address.
+
+    A replica that is listed by host name needs the wildcard, because its IP address may change.
+    """
     if local_entry.is_ip_address or local_entry.is_loopback:
         return None
     if not resolve_entry(local_entry).is_loopback:
@@ -68,13 +80,14 @@ def _listen_address(local_entry: Entry, peers: Sequence[Entry]) -> str | None:
         return None
     if external_ip_versions(entry.host for entry in peers) or not socket.has_dualstack_ipv6():
         return WILDCARD_ADDRESSES[4]
-    # Debian gives the host's own name 127.0.1.1, and no other name shows the network's version of
-    # IP. This takes clients by both versions, and peers by the version of that address.
+    # Debian resolves the host's own name to 127.0.1.1, and no peer's name reveals the network's IP
+    # version yet. This accepts clients over IPv4 and IPv6, and peers over the version of the
+    # address to which the host's own name resolves.
     return WILDCARD_ADDRESSES[6]
 
 
 def _stop_if_wrong_ip_version(listen_address: Address, peers: Sequence[Entry]) -> None:
-    """Have the server restarted if the *peers* turn out to use the other version of IP."""
+    """Exit if the *peers* turn out to use the other IP version. The server is then restarted."""
     while not (versions := external_ip_versions(entry.host for entry in peers)):
         time.sleep(DNS_RETRY_SECONDS)
     if listen_address.host != WILDCARD_ADDRESSES[min(versions)]:

@@ -1,4 +1,9 @@
-"""Checks the arguments of ``join``, and completes them from the environment."""
+"""
+Validates the arguments of ``join``, and fills in missing values from environment variables.
+
+With ``join``, the replicas (instances) of an application form a cluster. Each replica that has an
+entry on the peer list runs a voting server in the background.
+"""
 
 import os
 import re
@@ -31,13 +36,13 @@ from multipaxos.text_file import user_path
 T = TypeVar("T")
 
 StringOrList: TypeAlias = str | Sequence[str]
-"""Several texts, or one text with commas."""
+"""Several strings, or one comma-separated string."""
 
 CLUSTER_NAME = JOIN_CLUSTER_NAME
 """The name of every joined cluster. Their secrets keep the clusters apart."""
 DEFAULT_LOCAL_DIRECTORY = ".multipaxos"
 SECRET_LENGTH_MIN = 32
-GENERATE_SECRET_HINT = 'generate one with: python -c "import secrets; print(secrets.token_hex(32))"'
+GENERATE_SECRET_HINT = 'generate one with: python -c "import secrets; print(secrets.token_hex(32))"'  # noqa: S105
 ENVIRONMENT_VARIABLES = {
     "peers": "MULTIPAXOS_PEERS",
     "me": "MULTIPAXOS_ME",
@@ -54,17 +59,17 @@ _UNEXPANDED = re.compile(r"""(^|[/\\])['"“]|"$|\$[{(A-Z_]|\B\$[a-z]|%[A-Za-z_]
 """Matches quotes, and the variables of shells, Kubernetes and Windows."""
 
 isolated_port_and_directory = os.environ.get(ISOLATED_VARIABLE, "")
-"""That variable. This copy outlasts a test that clears the environment."""
+"""The value of ISOLATED_VARIABLE. This copy survives a test that clears the environment."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class JoinSettings:
-    """What a process was told about its cluster."""
+    """The validated arguments of ``join``."""
 
     entries: tuple[Entry, ...]
     """The voters, in alphabetical order."""
     me: Entry | None
-    """This replica, if the program or the machine's name says which it is. It may be unlisted."""
+    """This replica, if an argument or the host name identifies it. It need not be a voter."""
     secrets: tuple[str, ...] = field(repr=False)
     """The first secret is used, and all are accepted."""
     directory: Path
@@ -73,7 +78,7 @@ class JoinSettings:
     metrics: Address | None = None
     """Where the server serves its metrics and health pages."""
     tuning: Mapping[str, float | str] = field(default_factory=dict)
-    """The argument *settings*."""
+    """Server settings such as timeouts, from the argument *settings* of ``join``."""
     is_server_disabled: bool = False
     """Whether the operator wants no server to run."""
     release: str = ""
@@ -87,7 +92,7 @@ class JoinSettings:
             me=launch_config["own"] and Entry(*launch_config["own"]),
             secrets=tuple(launch_config["secrets"]),
             directory=directory,
-            # A process of release 0.10.0 sends neither, and may outlast an update of the package.
+            # A process of release 0.10.0 sends neither field, and may still run after an upgrade.
             metrics=Address(**launch_config["metrics"]) if launch_config.get("metrics") else None,
             tuning=launch_config.get("tuning", {}),
         )
@@ -127,21 +132,25 @@ def read_settings(
     if entries is None:
         # With a default, a forgotten variable would give each replica a cluster of its own.
         raise ConfigError(
-            f"the list of replicas is missing: pass peers, or set {ENVIRONMENT_VARIABLES['peers']}. For "
+            "the list of replicas is missing: pass peers, or set "
+            f"{ENVIRONMENT_VARIABLES['peers']}. For "
             'development, "localhost" gives a cluster of one'
         )
     local_entry = _argument_or_variable("me", me, _read_me)
-    if local_entry is None and len(matching := entries_matching_hostname(entries)) == 1:
-        local_entry = matching[0]
+    if local_entry is None:
+        matching = entries_matching_hostname(entries)
+        if len(matching) == 1:
+            local_entry = matching[0]
     if is_frozen() and (local_entry is None or local_entry in entries):
         raise ConfigError(
             "a frozen program, as from PyInstaller, has no Python with which to start a server. "
-            f"Run the voters with an ordinary Python. For a client, set {ENVIRONMENT_VARIABLES['me']} to a "
-            "name that is not on the list"
+            "Run the voters with an ordinary Python. For a client, set "
+            f"{ENVIRONMENT_VARIABLES['me']} to a name that is not on the list"
         )
     address = _argument_or_variable("metrics", metrics, _read_metrics)
     if address is not None:
-        _check_metrics_port(address.port, [local_entry] if local_entry in entries else entries)
+        candidates = [local_entry] if local_entry in entries else entries
+        _check_metrics_port(address.port, candidates)
     tuning = _argument_or_variable("settings", settings, read_tuning)
     secret_values = _argument_or_variable("secret", secret, _read_secrets)
     path = _argument_or_variable("directory", directory, _read_directory)
@@ -164,8 +173,9 @@ def read_settings(
 
 
 def _isolated_settings(port: str, directory: str) -> JoinSettings:
-    """Ignore all arguments and variables, because any of them may lead to production."""
-    local_entry, path = Entry("127.0.0.1", int(port)), Path(directory)
+    """Return a test run's settings. Arguments and variables could point to a production cluster."""
+    local_entry = Entry("127.0.0.1", int(port))
+    path = Path(directory)
     return JoinSettings(
         entries=(local_entry,), me=local_entry, secrets=_load_or_create_secret(path), directory=path
     )
@@ -188,8 +198,10 @@ def _split(value: object, source_name: str) -> list[str]:
         raise ConfigError(
             f"{source_name} must be a text or a list of texts, not {type(value).__name__}"
         )
-    if others := [type(text).__name__ for text in items if not isinstance(text, str)]:
-        raise ConfigError(f"each item of {source_name} must be a text, not {others[0]}")
+    for item in items:
+        if not isinstance(item, str):
+            type_name = type(item).__name__
+            raise ConfigError(f"each item of {source_name} must be a text, not {type_name}")
     return [text.strip() for text in items if text.strip()]
 
 
@@ -198,19 +210,19 @@ def _read_entries(value: object, source_name: str) -> tuple[Entry, ...]:
     entries = sorted(parse_entry(address, f"each entry of {source_name}") for address in addresses)
     servers = {entry.uid: entry.server for entry in entries}
     if len(servers) < len(entries):
-        duplicate = next(
-            entry for entry in entries if [other.uid for other in entries].count(entry.uid) > 1
-        )
+        uids = [entry.uid for entry in entries]
+        duplicate = next(entry for entry in entries if uids.count(entry.uid) > 1)
         raise ConfigError(
             f"{source_name} has {duplicate} twice: each voter needs a name or a port of its own"
         )
     if not 1 <= len(entries) <= SERVERS_MAX:
         raise ConfigError(
-            f"{source_name} must list 1 to {SERVERS_MAX} voters, not {len(entries)}. Any further replica "
-            "is a client, and needs no entry"
+            f"{source_name} must list 1 to {SERVERS_MAX} voters, not {len(entries)}. Any further "
+            "replica is a client, and needs no entry"
         )
-    if mistake := next(config_problems(Config(cluster=CLUSTER_NAME, servers=servers)), None):
-        raise ConfigError(f"{source_name} gives an invalid configuration: {mistake}")
+    config = Config(cluster=CLUSTER_NAME, servers=servers)
+    if problem := next(config_problems(config), None):
+        raise ConfigError(f"{source_name} gives an invalid configuration: {problem}")
     return tuple(entries)
 
 
@@ -250,7 +262,7 @@ def _read_secrets(value: object, source_name: str) -> tuple[str, ...]:
 def _read_directory(value: object, source_name: str) -> Path:
     if not (isinstance(value, str | os.PathLike) and os.fspath(value)):
         raise ConfigError(f"{source_name} must be the path of a directory, not {value!r}")
-    return Path(os.path.abspath(user_path(os.fspath(value))))  # noqa: PTH100 - links may change
+    return Path(os.path.abspath(user_path(os.fspath(value))))  # noqa: PTH100 - symlinks may change
 
 
 def _loopback_defaults(
@@ -277,15 +289,16 @@ def _loopback_defaults(
         raise ConfigError(
             f"all entries are on this machine: pass me, or set {ENVIRONMENT_VARIABLES['me']}"
         )
-    return secret_values or _load_or_create_secret(
-        _default_local_directory()
-    ), path or _default_local_directory() / me.uid
+    secret_values = secret_values or _load_or_create_secret(_default_local_directory())
+    path = path or _default_local_directory() / me.uid
+    return secret_values, path
 
 
 def _default_local_directory() -> Path:
     directory = Path.cwd() / DEFAULT_LOCAL_DIRECTORY
     directory.mkdir(mode=0o700, exist_ok=True)
-    if not (gitignore := directory / ".gitignore").exists():
+    gitignore = directory / ".gitignore"
+    if not gitignore.exists():
         gitignore.write_text("*\n", encoding="ascii")
     return directory
 

@@ -1,4 +1,10 @@
-"""Tells the program and its operator how the replica's server is doing."""
+"""
+Reports the health of the background server that ``join`` runs for an application.
+
+The application reads the status file, and the operator reads the log. The reporter also compares
+the entries of the application's peer list with the charter (the cluster's members and replicated
+settings), and retires, that is stops, a server that is in neither.
+"""
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -25,77 +31,77 @@ from multipaxos.system.native import native
 
 POLL_SECONDS = 1.0
 FIRST_REMINDER_POLLS = 10
-"""By then, a server that was started together with the others has its vote."""
+"""After this many polls, a server that was started together with the others should be voting."""
 POLLS_PER_REMINDER = 60
 POLLS_BEFORE_RETIREMENT = 5
 """A removed server stays this long, because the others need it until they decide one more link."""
 
 
 class ReplicaStatusReporter:
-    """Keeps the status of the server *local_entry* up to date, and logs what its operator has to do."""
+    """Updates the status file of the local server, and logs what its operator has to do."""
 
     def __init__(
         self, directory: Path, local_entry: Entry, entries: Sequence[Entry], status: ServerStatus
     ) -> None:
-        """Begin with a server that has not started yet."""
-        self._directory, self._local_entry, self._entries = directory, local_entry, entries
+        self._directory = directory
+        self._local_entry = local_entry
+        self._entries = entries
         self._status = status
         self._poll_count = 0
         self._polls_while_unneeded = 0
-        """How many looks in a row have found that the server is neither listed nor a member."""
+        """How many polls in a row have found that the server is neither listed nor a member."""
 
     def check_before_start(self, server: Server) -> None:
         """
-        Raise NotStartedError if the list names neither the *server* nor any of its members.
+        Raise NotStartedError if the peer list names neither *server* nor any member of its cluster.
 
         The list is then that of another cluster. If the server was restored from a backup of that
         cluster, its first message would make all servers there stop.
         """
         membership = server.replica.snapshot.charter
-        members = {
-            self._local_entry.uid,
-            *(member.uid for member in (membership.members if membership else ())),
-        }
+        members = {self._local_entry.uid}
+        if membership is not None:
+            members.update(member.uid for member in membership.members)
         if members.isdisjoint(entry.uid for entry in self._entries):
             self._update_status(is_retired=True)
             raise NotStartedError(
-                f"neither it nor any member of its cluster is among {format_entries(self._entries)}, so "
-                "that list belongs to another cluster"
+                "neither it nor any member of its cluster is among "
+                f"{format_entries(self._entries)}, so that list belongs to another cluster"
             )
 
     def on_started(self, server: Server) -> None:
-        """Look at the *server* from now on."""
-        # Not earlier: a user whose port is taken must be able to choose another.
+        """Record that the directory belongs to *server*, and start polling the server."""
+        # Only now, so that a user whose port turns out to be taken can still choose another port.
         write_file(self._directory / OWNER_FILE, f"{self._local_entry}\n".encode())
         if (
-            server.replica.memoryless
+            server.replica.memoryless  # It has no saved state.
             and self._entries == (self._local_entry,)
             and not self._local_entry.is_loopback
             and not backup_path(self._directory, self._local_entry.uid).exists()
         ):
             text = (
-                f"founds a new cluster, with {self._local_entry} as its only voter. If other replicas do "
-                "the same, each of them has data of its own"
+                f"founds a new cluster, with {self._local_entry} as its only voter. If other "
+                "replicas do the same, each of them has data of its own"
             )
             server.log.warning_event("founding alone", text)
         self._poll(server)
 
     def on_failed(self, reason: str, *, is_permanent: bool) -> None:
-        """Tell all the program's processes the *reason*. Keep them from restarting it in vain."""
+        """Record why the server failed. If the failure is permanent, prevent automatic restarts."""
         if is_permanent:
+            stop_marker = self._directory / f"{self._local_entry.uid}{STOPPED_SUFFIX}"
             with suppress(OSError):
-                write_file(
-                    self._directory / f"{self._local_entry.uid}{STOPPED_SUFFIX}", reason.encode()
-                )
+                write_file(stop_marker, reason.encode())
         self._update_status(failure=reason, has_ended=True)
 
     def record_exit(self) -> None:
-        """Note that the server has ended, unless that is noted with a reason."""
+        """Record that the server has exited, unless a failure is recorded already."""
         if not self._status.has_ended:
             self._update_status(trouble="", has_ended=True)
 
     def _update_status(self, **changes: Any) -> None:
-        before, self._status = self._status, self._status._replace(**changes)
+        before = self._status
+        self._status = before._replace(**changes)
         if self._status != before:
             write_status(self._directory, self._status)
 
@@ -103,22 +109,21 @@ class ReplicaStatusReporter:
         if self._status.has_ended:
             return
         server.reactor.callLater(POLL_SECONDS, lambda: self._poll(server))
+        problem = ""
         not_ready_reason = server.why_not_ready()
         if not_ready_reason:
             not_ready_reason += server.firewall_advice(*server.connectivity.unresponsive_peers())
-        problem = (
-            self._with_config_option(f"does not take part: {not_ready_reason}")
-            if not_ready_reason
-            else ""
-        )
+            problem = self._with_config_option(f"does not take part: {not_ready_reason}")
         self._update_status(trouble=problem, failure="")
         self._poll_count += 1
         if self._poll_count % POLLS_PER_REMINDER == FIRST_REMINDER_POLLS:
             for text in filter(None, (problem, *self._operator_hints(server))):
                 server.log.warning_event("reminder", text)
-        is_needed = server.replica.chain_id and not server.replica.is_outsider
-        is_unneeded = not (is_needed or self._local_entry in self._entries)
-        self._polls_while_unneeded = self._polls_while_unneeded + 1 if is_unneeded else 0
+        is_member = server.replica.chain_id and not server.replica.is_outsider
+        if is_member or self._local_entry in self._entries:
+            self._polls_while_unneeded = 0
+        else:
+            self._polls_while_unneeded += 1
         if self._polls_while_unneeded == POLLS_BEFORE_RETIREMENT:
             self._update_status(is_retired=True)
             native.terminate_self()
@@ -133,8 +138,8 @@ class ReplicaStatusReporter:
             return
         if commands := list(membership_commands(membership, self._entries)):
             yield self._with_config_option(
-                f"the list of replicas differs from the members, {', '.join(membership.voters)}. If "
-                f"the list is right, run {', then '.join(commands)}"
+                f"the list of replicas differs from the members, {', '.join(membership.voters)}. "
+                f"If the list is right, run {', then '.join(commands)}"
             )
         if membership.rules.machine_version < server.replica.newest_machine.version:
             yield self._with_config_option(
@@ -159,5 +164,7 @@ def membership_commands(membership: Charter, entries: Sequence[Entry]) -> Iterat
     for old_uid, new_uid in zip_longest(to_remove, to_add):
         if old_uid and new_uid:
             yield f"'multipaxos members replace {old_uid} {new_uid}'"
+        elif new_uid:
+            yield f"'multipaxos members add {new_uid}'"
         else:
-            yield f"'multipaxos members {'add' if new_uid else 'remove'} {new_uid or old_uid}'"
+            yield f"'multipaxos members remove {old_uid}'"

@@ -1,8 +1,12 @@
 """
-A thread in each of the program's processes, which keeps the replica's server running.
+The thread that keeps the background server of ``join`` running, in each application process.
 
-The program may fork at any moment. So the thread imports nothing, and takes no lock that a child
-would inherit.
+All processes of one application instance (a replica) share one server, and coordinate through file
+locks in its directory. A replica runs a server if it has an entry on the peer list. A store is the
+client object that ``join`` returns, and a fingerprint is a hash of the settings.
+
+The application may fork at any moment. So the thread imports nothing, and takes no lock that a
+child would inherit.
 """
 
 import _thread
@@ -46,17 +50,21 @@ from multipaxos.system.native import native
 from multipaxos.system.threads import sleep_for_new_thread
 
 POLL_SECONDS = 0.25
-STOP_POLLS, STOP_POLL_SECONDS = 1000, 0.01
-LOOKUP_SECONDS, CLIENT_LOOKUP_SECONDS = 1.0, 30.0
-"""How often names are looked up while no server runs: in general, and once all are elsewhere."""
-RESTART_DELAY_SECONDS, RESTART_DELAY_SECONDS_MAX = 1.0, 15.0
+STOP_POLLS = 1000
+STOP_POLL_SECONDS = 0.01
+LOOKUP_SECONDS = 1.0
+"""The interval between DNS lookups of the peer list while no server runs."""
+CLIENT_LOOKUP_SECONDS = 30.0
+"""The extra time between lookups once this replica is known to be only a client."""
+RESTART_DELAY_SECONDS = 1.0
 """The time between two starts of the server. It doubles with each start."""
+RESTART_DELAY_SECONDS_MAX = 15.0
 STABLE_UPTIME_SECONDS = 10.0
 """A server that has run this long is restarted without a pause."""
 STATUS_DELAY_SECONDS = 2.0
-"""By then, a new server has replaced the status of the previous server."""
+"""How long a new server may need to overwrite the previous server's status file."""
 OUTDATED_SERVER_WARNING_SECONDS = 60.0
-"""How long an old process may keep its own server alive before the log says so."""
+"""How long an old process may keep a server with old settings alive before a warning is logged."""
 COLD_START_ADVICE = (
     "this process has never reached its cluster, which may still be starting: give a call at "
     "import a long timeout_seconds, because a replica that exits takes its server along"
@@ -64,40 +72,42 @@ COLD_START_ADVICE = (
 
 
 class Supervisor:
-    """The part that this process plays in the replica with the directory of *settings*."""
+    """Supervises the server of one directory, from the first call of :meth:`register_pool` on."""
 
     def __init__(self, settings: JoinSettings) -> None:
-        """Do nothing before :meth:`register_pool`."""
         self._directory = settings.directory
         self._locks = ByteLocks(self._directory)
         self._pools: WeakSet[SessionPool] = WeakSet()
-        """The pools of this process's stores. It leaves the replica when all are closed."""
+        """The session pools of this process's stores. Supervision ends when all are closed."""
         self._newest_pool: SessionPool | None = None
         """Keeps one pool alive, so that a program that drops its store remains a voter."""
         self._thread_token: object = None
-        """Stands for the one thread that may go on."""
+        """Identifies the current supervisor thread. Any thread with another token exits."""
         self._running_thread_tokens: set[object] = set()
-        """Stands for the threads that have not ended."""
+        """The tokens of the threads that have not exited yet."""
         self._child_pids: list[int] = []
         self._proxy = ProxySupervisor(self._directory)
         self._caches = CacheDatabases(self._directory)
-        self._has_server = self._is_log_forwarder = self._has_launched = False
+        self._has_server = False
+        self._is_log_forwarder = False
+        self._has_launched = False
         self._apply_settings(settings)
         reset_after_fork(self)
 
     def _apply_settings(self, settings: JoinSettings) -> None:
         self._settings = settings
         self._local_entry: Entry | ClientOnly | None = None
-        """What this replica is; None while that is unknown."""
+        """This replica's entry, or why it has none; None while that is unknown."""
         self._problem = ""
         """Why this process starts no server."""
         self._logged_messages: set[str] = set()
         """The lines that were logged since the server last ran steadily."""
-        self._next_launch_check_at, self._restart_delay_seconds = -inf, RESTART_DELAY_SECONDS
+        self._next_launch_check_at = -inf
+        self._restart_delay_seconds = RESTART_DELAY_SECONDS
         self._server_started_at = boot_seconds()
 
     def register_pool(self, settings: JoinSettings, pool: SessionPool) -> None:
-        """Take part with *settings* until *pool* is closed. Raises ConfigError or OSError."""
+        """Supervise with *settings* until *pool* is closed. Raises ConfigError or OSError."""
         try:
             if settings.me in settings.entries or settings.is_local_only:
                 check_directory_expanded(settings)
@@ -119,7 +129,7 @@ class Supervisor:
         self._start_thread()
 
     def owns_store(self, store: object) -> bool:
-        """Tell whether *store* is an open store of this replica."""
+        """Return whether *store* is an open store of this replica."""
         pool = getattr(store, "_pool", None)
         return isinstance(pool, SessionPool) and pool in self._pools and not pool.is_closed
 
@@ -131,23 +141,25 @@ class Supervisor:
         return self._settings
 
     def stop(self) -> None:
-        """Leave the replica, although stores are still open."""
+        """Stop supervising and release the locks, even if stores are still open."""
         self._thread_token = None
         self._pools.clear()
         for _ in range(STOP_POLLS):
-            if self._running_thread_tokens:  # A turn in progress would take the locks again.
+            if self._running_thread_tokens:  # A poll in progress would take the locks again.
                 time.sleep(STOP_POLL_SECONDS)
         self._release_locks()
 
     def after_fork(self) -> None:
-        """Take part as another process: neither the locks nor the thread were inherited."""
-        self._child_pids, self._running_thread_tokens, self._is_log_forwarder = [], set(), False
+        """Resume in a forked child, which has inherited neither the locks nor the thread."""
+        self._child_pids = []
+        self._running_thread_tokens = set()
+        self._is_log_forwarder = False
         if self._is_used():
             self._start_thread()
             self._caches.restart(self._settings)
 
     def explain_outage(self) -> str:
-        """Say what may be wrong with this replica, for the error of a call."""
+        """Return what may be wrong with this replica, for the error message of a failed call."""
         reasons = [self._server_problem()]
         if not (self._settings.is_server_disabled or self._has_reached_cluster()):
             reasons.append(COLD_START_ADVICE)
@@ -164,18 +176,18 @@ class Supervisor:
     def _server_problem(self) -> str:
         if self._problem or not isinstance(self._local_entry, Entry):
             return self._problem
-        status, server = (
-            read_status(self._directory),
-            f"this replica's server, {self._local_entry.uid},",
-        )
+        status = read_status(self._directory)
+        server = f"this replica's server, {self._local_entry.uid},"
         if status.failure:
             return f"{server} has stopped: {status.failure.rstrip('.')}"
         if not self._has_server:
             return f"{server} does not run: see {self._directory / LOG_FILE}"
-        return status.trouble and f"{server} {status.trouble}"
+        if status.trouble:
+            return f"{server} {status.trouble}"
+        return ""
 
     def _write_files_for_cli(self, settings: JoinSettings) -> None:
-        """Give the operator's commands their files, even if no server is going to run."""
+        """Write the files that the command-line tools need, even if no server is going to run."""
         if self._locks.try_lock(SERVER_LOCK_BYTE):
             try:
                 write_files(settings, read_directory_owner(self._directory))
@@ -213,24 +225,20 @@ class Supervisor:
         try:
             self._locks.open()
         except OSError:
-            if boot_seconds() >= self._next_launch_check_at and self._identify_replica(
-                from_any_process=True
-            ):
+            # The error matters only to a replica that should run a server.
+            is_check_due = boot_seconds() >= self._next_launch_check_at
+            if is_check_due and self._identify_replica(from_any_process=True):
                 raise
             return
-        had_server, self._has_server = self._has_server, self._locks.has_server()
-        was_log_forwarder, self._is_log_forwarder = (
-            self._is_log_forwarder,
-            self._locks.try_lock(LOG_FORWARDER_LOCK_BYTE),
-        )
+        had_server = self._has_server
+        self._has_server = self._locks.has_server()
+        was_log_forwarder = self._is_log_forwarder
+        self._is_log_forwarder = self._locks.try_lock(LOG_FORWARDER_LOCK_BYTE)
         if self._is_log_forwarder:
-            with suppress(OSError):  # The lines wait until the disk has room for the position.
-                # What an earlier run's server has said after that run ended is out of date.
-                forward_log(
-                    self._directory,
-                    self._locks,
-                    discards=not (was_log_forwarder or self._has_server),
-                )
+            # Skip what a server logged after the application's previous run had ended.
+            is_log_stale = not (was_log_forwarder or self._has_server)
+            with suppress(OSError):  # On a full disk, wait until the read position can be saved.
+                forward_log(self._directory, self._locks, discards=is_log_stale)
         if self._settings.is_server_disabled:
             raise ConfigError(f"{STOPPED_VARIABLE} is set")
         self._locks.mark_in_use(self._settings.fingerprint)
@@ -242,7 +250,7 @@ class Supervisor:
             self._launch_if_needed()
 
     def _release_locks(self) -> bool:
-        """Give up the locks; return whether no child is left for this process to reap."""
+        """Release the locks; return whether no child is left for this process to reap."""
         self._locks.mark_in_use(None)
         self._locks.release(LOG_FORWARDER_LOCK_BYTE)
         self._is_log_forwarder = False
@@ -250,43 +258,33 @@ class Supervisor:
         return self._proxy.disable() and not self._child_pids
 
     def _handle_server_start_or_exit(self) -> None:
-        """Take note that a server has appeared, or has gone."""
         if self._has_server:
             self._server_started_at = boot_seconds()
-            if (
-                self._local_entry is not None and not self._has_launched
-            ):  # Another process has started it.
+            if self._local_entry is not None and not self._has_launched:
+                # Another process has started the server.
                 self._back_off()
             self._has_launched = False
         elif not read_status(self._directory).has_ended:
-            check_writable(self._directory)  # On a full disk, a server cannot note why it ends.
+            check_writable(self._directory)  # On a full disk, a server cannot record why it exits.
             self._log_once(
                 logging.WARNING, "this replica's server was killed, and is started again"
             )
 
     def _check_running_server(self) -> None:
-        uptime_seconds, status = (
-            boot_seconds() - self._server_started_at,
-            read_status(self._directory),
-        )
-        if (
-            uptime_seconds > STABLE_UPTIME_SECONDS
-            and self._restart_delay_seconds > RESTART_DELAY_SECONDS
-        ):
-            self._restart_delay_seconds, self._logged_messages = RESTART_DELAY_SECONDS, set()
-        if (
-            uptime_seconds > OUTDATED_SERVER_WARNING_SECONDS
-            and status.fingerprint != self._settings.fingerprint
-        ):
+        uptime_seconds = boot_seconds() - self._server_started_at
+        status = read_status(self._directory)
+        is_stable = uptime_seconds > STABLE_UPTIME_SECONDS
+        if is_stable and self._restart_delay_seconds > RESTART_DELAY_SECONDS:
+            self._restart_delay_seconds = RESTART_DELAY_SECONDS
+            self._logged_messages = set()
+        is_warning_due = uptime_seconds > OUTDATED_SERVER_WARNING_SECONDS
+        if is_warning_due and status.fingerprint != self._settings.fingerprint:
             message = (
                 "this replica's server still has another list, secret, setting or release, because "
                 f"a process that was started with them still uses {self._directory}"
             )
             self._log_once(logging.WARNING, message, from_any_process=True)
-        if uptime_seconds > STATUS_DELAY_SECONDS and status.network not in (
-            0,
-            network_namespace_id() or status.network,
-        ):
+        if uptime_seconds > STATUS_DELAY_SECONDS and _is_other_network_namespace(status.network):
             self._problem = (
                 "this replica's server runs in another container, which also uses "
                 f"{self._directory}. If that is a one-off container, stop it: the other replicas "
@@ -298,24 +296,27 @@ class Supervisor:
 
     def _launch_if_needed(self) -> None:
         """Start this replica's server, if it should have one and has none."""
-        if (local_entry := self._identify_replica()) and not self._has_server:
+        local_entry = self._identify_replica()
+        if local_entry and not self._has_server:
             check_startable(self._directory, local_entry)
-            self._problem, self._has_launched = "", True
+            self._problem = ""
+            self._has_launched = True
             self._back_off()
             self._child_pids.append(launch_server(self._settings, local_entry))
 
     def _identify_replica(self, *, from_any_process: bool = False) -> Entry | None:
         """Find out and log which entry this replica is; return None if it is only a client."""
         self._next_launch_check_at = boot_seconds() + LOOKUP_SECONDS
-        settings, status = self._settings, read_status(self._directory)
+        settings = self._settings
+        status = read_status(self._directory)
         local_entry = self._local_entry = find_local_entry(settings)
         is_retired = status.is_retired and status.fingerprint == settings.fingerprint
         if isinstance(local_entry, Entry) and is_retired:
-            local_entry = self._local_entry = ClientOnly(
-                f"{local_entry} is neither on the list nor a member"
-            )
+            local_entry = ClientOnly(f"{local_entry} is neither on the list nor a member")
+            self._local_entry = local_entry
         if isinstance(local_entry, ClientOnly):
-            self._next_launch_check_at += CLIENT_LOOKUP_SECONDS * local_entry.is_certain
+            if local_entry.is_certain:
+                self._next_launch_check_at += CLIENT_LOOKUP_SECONDS
             self._problem = f"this replica is only a client, because {local_entry.reason}"
             self._log_once(logging.WARNING, self._problem, from_any_process=from_any_process)
             return None
@@ -329,12 +330,21 @@ class Supervisor:
 
     def _back_off(self) -> None:
         self._next_launch_check_at = boot_seconds() + self._restart_delay_seconds
-        self._restart_delay_seconds = min(
-            2 * self._restart_delay_seconds, RESTART_DELAY_SECONDS_MAX
-        )
+        doubled_seconds = 2 * self._restart_delay_seconds
+        self._restart_delay_seconds = min(doubled_seconds, RESTART_DELAY_SECONDS_MAX)
 
     def _log_once(self, level: int, message: str, *, from_any_process: bool = False) -> None:
-        """Log *message* once. One process speaks for the replica, unless only this one can know."""
+        """
+        Log *message* once, and only in the process that forwards the server's log.
+
+        Pass *from_any_process* for a problem that the other processes may not see.
+        """
         if (self._is_log_forwarder or from_any_process) and message not in self._logged_messages:
             self._logged_messages.add(message)
             log(level, message)
+
+
+def _is_other_network_namespace(namespace_id: int) -> bool:
+    local_id = network_namespace_id()
+    are_both_known = namespace_id != 0 and local_id != 0
+    return are_both_known and namespace_id != local_id

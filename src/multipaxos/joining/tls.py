@@ -1,4 +1,8 @@
-"""The TLS connections from the processes of a replica to the servers."""
+"""
+TLS connections from an application to the cluster that its instances have formed with ``join``.
+
+All certificates are derived from a secret that the instances share.
+"""
 
 import codecs
 import os
@@ -26,30 +30,29 @@ OTHER_DIRECTORY_MESSAGE = (
 
 
 def build_server_list(settings: JoinSettings) -> Servers:
-    """Return the servers to connect to."""
+    """Return the servers on the peer list, with this instance's own server first."""
     local_first = sorted(settings.entries, key=lambda entry: entry != settings.me)
     identities = {
         (entry.host, entry.port): Identity(CLUSTER_NAME, entry.uid) for entry in local_first
     }
-    # A container's home directory does not last, so the record is kept with the state.
+    # This file records which chain is current after a recovery or a restore. A container's home
+    # directory is not persistent, so the file is kept in the state directory.
     record = ChainRecord(settings.directory / CONFIG_FILE, identities, writes_beside_config=True)
     return Servers(tuple(identities), identities, record, uses_dns=True)
 
 
 class SharedSecretTlsConnector(TlsConnector):
-    """A TLS context from the secrets. The server's files will not do: they may have old secrets."""
+    """Uses freshly derived certificates, because the server's files may stem from old secrets."""
 
     def __init__(
         self, settings: JoinSettings, ca_certificates: str, client_certificate: str
     ) -> None:
-        """Use the *ca_certificates* certificates, and an *client_certificate* certificate with its key. Raises OSError."""
-        self._settings, self._ca_certificates, self._client_certificate = (
-            settings,
-            ca_certificates,
-            client_certificate,
-        )
+        """Take PEM strings; *client_certificate* includes its private key. Raises OSError."""
+        self._settings = settings
+        self._ca_certificates = ca_certificates
+        self._client_certificate = client_certificate
         self._cached_context: tuple[object, ssl.SSLContext] | None = None
-        # These import more modules. If a thread did that, a child forked meanwhile would hang.
+        # Trigger the lazy imports now. A child forked while a thread is importing would hang.
         self._create_context()
         codecs.lookup("idna")
 
@@ -59,7 +62,8 @@ class SharedSecretTlsConnector(TlsConnector):
         cache_key = os.getpid(), ssl.SSLContext
         if self._cached_context is None or self._cached_context[0] != cache_key:
             self._cached_context = cache_key, self._create_context()
-        return self._cached_context[1]
+        _, context = self._cached_context
+        return context
 
     @override
     def open_socket(self, server: Endpoint, timeout_seconds: float) -> ssl.SSLSocket:
@@ -79,15 +83,13 @@ class SharedSecretTlsConnector(TlsConnector):
 
     @override
     def rejection_reason(self, connection: ssl.SSLSocket | ssl.SSLObject) -> str:
-        """Object if a private cluster's port is taken by another project with this secret."""
+        """Reject another project's server that has a local-only cluster's port and secret."""
         if not self._settings.is_local_only:
             return ""
         peer_certificate = ssl.DER_cert_to_PEM_cert(connection.getpeercert(binary_form=True) or b"")
         with suppress(OSError):
-            if (
-                peer_certificate.encode()
-                in (self._settings.directory / CERTIFICATE_FILE).read_bytes()
-            ):
+            expected_pem = (self._settings.directory / CERTIFICATE_FILE).read_bytes()
+            if peer_certificate.encode() in expected_pem:
                 return ""
         return OTHER_DIRECTORY_MESSAGE
 

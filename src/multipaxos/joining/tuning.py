@@ -1,4 +1,9 @@
-"""The argument *settings* of ``join``: the table ``[settings]``, ``lease_reads``, ``transport``."""
+"""
+Parses and validates the server settings that an application passes to ``multipaxos.join``.
+
+They are the keys of the configuration file's table ``[settings]``, plus ``lease_reads`` (whether
+the master may serve reads under its lease) and ``transport`` (how the servers reach each other).
+"""
 
 import json
 import re
@@ -17,19 +22,16 @@ TRANSPORT = "transport"
 
 
 def read_tuning(argument: object, source_name: str) -> dict[str, float | str]:
-    """Return the *argument* dict or text, checked and sorted. A ConfigError names *source_name*."""
+    """Return the settings in a dict or string, sorted by key. A ConfigError names *source_name*."""
     table = _parse(argument) if isinstance(argument, str) else argument
     if not (isinstance(table, Mapping) and all(isinstance(key, str) for key in table)):
         raise ConfigError(
-            f'{source_name} must be a dict, or a text such as "lease_seconds=2, lease_reads=false" in '
-            f"which each value is a plain number, true or false, not {argument!r}"
+            f'{source_name} must be a dict, or a text such as "lease_seconds=2, lease_reads=false" '
+            f"in which each value is a plain number, true or false, not {argument!r}"
         )
+    setting_names = [field.name for field in fields(Settings)]
     try:
-        read_table(
-            dict(table),
-            "settings",
-            [*(field.name for field in fields(Settings)), LEASE_READS, TRANSPORT],
-        )
+        read_table(dict(table), "settings", [*setting_names, LEASE_READS, TRANSPORT])
         read_boolean(table.get(LEASE_READS, True), f"settings.{LEASE_READS}")
         read_settings_table(config_file_settings(table))
     except ConfigError as error:
@@ -43,17 +45,19 @@ def read_tuning(argument: object, source_name: str) -> dict[str, float | str]:
 
 
 def config_file_settings(tuning: Mapping[str, float | str]) -> dict[str, float | str]:
-    """Return the part of *tuning* that belongs in the configuration."""
+    """Return the part of *tuning* that belongs in the configuration file."""
     return {key: value for key, value in tuning.items() if key not in (LEASE_READS, TRANSPORT)}
 
 
 def _parse(text: str) -> object:
-    """Return the value of JSON, or of pairs such as ``a=1, b=2``; None if *text* is neither."""
+    """Parse JSON, or pairs such as ``a=1, b=2``; return None if *text* is neither."""
     with suppress(ValueError, RecursionError):
         return json.loads(text)
     with suppress(ValueError, RecursionError):
-        pairs = re.findall(r"[^\s,;{}]+", "=".join(map(str.strip, text.lower().split("="))))
-        return {key: _parse_value(key, value) for key, value in (pair.split("=") for pair in pairs)}
+        # Remove the spaces around each "=", because spaces also separate the pairs.
+        normalized = "=".join(map(str.strip, text.lower().split("=")))
+        pairs = (pair.split("=") for pair in re.findall(r"[^\s,;{}]+", normalized))
+        return {key: _parse_value(key, value) for key, value in pairs}
     return None
 
 

@@ -8,7 +8,7 @@ from immutables import Map
 
 _BRANCHES = frozenset({"map_array_node", "map_bitmap_node", "map_collision_node"})
 _PYTHON_BRANCHES = frozenset({"BitmapNode", "CollisionNode"})
-"""The branches if the library was installed without its C extension."""
+"""The class names of a Map's inner nodes if ``immutables`` lacks its C extension."""
 
 
 def changed_keys(old: "Map[str, Any]", new: "Map[str, Any]") -> set[str]:
@@ -36,15 +36,18 @@ def unshared_items(old: "Map[str, Any]", new: "Map[str, Any]") -> list[Any]:
     after = get_referents(new)
     if before and all(type(root).__name__ in _BRANCHES for root in before + after):
         return _unshared_leaves(before, after, _BRANCHES, get_referents)
-    return [*old, *new]  # The library is built in another way.
+    return [*old, *new]  # The library's internals are unknown, so every key is a candidate.
 
 
 def _python_children(*branches: Any) -> list[Any]:
-    # Keys and values alternate. Beside a branch, a placeholder stands for the key.
+    # Keys and values alternate. If the value is a branch, the key is only a placeholder.
     children = []
     for branch in branches:
         for key, value in zip(branch.array[::2], branch.array[1::2], strict=True):
-            children += [value] if type(value).__name__ in _PYTHON_BRANCHES else [key, value]
+            if type(value).__name__ in _PYTHON_BRANCHES:
+                children.append(value)
+            else:
+                children += [key, value]
     return children
 
 
@@ -54,7 +57,7 @@ def _unshared_leaves(
     branch_type_names: frozenset[str],
     children: Callable[..., list[Any]],
 ) -> list[Any]:
-    """Walk down two trees level by level. The classes of their branches have these *branch_type_names*."""
+    """Descend two trees level by level, and return the leaves outside their shared branches."""
     leaves: list[Any] = []
     while level := before + after:
         branch_types = {
@@ -64,10 +67,8 @@ def _unshared_leaves(
         }
         leaves += [node for node in level if type(node) not in branch_types]
         shared = {*map(id, before)}.intersection(map(id, after))
-        before, after = (
-            children(
-                *[node for node in nodes if type(node) in branch_types and id(node) not in shared]
-            )
-            for nodes in (before, after)
-        )
+        before = [node for node in before if type(node) in branch_types and id(node) not in shared]
+        after = [node for node in after if type(node) in branch_types and id(node) not in shared]
+        before = children(*before)
+        after = children(*after)
     return leaves

@@ -17,9 +17,9 @@ from composable_paxos import PeerID, Quorums
 from multipaxos.machines.state_machine import Command, Failure, Result
 
 MULTIPAXOS = "MULTIPAXOS"
-"""The first word of every command that changes the charter. No state machine uses this word."""
+"""The name of every command that changes the charter. No state machine uses this name."""
 SHARE_USERS = (MULTIPAXOS, "USERS")
-"""The first words of the command that stores a users' file. Its last word is the file's text."""
+"""The prefix of the command that stores the users file. Its last argument is the file's content."""
 MEMBERS_MAX = 9
 UID_LENGTH_MAX = 16
 UID_PATTERN = rf"\A[A-Za-z0-9_-]{{1,{UID_LENGTH_MAX}}}\Z"
@@ -37,20 +37,19 @@ class Member:
     """
     A server that votes, or will vote once it has joined.
 
-    Whenever a server starts without its saved state, it begins a new incarnation (a *life*). It may
-    have forgotten its earlier votes, so it is treated as a different server. It votes again only
-    after an entry of the replicated log has admitted the new incarnation.
+    Whenever a server starts without its saved state, it begins a new incarnation, with a new random
+    id. It may have forgotten its earlier votes, so it is treated as a different server. It votes
+    again only after an entry of the replicated log has admitted the new incarnation.
     """
 
     uid: PeerID
     """The server's name, such as A."""
     birth: str = ""
     """
-    The random id under which the cluster has admitted this server as a voter.
+    The incarnation id under which the cluster has admitted this server as a voter.
 
-    A server picks a new id whenever it starts without its saved state. This field is empty for a
-    server that has been added but not yet admitted, because it must catch up first. Such a server
-    is called *expected*.
+    It is empty for a server that has been added but not yet admitted, because it must catch up
+    first. Messages call such a server *expected*.
     """
     peer: str = ""
     """The address at which other servers reach this one; empty if the configuration supplies it."""
@@ -83,7 +82,7 @@ class Rules:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsersFile:
     """
-    A users' file as the servers share it. The replicated log only stores it.
+    The file of user accounts that the servers share. The replicated log only stores it.
 
     See :mod:`multipaxos.configuration.user_editions` for how the servers tell which file is newer.
     """
@@ -91,13 +90,13 @@ class UsersFile:
     digest: str
     """A fingerprint of the users."""
     number: int
-    """The number that the command ``multipaxos users`` gave the file last; 0 if it has none."""
+    """The revision that ``multipaxos users`` last gave the file; 0 if it has none."""
     changed_at: int
     """When the users were last changed, also by hand, in milliseconds since 1970."""
     replaced: tuple[str, ...]
     """The digests of earlier files, the oldest first."""
     text: str = field(repr=False)
-    """The users, with the hashes of their passwords. No client and no trace may get it."""
+    """The users, with their password hashes. It must never appear in a reply or a trace."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,7 +108,7 @@ class Charter:
     since: int
     """The number of the replicated log's entry that last changed the charter."""
     users: UsersFile | None = None
-    """The newest users' file that any member has had."""
+    """The newest users file that any member has had."""
 
     @property
     def voters(self) -> tuple[PeerID, ...]:
@@ -128,22 +127,18 @@ class Charter:
         return quorums_of(self.voters, self.rules)
 
     def has_voter(self, uid: PeerID, incarnation_id: str) -> bool:
-        """
-        Tell whether the server *uid* is a voting member, and was admitted under the id *incarnation_id*.
-
-        A server picks a new random id whenever it starts without its saved state.
-        """
+        """Return whether this incarnation of the server *uid* is a voting member."""
         member = self.member(uid)
         return member is not None and member.birth == incarnation_id != ""
 
     def describe_members(self) -> str:
         """Describe the members in a sentence: ``the members are A, B, C; D is expected``."""
-        expected = [
-            f"{member.uid} is {f'to replace {member.replaces}' if member.replaces else 'expected'}"
-            for member in self.members
-            if not member.birth
-        ]
-        return "; ".join([f"the members are {', '.join(self.voters)}", *expected])
+        clauses = [f"the members are {', '.join(self.voters)}"]
+        for member in self.members:
+            if not member.birth:
+                status = f"to replace {member.replaces}" if member.replaces else "expected"
+                clauses.append(f"{member.uid} is {status}")
+        return "; ".join(clauses)
 
     def member(self, uid: PeerID) -> Member | None:
         """Return the member *uid*, or None if there is none."""
@@ -181,16 +176,12 @@ def first_charter_command(incarnations: Sequence[tuple[PeerID, str]], rules: Rul
     """
     Return the command that records the members and rules in a replicated log that lacks them.
 
-    Logs that were created by the first release have no charter. *incarnations* has a pair for each
-    member: its name, and the random id that it picked when it last started without saved state.
+    Logs that were created by the first release have no charter. *incarnations* has the name and the
+    incarnation id of each member.
     """
     settings = (f"{name}={getattr(rules, name)}" for name in _settable_rule_names(rules))
-    return (
-        MULTIPAXOS,
-        "BEGIN",
-        *settings,
-        *(f"{uid}:{incarnation_id}" for uid, incarnation_id in incarnations),
-    )
+    members = (f"{uid}:{incarnation_id}" for uid, incarnation_id in incarnations)
+    return (MULTIPAXOS, "BEGIN", *settings, *members)
 
 
 def version_command(charter: Charter, version: int) -> Command:
@@ -199,7 +190,11 @@ def version_command(charter: Charter, version: int) -> Command:
 
 
 def failed_conversion_command(error: str) -> Command:
-    """Return what replaces a switch whose conversion raises *error*. It fails in every release."""
+    """
+    Return the command that replaces a version switch if converting the state raises *error*.
+
+    The command fails in every release.
+    """
     return (MULTIPAXOS, "UNCONVERTED", error)
 
 
@@ -222,15 +217,14 @@ def admit_command(uid: PeerID, incarnation_id: str, previous_id: str) -> Command
     """
     Return the command that admits the server *uid* as a voter.
 
-    A server picks a new random id whenever it starts without its saved state. *incarnation_id* is the
-    server's current id. *previous_id* is the id that the charter has listed for the server so far, or
-    empty if the server is new.
+    *previous_id* is the incarnation id that the charter has listed for the server so far, or empty
+    if the server is new.
     """
     return (MULTIPAXOS, "NAME", uid, incarnation_id, previous_id)
 
 
 def is_admit_command(command: Command) -> bool:
-    """Tell whether *command* admits a new or returning server."""
+    """Return whether *command* admits a new or returning server."""
     return command[:2] == (MULTIPAXOS, "NAME")
 
 
@@ -245,21 +239,20 @@ def apply_charter_command(
     """
     Apply *command* to *charter*; return the new charter and the command's result.
 
-    *link_number* is the number of the entry that holds the command in the replicated log. If the command
-    is invalid, the charter is unchanged and the result is a Failure that says why. *charter* is
-    None if an older release created the log and no command has recorded the members yet.
+    *link_number* is the number of the log entry that holds the command. If the command is invalid,
+    the charter is unchanged and the result is a Failure that says why. *charter* is None if an
+    older release created the log and no command has recorded the members yet.
     """
     try:
         new_charter = _apply_change(charter, command)
+        # These raise unless the quorums overlap, both now and after all pending changes.
         quorums_of(new_charter.voters, new_charter.rules)
         quorums_of(new_charter.expected_voters, new_charter.rules)
     except ValueError as error:
         return charter, Failure(f"ERR {error}")
-    return (
-        (charter, False)
-        if new_charter == charter
-        else (replace(new_charter, since=link_number), True)
-    )
+    if new_charter == charter:
+        return charter, False
+    return replace(new_charter, since=link_number), True
 
 
 def _apply_change(charter: Charter | None, command: Command) -> Charter:
@@ -272,25 +265,19 @@ def _apply_change(charter: Charter | None, command: Command) -> Charter:
                 "this chain does not know its members yet: start all servers with this version"
             )
         case (_, "NAME", uid, incarnation_id, previous_id):
-            return replace(
-                charter,
-                members=tuple(_admit_member(charter.members, uid, incarnation_id, previous_id)),
-            )
+            members = tuple(_admit_member(charter.members, uid, incarnation_id, previous_id))
+            return replace(charter, members=members)
         case (_, "MEMBERS", "ADD", since, uid, peer, client, *known_addresses):
             _check_unchanged_since(charter, since)
             added = Member(uid=uid, peer=peer, client=client)
-            return replace(
-                charter,
-                members=_add_member(_fill_in_addresses(charter.members, known_addresses), added),
-            )
+            members = _fill_in_addresses(charter.members, known_addresses)
+            return replace(charter, members=_add_member(members, added))
         case (_, "MEMBERS", "REPLACE", since, old, uid, peer, client, *known_addresses):
             _check_unchanged_since(charter, since)
             _check_is_member(charter, old)
             added = Member(uid=uid, peer=peer, client=client, replaces=old)
-            return replace(
-                charter,
-                members=_add_member(_fill_in_addresses(charter.members, known_addresses), added),
-            )
+            members = _fill_in_addresses(charter.members, known_addresses)
+            return replace(charter, members=_add_member(members, added))
         case (_, "MEMBERS", "REMOVE", since, uid):
             _check_unchanged_since(charter, since)
             _check_is_member(charter, uid)
@@ -306,6 +293,7 @@ def _apply_settings_change(charter: Charter, command: Command) -> Charter:
     match command:
         case (_, "QUOTA", since, mib):
             _check_unchanged_since(charter, since)
+            # _with_rule accepts quota_mib only if there is a quota already, so set a placeholder.
             rules = _with_rule(replace(charter.rules, quota_mib=1), "quota_mib", mib)
             return replace(charter, rules=rules)
         case (_, "RULES", "SET", since, name, value):
@@ -366,23 +354,23 @@ def _fill_in_addresses(
     """
     Return *members*, with their missing addresses filled in from *known_addresses*.
 
-    Each item of *known_addresses* has the form ``name,peer address,client address``. At first, the charter
-    lacks the addresses of the cluster's original servers. A server that joins later needs those
-    addresses, and may not have all of them in its configuration file.
+    Each item of *known_addresses* has the form ``name,peer address,client address``. At first, the
+    charter lacks the addresses of the cluster's original servers. A server that joins later needs
+    those addresses, and may not have all of them in its configuration file.
     """
     addresses_by_uid = {}
     for text in known_addresses:
         uid, *addresses = text.split(",")
         if len(addresses) == len(("peer", "client")) and all(map(_is_address, addresses)):
             addresses_by_uid[uid] = addresses
-    return tuple(
-        replace(
-            member, peer=addresses_by_uid[member.uid][0], client=addresses_by_uid[member.uid][1]
-        )
-        if member.uid in addresses_by_uid and not member.peer
-        else member
-        for member in members
-    )
+    completed = []
+    for member in members:
+        if member.uid in addresses_by_uid and not member.peer:
+            peer, client = addresses_by_uid[member.uid]
+            completed.append(replace(member, peer=peer, client=client))
+        else:
+            completed.append(member)
+    return tuple(completed)
 
 
 def _add_member(members: tuple[Member, ...], added: Member) -> tuple[Member, ...]:
@@ -421,21 +409,15 @@ def _admit_member(
     """
     Yield the members as they are once the server *uid* has been admitted as a voter.
 
-    The server's id changes from *previous_id* to *incarnation_id*. (A server picks a new random id whenever it
-    starts without its saved state.) If the server replaces another member, that member is left out.
+    The server's incarnation id changes from *previous_id* to *incarnation_id*. If the server
+    replaces another member, that member is left out.
 
-    The members are yielded unchanged if *incarnation_id* is invalid, or if the server's listed id differs
-    from *previous_id*.
+    The members are yielded unchanged if *incarnation_id* is invalid, or if the server's listed id
+    differs from *previous_id*.
     """
     is_valid_id = _is_valid_token(incarnation_id, INCARNATION_ID_LENGTH_MAX, "_.-")
-    admitted = next(
-        (
-            member
-            for member in members
-            if is_valid_id and (member.uid, member.birth) == (uid, previous_id)
-        ),
-        None,
-    )
+    matches = (member for member in members if member.uid == uid and member.birth == previous_id)
+    admitted = next(matches, None) if is_valid_id else None
     for member in members:
         if member is admitted:
             yield replace(member, birth=incarnation_id, replaces="")

@@ -1,8 +1,8 @@
 """
-Handles requests with millions of words (a command's name and arguments) in small pieces.
+Processes requests with millions of arguments in small chunks.
 
 A built-in function of Python holds the GIL until it returns. So even a background thread would
-stall its server if it joined, copied or hashed all the words of a long request in one call.
+stall its server if it joined, copied or hashed all the arguments of a large request in one call.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -14,14 +14,15 @@ from typing_extensions import override
 
 T = TypeVar("T")
 
-CHUNK_CHARACTERS, CHUNK_ITEMS = 2**18, 2**14
+CHUNK_CHARACTERS = 2**18
+CHUNK_ITEMS = 2**14
 _SHARD_COUNT = 61
 _JSON_CHUNK_BYTES = 2**16
 _ARGUMENT_SEPARATOR = b'","'
 
 
 def chunks_of(arguments: Sequence[str]) -> Iterator[Sequence[str]]:
-    """Yield all *arguments* in order, in short slices. A very long word is a slice by itself."""
+    """Yield all *arguments* in order, in short slices. A very long argument gets its own slice."""
     for start in range(0, len(arguments), CHUNK_ITEMS):
         chunk = arguments[start : start + CHUNK_ITEMS]
         if len(chunk) == 1 or sum(map(len, chunk)) <= CHUNK_CHARACTERS:
@@ -41,7 +42,7 @@ def sorted_in_chunks(
     items: Collection[T], key: Callable[[T], Any] | None = None, *, reverse: bool = False
 ) -> list[T]:
     """
-    Do what ``sorted`` does, but let other threads run meanwhile if the *items* are many.
+    Sort like ``sorted``, but let other threads run meanwhile if there are many *items*.
 
     >>> sorted_in_chunks(["b", "A", "c"], str.lower, reverse=True)
     ['c', 'b', 'A']
@@ -52,13 +53,17 @@ def sorted_in_chunks(
     if key is not None:
         # Sort the positions, so that *key* is called once for each item.
         sort_keys = [key(item) for item in unsorted]
-        unsorted, key = [*range(len(sort_keys))], sort_keys.__getitem__  # type: ignore[assignment]
+        unsorted = [*range(len(sort_keys))]
+        key = sort_keys.__getitem__  # type: ignore[assignment]
     starts = range(0, len(unsorted), 2 * CHUNK_ITEMS)
     chunks = [
         sorted(unsorted[start : start + starts.step], key=key, reverse=reverse) for start in starts
     ]
     merged = merge(*chunks, key=key, reverse=reverse)
-    return [*merged] if key is None else [*map([*items].__getitem__, merged)]
+    if key is None:
+        return [*merged]
+    items_by_position = [*items]
+    return [*map(items_by_position.__getitem__, merged)]
 
 
 def count_arguments(text: bytes) -> int:
@@ -72,7 +77,7 @@ def chunks_with_quotes(text: bytes) -> Iterator[bytes]:
     """
     Yield slices of the JSON *text* that together contain all its quotation marks.
 
-    This lets the caller count the separators between words without searching all of *text*. The
+    This lets the caller count the separators between strings without searching all of *text*. The
     middle of each long string is skipped by finding the next quotation mark, which is ten times as
     fast as searching for a separator.
     """
@@ -96,9 +101,10 @@ class ShardedKeySet:
         return key in self._shards[hash(key) % _SHARD_COUNT]
 
     def add(self, key: str | None) -> bool:
-        """Add *key*, and tell whether it is new."""
+        """Add *key*, and return whether it is new."""
         shard = self._shards[hash(key) % _SHARD_COUNT]
-        is_new, shard[key] = key not in shard, None
+        is_new = key not in shard
+        shard[key] = None
         return is_new
 
 
@@ -119,7 +125,7 @@ class IndexedKeyTuple(tuple[str, ...]):  # noqa: SLOT001 - a tuple can have no f
         return key in self._key_set
 
     def isdisjoint(self, keys: Iterable[str]) -> bool:
-        """Tell whether none of *keys* is in this tuple."""
+        """Return whether none of *keys* is in this tuple."""
         return not any(map(self.__contains__, keys))
 
 
@@ -127,7 +133,7 @@ def intersect_keys(keys: Iterable[str], wanted: Collection[str]) -> list[str]:
     """
     Return those *keys* that are also in *wanted*.
 
-    If *keys* is a :class:`IndexedKeyTuple`, iterate over *wanted* instead, which is usually far shorter.
+    If *keys* is an :class:`IndexedKeyTuple`, iterate over *wanted*, which is usually far shorter.
     """
     if type(keys) is IndexedKeyTuple:
         keys, wanted = wanted, keys
@@ -135,10 +141,10 @@ def intersect_keys(keys: Iterable[str], wanted: Collection[str]) -> list[str]:
 
 
 class MeasuredRequest(tuple[str, ...]):  # noqa: SLOT001 - a tuple can have no further slots
-    """A long request that carries its own size, so that the event loop need not count it."""
+    """A large request that carries its own size, so that the event loop need not count it."""
 
     characters: int
-    """The number of characters in all its words."""
+    """The total number of characters in its name and arguments."""
     json_bytes: int
     """The number of bytes that it takes as JSON."""
 
@@ -148,5 +154,5 @@ class MeasuredRequest(tuple[str, ...]):  # noqa: SLOT001 - a tuple can have no f
 
 
 def count_characters(command: tuple[str, ...]) -> int:
-    """Return the number of characters in all words of *command*."""
+    """Return the total number of characters in the name and arguments of *command*."""
     return command.characters if isinstance(command, MeasuredRequest) else sum(map(len, command))

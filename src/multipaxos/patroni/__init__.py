@@ -1,12 +1,12 @@
 """
-Patroni's store (its *DCS*) on multipaxos.
+Makes multipaxos a distributed configuration store (DCS) for Patroni, PostgreSQL's failover manager.
 
 Patroni looks for stores only in its own package, and has no entry points. So our wheels carry a
 ``.pth`` file, by which Python calls :func:`register` when it starts one of Patroni's commands.
 That adds our store to Patroni's loader, validator and shutdown; none of its files changes.
 
-Reading order: ``config_section`` (the YAML), ``connection`` (deadlines), ``multipaxos`` (the store), and
-``health`` (warnings).
+Reading order: ``config_section`` (our section of Patroni's YAML file), ``connection`` (deadlines),
+``multipaxos`` (the store), and ``health`` (warnings).
 """
 
 import sys
@@ -23,7 +23,7 @@ NAME = "multipaxos"
 
 
 def register() -> None:
-    """Make the store known to Patroni, whether that is imported already or only later."""
+    """Register the store with Patroni, whether Patroni is imported already or only later."""
     if not any(isinstance(finder, _PatchingFinder) for finder in sys.meta_path):
         sys.meta_path.insert(0, _PatchingFinder())
         for name in _PATCHES.keys() & sys.modules.keys():
@@ -51,12 +51,14 @@ def _patch_validator(validator: Any) -> None:
 
 
 def _validate(schema: Any, section: object) -> None:
-    """Check *section* as a start would; *schema* holds the rest of the file meanwhile."""
-    from multipaxos.patroni.config_section import check_host, read_section  # noqa: PLC0415 - if in use
+    """Run the start-up checks on *section*. ``schema.data`` holds the whole configuration."""
+    # Imported late, because Patroni may use another store.
+    from multipaxos.patroni.config_section import check_host, read_section  # noqa: PLC0415
 
     if isinstance(section, dict):
-        printed, section = section, section | {"name": schema.data.get("name", "")}
-        # Patroni prints a section that fails. A URL among the hosts may have a password too.
+        printed = section
+        section = section | {"name": schema.data.get("name", "")}
+        # Patroni prints an invalid section, so hide the password, and any URL that may contain one.
         secret_keys = [
             key for key, value in printed.items() if key == "password" or "@" in str(value)
         ]
@@ -66,13 +68,13 @@ def _validate(schema: Any, section: object) -> None:
 
 
 def _patch_shutdown(daemon: Any) -> None:
-    """Tell our store when Patroni begins to shut down, which ``AbstractDCS`` has no method for."""
+    """Notify our store when Patroni begins to shut down. ``AbstractDCS`` has no hook for that."""
 
     def with_shutdown_notice(method: Callable[[Any], Any]) -> Callable[[Any], Any]:
         def wrapper(patroni: Any) -> Any:
-            if prepare_for_shutdown := getattr(
-                getattr(patroni, "dcs", None), "prepare_for_shutdown", None
-            ):
+            dcs = getattr(patroni, "dcs", None)
+            prepare_for_shutdown = getattr(dcs, "prepare_for_shutdown", None)
+            if prepare_for_shutdown:
                 prepare_for_shutdown()
             return method(patroni)
 
@@ -80,10 +82,11 @@ def _patch_shutdown(daemon: Any) -> None:
 
     # After SIGTERM, the interrupted loop makes one more call before the shutdown proper.
     base = daemon.AbstractPatroniDaemon
-    base.api_sigterm, base.shutdown = (
-        with_shutdown_notice(base.api_sigterm),
-        with_shutdown_notice(base.shutdown),
-    )
+    # Look up both methods first, so that nothing is patched if either is missing.
+    api_sigterm = with_shutdown_notice(base.api_sigterm)
+    shutdown = with_shutdown_notice(base.shutdown)
+    base.api_sigterm = api_sigterm
+    base.shutdown = shutdown
 
 
 _PATCHES: dict[str, Callable[[Any], None]] = {

@@ -1,4 +1,9 @@
-"""What our section means for one Patroni: how it connects, and which server it runs."""
+"""
+Reads the section ``multipaxos`` of the configuration of Patroni, PostgreSQL's failover manager.
+
+The section says how Patroni connects to its distributed configuration store (DCS), and whether it
+embeds one of that store's servers.
+"""
 
 import os
 import stat
@@ -20,22 +25,23 @@ from multipaxos.configuration.users import read_users
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DcsSettings:
-    """
-    *connect* takes ``timeout_seconds``, and returns a client. Our commands can read *path*.
-
-    With a *directory*, Patroni runs server *uid* of *config* itself, and keeps its state there.
-    """
+    """The validated content of the section."""
 
     connect: Callable[..., Value]
+    """Takes ``timeout_seconds``, and returns a client."""
     config: Config
     uid: str
+    """The name of the server that this Patroni embeds, if it has a *directory*."""
     directory: Path | None
+    """The embedded server's state directory; None if this Patroni is only a client."""
     path: Path | None
+    """A file that the ``multipaxos`` commands accept as ``--config``."""
 
 
 def read_section(section: Any) -> DcsSettings:
-    """Return what *section* says; ConfigError says what is wrong with it."""
-    parsed, path = parse_section(section), _patroni_config_path()
+    """Parse and validate *section*. Raises ConfigError."""
+    parsed = parse_section(section)
+    path = _patroni_config_path()
     config = config_from_patroni(parsed, path, reads_password=True)
     uid = str(section.get("server", section.get("name", "")))
     if parsed.directory and uid and uid not in config.servers and not section.get("patronictl"):
@@ -76,10 +82,12 @@ def check_host(section: DcsSettings, postgresql_directory: str | None) -> None:
 
 
 def _patroni_config_path() -> Path | None:
-    """Return the argument of the command ``patroni``, if this is that program."""
+    """Return the configuration file from the command line, if this process is ``patroni``."""
     program = Path(sys.argv[0])
     is_patroni = program.stem == "patroni" or program.match("patroni/__main__.py")
-    return Path(sys.argv[-1]).absolute() if is_patroni and sys.argv[1:] else None
+    if is_patroni and len(sys.argv) > 1:
+        return Path(sys.argv[-1]).absolute()
+    return None
 
 
 def _make_connect_function(section: PatroniSection, config: Config) -> Callable[..., Value]:
@@ -87,9 +95,8 @@ def _make_connect_function(section: PatroniSection, config: Config) -> Callable[
     options: dict[str, Any] = {f"tls_{name}": path for name, path in section.tls_files.items()}
     options |= {"name": "patroni", "user": section.user, "password": section.password}
     try:
-        connect_async(
-            cluster, **options
-        )  # This checks the arguments, and connects only if awaited.
+        # This checks the arguments, and would connect only if awaited.
+        connect_async(cluster, **options)
     except BadArgumentError as error:
         raise ConfigError(str(error)) from error
     return partial(connect, cluster, **options)

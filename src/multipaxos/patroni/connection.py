@@ -1,4 +1,9 @@
-"""Patroni's calls to the servers: one at a time, and each over in time for a primary to demote."""
+"""
+The connection from Patroni, PostgreSQL's failover manager, to the multipaxos servers.
+
+Calls run one at a time. They time out early enough for a primary to demote itself before its leader
+key expires.
+"""
 
 import threading
 from collections.abc import Callable, Iterator
@@ -11,20 +16,20 @@ from multipaxos.client.calls import Timeout, countdown
 from multipaxos.system.clock import boot_seconds
 
 EXPIRY_MARGIN_FRACTION = 0.5
-"""A leader stops waiting this share of ``retry_timeout`` before its key can expire."""
+"""A leader's calls time out this fraction of ``retry_timeout`` before its key can expire."""
 TIMEOUT_FRACTION_MIN = 0.1
-"""Once a leader has stopped waiting, each call gets only this share of ``retry_timeout``."""
+"""The shortest timeout of a call, as a fraction of ``retry_timeout``."""
 SHUTDOWN_TIMEOUT_FRACTION = 0.3
-"""The share of a call while Patroni shuts down: enough for a new master to take over."""
+"""The fraction of ``retry_timeout`` for a call at shutdown: enough for a master failover."""
 
 
 @dataclass(eq=False, repr=False)  # The repr of connect shows the password.
 class Connection:
     """
-    A client that connects on first use, and that Patroni's threads use in turn.
+    A client (a ``Value``) that connects on first use, and serializes the calls of all threads.
 
-    Taking turns gives all requests one client name, so each write settles the earlier ones: a
-    delayed deletion of the leader key cannot hit a key that was acquired afterwards.
+    So all requests use one client id, and the servers skip an old request once a newer write has
+    succeeded. A delayed deletion of the leader key cannot hit a key that was acquired afterwards.
     """
 
     connect: Callable[..., Value]
@@ -45,13 +50,15 @@ class Connection:
         Return how long a call may take if it begins now.
 
         A primary demotes only when a read or a renewal fails. Between a renewal and the next read
-        it makes several lesser writes, whose whole timeouts would add up to more than ``ttl``.
-        Only reads and renewals are vital enough to wait for servers that have just failed a call:
-        the last Patroni to stop has no majority for its farewells.
+        it makes several non-critical writes, whose full timeouts would add up to more than ``ttl``.
+        Only reads and renewals wait long for servers that have just failed a call, and never at
+        shutdown: the last Patroni to stop has no majority for its final writes.
         """
         if self.has_failed and (self.is_stopping or not is_critical):
             return TIMEOUT_FRACTION_MIN * self.retry_seconds
-        full_timeout = self.retry_seconds * (SHUTDOWN_TIMEOUT_FRACTION if self.is_stopping else 1)
+        full_timeout = self.retry_seconds
+        if self.is_stopping:
+            full_timeout *= SHUTDOWN_TIMEOUT_FRACTION
         time_left = self.leader_key_expires_at - self.clock()
         if time_left <= 0:
             return full_timeout
@@ -60,7 +67,7 @@ class Connection:
 
     @contextmanager
     def call(self, *, is_critical: bool = True) -> Iterator[tuple[Value, Callable[[], Timeout]]]:
-        """Yield the client, and a function that tells the time left. Raises ClientError."""
+        """Yield the client, and a function that returns the time left. Raises ClientError."""
         seconds = self.timeout_seconds(is_critical=is_critical)
         time_left = countdown(seconds)
         if not self._call_lock.acquire(timeout=seconds):
@@ -72,7 +79,7 @@ class Connection:
         except ClientError as error:
             self.has_failed = True
             if isinstance(error, OtherServerError):
-                # The servers began anew, without their data. Patroni writes its keys again.
+                # The cluster was recreated without its data. Patroni writes its keys again.
                 self.close()
             raise
         finally:

@@ -1,4 +1,9 @@
-"""Tells Patroni's log when the store is one failure from stopping, and how to mend that."""
+"""
+Logs a warning, with repair advice, when the multipaxos cluster tolerates no further failure.
+
+This runs as a thread in Patroni, PostgreSQL's failover manager, which uses the cluster as its
+distributed configuration store (DCS).
+"""
 
 import logging
 from collections.abc import Collection
@@ -30,7 +35,7 @@ CHECKS_PER_REMINDER = 3
 
 
 def watch_health(section: DcsSettings, key: str, stop_event: Event) -> None:
-    """Log each trouble, again while it lasts, until *stop_event* is set. Patroni may read *key*."""
+    """Check and warn periodically until *stop_event* is set. *key* is any key Patroni may read."""
     last_warning = None
     while not stop_event.wait(CHECK_INTERVAL_SECONDS):
         # Patroni's own calls log why no server can be used.
@@ -51,22 +56,22 @@ def watch_health(section: DcsSettings, key: str, stop_event: Event) -> None:
 
 def _fetch_members(store: Value, *, probes_peers: bool = False) -> MemberList:
     """Return what the connected server knows of the members; *probes_peers* probes them too."""
-    return run_blocking(
-        store._run_in_session(partial(fetch_member_list, probes_peers=probes_peers))
-    )  # noqa: SLF001
+    fetch = partial(fetch_member_list, probes_peers=probes_peers)
+    return run_blocking(store._run_in_session(fetch))  # noqa: SLF001
 
 
 def _check_fault_tolerance(
     store: Value, key: str, stop_event: Event, *, configured_uids: Collection[str]
 ) -> str:
-    """Probe the members, and say why the store can bear no failure; nothing if it can."""
+    """Probe the members, and return a warning, or "" if the cluster tolerates a failure."""
     with suppress(ClientError):
-        store.exists(key)  # This leaves a server that is cut off from the majority.
-    started_at, link_before_probes = boot_seconds(), _fetch_members(store).link
+        store.exists(key)  # The client fails over if its server is cut off from the majority.
+    started_at = boot_seconds()
+    link_before_probes = _fetch_members(store).link
     for _ in range(PROBES):
         _fetch_members(store, probes_peers=True)
         stop_event.wait(PROBE_SECONDS)
-    # Servers of earlier releases count mere messages as answers, unless they are told to ask.
+    # Without probes_peers, servers of older releases count any message from a peer as an answer.
     members = _fetch_members(store, probes_peers=True)
     return fault_tolerance_warning(
         members,
@@ -84,10 +89,10 @@ def fault_tolerance_warning(
     link_before_probes: int = 0,
 ) -> str:
     """
-    Say why the store can bear no failure, and what mends it; nothing if it can bear one.
+    Return why the cluster tolerates no failure and how to repair it, or "" if it is healthy.
 
-    The *members* were asked for *probe_seconds*, and a link was *decided before* that. The
-    configuration has the *configured_uids* servers.
+    The *members* were probed for *probe_seconds*. A member that has not advanced beyond
+    *link_before_probes* is lagging. *configured_uids* are the servers in the configuration.
     """
     membership = to_charter(members)
     absent = dict(unavailable_voters(members, probe_seconds))
@@ -101,19 +106,22 @@ def fault_tolerance_warning(
         return ""
     state = "has stopped" if spare_voters < 0 else "stops at the next failure"
     summary = f"the multipaxos store {state}: it needs {needed} of {', '.join(membership.voters)}"
-    # A server that is listed or expected, and has no vote, is meant to get one.
+    # A server that is configured or being added, but has no vote, is meant to become a voter.
     known_uids = (*(member.uid for member in membership.members), *configured_uids)
     new_uid = next((uid for uid in known_uids if uid not in membership.voters), "NEW")
     if not absent:
         add_hint = f"list and start another, and run 'multipaxos members add {new_uid}'"
         return f"{summary}. It takes three servers to bear a failure: {add_hint}"
+    # Prefer to replace a server that is no longer in the configuration.
     old_uid = min(absent, key=lambda uid: uid in configured_uids)
+    joining_member = membership.member(new_uid)
     if spare_voters < 0:
         repair_hint = "If they are gone for good, run 'multipaxos recover'"
-    elif (joining_member := membership.member(new_uid)) and joining_member.replaces == old_uid:
+    elif joining_member and joining_member.replaces == old_uid:
         repair_hint = f"Or start {new_uid}, which is to replace {old_uid}"
     else:
         repair_hint = (
             f"If {old_uid} is gone for good, run 'multipaxos members replace {old_uid} {new_uid}'"
         )
-    return f"{summary}, and {'; '.join(absent.values())}. Bring back {', '.join(absent)}. {repair_hint}"
+    reasons = "; ".join(absent.values())
+    return f"{summary}, and {reasons}. Bring back {', '.join(absent)}. {repair_hint}"

@@ -1,5 +1,8 @@
 """
-Patroni's ``AbstractDCS``, whose docstrings say what each method is for.
+The distributed configuration store (DCS) for Patroni, PostgreSQL's failover manager.
+
+Patroni's ``AbstractDCS`` documents each method. A ``Value`` is a multipaxos client, and a
+``Version`` is a key's value with the version stamp that a conditional write checks.
 
 A timeout, a refusal and an unknown outcome are all failures. Loading the cluster, and acquiring or
 renewing the leader key, then raise DCSError: False would claim that somebody else leads, and
@@ -31,8 +34,10 @@ from multipaxos.patroni.health import watch_health
 
 _log = logging.getLogger(__name__)
 
-TTL_SECONDS, RETRY_SECONDS = 30, 10
-"""Patroni's defaults."""
+# Patroni's defaults for ttl and retry_timeout.
+TTL_SECONDS = 30
+RETRY_SECONDS = 10
+
 BOOTSTRAP_CLAIMANT_KEY = "claimant"
 """A key of our own: the name of the Patroni that has claimed the first bootstrap."""
 RECONNECT_SECONDS = 1.0
@@ -43,10 +48,10 @@ REPLICA_DELAY_SECONDS = 0.5
 
 
 class Multipaxos(dcs.AbstractDCS):
-    """Keeps Patroni's keys in a multipaxos cluster, and runs one of its servers if told to."""
+    """Keeps Patroni's keys in a multipaxos cluster, and optionally embeds one of its servers."""
 
     def __init__(self, config: dict[str, Any], mpp: Any) -> None:
-        """Read our section, *config*. End the program with a sentence if it cannot be used."""
+        """Read our section of Patroni's configuration. Exit with a message if it is unusable."""
         super().__init__(config, mpp)
         self._ttl = int(config.get("ttl") or TTL_SECONDS)
         self._is_bootstrapping = False
@@ -56,7 +61,7 @@ class Multipaxos(dcs.AbstractDCS):
             retry_seconds = config.get("retry_timeout") or RETRY_SECONDS
             self._connection = Connection(section.connect, retry_seconds)
             if self._ctl:
-                # Only here does patronictl turn an error into a sentence.
+                # Test the connection now: only here does patronictl print an error as a message.
                 with self._connection.call() as (store, time_left):
                     store.exists(self.leader_path, timeout_seconds=time_left())
                 return
@@ -112,7 +117,7 @@ class Multipaxos(dcs.AbstractDCS):
         return {group: self._build_cluster(keys) for group, keys in groups.items()}
 
     def _read(self, path: str) -> dict[str, Version]:
-        """Return the keys below *path*; those that Patroni compares and sets have a stamp."""
+        """Return the keys below *path*, with version stamps where Patroni uses compare-and-set."""
         versioned_keys = (self.config_path, self.failover_path, self.sync_path)
         keys = [key for key in versioned_keys if key.startswith(path)]
         with self._call("read the cluster") as (store, time_left):
@@ -134,11 +139,11 @@ class Multipaxos(dcs.AbstractDCS):
         def parsed(name: str, node_type: Any) -> Any:
             return node_type.from_node(keys[name], value(name)) if name in keys else None
 
-        members = {
-            name: dcs.Member.from_node(keys[key], name, None, value(key))  # type: ignore[arg-type]
-            for key in keys
-            if (name := key.removeprefix(self._MEMBERS)) != key and "/" not in name
-        }
+        members = {}
+        for key, version in keys.items():
+            name = key.removeprefix(self._MEMBERS)
+            if name != key and "/" not in name:
+                members[name] = dcs.Member.from_node(version, name, None, value(key))  # type: ignore[arg-type]
         leader = failsafe = None
         if name := value(self._LEADER):
             leader = dcs.Leader(name, None, members.get(name, dcs.Member(-1, name, None, {})))
@@ -179,8 +184,9 @@ class Multipaxos(dcs.AbstractDCS):
         return bool(self._write({self.leader_path: self._name}, ("DEL", self.leader_path)))
 
     def _write_leader_key(self, *alternatives: Mapping[str, str | None]) -> bool:
-        """Write the leader key if one of these conditions holds; tell whether one did."""
-        ttl, started_at = self._ttl, self._connection.clock()
+        """Write the leader key if any of the conditions holds; return whether it was written."""
+        ttl = self._ttl
+        started_at = self._connection.clock()
         write = ("SET", self.leader_path, self._name, "EX", ttl)
         with self._call("write the leader key") as (store, time_left):
             is_leader = any(
@@ -199,8 +205,10 @@ class Multipaxos(dcs.AbstractDCS):
 
     @override
     def initialize(self, create_new: bool = True, sysid: str = "") -> bool:
-        key, claimant = self.initialize_path, self.client_path(BOOTSTRAP_CLAIMANT_KEY)
-        conditions: list[dict[str, str | None]] = [{key: None} if create_new else {}]
+        key = self.initialize_path
+        claimant = self.client_path(BOOTSTRAP_CLAIMANT_KEY)
+        first_condition: dict[str, str | None] = {key: None} if create_new else {}
+        conditions = [first_condition]
         if create_new and not self._is_bootstrapping:
             conditions.append({key: "", claimant: self._name})
         claimant_command = ("DEL", claimant) if sysid else ("SET", claimant, self._name)
@@ -208,7 +216,8 @@ class Multipaxos(dcs.AbstractDCS):
             self._write(condition, ("SET", key, sysid), claimant_command)
             for condition in conditions
         )
-        self._is_bootstrapping |= is_done and not sysid
+        if is_done and not sysid:
+            self._is_bootstrapping = True
         return is_done
 
     def _effective_initialize_value(self, value: Callable[[str], Any]) -> Any:
@@ -216,9 +225,11 @@ class Multipaxos(dcs.AbstractDCS):
         Return the key ``initialize``, which is empty while a Patroni claims the first bootstrap.
 
         A claim never expires, and its claimant may not know of it, after an unknown outcome or a
-        restart. All would then wait for ever. So that Patroni is shown no claim, and claims again.
+        restart. All nodes would then wait for ever. So the claim is hidden from such a claimant,
+        which then claims again.
         """
-        initialize_value, claimant = value(self._INITIALIZE), value(BOOTSTRAP_CLAIMANT_KEY)
+        initialize_value = value(self._INITIALIZE)
+        claimant = value(BOOTSTRAP_CLAIMANT_KEY)
         if initialize_value != "" or claimant is None:
             return initialize_value
         if claimant == self._name:
@@ -234,9 +245,8 @@ class Multipaxos(dcs.AbstractDCS):
     @override
     def cancel_initialization(self) -> bool:
         self._is_bootstrapping = False
-        return bool(
-            self._write({}, ("DEL", self.initialize_path, self.client_path(BOOTSTRAP_CLAIMANT_KEY)))
-        )
+        claimant_key = self.client_path(BOOTSTRAP_CLAIMANT_KEY)
+        return bool(self._write({}, ("DEL", self.initialize_path, claimant_key)))
 
     @override
     def delete_cluster(self) -> bool:
@@ -256,16 +266,14 @@ class Multipaxos(dcs.AbstractDCS):
     @override
     def set_sync_state_value(self, value: str, version: Version | None = None) -> Version | bool:
         key = self.sync_path
-        results = self._write(
-            _version_condition(key, version), ("SET", key, value), version_stamp_command(key)
-        )
+        condition = _version_condition(key, version)
+        results = self._write(condition, ("SET", key, value), version_stamp_command(key))
         return Version(value, results[-1]) if results else False
 
     @override
     def delete_sync_state(self, version: Version | None = None) -> bool:
-        return bool(
-            self._write(_version_condition(self.sync_path, version), ("DEL", self.sync_path))
-        )
+        condition = _version_condition(self.sync_path, version)
+        return bool(self._write(condition, ("DEL", self.sync_path)))
 
     @override
     def set_history_value(self, value: str) -> bool:
@@ -288,7 +296,8 @@ class Multipaxos(dcs.AbstractDCS):
 
     def _write(self, watched: Mapping[str, Any], *commands: tuple[Any, ...]) -> list[Any] | None:
         """Return the results of *commands*; None unless they were certainly applied."""
-        purpose = f"write {commands[0][1]}"
+        first_key = commands[0][1]
+        purpose = f"write {first_key}"
         with suppress(DCSError), self._call(purpose, is_critical=False) as (store, time_left):
             return store.transaction(watched, *commands, timeout_seconds=time_left())
         return None
@@ -309,8 +318,10 @@ class Multipaxos(dcs.AbstractDCS):
 
     @override
     def watch(self, leader_version: Any, timeout: float) -> bool:
+        if leader_version:
+            timeout += REPLICA_DELAY_SECONDS
         try:
-            return super().watch(None, timeout + REPLICA_DELAY_SECONDS * bool(leader_version))
+            return super().watch(None, timeout)
         finally:
             self.event.clear()
 
@@ -326,7 +337,8 @@ class Multipaxos(dcs.AbstractDCS):
                 if has_waited:
                     self.event.set()  # Anything may have changed meanwhile.
                 while not self._stop_event.is_set():
-                    if (change := watch.next(IDLE_SECONDS)) and self._should_wake_loop(change):
+                    change = watch.next(IDLE_SECONDS)
+                    if change and self._should_wake_loop(change):
                         self.event.set()
             has_waited = not self._stop_event.wait(RECONNECT_SECONDS)
 

@@ -1,5 +1,5 @@
 """
-Reads the servers' addresses: ``host:port``, or Redis URLs such as ``rediss://ann:secret@host:7001``.
+Parses a client's server addresses: ``host:port``, or URLs like ``rediss://ann:secret@host:7001``.
 
 No error message contains a URL's password.
 """
@@ -47,8 +47,7 @@ class ParsedAddresses:
         """
         Return each server's host and port.
 
-        Raises BadArgumentError for an invalid address. The argument *description* is the phrase by which
-        the error message refers to the address.
+        Raises BadArgumentError for an invalid address, which the message calls *description*.
         """
         try:
             return tuple(parse_address(server, description).endpoint for server in self.servers)
@@ -63,7 +62,7 @@ def parse_addresses(addresses: str | Sequence[str]) -> ParsedAddresses:
     Raises BadArgumentError if a URL is invalid, or if two of them contradict each other.
 
     >>> parse_addresses("rediss://10.0.0.1:7001/0, [::1]:7002")
-    Addresses(servers=('10.0.0.1:7001', '[::1]:7002'), uses_tls=True, database=0)
+    ParsedAddresses(servers=('10.0.0.1:7001', '[::1]:7002'), uses_tls=True, database=0)
     """
     entries = [_parse_entry(address.strip()) for address in _split_addresses(addresses)]
     return ParsedAddresses(
@@ -116,7 +115,9 @@ def _parse_entry(address: str) -> ParsedAddresses:
         # A plain host:port may also end with a database number. For example, splitting
         # "redis://a:7001,b:7001/2" at the comma leaves the entry "b:7001/2".
         database_match = re.fullmatch(r"(.+)/([0-9]{,9})", address)
-        server, number = database_match.groups() if database_match else (address, "")
+        if database_match is None:
+            return ParsedAddresses(servers=(address,))
+        server, number = database_match.groups()
         return ParsedAddresses(servers=(server,), database=int(number) if number else None)
     scheme, _, rest = address.partition("://")
     if scheme.lower() not in {"redis", "rediss"}:

@@ -9,41 +9,43 @@ from multipaxos.client.servers import Endpoint
 MASTER_CONNECT_SECONDS_MAX = 0.5
 """The most time that a call spends on connecting to the master, when any server would do."""
 MASTER_CONNECT_FRACTION_MAX = 0.25
-"""The same as a share of the call's time."""
-BACKOFF_SECONDS, BACKOFF_SECONDS_MAX = 5.0, 300.0
-"""For how long an address that has failed is left alone. The time doubles with each failure."""
+"""The largest fraction of its remaining time that a call spends on connecting to the master."""
+BACKOFF_SECONDS = 5.0
+"""How long an address is avoided after its first failure. The time doubles with each failure."""
+BACKOFF_SECONDS_MAX = 300.0
 
 
 class MasterRoute:
-    """Which of the *endpoints* addresses to use. It is only a hint, so threads need no lock."""
+    """Tracks which of *endpoints* is the master. This is only a hint, so threads need no lock."""
 
     def __init__(self, endpoints: Sequence[Endpoint]) -> None:
         self.target: Endpoint | None = None
-        """The master's address, or one that may turn out to be; None to stay at any server."""
+        """The known or possible address of the master; None if sessions should not switch."""
         self.was_used = False
         """Whether any session has left its server for the target."""
         self._endpoints = endpoints
         self._uid_by_endpoint: dict[Endpoint, str] = {}
-        """The server that has last answered at each address."""
+        """The id of the server that last answered at each address."""
         self._backoffs: dict[Endpoint, tuple[float, float]] = {}
-        """Until when each address is left alone, and how long its next backoff would be."""
+        """Until when each address is avoided, and how long its next backoff would be."""
 
     def update_target(self, server: Endpoint, member_list: MemberList, now: float) -> None:
-        """Choose the target by what *server* has *member_list* of the members."""
+        """Choose the target from the *member_list* that *server* has just reported."""
         self._uid_by_endpoint[server] = member_list.uid
         self._backoffs.pop(server, None)
-        uids = {
-            address: identity.uid for address, identity in member_list.endpoints().items()
-        } | self._uid_by_endpoint
+        uids = {address: identity.uid for address, identity in member_list.endpoints().items()}
+        uids |= self._uid_by_endpoint
         masters = [
             endpoint for endpoint in self._endpoints if uids.get(endpoint) == member_list.master
         ]
         # The program may know the master by another name than the servers do.
         candidates = masters or [endpoint for endpoint in self._endpoints if endpoint not in uids]
-        usable = (
-            endpoint for endpoint in candidates if self._backoffs.get(endpoint, (-inf,))[0] <= now
-        )
+        usable = (endpoint for endpoint in candidates if self._is_backoff_over(endpoint, now))
         self.target = next(usable, None) if member_list.master else None
+
+    def _is_backoff_over(self, endpoint: Endpoint, now: float) -> bool:
+        retry_at, _ = self._backoffs.get(endpoint, (-inf, BACKOFF_SECONDS))
+        return retry_at <= now
 
     def record_failure(self, server: Endpoint, now: float) -> None:
         """Back off from *server*, if it is the target."""

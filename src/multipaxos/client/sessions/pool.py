@@ -1,8 +1,7 @@
 """
 A pool of sessions, which lets one client have many requests in flight.
 
-A *session* (:class:`ClientSession`) has one connection, and makes one request at a time. Its
-*shell* is the object that does its I/O.
+A session (:class:`ClientSession`) has one connection, and makes one request at a time.
 """
 
 import threading
@@ -56,9 +55,9 @@ class SessionPool:
     request in flight. That is necessary because the servers recognize retries by remembering only
     the newest request from each client name.
 
-    *sessions*, *backends* and *watch_streams* are weak sets, so that abandoned objects can be freed. One
-    example is a watch (a subscription to key changes) that the program has dropped. Another is a
-    session that was never returned to the pool because a signal handler raised an exception.
+    *sessions*, *backends* and *watch_streams* are weak sets, so that abandoned objects can be
+    freed. One example is a watch that the program has dropped. Another is a session that was never
+    returned to the pool because a signal handler raised an exception.
     """
 
     name: str
@@ -70,6 +69,7 @@ class SessionPool:
     route: MasterRoute = field(default_factory=lambda: MasterRoute(()))
     """Where commands go. By default, each session stays at its server."""
     clock: Callable[[], float] = boot_seconds
+    """A monotonic clock, to which all deadlines refer."""
     sessions: WeakSet[ClientSession] = field(default_factory=WeakSet)
     """All the sessions that :meth:`run` uses for requests, whether busy or idle."""
     waiters: list[_Waiter] = field(default_factory=list)
@@ -77,12 +77,9 @@ class SessionPool:
     idle: list[ClientSession] = field(default_factory=list)
     """The sessions that have no request in flight, with the most recently used one last."""
     backends: WeakSet[IOBackend] = field(default_factory=WeakSet)
-    """
-    The I/O objects (*shells*) to close when the pool is closed. They hold the connections, both for
-    requests and for watching keys.
-    """
+    """The I/O backends of all requests and watches. They are closed with the pool."""
     watch_streams: WeakSet[Any] = field(default_factory=WeakSet)
-    """The connections that this client's watches share; see :mod:`multipaxos.client.multiplexing.watch_streams`."""
+    """The connections that this client's watches share."""
     forbidden_prefixes: set[str] = field(default_factory=set)
     """Key prefixes that a server refused to watch, as they cover keys the user may not read."""
     is_closed: bool = False
@@ -100,7 +97,8 @@ class SessionPool:
         calls may have been holding it. Sessions and their connections handle forks themselves.
         """
         self.lock = threading.RLock()
-        self.sessions, self.waiters = WeakSet(self.idle), []
+        self.sessions = WeakSet(self.idle)
+        self.waiters = []
 
     async def run(
         self, operation: Callable[..., Awaitable[A]], *arguments: object, deadline: float
@@ -123,7 +121,7 @@ class SessionPool:
         finally:
             # The session can be reused even after an exception. Its client name stays valid, no
             # matter how the last request ended (see ClientSession). And if a reply is still due on
-            # its connection, the session drops that connection (see ClientSession.ask).
+            # its connection, the session drops that connection (see ClientSession.round_trip).
             self._release(session)
 
     async def _acquire_session(self, deadline: float) -> ClientSession:
@@ -131,7 +129,8 @@ class SessionPool:
             if self.idle:
                 return self.idle.pop()
             if len(self.sessions) < SESSIONS_MAX:
-                self.sessions.add(session := self.new_tracked_session())
+                session = self.new_tracked_session()
+                self.sessions.add(session)
                 return session
             backend = next(iter(self.sessions)).backend
             waiter = _Waiter(deadline, backend.new_event())
@@ -159,7 +158,8 @@ class SessionPool:
     def _release(self, session: ClientSession) -> None:
         with self.lock:
             while self.waiters:
-                if not (waiter := heappop(self.waiters)).is_abandoned:
+                waiter = heappop(self.waiters)
+                if not waiter.is_abandoned:
                     waiter.session = session
                     waiter.event.set()
                     return
@@ -177,7 +177,8 @@ class SessionPool:
 
     def new_untracked_session(self) -> ClientSession:
         """Return a session with a new name. The pool does not keep track of it."""
-        name, backend = new_client_id(self.name), self.make_backend()
+        name = new_client_id(self.name)
+        backend = self.make_backend()
         return ClientSession(
             name,
             self.servers,
@@ -202,7 +203,7 @@ class SessionPool:
         )
 
     def close_session(self, session: ClientSession) -> None:
-        """Close *session*, which came from :meth:`new_tracked_session`, and stop keeping track of it."""
+        """Close and forget *session*, which came from :meth:`new_tracked_session`."""
         session.backend.close()
         with self.lock:
             self.backends.discard(session.backend)

@@ -47,6 +47,8 @@ def build_pool(  # noqa: PLR0913 - it takes the arguments of connect
 
     *make_backend* creates the object that does the I/O of one session.
 
+    *identities* gives the cluster name and server id that are expected at each endpoint.
+
     *record* remembers in a file whether the cluster was recovered or restored. By default, the file
     is chosen by the configuration's path or by the addresses.
 
@@ -60,16 +62,21 @@ def build_pool(  # noqa: PLR0913 - it takes the arguments of connect
     config = _resolve_config(cluster, reads_password=password is None)
     if config is None:
         parsed = parse_addresses(cluster)  # type: ignore[arg-type]
-        endpoints, default_password, uses_tls = parsed.endpoints(), parsed.password, parsed.uses_tls
+        endpoints = parsed.endpoints()
+        default_password = parsed.password
+        uses_tls = parsed.uses_tls
         user = user or parsed.user
-        database = parsed.database if database is None else database
+        if database is None:
+            database = parsed.database
     else:
         expected = {
             server.client.endpoint: Identity(config.cluster, uid)
             for uid, server in config.servers.items()
         }
-        endpoints, identities = tuple(expected), {**expected, **(identities or {})}
-        default_password, uses_tls = config.client_password, True if config.tls else None
+        endpoints = tuple(expected)
+        identities = {**expected, **(identities or {})}
+        default_password = config.client_password
+        uses_tls = True if config.tls else None
         user = user or config.client_user
         if config.tls is not None:
             ca_file = ca_file or config.tls.ca_file
@@ -77,10 +84,12 @@ def build_pool(  # noqa: PLR0913 - it takes the arguments of connect
                 # In a file that is only for clients, an unreadable certificate is an error.
                 is_for_servers = config.cluster_key_file or config.users_file
                 client_tls = config.tls.for_local_client() if is_for_servers else config.tls
-                certificate_file, key_file = client_tls.certificate_file, client_tls.key_file
+                certificate_file = client_tls.certificate_file
+                key_file = client_tls.key_file
     files = (ca_file, certificate_file, key_file)
     tls = _tls_context(files, uses_tls=uses_tls, has_custom_connect=has_custom_connect)
-    record = record or ChainRecord(None if config is None else config.path, endpoints)
+    config_path = None if config is None else config.path
+    record = record or ChainRecord(config_path, endpoints)
     return SessionPool(
         name=check_name(name),
         servers=Servers(endpoints, identities, record, uses_dns=not has_custom_connect),
@@ -136,7 +145,8 @@ def _tls_context(
     ca, certificate, key = files
     if key is not None and certificate is None:
         raise BadArgumentError("tls_key_file requires tls_certificate_file")
-    from multipaxos.client.transport.tls import ReloadingTlsConnector  # noqa: PLC0415 - most clients need no TLS
+    # Imported late, because most clients need no TLS.
+    from multipaxos.client.transport.tls import ReloadingTlsConnector  # noqa: PLC0415
 
     try:
         return ReloadingTlsConnector(

@@ -1,8 +1,7 @@
 """
-Change the cluster's members or its shared settings (its *rules*), unless the change is unsafe.
+Changes the cluster's members or replicated settings, unless the change is unsafe.
 
-The members and the rules together are the *charter*. A server that was added but does not vote yet
-is called *expected*.
+A ``Charter`` holds both the members and these settings (``Rules``).
 
 The servers refuse invalid changes when they apply them. But that replicated code cannot know which
 servers answer at the moment: removing one of three servers while another is down would leave a
@@ -37,7 +36,7 @@ CHANGE_PENDING_MESSAGE = "another change of the members is pending"
 
 Reconfiguration: TypeAlias = tuple[str, ...]
 """
-A change of the members or rules, as words such as ``("MEMBERS", "REMOVE", uid)``.
+A change of the members or settings, as arguments such as ``("MEMBERS", "REMOVE", uid)``.
 
 ``_build_command`` turns it into a full command.
 """
@@ -50,7 +49,7 @@ class ServerOperations(NamedTuple):
     """
     Returns the server's member list.
 
-    With ``asks_around``, the server also probes the members, and a later call shows who answered.
+    With ``probes_peers``, the server also probes the members, and a later call shows who answered.
     """
     execute: Callable[[Command], Awaitable[Outcome]]
     """Returns the outcome of a command."""
@@ -64,8 +63,8 @@ def _build_command(
     """
     Return the command for *change*.
 
-    *last_change_link* is the number of the log entry that last changed the members or rules. The servers
-    refuse the command if there has been another change after that entry.
+    *last_change_link* is the number of the log entry that last changed the members or settings.
+    The servers refuse the command if there has been another change after that entry.
 
     A command that adds a server also carries the addresses of the existing members, listed in
     *members*. This records the original members' addresses, which at first are only in the
@@ -76,8 +75,10 @@ def _build_command(
         for member in members
         if member.peer and member.client
     )
-    address_arguments = addresses if change[1] in ("ADD", "REPLACE") else ()
-    return (MULTIPAXOS, *change[:2], str(last_change_link), *change[2:], *address_arguments)
+    subject, action, *arguments = change
+    if action in ("ADD", "REPLACE"):
+        arguments.extend(addresses)
+    return (MULTIPAXOS, subject, action, str(last_change_link), *arguments)
 
 
 async def reconfigure(
@@ -97,14 +98,15 @@ async def reconfigure(
         await _wait_until_safe(server, change, probe_timeout_seconds)
     elif refusal := _pending_change_error(change, initial_list):
         raise refusal
-    base_config, members = to_charter(initial_list), initial_list.members
+    base_config = to_charter(initial_list)
+    members = initial_list.members
     outcome = await server.execute(_build_command(change, base_config.since, members))
     while _is_conflict(outcome):
         current_config = to_charter(await server.read_members(probes_peers=False))
         if _target_configuration(current_config) != _target_configuration(base_config):
             break
         # The conflicting change was harmless: a newly added server has caught up, or a member has
-        # rejoined. Try again, based on the current members and rules.
+        # rejoined. Try again, based on the current members and settings.
         base_config = current_config
         await server.pause(FIRST_PAUSE_SECONDS)
         outcome = await server.execute(_build_command(change, base_config.since, members))
@@ -112,11 +114,12 @@ async def reconfigure(
 
 
 def to_charter(member_list: MemberList) -> Charter:
-    """Return the members and rules as a Charter. Raises CommandError if they are unknown."""
+    """Return the members and settings as a Charter. Raises CommandError if they are unknown."""
     checked_list = require_members(member_list)
     members = tuple(
         charter.Member(
             uid=member.uid,
+            # A member votes if it has an incarnation id (birth). The actual id does not matter.
             birth="known" if member.votes else "",
             peer=member.peer or "",
             client=member.client or "",
@@ -148,12 +151,11 @@ def quorum_error(
     Raises CommandError if the servers would refuse the change anyway.
     """
     before = to_charter(member_list)
-    after, result = charter.apply_charter_command(
-        before, before.since + 1, _build_command(change, before.since)
-    )
+    command = _build_command(change, before.since)
+    after, result = charter.apply_charter_command(before, before.since + 1, command)
     if isinstance(result, Failure):
         raise CommandError(result.text.removeprefix("ERR "))
-    assert after is not None, "amend never removes a charter"
+    assert after is not None, "a command never removes a charter"
     reasons = dict(unavailable_voters(member_list, silence_seconds_max))
     for quorums in (before.quorums, after.quorums, _eventual_quorums(after)):
         available = [uid for uid in quorums.acceptors if uid not in reasons]
@@ -174,26 +176,31 @@ def _pending_change_error(change: Reconfiguration, member_list: MemberList) -> R
     """Return why *change* must wait until an added server has caught up; None if it need not."""
     membership = to_charter(member_list)
     joining_uids = {member.uid for member in membership.members} - set(membership.voters)
-    target_uid = change[3] if change[1] == "REPLACE" else change[2]
-    if change[0] != "MEMBERS" or not joining_uids or target_uid in joining_uids:
+    subject, action, *arguments = change
+    # REPLACE names the old server first, and then the new server.
+    target_uid = arguments[1] if action == "REPLACE" else arguments[0]
+    if subject != "MEMBERS" or not joining_uids or target_uid in joining_uids:
         return None
     return RefusedError(
-        f"{CHANGE_PENDING_MESSAGE} ({membership.describe_members()}): wait until that server votes, or remove it"
+        f"{CHANGE_PENDING_MESSAGE} ({membership.describe_members()}): wait until that server "
+        "votes, or remove it"
     )
 
 
 async def _wait_until_safe(
     server: ServerOperations, change: Reconfiguration, probe_timeout_seconds: float
 ) -> None:
-    waited, pause = 0.0, FIRST_PAUSE_SECONDS
+    waited = 0.0
+    pause = FIRST_PAUSE_SECONDS
     while True:
         # Give the members a moment to answer the probe. Only a member that has been heard from
         # since the first probe counts as answering.
         await server.pause(pause)
         waited += pause
         member_list = await server.read_members(probes_peers=True)
-        unsafe = quorum_error(change, member_list, silence_seconds_max=waited)
-        if (refusal := _pending_change_error(change, member_list) or unsafe) is None:
+        quorum_refusal = quorum_error(change, member_list, silence_seconds_max=waited)
+        refusal = _pending_change_error(change, member_list) or quorum_refusal
+        if refusal is None:
             return
         if waited >= min(probe_timeout_seconds, PROBE_TIMEOUT_SECONDS_MAX):
             raise refusal
@@ -217,6 +224,7 @@ def unavailable_voters(
 
 
 def _eventual_quorums(after: Charter) -> Quorums:
+    """Return the quorums once all pending additions and replacements are complete."""
     return charter.quorums_of(after.expected_voters, after.rules)
 
 
@@ -240,7 +248,8 @@ async def fetch_member_list(
     session: ClientSession, *, deadline: float, probes_peers: bool = False
 ) -> MemberList:
     """Ask a server for its list of the cluster's members."""
-    request = encode_resp("MULTIPAXOS", "MEMBERS", *(["CHECK"] * probes_peers))
+    options = ["CHECK"] if probes_peers else []
+    request = encode_resp("MULTIPAXOS", "MEMBERS", *options)
     _, reply = await session.query(request, deadline=deadline)
     return parse_member_list(reply)
 

@@ -1,4 +1,8 @@
-"""Track what is known for certain about one request while it is retried."""
+"""
+Tracks what a client knows for certain about one request while it retries the request.
+
+The outcome is Chosen (committed), Refused (never takes effect) or Unknown (may take effect).
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -21,6 +25,9 @@ FINAL_UNKNOWN_CODES = (Code.FORGOTTEN, Code.NOT_PROPOSED, Code.SUPERSEDED)
 """
 The codes that make an Unknown outcome final, because every server would give the same answer.
 
+Either the request is older than all that the servers remember (FORGOTTEN and NOT_PROPOSED), or they
+have applied a newer request of the same client (SUPERSEDED).
+
 If an Unknown outcome has any other code, a retry at another server may still reveal what happened.
 """
 RETRYABLE_CODES = (Code.BUSY, Code.NOT_MEMBER)
@@ -31,7 +38,7 @@ class RequestState:
     """What is known about one request."""
 
     def __init__(self, explain_outage: Callable[[], str] = str) -> None:
-        """Begin with a request that was not sent. If it times out, *explain_outage* may know the cause."""
+        """*explain_outage* returns a likely cause for the message of a timeout, or ""."""
         self._explain_outage = explain_outage
         self.may_take_effect = False
         """Whether an attempt was sent and neither answered nor refused, so it may take effect."""
@@ -58,7 +65,7 @@ class RequestState:
         return len(self.mismatched_endpoints) == len(servers.endpoints)
 
     def record_not_sent(self, server: Endpoint, error: Exception) -> None:
-        """Record that *server* could not be asked."""
+        """Record that the request could not be sent to *server*."""
         self._has_tls_failed |= is_tls_failure(error)
         if isinstance(error.__cause__, TimeoutError):
             # Time ran out during this attempt. An earlier attempt's error says more, so keep that.
@@ -95,10 +102,12 @@ class RequestState:
                 self._reasons[server] = reason
                 # A refusal says nothing about an earlier attempt, which may still take effect. So
                 # the refusal is final only if no such attempt exists.
-                return None if outcome.code in RETRYABLE_CODES or self.may_take_effect else outcome
+                if outcome.code in RETRYABLE_CODES or self.may_take_effect:
+                    return None
+                return outcome
 
     def outcome_at_timeout(self) -> Outcome:
-        """Return the outcome as known when time is up. Raises if no server could be asked."""
+        """Return the outcome as known when time is up. Raises if no server was reachable."""
         if self.may_take_effect:
             return Unknown(reason=self._all_reasons())
         if self._refusal is None:
@@ -106,7 +115,7 @@ class RequestState:
         return replace(self._refusal, reason=self._with_outage_explanation(self._refusal.reason))
 
     def unreachable_error(self) -> ClientError:
-        """Return the error that tells why no server could be asked."""
+        """Return the error that explains why no server was reachable."""
         if self._reasons and self.mismatched_endpoints == self._reasons.keys():
             return OtherServerError("; ".join(self._reasons.values()))
         reason = self._all_reasons() or "there was no time left to ask a server"

@@ -1,5 +1,5 @@
 """
-The time of day according to the servers, such that one wrong clock does not matter.
+Gives a client the servers' wall-clock time, in a way that tolerates one wrong clock.
 
 Asking one server would not do: it may run on the client's own machine, and share its wrong clock.
 """
@@ -15,11 +15,11 @@ from multipaxos.client.sessions.session import ClientSession
 from multipaxos.client.wire import decode_optional_string, encode_resp
 
 TIMEOUTS_SECONDS = (0.3, 2.0)
-"""The seconds for each server, in the first round and in the second."""
+"""The timeout for each server, in the first round of queries and in the second."""
 AGREEMENT_SECONDS = 0.2
 """Once two clocks are this close, no further server is asked."""
 CACHE_SECONDS = 10.0
-"""For this long, the client counts on from the servers' last answers."""
+"""How long a measured offset between the local clock and the servers' clocks is reused."""
 
 
 class ServersClock:
@@ -27,21 +27,20 @@ class ServersClock:
 
     def __init__(self, pool: SessionPool) -> None:
         self._pool = pool
-        self._offset, self._read_at = 0.0, -inf
+        self._offset = 0.0
+        self._read_at = -inf
 
     async def read(self) -> float:
         """
-        Return the seconds since 1970 that two servers have reached, unless only one answers.
+        Return a Unix time that two servers' clocks have reached. If only one answers, use its time.
 
         Raises NotReachableError or ClosedError.
         """
         if self._pool.clock() > self._read_at + CACHE_SECONDS:
             session = self._pool.new_tracked_session()
             try:
-                self._offset, self._read_at = (
-                    await _measure_cluster_offset(session),
-                    self._pool.clock(),
-                )
+                self._offset = await _measure_cluster_offset(session)
+                self._read_at = self._pool.clock()
             finally:
                 self._pool.close_session(session)
         return self._offset + self._pool.clock()
@@ -57,9 +56,8 @@ async def _measure_cluster_offset(session: ClientSession) -> float:
     for timeout_seconds in TIMEOUTS_SECONDS:
         for server in session.servers.in_preferred_order():
             with suppress(ClientError):
-                offsets |= await _measure_server_offset(
-                    session, server, session.clock() + timeout_seconds
-                )
+                deadline = session.clock() + timeout_seconds
+                offsets |= await _measure_server_offset(session, server, deadline)
             two_largest = sorted(offsets.values())[-2:]
             if len(two_largest) > 1 and two_largest[1] - two_largest[0] < AGREEMENT_SECONDS:
                 break
@@ -73,7 +71,7 @@ async def _measure_cluster_offset(session: ClientSession) -> float:
 async def _measure_server_offset(
     session: ClientSession, server: Endpoint, deadline: float
 ) -> dict[object, float]:
-    """Return the server's offset under its name, because a server may have two addresses."""
+    """Return the clock offset keyed by the server's id, because a server may have two addresses."""
     await session.ensure_connected(server, deadline=deadline)
     if identity := session.servers.expected_identity(server):
         name = identity.uid

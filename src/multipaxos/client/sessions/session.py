@@ -1,8 +1,8 @@
 """
 The core of a client: decides what to send to which server, and interprets the answers.
 
-It leaves all I/O, clocks and sleeping to a *shell*: see :mod:`multipaxos.client.transport.backend`. A recovery
-or a restore ends a chain and begins a new one, its *successor*.
+All I/O, clocks and sleeping are left to an :class:`IOBackend`. Disaster recovery, or a restore from
+a backup, replaces the cluster's chain with a successor chain, to which the client then switches.
 """
 
 import secrets
@@ -80,7 +80,7 @@ def new_client_id(name: str) -> str:
 @dataclass(eq=False)
 class ClientSession:
     """
-    A client's conversation with one server at a time. The *backend* object does the I/O.
+    Sends a client's requests to one server at a time, with retries and failover.
 
     Each request is identified by the session's *name* and a *sequence* number.
 
@@ -107,18 +107,22 @@ class ClientSession:
 
     def __post_init__(self) -> None:
         """Start without a connection."""
-        self.clock, self.progress = self.backend.clock, self.servers.progress
+        self.clock = self.backend.clock
+        self.progress = self.servers.progress
+        """The highest log position that any session of this client has seen."""
         self.server: Endpoint | None = None
         """The server to which there is a usable connection, if any."""
-        self.uses_bytes = self._uses_base64 = self.server_lacks_chain = False
+        self.uses_bytes = False
         """
-        *uses_bytes* becomes true with the first command that has a bytes argument. From then on,
-        the session asks each server to send binary values in base64, which is faster than escaping.
-
-        *_is_packed* is true once the connected server has been asked to use base64.
-
-        *lacks_chain* is true if the last server that was asked for the member list had no
-        replicated log, although this client knows that the cluster has one.
+        Whether any command has had a bytes argument. From then on, the session asks each server to
+        send binary values in base64, which is faster than escaping.
+        """
+        self._uses_base64 = False
+        """Whether the connected server has been asked to use base64."""
+        self.server_lacks_chain = False
+        """
+        Whether the last server that was asked for the member list had no replicated log, although
+        this client knows that the cluster has a log.
         """
         self.has_succeeded = False
         """Whether the cluster has ever executed a request of this session."""
@@ -136,7 +140,9 @@ class ClientSession:
         If a forked child kept its parent's name, both processes would generate the same request
         ids. The servers would then mistake the child's requests for retries of the parent's.
         """
-        self.name, self.sequence, self.server = new_client_id(self.name), 0, None
+        self.name = new_client_id(self.name)
+        self.sequence = 0
+        self.server = None
         self.rng = Random()
 
     @property
@@ -148,7 +154,8 @@ class ClientSession:
 
     async def connect_any(self, *, deadline: float) -> Endpoint:
         """Return the first server that answers ``MULTIPAXOS HELLO``."""
-        return (await self.query(None, deadline=deadline))[0]
+        server, _ = await self.query(None, deadline=deadline)
+        return server
 
     async def execute(self, command: RawCommand, *, deadline: float) -> Outcome:
         """
@@ -192,9 +199,8 @@ class ClientSession:
                     if outcome := state.handle_reply(server, reply, wants_bytes=wants_bytes):
                         attempts.record_success()
                         return self._record_outcome(server, outcome)
-                    await self._handle_error_code(
-                        server, parse_error_code(reply), attempts, attempt_deadline
-                    )
+                    code = parse_error_code(reply)
+                    await self._handle_error_code(server, code, attempts, attempt_deadline)
             except ClientError as error:
                 if state.should_give_up_after(server, error, self.servers):
                     break
@@ -211,14 +217,15 @@ class ClientSession:
         Raises CommandError if the server rejects the query, RefusedError if the user lacks
         permission, and NotReachableError if no server answers.
         """
-        state, attempts = RequestState(self.servers.explain_outage), self._attempts(deadline)
+        state = RequestState(self.servers.explain_outage)
+        attempts = self._attempts(deadline)
         while not attempts.is_out_of_time:
             server, attempt_deadline = attempts.next(self.server)
             try:
                 await self.ensure_connected(server, deadline=attempt_deadline)
-                reply = request_bytes and await self.round_trip(
-                    request_bytes, deadline=attempt_deadline
-                )
+                if not request_bytes:
+                    return server, request_bytes
+                reply = await self.round_trip(request_bytes, deadline=attempt_deadline)
             except ClientError as error:
                 if state.should_give_up_after(server, error, self.servers):
                     break
@@ -235,7 +242,7 @@ class ClientSession:
     async def propose(self, request: Request, *, deadline: float) -> Outcome:
         """Return the outcome of one attempt at *request*, through the connected server."""
         server = self.server
-        assert server is not None, "a server was met"
+        assert server is not None, "a server is connected"
         try:
             reply = await self.round_trip(request.packed(), deadline=deadline)
         except NoReplyError as error:
@@ -246,13 +253,14 @@ class ClientSession:
         """Make sure that a server is connected, trying each one at most once."""
         check_for_fork()
         attempts = self._attempts(deadline)
-        reasons, has_tls_failed = [], False
+        reasons = []
+        has_tls_failed = False
         for servers_left in reversed(range(len(self.servers.endpoints))):
             server, attempt_deadline = attempts.next(self.server)
+            if not servers_left:
+                attempt_deadline = deadline
             try:
-                await self.ensure_connected(
-                    server, deadline=attempt_deadline if servers_left else deadline
-                )
+                await self.ensure_connected(server, deadline=attempt_deadline)
             except NotReachableError as error:
                 reasons.append(f"{format_endpoint(server)}: {error}")
                 has_tls_failed |= error.is_about_tls
@@ -304,7 +312,8 @@ class ClientSession:
         if is_usable and is_recent and not (is_discovery_due or must_enable_base64):
             return
         if self.servers.uses_dns:
-            refresh_dns(host for host, _ in self.servers.configured if host != server[0])
+            server_host, _ = server
+            refresh_dns(host for host, _ in self.servers.configured if host != server_host)
         if not is_usable:
             self.server = None
             await self.backend.open(server, deadline)
@@ -315,9 +324,9 @@ class ClientSession:
                 # with an error and keeps escaping such values, which also works.
                 await self.round_trip(encode_resp("MULTIPAXOS", "PACKED"), deadline=deadline)
             self._uses_base64 = self.uses_bytes
-            if is_discovery_due or (
-                (self.servers.chain or self.servers.chain_record) and not is_usable
-            ):
+            # A new connection may lead to a server with another chain than the client remembers.
+            remembers_chain = self.servers.chain or self.servers.chain_record
+            if is_discovery_due or (remembers_chain and not is_usable):
                 await self._discover_members(server, deadline=deadline)
         except NoReplyError as error:
             raise NotReachableError(str(error), is_about_tls=is_tls_failure(error)) from error
@@ -329,7 +338,7 @@ class ClientSession:
         self.progress.observe(link, server)
 
     async def round_trip(self, request_bytes: bytes, *, deadline: float) -> Any:
-        """Send the *request_bytes* command to the connected server, and return its reply."""
+        """Send an encoded command to the connected server, and return its reply."""
         server = self.server
         # If this is interrupted, the connection is not used again: its late reply would be taken
         # for the reply to the next request.
@@ -340,7 +349,7 @@ class ClientSession:
         self._last_reply_at = self.clock()
         return reply
 
-    # -- learning the members ----------------------------------------------------------------------
+    # -- member discovery --------------------------------------------------------------------------
 
     async def _discover_members(self, server: Endpoint, *, deadline: float) -> None:
         """
@@ -374,15 +383,18 @@ class ClientSession:
             self.route.record_failure(master, self.clock())
 
     def _adopt_chain(self, server: Endpoint, member_list: MemberList) -> None:
-        known_chain, predecessor, link = self.servers.chain, member_list.succeeds, member_list.link
-        if obsolete_reason := self.servers.obsolete_chain_reason(
+        known_chain = self.servers.chain
+        predecessor = member_list.succeeds
+        link = member_list.link
+        obsolete_reason = self.servers.obsolete_chain_reason(
             member_list.chain, predecessor=predecessor, link=link
-        ):
+        )
+        if obsolete_reason:
             raise OtherServerError(f"{format_endpoint(server)} {obsolete_reason}")
         if not self.servers.adopt_chain(member_list.chain, predecessor=predecessor, link=link):
             raise OtherServerError(
-                f"{format_endpoint(server)} has the data of another cluster ({member_list.chain}) than this "
-                f"client has used ({known_chain}): open a new connection to use that one"
+                f"{format_endpoint(server)} has the data of another cluster ({member_list.chain}) "
+                f"than this client has used ({known_chain}): open a new connection to use that one"
             )
         if known_chain not in ("", member_list.chain):
             self.progress.change_chain(member_list.link + 1, server)
@@ -412,19 +424,20 @@ class ClientSession:
 
         *is_new* is true for a new connection. In that case, also log in and select the database.
         """
-        passwords = (
-            whitespace_variants(self.password) if is_new and self.password is not None else ()
-        )
+        passwords: tuple[str, ...] = ()
+        if is_new and self.password is not None:
+            passwords = whitespace_variants(self.password)
         user = () if self.user in (None, DEFAULT_USER) else (str(self.user),)
         if user and self.password is None:
             raise AuthenticationError(f"the user {self.user} needs a password")
         request_bytes = b"".join(encode_resp("AUTH", *user, password) for password in passwords)
-        request_bytes += encode_resp(
-            "MULTIPAXOS", "HELLO", *(self.servers.expected_identity(server) or ())
-        )
+        expected_identity = self.servers.expected_identity(server) or ()
+        request_bytes += encode_resp("MULTIPAXOS", "HELLO", *expected_identity)
         if is_new:
+            # Ask for machine-readable codes in error replies.
             request_bytes += encode_resp("MULTIPAXOS", "CODES")
-            request_bytes += encode_resp("SELECT", self.database) if self.database else b""
+            if self.database:
+                request_bytes += encode_resp("SELECT", self.database)
         self.server = None
         await self.backend.send(request_bytes, deadline)
         await self._await_authentication(len(passwords), deadline)
@@ -442,9 +455,11 @@ class ClientSession:
     async def _await_authentication(self, attempts: int, deadline: float) -> None:
         refusals = []
         for _ in range(attempts):
-            if isinstance(reply := await self.backend.receive(deadline), hiredis.ReplyError):
+            reply = await self.backend.receive(deadline)
+            if isinstance(reply, hiredis.ReplyError):
                 _check_connection_accepted(reply)
-                refusals.append(str(reply).partition(" ")[2])
+                _, _, reason = str(reply).partition(" ")
+                refusals.append(reason)
         if refusals and len(refusals) == attempts:
             raise AuthenticationError(f"the server refuses the password: {refusals[0]}")
 
@@ -455,14 +470,13 @@ class ClientSession:
         identity = self.servers.expected_identity(server)
         if error_code == "OTHER" and identity is not None:
             raise OtherServerError(
-                f"{format_endpoint(server)} is {actual_identity}, but the configuration says {identity.uid} of cluster "
-                f"{identity.cluster}"
+                f"{format_endpoint(server)} is {actual_identity}, but the configuration says "
+                f"{identity.uid} of cluster {identity.cluster}"
             )
         if error_code == "NOAUTH":
-            is_missing = self.password is None
-            raise AuthenticationError(
-                "the server requires a password" if is_missing else CREDENTIALS_REVOKED_MESSAGE
-            )
+            if self.password is None:
+                raise AuthenticationError("the server requires a password")
+            raise AuthenticationError(CREDENTIALS_REVOKED_MESSAGE)
         _check_connection_accepted(reply)
         raise ProtocolError(f"the server answered: {reply}")
 
@@ -475,8 +489,9 @@ class ClientSession:
 
 def _check_select_reply(reply: Any) -> None:
     if isinstance(reply, hiredis.ReplyError):
-        is_final = str(reply).startswith(("ERR ", "NOPERM "))
-        raise RefusedError(str(reply)) if is_final else NotReachableError(str(reply))
+        if str(reply).startswith(("ERR ", "NOPERM ")):
+            raise RefusedError(str(reply))
+        raise NotReachableError(str(reply))
 
 
 def _check_connection_accepted(reply: Any) -> None:

@@ -1,8 +1,4 @@
-"""
-Does a client's network I/O and waiting with asyncio streams.
-
-Such an I/O layer is called a *shell*; see :mod:`multipaxos.client.transport.backend`.
-"""
+"""Does a client's network I/O and waiting with asyncio streams."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -27,7 +23,8 @@ ConnectStreams: TypeAlias = Callable[[Endpoint], Awaitable[Streams]]
 
 async def connect_streams(server: Endpoint, **options: Any) -> Streams:
     """Open streams to *server*, with these *options* of :func:`asyncio.open_connection`."""
-    host, port = cached_host(server[0]), server[1]
+    host_name, port = server
+    host = cached_host(host_name)
     lookup, wait_seconds = host.start_lookup()
     if not lookup.done():
         await none_on_timeout(wait_seconds, asyncio.wrap_future(lookup))
@@ -37,7 +34,7 @@ async def connect_streams(server: Endpoint, **options: Any) -> Streams:
             return await asyncio.open_connection(address, port, **options)
         except OSError as error:
             if is_tls_failure(error):
-                raise  # The server is there, and the next address would hide this cause.
+                raise  # The server is reachable. An error at the next address would hide the cause.
     return await asyncio.open_connection(last, port, **options)
 
 
@@ -53,7 +50,6 @@ class AsyncioBackend(IOBackend):
     """A client's network I/O layer for asyncio. Use it from one event loop at a time."""
 
     def __init__(self, connect: ConnectStreams) -> None:
-        """Start without a connection."""
         super().__init__()
         self._connect = connect
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -72,8 +68,13 @@ class AsyncioBackend(IOBackend):
     def after_fork(self) -> None:
         """Drop the connection: it belongs to the parent process, and so does its event loop."""
         super().after_fork()
-        streams, self._connection = self._connection, None
-        if streams is not None and (raw_socket := streams[1].get_extra_info("socket")) is not None:
+        streams = self._connection
+        self._connection = None
+        if streams is None:
+            return
+        _, writer = streams
+        raw_socket = writer.get_extra_info("socket")
+        if raw_socket is not None:
             release_descriptor(raw_socket.fileno())
 
     @override
@@ -107,7 +108,7 @@ class AsyncioBackend(IOBackend):
     async def _write(self, connection: Streams, request: bytes, seconds: float) -> None:
         _, writer = connection
         writer.write(request)
-        # Most requests leave at once, and a timer would cost more than the write.
+        # Most requests are sent immediately, and a timer would cost more than the write.
         if writer.transport.get_write_buffer_size():
             async with asyncio.timeout(seconds):
                 await writer.drain()
@@ -131,7 +132,8 @@ class AsyncioBackend(IOBackend):
 
     def _bind_to_running_loop(self) -> None:
         """Drop what belongs to an earlier event loop, as when each test has a loop of its own."""
-        previous_loop, self._loop = self._loop, asyncio.get_running_loop()
+        previous_loop = self._loop
+        self._loop = asyncio.get_running_loop()
         if previous_loop not in (None, self._loop) and not self._closed.is_set():
             self.disconnect()
             self._closed = self.new_event()

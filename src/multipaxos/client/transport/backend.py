@@ -1,9 +1,9 @@
 """
-A *shell* does the client's I/O and waiting. Each shell has a clock and at most one connection.
+The base class of the client's I/O backends. A backend has a clock and at most one connection.
 
 The blocking client and the asyncio client share their logic, which is written as coroutines. With
-the asyncio shell, those coroutines suspend as usual. The blocking shell blocks the thread instead,
-so the coroutines never suspend, and :func:`blocking` can run them without an event loop.
+the asyncio backend, those coroutines suspend as usual. The blocking backend blocks the thread, so
+the coroutines never suspend, and :func:`blocking` can run them without an event loop.
 """
 
 from abc import ABC, abstractmethod
@@ -38,7 +38,7 @@ def blocking(
     def run(self: Any, /, *arguments: P.args, **options: P.kwargs) -> A:
         try:
             coroutine = method(self, *arguments, **options)
-        except TypeError as error:  # The arguments do not fit. Python names the async class.
+        except TypeError as error:  # Wrong arguments. Python's message would name the async class.
             raise TypeError(_signature_error_message(type(self), run, error)) from None
         try:
             cast("Coroutine[Any, Any, A]", coroutine).send(None)
@@ -51,7 +51,7 @@ def blocking(
 
 
 def _signature_error_message(owner: type, method: Callable[..., Any], error: TypeError) -> str:
-    """Return *error* under the name that *method* has in *owner*, with the arguments it takes."""
+    """Reword *error* to use the name that *method* has in *owner*, and append its signature."""
     _, *parameters = signature(method).parameters.values()
     public = [
         parameter.replace(annotation=parameter.empty)
@@ -73,18 +73,17 @@ class IOBackend(ABC):
 
     The function *clock* returns the current time; all deadlines refer to that clock.
 
-    Only one caller may use a shell at a time. Any thread or task may close the shell, which
+    Only one caller may use a backend at a time. Any thread or task may close the backend, which
     interrupts that caller.
     """
 
     def __init__(self, *, clock: Callable[[], float] = boot_seconds) -> None:
-        """Start without a connection."""
         self.clock = clock
         self._connection: Any = None
         """A socket or a pair of asyncio streams; None while there is no connection."""
         self._parser = hiredis.Reader(notEnoughData=INCOMPLETE)
         self._closed = self.new_event()
-        """An event that is set once the shell is closed for good."""
+        """An event that is set once the backend is closed permanently."""
         reset_after_fork(self)
 
     async def open(self, server: Endpoint, deadline: float) -> None:
@@ -98,7 +97,7 @@ class IOBackend(ABC):
                 describe_error(error), is_about_tls=is_tls_failure(error)
             ) from error
         self._parser = hiredis.Reader(notEnoughData=INCOMPLETE)
-        self._raise_if_closed()  # The shell may have been closed while it connected.
+        self._raise_if_closed()  # The backend may have been closed while it connected.
 
     async def send(self, request: bytes, deadline: float) -> None:
         """
@@ -108,7 +107,8 @@ class IOBackend(ABC):
         been.
         """
         try:
-            connection, seconds = self._require_connection(), self._seconds_until(deadline)
+            connection = self._require_connection()
+            seconds = self._seconds_until(deadline)
         except OSError as error:
             raise NotReachableError(describe_error(error)) from error
         try:
@@ -127,9 +127,8 @@ class IOBackend(ABC):
         """
         try:
             while (reply := self._parser.gets()) is INCOMPLETE:
-                received = await self._read(
-                    self._require_connection(), self._seconds_until(deadline)
-                )
+                connection = self._require_connection()
+                received = await self._read(connection, self._seconds_until(deadline))
                 if not received:
                     raise ConnectionResetError(0, "the server closed the connection")
                 self._parser.feed(received)
@@ -146,10 +145,10 @@ class IOBackend(ABC):
         try:
             return self._parser.gets()
         except hiredis.ProtocolError:
-            return INCOMPLETE  # The next call of receive() meets the same error, and raises it.
+            return INCOMPLETE  # The next call of receive() hits the same error, and raises it.
 
     async def pause(self, seconds: float) -> None:
-        """Wait *seconds*, or until the shell is closed."""
+        """Wait *seconds*, or until the backend is closed."""
         await self.wait(self._closed, seconds)
 
     def disconnect(self) -> None:
@@ -159,23 +158,24 @@ class IOBackend(ABC):
             self._close_connection(connection)
 
     def close(self) -> None:
-        """Close the shell permanently. Any call in progress fails as its connection is closed."""
+        """Close the backend permanently. Any call in progress fails as its connection is closed."""
         self._closed.set()
         self.disconnect()
 
     def after_fork(self) -> None:
         """Recreate the *_closed* event after a fork; the old one belongs to the parent process."""
-        was_closed, self._closed = self._closed.is_set(), self.new_event()
+        was_closed = self._closed.is_set()
+        self._closed = self.new_event()
         if was_closed:
             self._closed.set()
 
     @abstractmethod
     def is_open(self) -> bool:
-        """Tell whether the connection is usable, as far as this end knows."""
+        """Return whether the connection is usable, as far as this end knows."""
 
     @abstractmethod
     def new_event(self) -> Any:
-        """Return a new ``threading.Event`` or ``asyncio.Event``, whichever this shell uses."""
+        """Return a new ``threading.Event`` or ``asyncio.Event``, whichever this backend uses."""
 
     @abstractmethod
     async def wait(self, event: Any, seconds: float) -> None:

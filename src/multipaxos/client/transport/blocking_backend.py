@@ -1,8 +1,4 @@
-"""
-Does a client's network I/O and waiting on a blocking socket.
-
-Such an I/O layer is called a *shell*; see :mod:`multipaxos.client.transport.backend`.
-"""
+"""Does a client's network I/O and waiting on a blocking socket."""
 
 import select
 import socket
@@ -31,14 +27,13 @@ class BlockingBackend(IOBackend):
         *,
         clock: Callable[[], float] = boot_seconds,
     ) -> None:
-        """Start without a connection."""
         self._connect = connect_with_timeout if connect is socket.create_connection else connect
         self._socket_lock = threading.Lock()
         """Held while a thread uses the socket, so that no other thread closes it meanwhile."""
         super().__init__(clock=clock)
 
     def __del__(self) -> None:
-        """Close the connection if the shell is garbage collected while it is open."""
+        """Close the connection if the backend is garbage collected while it is open."""
         self.disconnect()
 
     @override
@@ -46,7 +41,7 @@ class BlockingBackend(IOBackend):
         self._closed.set()
         if (connection := self._connection) is not None:
             # Shut the socket down, to wake any thread that is waiting for a reply. That thread then
-            # closes the socket. If we closed the socket under that thread, the thread might go on
+            # closes the socket. If we closed the socket under that thread, the thread might keep
             # using a descriptor that had been reassigned to another file.
             with suppress(OSError):
                 # Call the plain socket's shutdown. A TLS socket's own method would drop its TLS
@@ -118,16 +113,20 @@ def connect_with_timeout(server: Endpoint, seconds: float) -> socket.socket:
     which can be very slow when the network fails.
     """
     deadline = boot_seconds() + seconds
-    host = cached_host(server[0])
+    host_name, port = server
+    host = cached_host(host_name)
     lookup, lookup_seconds = host.start_lookup()
     with suppress(TimeoutError):
         lookup.result(min(seconds, lookup_seconds))
     addresses = host.addresses()
     failure: OSError = TimeoutError()
-    while addresses and (seconds_left := deadline - boot_seconds()) > 0:
+    while addresses:
+        seconds_left = deadline - boot_seconds()
+        if seconds_left <= 0:
+            break
         attempt_seconds = seconds_left / len(addresses)
         try:
-            return socket.create_connection((addresses.pop(0), server[1]), attempt_seconds)
+            return socket.create_connection((addresses.pop(0), port), attempt_seconds)
         except OSError as error:
             failure = error
     raise failure
@@ -137,7 +136,8 @@ def _is_readable(connection: socket.socket) -> bool:
     # Prefer poll, because select fails for descriptors above 1,023. Windows has no poll, so use
     # select there.
     if not hasattr(select, "poll"):
-        return bool(select.select([connection], [], [], 0)[0])
+        readable, _, _ = select.select([connection], [], [], 0)
+        return bool(readable)
     poller = select.poll()
     poller.register(connection, select.POLLIN)
     return bool(poller.poll(0))

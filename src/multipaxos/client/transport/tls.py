@@ -1,5 +1,5 @@
 """
-TLS connections: the client verifies the server, and shows its own certificate on request.
+TLS connections: the client verifies the server, and presents its own certificate on request.
 
 Only a client that uses TLS imports this module.
 """
@@ -35,7 +35,8 @@ def load_ssl_context(files: TlsFiles) -> ssl.SSLContext:
         raise ConfigError(f"cannot read {files.ca_file}: {error.strerror}") from error
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     if files.certificate_file is not None:
-        from multipaxos.configuration.pem import read_certificate_and_key  # noqa: PLC0415 - few clients need it
+        # Imported late, because few clients have a certificate.
+        from multipaxos.configuration.pem import read_certificate_and_key  # noqa: PLC0415
 
         key_file = files.key_file or files.certificate_file
         read_certificate_and_key(files.certificate_file, key_file)
@@ -56,20 +57,23 @@ class TlsConnector(ABC):
         """Return the context for a new connection."""
 
     def rejection_reason(self, connection: ssl.SSLSocket | ssl.SSLObject) -> str:  # noqa: ARG002
-        """Return why a server with a valid certificate must not be used; nothing by default."""
+        """Return why a server with a valid certificate must not be used, or "" to accept it."""
         return ""
 
     def open_socket(self, server: Endpoint, timeout_seconds: float) -> ssl.SSLSocket:
         """Open a TLS socket."""
+        host, _ = server
         with connect_with_timeout(server, timeout_seconds) as connection:
-            return self.ssl_context().wrap_socket(connection, server_hostname=server[0])
+            return self.ssl_context().wrap_socket(connection, server_hostname=host)
 
     async def open_streams(self, server: Endpoint) -> "Streams":
         """Open TLS streams."""
-        from multipaxos.client.transport import asyncio_backend  # noqa: PLC0415 - blocking clients do without
+        # Imported late, because blocking clients do not need asyncio.
+        from multipaxos.client.transport import asyncio_backend  # noqa: PLC0415
 
+        host, _ = server
         context = self.ssl_context()
-        return await asyncio_backend.connect_streams(server, ssl=context, server_hostname=server[0])
+        return await asyncio_backend.connect_streams(server, ssl=context, server_hostname=host)
 
 
 class ReloadingTlsConnector(TlsConnector):
@@ -79,6 +83,7 @@ class ReloadingTlsConnector(TlsConnector):
         """Load *files*, or raise ConfigError."""
         # Use absolute paths, since the program may change its working directory before a reload.
         self._files = files.absolute()
+        # One tuple, so that other threads see both values change together.
         self._version_and_context = files.file_signatures(), load_ssl_context(files)
 
     @override
@@ -88,12 +93,14 @@ class ReloadingTlsConnector(TlsConnector):
         # the certificate may not match yet.
         with suppress(ConfigError):
             self.reload()
-        return self._version_and_context[1]
+        _, context = self._version_and_context
+        return context
 
     def reload(self) -> bool:
         """Load the files if they have changed, and return whether they have. Raises ConfigError."""
         files_version = self._files.file_signatures()
-        has_changed = files_version != self._version_and_context[0]
+        loaded_version, _ = self._version_and_context
+        has_changed = files_version != loaded_version
         if has_changed:
             self._version_and_context = files_version, load_ssl_context(self._files)
         return has_changed

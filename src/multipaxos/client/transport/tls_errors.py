@@ -1,4 +1,9 @@
-"""Readable messages for TLS errors, usable without importing the TLS code."""
+"""
+Readable messages for a client's TLS errors, usable without importing the TLS code.
+
+In the messages, "it" is the server. "join" is ``multipaxos.join``, with which an application's
+replicas form a cluster and derive their certificates from a shared secret.
+"""
 
 from collections.abc import Mapping
 
@@ -47,7 +52,7 @@ HANDSHAKE_MESSAGES: Mapping[str, str] = {
 
 
 def describe_tls_error(error: Exception) -> str | None:
-    """Return in words why a TLS connection failed; None if *error* gives no TLS reason."""
+    """Describe why a TLS connection failed; return None if *error* gives no TLS reason."""
     if type(error).__module__ != "ssl":
         return None
     code = getattr(error, "verify_code", None)
@@ -57,11 +62,13 @@ def describe_tls_error(error: Exception) -> str | None:
         message = getattr(error, "verify_message", "")
         return CERTIFICATE_MESSAGES.get(code, f"its certificate is not accepted: {message}")
     reason = getattr(error, "reason", None)
-    return None if reason is None else HANDSHAKE_MESSAGES.get(reason, f"TLS fails: {reason}")
+    if reason is None:
+        return None
+    return HANDSHAKE_MESSAGES.get(reason, f"TLS fails: {reason}")
 
 
 def is_tls_failure(error: object) -> bool:
-    """Tell whether *error* shows that a server runs, but that TLS with it fails."""
+    """Return whether *error* shows that a server is running, but that TLS with it fails."""
     if isinstance(error, NotReachableError):
         return error.is_about_tls
     if isinstance(error, NoReplyError):

@@ -11,7 +11,7 @@ table, a quoted letter is a literal, a comma stands for a tab, and a slash for a
 
 An unknown number is left empty. Times are in milliseconds. They come from a clock that all servers
 share through the replicated log, so no server's own clock can make an entry seem idle for longer
-than it is.
+than it is. A command's cost is its estimated processor time, in nanoseconds.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -25,7 +25,8 @@ from multipaxos.machines.collections.tree import LEAF_RECORDS_MAX
 from multipaxos.machines.keyspace.entries import INTEGER_MAX, MILLISECOND
 from multipaxos.machines.keyspace.keyspace import Keyspace
 
-_GROUP_PREFIX, _GROUP_CONTENT_PREFIX = "g", "h"
+_GROUP_PREFIX = "g"
+_GROUP_CONTENT_PREFIX = "h"
 _NAME_TERMINATOR = "\v"
 """
 The character that ends the name of a group or a consumer in a record.
@@ -60,8 +61,9 @@ class ConsumerGroups(RecordReader):
     """All groups of a stream."""
 
     def __init__(self, keyspace: Keyspace, stream: Stream) -> None:
-        """Read the groups from the tree of *stream*."""
-        self._keyspace, self._tree, self._stream = keyspace, stream.tree, stream
+        self._keyspace = keyspace
+        self._tree = stream.tree
+        self._stream = stream
 
     def __len__(self) -> int:
         """Return the number of groups."""
@@ -70,26 +72,29 @@ class ConsumerGroups(RecordReader):
     def __iter__(self) -> Iterator["ConsumerGroup"]:
         """Yield the groups in the order of their names."""
         for record in self._read_records(0, len(self)):
-            yield ConsumerGroup(
-                self._keyspace, self._stream, self._decode(record[1:].partition(TAB)[0])
-            )
+            encoded_name, _, _ = record.removeprefix(_GROUP_PREFIX).partition(TAB)
+            yield ConsumerGroup(self._keyspace, self._stream, self._decode(encoded_name))
 
 
 class ConsumerGroup(RecordReader):
     """One consumer group of a stream. The object may stand for a group that does not exist yet."""
 
     def __init__(self, keyspace: Keyspace, stream: Stream, name: str) -> None:
-        """Look up the group *name* in the tree of *stream*."""
-        self._keyspace, self._tree, self.stream, self.name = keyspace, stream.tree, stream, name
+        self._keyspace = keyspace
+        self._tree = stream.tree
+        self.stream = stream
+        self.name = name
         self.now_ms = keyspace.time // MILLISECOND
         """The current time in milliseconds, by the clock that all servers share."""
         encoded_name = self._encode(name)
-        self._sort_key, self._prefix = (
-            _GROUP_PREFIX + encoded_name,
-            _GROUP_CONTENT_PREFIX + encoded_name + _NAME_TERMINATOR,
-        )
+        self._sort_key = _GROUP_PREFIX + encoded_name
+        self._prefix = _GROUP_CONTENT_PREFIX + encoded_name + _NAME_TERMINATOR
         record = self._tree.get(self._sort_key)
-        _, last_id, entries_read = record.split(TAB) if record else ("", "0", "")
+        if record:
+            _, last_id, entries_read = record.split(TAB)
+        else:
+            last_id = "0"
+            entries_read = ""
         self.exists = bool(record)
         """Whether the stream had this group when this object was made."""
         self.last_id = int(last_id, 16)
@@ -112,18 +117,19 @@ class ConsumerGroup(RecordReader):
 
     def set_position(self, last_id: int, entries_read: int | None) -> None:
         """
-        Store the group's last delivered id, and its counter *entries_read* (Redis' ``entries-read``).
+        Store the group's last delivered id, and Redis' counter ``entries-read``.
 
         The group is created if it does not exist.
         """
-        self.last_id, self.entries_read = last_id, entries_read
-        self._tree.merge(
-            {self._sort_key: f"{self._sort_key}\t{last_id:x}\t{_format_optional_int(entries_read)}"}
-        )
+        self.last_id = last_id
+        self.entries_read = entries_read
+        record = f"{self._sort_key}\t{last_id:x}\t{_format_optional_int(entries_read)}"
+        self._tree.merge({self._sort_key: record})
 
     def advance(self, ids: Sequence[int]) -> None:
         """Record that the group has delivered the next entries, which have these *ids*."""
-        entries_read, first_id = self.entries_read, self.stream.first_id()
+        entries_read = self.entries_read
+        first_id = self.stream.first_id()
         for last_id, entry_id in pairwise((self.last_id, *ids)):
             if entries_read is None or last_id < first_id or self._has_gaps_from(last_id, first_id):
                 entries_read = self._entries_added_through(entry_id, first_id)
@@ -133,7 +139,8 @@ class ConsumerGroup(RecordReader):
 
     def lag(self) -> int | None:
         """Return how many entries the group has yet to deliver; None if that is not known."""
-        entries_read, first_id = self.entries_read, self.stream.first_id()
+        entries_read = self.entries_read
+        first_id = self.stream.first_id()
         if not len(self.stream) or max(self.last_id, self.stream.max_deleted_id) < first_id:
             return len(self.stream)
         if entries_read is None or self._has_gaps_from(self.last_id, first_id):
@@ -153,11 +160,9 @@ class ConsumerGroup(RecordReader):
         stream = self.stream
         if entry_id == stream.last_id:
             return stream.entries_added
-        return (
-            stream.entries_added - len(stream) + 1
-            if stream.max_deleted_id < first_id == entry_id
-            else None
-        )
+        if entry_id == first_id and stream.max_deleted_id < first_id:
+            return stream.entries_added - len(stream) + 1
+        return None
 
     # -- consumers ---------------------------------------------------------------------------------
 
@@ -168,13 +173,13 @@ class ConsumerGroup(RecordReader):
 
     def consumers(self) -> list[Consumer]:
         """Return all consumers, in the order of their names."""
-        return [
-            *map(self._parse_consumer, self._read_records(*self._prefix_range(f"{self._prefix}c")))
-        ]
+        begin, end = self._prefix_range(f"{self._prefix}c")
+        return [*map(self._parse_consumer, self._read_records(begin, end))]
 
     def count_consumers(self) -> int:
         """Return the number of consumers."""
-        return len(range(*self._prefix_range(f"{self._prefix}c")))
+        begin, end = self._prefix_range(f"{self._prefix}c")
+        return end - begin
 
     def touch_consumer(self, consumer: str, *, is_active: bool = False) -> None:
         """
@@ -207,7 +212,8 @@ class ConsumerGroup(RecordReader):
 
     def count_pending(self, consumer: str | None = None) -> int:
         """Return the number of pending entries of *consumer*, or of the whole group if None."""
-        return len(range(*self._prefix_range(self._pending_prefix(consumer))))
+        begin, end = self._prefix_range(self._pending_prefix(consumer))
+        return end - begin
 
     def pending(
         self, consumer: str | None = None, start: int = 0, end: int = ID_MAX
@@ -218,19 +224,18 @@ class ConsumerGroup(RecordReader):
         If *consumer* is given, yield only that consumer's entries. The stream must not change
         during the iteration.
         """
-        prefix, tree = self._pending_prefix(consumer), self._tree
-        first, stop = (
-            tree.count_below(prefix + encode_id(start)),
-            tree.count_below(prefix + encode_id(end + 1)),
-        )
+        prefix = self._pending_prefix(consumer)
+        tree = self._tree
+        first = tree.count_below(prefix + encode_id(start))
+        stop = tree.count_below(prefix + encode_id(end + 1))
         for begin in range(first, stop, LEAF_RECORDS_MAX):
             for record in tree.records(begin, min(stop, begin + LEAF_RECORDS_MAX)):
-                pending_record = (
-                    record
-                    if consumer is None
-                    else tree.get(self._pending_prefix() + record[-ID_DIGITS:])
-                )
-                yield self._parse_pending(pending_record or "")
+                if consumer is None:
+                    yield self._parse_pending(record)
+                else:
+                    # The consumer's index holds only the id.
+                    pending_record = tree.get(self._pending_prefix() + record[-ID_DIGITS:])
+                    yield self._parse_pending(pending_record or "")
 
     def last_pending(self) -> PendingEntry:
         """Return the pending entry with the highest id. There must be one."""
@@ -246,18 +251,21 @@ class ConsumerGroup(RecordReader):
         """Record *entries* as pending. An entry that another consumer had changes its owner."""
         records = {}
         for entry_id, consumer, delivered_at_ms, deliveries in entries:
-            sort_key, count = self._pending_sort_key(entry_id), min(deliveries, INTEGER_MAX)
+            sort_key = self._pending_sort_key(entry_id)
+            count = min(deliveries, INTEGER_MAX)
             records[sort_key] = f"{sort_key}\t{self._encode(consumer)}\t{delivered_at_ms}\t{count}"
         old = self._tree.merge(records, flush=False)
-        index = dict.fromkeys(map(self._index_record, old.values()))
-        self._tree.merge(
-            index | {record: record for record in map(self._index_record, records.values())}
-        )
+        # A merge deletes the keys that map to None, and returns the previous records.
+        index_deletions = dict.fromkeys(map(self._index_record, old.values()))
+        index_insertions = {record: record for record in map(self._index_record, records.values())}
+        self._tree.merge(index_deletions | index_insertions)
 
     def remove_pending(self, ids: Iterable[int]) -> int:
         """Remove these *ids* from the pending entries; return how many of them were pending."""
-        old = self._tree.merge(dict.fromkeys(map(self._pending_sort_key, ids)), flush=False)
-        return len(self._tree.merge(dict.fromkeys(map(self._index_record, old.values()))))
+        deletions = dict.fromkeys(map(self._pending_sort_key, ids))
+        removed = self._tree.merge(deletions, flush=False)
+        index_deletions = dict.fromkeys(map(self._index_record, removed.values()))
+        return len(self._tree.merge(index_deletions))
 
     def _pending_prefix(self, consumer: str | None = None) -> str:
         """
@@ -265,9 +273,9 @@ class ConsumerGroup(RecordReader):
 
         If *consumer* is None, return the prefix of the group's own records of pending entries.
         """
-        return self._prefix + (
-            "p" if consumer is None else f"o{self._encode(consumer)}{_NAME_TERMINATOR}"
-        )
+        if consumer is None:
+            return f"{self._prefix}p"
+        return f"{self._prefix}o{self._encode(consumer)}{_NAME_TERMINATOR}"
 
     def _pending_sort_key(self, entry_id: int) -> str:
         self._keyspace.add_command_cost(ENTRY_COST + 4 * len(self._prefix))

@@ -10,9 +10,8 @@ Each collection is stored in a B+ tree (``tree.py``) of *records*. A record is o
     sorted set  checksum member TAB score       sorted
                 "s" score member                sorted, after all records with a checksum
 
-The checksums serve as the cursors of HSCAN, SSCAN and ZSCAN. Scores are encoded so that their texts
-sort in numerical order. *Work* is an estimate of the time that commands take, in units of about a
-nanosecond.
+The checksums serve as the cursors of HSCAN, SSCAN and ZSCAN. Scores are encoded as strings that
+sort in numerical order. A cost is an estimate of processor time, in nanoseconds.
 
 A missing key is an empty collection, and a collection that becomes empty is deleted. A binary
 element may be passed escaped or in base64, and is returned in base64: see
@@ -62,26 +61,17 @@ into one line of a backup file.
 """
 ELEMENT_SIZE_ERROR = f"ERR an element of a collection has at most {ELEMENT_BYTES_MAX} bytes"
 LARGE_ELEMENT_SIZE_ERROR = (
-    f"ERR an element of a collection has at most {LARGE_ELEMENT_BYTES_MAX} bytes, and fewer if it consists "
-    "mostly of control characters"
+    f"ERR an element of a collection has at most {LARGE_ELEMENT_BYTES_MAX} bytes, and fewer if it "
+    "consists mostly of control characters"
 )
 ELEMENT_COST = 500
-"""
-The work, in estimated nanoseconds, of taking an element from a command, or of putting it into a
-reply.
-"""
+"""The cost of taking an element from a command, or of putting it into a reply."""
 BINARY_ELEMENT_COST = 2000
-"""
-The work, in estimated nanoseconds, of converting an element that is not printable ASCII. This is
-the fixed part; BYTE_WORK is added for each byte.
-"""
+"""The fixed cost of converting an element that is not printable ASCII."""
 BINARY_BYTE_COST = 10
-"""
-The work, in estimated nanoseconds, of converting each byte of an element that is not printable
-ASCII.
-"""
+"""The cost per byte of converting an element that is not printable ASCII."""
 NON_ASCII_OVERHEAD_BYTES = 3
-"""The extra memory for each byte of an element that is not ASCII, once it is a text."""
+"""The extra memory for each byte of a non-ASCII element, once it is decoded to a string."""
 
 SCAN_CHARACTERS_MAX = 2 * 2**20
 """
@@ -113,7 +103,7 @@ HIGHEST_CHARACTER = "\u0100"
 """
 A character that sorts after every character that a stored record can contain.
 
-So ``prefix + ABOVE`` is an upper bound for all records that begin with ``prefix``.
+So ``prefix + HIGHEST_CHARACTER`` is an upper bound for all records that begin with ``prefix``.
 """
 _DOUBLE = struct.Struct(">d")
 _INVERT_BITS = bytes(reversed(range(256)))
@@ -121,16 +111,16 @@ _INVERT_BITS = bytes(reversed(range(256)))
 
 class RecordReader:
     """
-    The base class for reading a B+ tree's records, and for encoding and decoding the texts in them.
+    The base class for reading a B+ tree's records, and for encoding and decoding their strings.
 
-    These methods count their work, and the memory that their results hold.
+    These methods report their cost, and the memory that their results use, to the keyspace.
     """
 
     _keyspace: Keyspace
     _tree: Tree
 
     def _read_records(self, begin: int, end: int) -> list[str]:
-        # Count the work before reading the records, so that too many are refused at once.
+        # Add the cost first, so that a command that exceeds the cost limit fails before it reads.
         self._keyspace.add_command_cost(ELEMENT_COST * max(0, end - begin))
         return self._tree.records(begin, end)
 
@@ -139,8 +129,8 @@ class RecordReader:
         Encode *text* for storage in a record of the B+ tree.
 
         Each byte of the text becomes one Latin-1 character, and the bytes 0 to 12 are escaped.
-        *is_field_or_member* says that the text is a hash's field name or a member of a set or sorted set.
-        Those have a lower size limit than other elements.
+        Hash fields and members of sets or sorted sets (*is_field_or_member*) have a lower size
+        limit than other elements.
         """
         if len(text) <= ELEMENT_BYTES_MAX and text.isascii() and text.isprintable():
             self._keyspace.add_command_cost(ELEMENT_COST + len(text))
@@ -164,17 +154,18 @@ class RecordReader:
         raise CommandFailedError(LARGE_ELEMENT_SIZE_ERROR)
 
     def _decode(self, encoded: str) -> str:
-        """Convert a text from a record back into a value; the inverse of :meth:`_encode`."""
+        """Convert a string from a record back into a value; the inverse of :meth:`_encode`."""
         if encoded.isascii() and _ESCAPE not in encoded:
             return encoded
         keyspace = self._keyspace
         is_large = len(encoded) > ELEMENT_BYTES_MAX and keyspace.encoding.allows_large_requests
-        (keyspace.add_cost if is_large else keyspace.add_command_cost)(
-            BINARY_ELEMENT_COST + BINARY_BYTE_COST * len(encoded)
-        )
+        # A large element counts towards the total cost, but not towards the limit per command.
+        add_cost = keyspace.add_cost if is_large else keyspace.add_command_cost
+        add_cost(BINARY_ELEMENT_COST + BINARY_BYTE_COST * len(encoded))
         keyspace.track_memory(NON_ASCII_OVERHEAD_BYTES * len(encoded))
-        for character, escaped in _ESCAPES if _ESCAPE in encoded else ():
-            encoded = encoded.replace(escaped, character)
+        if _ESCAPE in encoded:
+            for character, escaped in _ESCAPES:
+                encoded = encoded.replace(escaped, character)
         return keyspace.encoding.value_from_bytes(encoded.encode("latin-1"))
 
 
@@ -184,7 +175,7 @@ class Collection(RecordReader, ABC, Generic[T]):
     type_name: ClassVar[str]
 
     def __init__(self, keyspace: Keyspace, key: str) -> None:
-        """Open *key*; raise FailedError if it holds another type."""
+        """Open *key*; raise CommandFailedError if it holds another type."""
         self._keyspace = keyspace
         self._tree = open_tree(keyspace, key, self.type_name)
 
@@ -210,7 +201,7 @@ class Collection(RecordReader, ABC, Generic[T]):
         return self._parse_records(self._read_records(begin, min(end, len(self))))
 
     def transient_range(self, begin: int, end: int) -> list[T]:
-        """Do what :meth:`range` does, for a caller that drops the items before it reads more."""
+        """Like :meth:`range`, but count no memory: the caller drops the items before reading on."""
         memory_bytes = self._keyspace.memory_bytes
         items = self.range(begin, end)
         self._keyspace.memory_bytes = memory_bytes
@@ -221,15 +212,14 @@ class Collection(RecordReader, ABC, Generic[T]):
         Convert *records* into items.
 
         A long conversion must stay interruptible. So between batches of records, this checks
-        whether the server wants to abandon the command. (``Keyspace.charge`` normally makes that
+        whether the server wants to abandon the command. (``add_command_cost`` normally makes that
         check, but it was called only once for the whole list of records.)
         """
         items = [*map(self._parse_record, records[:_RECORDS_BETWEEN_CHECKS])]
         while len(items) < len(records):
             raise_if_abandoned()
-            items += map(
-                self._parse_record, records[len(items) : len(items) + _RECORDS_BETWEEN_CHECKS]
-            )
+            batch = records[len(items) : len(items) + _RECORDS_BETWEEN_CHECKS]
+            items += map(self._parse_record, batch)
         return items
 
     @abstractmethod
@@ -260,7 +250,8 @@ class List(Collection[str]):
         """
         count = self._tree.header.record_count
         if not begin <= end <= count:
-            begin, end = min(begin, count), min(max(begin, end), count)
+            end = min(max(begin, end), count)
+            begin = min(begin, count)
         self._tree.splice(begin, end, [*map(self._encode, elements)])
 
     def pop_range(self, begin: int, end: int) -> list[str]:
@@ -302,13 +293,16 @@ class _IndexedCollection(Collection[T]):
 
     def update_batch(self, batch: Iterable[Iterable[T]]) -> list[int]:
         """Do what :meth:`update` does for each item of *batch*, but change each leaf only once."""
-        records_per_command, records = [*map(self._build_records, batch)], dict[str, str]()
+        records_per_command = [*map(self._build_records, batch)]
+        records: dict[str, str] = {}
         for command_records in records_per_command:
             records |= command_records
-        if len(records) < len({*chain.from_iterable(map(dict.values, records_per_command))}):
-            # A member has got two values. That aborts a WATCH, even if the last one is its old one.
+        distinct_count = len({*chain.from_iterable(map(dict.values, records_per_command))})
+        if len(records) < distinct_count:
+            # A member was given two values. That aborts a WATCH, even if it ends up unchanged.
             self._tree.touch()
-        existing, counts = self._merge(records), []
+        existing = self._merge(records)
+        counts = []
         for command_records in records_per_command:
             before = len(existing)
             existing |= command_records
@@ -322,28 +316,33 @@ class _IndexedCollection(Collection[T]):
         Items are stored in the order of their checksums, which never change, and a cursor is such a
         checksum. So an item that exists during the whole scan is returned exactly once.
         """
-        tree, total = self._tree, len(self)
+        tree = self._tree
+        total = len(self)
         begin = min(total, tree.count_below(f"{cursor:08x}"))
-        end, cursor = total, 0
+        end = total
+        cursor = 0
+        # A collection with at most this many items is returned in one call, regardless of *count*.
         single_call_max = LEAF_RECORDS_MAX
         if (
             tree.header.characters > SCAN_CHARACTERS_MAX
             and self._keyspace.encoding.allows_large_requests
         ):
             count_max = SCAN_CHARACTERS_MAX * tree.header.record_count // tree.header.characters
-            count, single_call_max = max(1, min(count, count_max)), 0
+            count = max(1, min(count, count_max))
+            single_call_max = 0
         if total > max(single_call_max, begin + count):
             (last,) = tree.records(begin + count - 1, begin + count)
-            end = tree.count_below(last[:_CHECKSUM_DIGITS] + HIGHEST_CHARACTER)
-            cursor = int(last[:_CHECKSUM_DIGITS], 16) + 1 if end < total else 0
+            checksum = last[:_CHECKSUM_DIGITS]
+            end = tree.count_below(checksum + HIGHEST_CHARACTER)
+            cursor = int(checksum, 16) + 1 if end < total else 0
         return cursor, self._parse_records(self._read_records(begin, end))
 
     def all(self) -> list[T]:
         """Return all items of a set or a hash, sorted bytewise by member or field."""
         self._keyspace.add_command_cost(ELEMENT_COST * len(self))
-        return self._parse_records(
-            sorted_in_chunks(self._read_records(0, len(self)), _WITHOUT_CHECKSUM)
-        )
+        records = self._read_records(0, len(self))
+        records = sorted_in_chunks(records, _WITHOUT_CHECKSUM)
+        return self._parse_records(records)
 
     def _sort_key(self, member: str) -> str:
         encoded = self._encode(member, is_field_or_member=True)
@@ -351,10 +350,10 @@ class _IndexedCollection(Collection[T]):
 
     @abstractmethod
     def _build_records(self, items: Iterable[T]) -> dict[str, str]:
-        """Return the records that store *items*, by their names."""
+        """Return the records that store *items*, by their sort keys."""
 
     def _merge(self, records: Mapping[str, str | None]) -> dict[str, str]:
-        """Store or delete *records*, and return the old ones: see :meth:`Tree.merge`."""
+        """Store *records*, deleting each key that maps to None; return the previous records."""
         return self._tree.merge(records)
 
 
@@ -364,7 +363,7 @@ class Set(_IndexedCollection[str]):
     type_name = "set"
 
     def __contains__(self, member: str) -> bool:
-        """Tell whether *member* is in the set."""
+        """Return whether *member* is in the set."""
         return self._tree.get(self._sort_key(member)) is not None
 
     @override
@@ -384,7 +383,10 @@ class Hash(_IndexedCollection[tuple[str, str]]):
     def get(self, field: str) -> str | None:
         """Return the value of *field*, if it has one."""
         record = self._tree.get(self._sort_key(field))
-        return record and self._decode(record.partition(TAB)[2])
+        if record is None:
+            return None
+        _, _, value = record.partition(TAB)
+        return self._decode(value)
 
     @override
     def _build_records(self, items: Iterable[tuple[str, str]]) -> dict[str, str]:
@@ -416,18 +418,17 @@ class SortedSet(_IndexedCollection[tuple[str, float]]):
     def rank(self, member: str) -> int | None:
         """Return the position of *member*; None if it is not in the set."""
         record = self._tree.get(self._sort_key(member))
-        return (
-            None
-            if record is None
-            else self._tree.count_below(_score_index_record(record)) - len(self)
-        )
+        if record is None:
+            return None
+        # One checksum record for each member precedes the score index.
+        return self._tree.count_below(_score_index_record(record)) - len(self)
 
     def count_below(self, score: float, *, inclusive: bool = False) -> int:
         """Return how many members have a score below *score*, or equal to it if *inclusive*."""
         sort_key = _SCORE_INDEX_PREFIX + _encode_score(score)
-        return self._tree.count_below(
-            sort_key + HIGHEST_CHARACTER if inclusive else sort_key
-        ) - len(self)
+        if inclusive:
+            sort_key += HIGHEST_CHARACTER
+        return self._tree.count_below(sort_key) - len(self)
 
     @override
     def range(self, begin: int, end: int) -> list[tuple[str, float]]:
@@ -455,10 +456,10 @@ class SortedSet(_IndexedCollection[tuple[str, float]]):
     @override
     def _parse_record(self, record: str) -> tuple[str, float]:
         self._keyspace.add_command_cost(3 * ELEMENT_COST)
-        record = record if record.startswith(_SCORE_INDEX_PREFIX) else _score_index_record(record)
-        return self._decode(record[1 + _SCORE_DIGITS :]), _decode_score(
-            record[1 : 1 + _SCORE_DIGITS]
-        )
+        if not record.startswith(_SCORE_INDEX_PREFIX):
+            record = _score_index_record(record)
+        member = self._decode(record[1 + _SCORE_DIGITS :])
+        return member, _decode_score(record[1 : 1 + _SCORE_DIGITS])
 
 
 def _escape(encoded: str) -> str:
@@ -473,7 +474,8 @@ def _score_index_record(record: str) -> str:
 
     That is, turn ``checksum member TAB score`` into ``"s" score member``.
     """
-    return f"{_SCORE_INDEX_PREFIX}{record[-_SCORE_DIGITS:]}{record[_CHECKSUM_DIGITS : -_SCORE_DIGITS - 1]}"
+    member = record[_CHECKSUM_DIGITS : -_SCORE_DIGITS - 1]
+    return f"{_SCORE_INDEX_PREFIX}{record[-_SCORE_DIGITS:]}{member}"
 
 
 def _encode_score(score: float) -> str:
@@ -489,6 +491,9 @@ def _encode_score(score: float) -> str:
 
 def _decode_score(digits: str) -> float:
     bits = bytes.fromhex(digits)
-    is_negative = digits < "8"
-    score: float = _DOUBLE.unpack(bits.translate(_INVERT_BITS) if is_negative else bits)[0]
-    return score if is_negative else -score
+    score: float
+    if digits < "8":  # The highest bit is clear, so the score is negative.
+        (score,) = _DOUBLE.unpack(bits.translate(_INVERT_BITS))
+        return score
+    (score,) = _DOUBLE.unpack(bits)
+    return -score

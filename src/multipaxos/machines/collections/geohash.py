@@ -78,8 +78,11 @@ class Cell(NamedTuple):
     def neighbour(self, east: int, north: int) -> "Cell":
         """Return the cell at these offsets from this one. The grid wraps around at all edges."""
         column, row, bits = self
-        column = (column + east) % (1 << bits) if east else column
-        return Cell(column, (row + north) % (1 << bits) if north else row, bits)
+        if east:
+            column = (column + east) % (1 << bits)
+        if north:
+            row = (row + north) % (1 << bits)
+        return Cell(column, row, bits)
 
 
 def cell_of(point: Point, bits: int = GRID_BITS, latitude_max: float = LATITUDE_MAX) -> Cell:
@@ -92,7 +95,9 @@ def cell_of(point: Point, bits: int = GRID_BITS, latitude_max: float = LATITUDE_
 def point_of(geohash: int) -> Point:
     """Return the center of the cell with this *geohash*. Any unsigned 64-bit number is accepted."""
     digits = f"{geohash:064b}"
-    low, high = Cell(int(digits[::2], 2), int(digits[1::2], 2)).corners()
+    column = int(digits[::2], 2)
+    row = int(digits[1::2], 2)
+    low, high = Cell(column, row).corners()
     return Point(
         min(LONGITUDE_MAX, (low.longitude + high.longitude) / 2),
         min(LATITUDE_MAX, (low.latitude + high.latitude) / 2),
@@ -111,15 +116,12 @@ def _corner(column: int, row: int, bits: int) -> Point:
 
 def distance(start: Point, end: Point) -> float:
     """Return the meters between two points on a sphere, by the haversine formula."""
-    longitude_sine = _sin(
-        (end.longitude * _RADIANS_PER_DEGREE - start.longitude * _RADIANS_PER_DEGREE) / 2
-    )
+    longitude_delta = end.longitude * _RADIANS_PER_DEGREE - start.longitude * _RADIANS_PER_DEGREE
+    longitude_sine = _sin(longitude_delta / 2)
     if not longitude_sine:
         return _north_south_distance(start, end)
-    start_latitude, end_latitude = (
-        start.latitude * _RADIANS_PER_DEGREE,
-        end.latitude * _RADIANS_PER_DEGREE,
-    )
+    start_latitude = start.latitude * _RADIANS_PER_DEGREE
+    end_latitude = end.latitude * _RADIANS_PER_DEGREE
     latitude_sine = _sin((end_latitude - start_latitude) / 2)
     haversine = (
         latitude_sine * latitude_sine
@@ -129,9 +131,8 @@ def distance(start: Point, end: Point) -> float:
 
 
 def _north_south_distance(start: Point, end: Point) -> float:
-    return EARTH_RADIUS_METERS * abs(
-        end.latitude * _RADIANS_PER_DEGREE - start.latitude * _RADIANS_PER_DEGREE
-    )
+    latitude_delta = end.latitude * _RADIANS_PER_DEGREE - start.latitude * _RADIANS_PER_DEGREE
+    return EARTH_RADIUS_METERS * abs(latitude_delta)
 
 
 def _sin(angle: float) -> float:
@@ -140,8 +141,11 @@ def _sin(angle: float) -> float:
         return -_sin(-angle)
     if angle > pi / 2:
         return _sin(pi - angle + _PI_ROUNDING_ERROR)
-    factor, negligible = -angle * angle, _SERIES_PRECISION * angle
-    term, higher_terms, power = angle, 0.0, 1
+    factor = -angle * angle
+    negligible = _SERIES_PRECISION * angle
+    term = angle
+    higher_terms = 0.0
+    power = 1
     while abs(term) > negligible:
         power += 2
         term *= factor / (power * (power - 1))
@@ -158,8 +162,11 @@ def _asin(sine: float) -> float:
     """Return the arcsine of *sine*. The argument must be between 0 and 1."""
     if sine > 1 / 2:  # The series would converge slowly here, so the half-angle formula is used.
         return pi / 2 - (2 * _asin(sqrt((1 - sine) / 2)) - _PI_ROUNDING_ERROR / 2)
-    factor, negligible = sine * sine, _SERIES_PRECISION * sine
-    term, higher_terms, power = sine, 0.0, 1
+    factor = sine * sine
+    negligible = _SERIES_PRECISION * sine
+    term = sine
+    higher_terms = 0.0
+    power = 1
     while term > negligible:
         term *= factor * (power * power) / ((power + 1) * (power + 2))
         power += 2
@@ -185,11 +192,10 @@ class SearchArea(NamedTuple):
         if not self.is_box:
             meters = distance(self.center, point)
             return meters if meters <= self.half_width_meters else None
-        if (
-            _north_south_distance(point, self.center) > self.half_height_meters
-            or distance(point, Point(self.center.longitude, point.latitude))
-            > self.half_width_meters
-        ):
+        if _north_south_distance(point, self.center) > self.half_height_meters:
+            return None
+        east_west_meters = distance(point, Point(self.center.longitude, point.latitude))
+        if east_west_meters > self.half_width_meters:
             return None
         return distance(self.center, point)
 
@@ -202,28 +208,24 @@ class SearchArea(NamedTuple):
         middle = cell_of(self.center, self._grid_bits())
         if middle.bits > 1 and not _covers(middle, *self._bounding_box()):
             middle = cell_of(self.center, middle.bits - 1)
-        offsets = (
-            _needed_offsets(middle, *self._bounding_box())
-            if middle.bits > 1
-            else _NEIGHBOUR_OFFSETS
-        )
+        offsets: tuple[tuple[int, int], ...] = _NEIGHBOUR_OFFSETS
+        if middle.bits > 1:
+            offsets = _needed_offsets(middle, *self._bounding_box())
         return [*dict.fromkeys(middle.neighbour(*offset) for offset in offsets)]
 
     def _grid_bits(self) -> int:
         """Return a grid resolution (in bits) at which a cell is slightly larger than the area."""
-        radius = (
-            sqrt(
-                self.half_width_meters * self.half_width_meters
-                + self.half_height_meters * self.half_height_meters
-            )
-            if self.is_box
-            else self.half_width_meters
-        )
+        half_width = self.half_width_meters
+        half_height = self.half_height_meters
+        radius = half_width
+        if self.is_box:
+            radius = sqrt(half_width * half_width + half_height * half_height)
         if not radius:
             return GRID_BITS
         bits = -1 - sum(abs(self.center.latitude) > latitude for latitude in _NARROWING_LATITUDES)
         while radius < HALF_EQUATOR_METERS and bits < GRID_BITS:
-            radius, bits = 2 * radius, bits + 1
+            radius *= 2
+            bits += 1
         return max(1, bits)
 
     def _bounding_box(self) -> tuple[Point, Point]:
@@ -242,7 +244,7 @@ class SearchArea(NamedTuple):
 
 
 def _covers(middle: Cell, low: Point, high: Point) -> bool:
-    """Tell whether the *middle* cell and its neighbours reach from *low* to *high*."""
+    """Return whether the *middle* cell and its neighbours reach from *low* to *high*."""
     (west, south), _ = middle.neighbour(-1, -1).corners()
     _, (east, north) = middle.neighbour(1, 1).corners()
     is_wide = west <= low.longitude and high.longitude <= east
@@ -254,10 +256,5 @@ def _needed_offsets(middle: Cell, low: Point, high: Point) -> tuple[tuple[int, i
     (west, south), (east, north) = middle.corners()
     needs_column = {-1: low.longitude <= west, 0: True, 1: east <= high.longitude}
     needs_row = {-1: low.latitude <= south, 0: True, 1: north <= high.latitude}
-    return tuple(
-        [
-            offset
-            for offset in _NEIGHBOUR_OFFSETS
-            if needs_column[offset[0]] and needs_row[offset[1]]
-        ]
-    )
+    offsets = [(x, y) for x, y in _NEIGHBOUR_OFFSETS if needs_column[x] and needs_row[y]]
+    return tuple(offsets)

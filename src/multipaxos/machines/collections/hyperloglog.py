@@ -42,10 +42,14 @@ SHORT_ZERO_RUN_MAX = 64
 INVALID = "WRONGTYPE Key is not a valid HyperLogLog string value."
 CORRUPT = "INVALIDOBJ Corrupted HLL object detected"
 
-_DENSE, _SPARSE = b"HYLL\0", b"HYLL\1"
+_DENSE = b"HYLL\0"
+_SPARSE = b"HYLL\1"
 _STALE_BIT = 0x80
 """This bit of the header's last byte says that the cached count is out of date."""
-_XZERO_OPCODE, _VAL_OPCODE = 0x40, 0x80
+_XZERO_OPCODE = 0x40
+"""Marks the two-byte opcode for a long run of zeros."""
+_VAL_OPCODE = 0x80
+"""Marks the opcode for a run of registers that are not zero."""
 _OPCODE = re.compile(rb"[\x40-\x7f].|.", re.DOTALL)
 
 EMPTY = _SPARSE.ljust(HEADER_BYTES, b"\0") + b"\x7f\xff"
@@ -62,14 +66,14 @@ _TO_DIGITS = bytes.maketrans(bytes(range(64)), _BASE64_DIGITS)
 
 
 def check_header(string: bytes) -> None:
-    """Raise FailedError unless *string* looks like a HyperLogLog."""
+    """Raise CommandFailedError unless *string* looks like a HyperLogLog."""
     is_sparse = string.startswith(_SPARSE) and len(string) >= HEADER_BYTES
     if not (is_sparse or (string.startswith(_DENSE) and len(string) == DENSE_BYTES)):
         raise CommandFailedError(INVALID)
 
 
 def is_dense(string: bytes) -> bool:
-    """Tell whether *string* has the dense encoding."""
+    """Return whether *string* has the dense encoding."""
     return string.startswith(_DENSE)
 
 
@@ -83,11 +87,12 @@ class HyperLogLog:
     """
     The registers of a HyperLogLog, decoded from a *string* whose header is valid.
 
-    Raises FailedError if the rest of the string is corrupt.
+    Raises CommandFailedError if the rest of the string is corrupt.
     """
 
     def __init__(self, string: bytes) -> None:
-        self._header, body = string[len(_DENSE) : HEADER_BYTES], string[HEADER_BYTES:]
+        self._header = string[len(_DENSE) : HEADER_BYTES]
+        body = string[HEADER_BYTES:]
         self._dense: bytearray | None = None
         """A byte for each register if the encoding is dense; None while it is sparse."""
         if is_dense(string):
@@ -96,11 +101,7 @@ class HyperLogLog:
         self._size = len(string)
         self._opcodes: list[bytes] = _OPCODE.findall(body) if len(body) <= 2 * REGISTERS else []
         self._run_ends = [*accumulate(map(_run_length, self._opcodes))]
-        """
-        For each opcode of the sparse encoding, the index at which its registers end (exclusive).
-
-        An opcode describes a run of consecutive registers that have the same value.
-        """
+        """For each sparse opcode, the index at which its run of registers ends (exclusive)."""
         if self._run_ends[-1:] != [REGISTERS]:
             raise CommandFailedError(CORRUPT)
 
@@ -130,7 +131,8 @@ class HyperLogLog:
                 self._dense[index] = rank
             return is_lower
         opcode_index = bisect_right(self._run_ends, index)
-        if _run_rank(self._opcodes[opcode_index])[0] >= rank:
+        (old_rank,) = _run_rank(self._opcodes[opcode_index])
+        if old_rank >= rank:
             return False
         if rank <= SPARSE_RANK_MAX and self._split_run(opcode_index, index, rank):
             self._join_runs(max(0, opcode_index - 1))
@@ -142,39 +144,39 @@ class HyperLogLog:
         """
         Set the register at *index* to the value *rank*, in the sparse encoding.
 
-        In that encoding, each opcode describes a run of equal registers. *opcode_index* is the position of
-        the opcode that covers the register, and that opcode is split into up to three. Return
+        The opcode at *opcode_index* covers the register, and is split into up to three. Return
         False, and change nothing, if the string would become too long for the sparse encoding.
         """
-        old, end = self._opcodes[opcode_index], self._run_ends[opcode_index]
-        (old_rank,), begin = _run_rank(old), end - _run_length(old)
+        old = self._opcodes[opcode_index]
+        (old_rank,) = _run_rank(old)
+        end = self._run_ends[opcode_index]
+        begin = end - _run_length(old)
         runs = (old_rank, begin, index), (rank, index, index + 1), (old_rank, index + 1, end)
-        new = {
+        opcodes_by_end = {
             stop: _opcode(run_rank, stop - start) for run_rank, start, stop in runs if start < stop
         }
-        growth = sum(map(len, new.values())) - len(old)
+        growth = sum(map(len, opcodes_by_end.values())) - len(old)
         if growth > 0 and self._size + growth > SPARSE_BYTES_MAX:
             return False
         self._size += growth
-        (
-            self._run_ends[opcode_index : opcode_index + 1],
-            self._opcodes[opcode_index : opcode_index + 1],
-        ) = new.keys(), new.values()
+        self._run_ends[opcode_index : opcode_index + 1] = opcodes_by_end.keys()
+        self._opcodes[opcode_index : opcode_index + 1] = opcodes_by_end.values()
         return True
 
     def _join_runs(self, opcode_index: int) -> None:
         """
         Merge neighbouring opcodes of the sparse encoding if their registers have the same value.
 
-        The search begins at the position *opcode_index*. Like Redis, it stops after five steps, so that
-        the resulting bytes are the same as in Redis.
+        The search begins at *opcode_index*. Like Redis, it stops after five steps, so that the
+        resulting bytes are the same as in Redis.
         """
         for _ in range(5):
-            pair = self._opcodes[opcode_index : opcode_index + 2]
-            if not pair[1:]:
+            if opcode_index + 1 >= len(self._opcodes):
                 return
-            (rank,), length = _run_rank(pair[0]), sum(map(_run_length, pair))
-            if rank and length <= RANK_RUN_MAX and _run_rank(pair[1])[0] == rank:
+            left, right = self._opcodes[opcode_index : opcode_index + 2]
+            (rank,) = _run_rank(left)
+            length = _run_length(left) + _run_length(right)
+            if rank and length <= RANK_RUN_MAX and _run_rank(right)[0] == rank:
                 self._opcodes[opcode_index : opcode_index + 2] = [_opcode(rank, length)]
                 del self._run_ends[opcode_index]
                 self._size -= 1
@@ -200,12 +202,20 @@ def _run_length(opcode: bytes) -> int:
 @cache
 def _run_rank(opcode: bytes) -> bytes:
     """Return the value of the registers that the sparse *opcode* describes, as one byte."""
-    return bytes([(opcode[0] >> 2) % SPARSE_RANK_MAX + 1 if opcode[0] & _VAL_OPCODE else 0])
+    if opcode[0] & _VAL_OPCODE:
+        rank = (opcode[0] >> 2) % SPARSE_RANK_MAX + 1
+        return bytes([rank])
+    return b"\0"
 
 
 # ---------------------------------------------------------------------------------------- registers
 
-_SEED, _MULTIPLIER, _SHIFT, _MASK = 0xADC83B19, 0xC6A4A7935BD1E995, 47, 2**64 - 1
+# The parameters of MurmurHash64A, with Redis' seed.
+_SEED = 0xADC83B19
+_MULTIPLIER = 0xC6A4A7935BD1E995
+_SHIFT = 47
+_MASK = 2**64 - 1
+
 _HIGH_BITS = int.from_bytes(b"\x80" * REGISTERS)
 _ALPHA = 0.7213475204444817
 """The constant 1 / (2 ln 2) of the estimator."""
@@ -227,7 +237,8 @@ def index_and_rank(element: bytes) -> tuple[int, int]:
         state = (state ^ int.from_bytes(rest, "little")) * _MULTIPLIER & _MASK
     state = (state ^ state >> _SHIFT) * _MULTIPLIER & _MASK
     bits, index = divmod(state ^ state >> _SHIFT, REGISTERS)
-    return index, (bits & -bits).bit_length() or RANK_MAX
+    lowest_set_bit = bits & -bits
+    return index, lowest_set_bit.bit_length() or RANK_MAX
 
 
 def union(registers: bytes, others: bytes) -> bytes:
@@ -237,12 +248,15 @@ def union(registers: bytes, others: bytes) -> bytes:
     Each argument has one byte for each register. Both are read as long integers, so that a few
     operations compare all registers at once.
     """
-    ours, theirs = int.from_bytes(registers), int.from_bytes(others)
+    ours = int.from_bytes(registers)
+    theirs = int.from_bytes(others)
     # A register's value is below 128, so the high bit of its byte is free. Set that bit in each
     # byte of `ours`, and subtract `theirs`. The bit stays set in exactly those bytes where `ours`
     # is at least as high as `theirs`.
     ours_is_max = ((ours | _HIGH_BITS) - theirs) & _HIGH_BITS
-    return (theirs ^ ((ours ^ theirs) & (ours_is_max - (ours_is_max >> 7)))).to_bytes(REGISTERS)
+    ours_mask = ours_is_max - (ours_is_max >> 7)  # 0x7f in those bytes, and 0 in the others.
+    maxima = theirs ^ ((ours ^ theirs) & ours_mask)
+    return maxima.to_bytes(REGISTERS)
 
 
 def estimate(registers: bytes) -> int:
@@ -258,17 +272,21 @@ def estimate(registers: bytes) -> int:
         total = (total + counts.get(rank, 0)) / 2
     total += REGISTERS * _sigma(counts.get(0, 0) / REGISTERS)
     count = _ALPHA * REGISTERS * REGISTERS / total if total else inf
-    return int(count) + (count % 1 >= 1 / 2) if count < INTEGER_MAX else INTEGER_MAX
+    rounds_up = count % 1 >= 1 / 2  # Python's round() would round a half to the even neighbour.
+    return int(count) + rounds_up if count < INTEGER_MAX else INTEGER_MAX
 
 
 def _sigma(fraction: float) -> float:
-    """Compute sigma from Ertl's estimator. *fraction* is the fraction of registers that are zero."""
+    """Compute sigma from Ertl's estimator. *fraction* of the registers are zero."""
     if fraction == 1:
         return inf
-    total, before, weight = fraction, None, 1.0
+    total = fraction
+    before = None
+    weight = 1.0
     while total != before:
         fraction *= fraction
-        before, total = total, total + fraction * weight
+        before = total
+        total += fraction * weight
         weight *= 2
     return total
 
@@ -277,8 +295,12 @@ def _tau(fraction: float) -> float:
     """Compute tau from Ertl's estimator. *fraction* is the fraction of registers below RANK_MAX."""
     if fraction in (0, 1):
         return 0
-    total, before, weight = 1 - fraction, None, 1.0
+    total = 1 - fraction
+    before = None
+    weight = 1.0
     while total != before:
-        fraction, weight = sqrt(fraction), weight / 2
-        before, total = total, total - (1 - fraction) * (1 - fraction) * weight
+        fraction = sqrt(fraction)
+        weight /= 2
+        before = total
+        total -= (1 - fraction) * (1 - fraction) * weight
     return total / 3

@@ -38,9 +38,7 @@ IDS_PER_MILLISECOND = 2**64
 ID_MAX = IDS_PER_MILLISECOND**2 - 1
 ID_DIGITS = 32
 ENTRY_COST = 6 * ELEMENT_COST
-"""
-The work, in estimated nanoseconds, of putting a stream entry into a reply, apart from its fields.
-"""
+"""The cost, in estimated nanoseconds, of putting an entry into a reply, apart from its fields."""
 OTHER_FIELDS_BYTES_MAX = 2**20
 """
 The maximum total bytes of a stream entry's other fields and values, if one value is very large.
@@ -63,7 +61,8 @@ those is quicker than removing the others leaf by leaf.
 StreamEntry: TypeAlias = tuple[int, tuple[str, ...]]
 """An entry of a stream: its id, and its alternating fields and values."""
 
-_ENTRY_PREFIX, _COUNTERS_PREFIX = "x", "z"
+_ENTRY_PREFIX = "x"
+_COUNTERS_PREFIX = "z"
 
 
 def encode_id(entry_id: int) -> str:
@@ -72,7 +71,7 @@ def encode_id(entry_id: int) -> str:
 
 
 def is_entry_allowed(sizes: Iterable[int]) -> bool:
-    """Tell whether fields and values of these *sizes* are small enough together for one entry."""
+    """Return whether fields and values of these *sizes* are small enough together for one entry."""
     *others, largest = sorted(sizes)
     has_one_large = largest > ELEMENT_BYTES_MAX and sum(others) <= OTHER_FIELDS_BYTES_MAX
     return has_one_large or sum(others, largest) <= ELEMENT_BYTES_MAX
@@ -89,7 +88,7 @@ class Stream(Collection[StreamEntry]):
     type_name = STREAM
 
     def __init__(self, keyspace: Keyspace, key: str) -> None:
-        """Open *key*; raise FailedError if it holds another type."""
+        """Open *key*; raise CommandFailedError if it holds another type."""
         super().__init__(keyspace, key)
         self._length = 0
         """The number of entries."""
@@ -99,12 +98,14 @@ class Stream(Collection[StreamEntry]):
         """How many entries were ever added."""
         self.max_deleted_id = 0
         """The highest id that XDEL has removed. Trimming does not count."""
-        if records := self._tree.header.record_count:
-            _, length, last_id, added, deleted_id = self._tree.records(records - 1, records)[
-                0
-            ].split(TAB)
-            self._length, self.entries_added = int(length), int(added)
-            self.last_id, self.max_deleted_id = int(last_id, 16), int(deleted_id, 16)
+        record_count = self._tree.header.record_count
+        if record_count:
+            counters = self._tree.records(record_count - 1, record_count)[0]
+            _, length, last_id, added, deleted_id = counters.split(TAB)
+            self._length = int(length)
+            self.entries_added = int(added)
+            self.last_id = int(last_id, 16)
+            self.max_deleted_id = int(deleted_id, 16)
 
     @override
     def __len__(self) -> int:
@@ -137,18 +138,20 @@ class Stream(Collection[StreamEntry]):
         """Return how many entries have a lower id."""
         if entry_id > self.last_id:
             return self._length
-        return (
-            self._tree.count_below(_ENTRY_PREFIX + encode_id(entry_id)) - self._first_entry_position
-        )
+        position = self._tree.count_below(_ENTRY_PREFIX + encode_id(entry_id))
+        return position - self._first_entry_position
 
     def __contains__(self, entry_id: int) -> bool:
-        """Tell whether an entry has that id."""
+        """Return whether an entry has that id."""
         return self._tree.get(_ENTRY_PREFIX + encode_id(entry_id)) is not None
 
     def fields(self, entry_id: int) -> tuple[str, ...] | None:
         """Return the fields and values of an entry, if it exists."""
         record = self._tree.get(_ENTRY_PREFIX + encode_id(entry_id))
-        return None if record is None else self._parse_record(record)[1]
+        if record is None:
+            return None
+        _, fields = self._parse_record(record)
+        return fields
 
     def first_id(self) -> int:
         """Return the id of the first entry, or 0."""
@@ -157,9 +160,8 @@ class Stream(Collection[StreamEntry]):
     @override
     def _read_records(self, begin: int, end: int) -> list[str]:
         self._keyspace.add_command_cost(ENTRY_COST * max(0, end - begin))
-        return self._tree.records(
-            self._first_entry_position + begin, self._first_entry_position + end
-        )
+        offset = self._first_entry_position
+        return self._tree.records(offset + begin, offset + end)
 
     @override
     def _parse_record(self, record: str) -> StreamEntry:
@@ -176,9 +178,12 @@ class Stream(Collection[StreamEntry]):
 
         Any *records* given are stored in the same step. The stream is created if it does not exist.
         """
-        record = f"{_COUNTERS_PREFIX}\t{self._length}\t{self.last_id:x}\t{self.entries_added}\t{self.max_deleted_id:x}"
+        record = (
+            f"{_COUNTERS_PREFIX}\t{self._length}\t{self.last_id:x}"
+            f"\t{self.entries_added}\t{self.max_deleted_id:x}"
+        )
         if not self.exists:
-            self._tree.touch()
+            self._tree.touch()  # Mark the key as modified, for WATCH.
         self._tree.merge({_COUNTERS_PREFIX: record, **(records or {})})
 
     def append(self, entry_id: int, fields: Sequence[str]) -> None:
@@ -186,10 +191,12 @@ class Stream(Collection[StreamEntry]):
         sort_key = _ENTRY_PREFIX + encode_id(entry_id)
         record = TAB.join([sort_key, *map(self._encode, fields)])
         if len(record) > ELEMENT_BYTES_MAX and not is_entry_allowed(map(texts.byte_length, fields)):
+            # Older versions of the state machine must keep their original error message.
             has_new_errors = self._keyspace.encoding.has_specific_size_errors
             raise CommandFailedError(ENTRY_TOO_LARGE if has_new_errors else ELEMENT_SIZE_ERROR)
         self._length += 1
-        self.last_id, self.entries_added = entry_id, min(self.entries_added + 1, INTEGER_MAX)
+        self.last_id = entry_id
+        self.entries_added = min(self.entries_added + 1, INTEGER_MAX)
         self._tree.touch()
         self.save({sort_key: record})
 
@@ -213,7 +220,8 @@ class Stream(Collection[StreamEntry]):
 
     def remove_records(self, begin: int, end: int) -> None:
         """Remove the records of the tree from *begin* up to *end*."""
-        tree, remaining = self._tree, self._tree.header.record_count - (end - begin)
+        tree = self._tree
+        remaining = tree.header.record_count - (end - begin)
         if end - begin > max(REBUILD_RECORDS_MIN, 4 * remaining):
             self._keyspace.add_command_cost(2 * ELEMENT_COST * remaining)
             records = tree.records(0, begin) + tree.records(end, tree.header.record_count)
