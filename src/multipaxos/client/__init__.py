@@ -14,12 +14,12 @@ third outcome cannot be avoided on a network: a missing answer does not mean tha
 
 Reading order:
 
-1. The API: ``value`` and ``async_value``. Their methods are in ``methods`` and
-   ``base_value``, and ``calls`` converts their arguments.
-2. The core, which makes the decisions but does no I/O: ``sessions.session``, ``sessions.request_state``,
-   ``servers``, ``watching`` and ``sessions.reconfiguration``.
-3. The I/O layer, ``transport.backend``, and its two implementations: ``transport.blocking_backend`` and ``transport.asyncio_backend``.
-4. Support for many concurrent callers: ``sessions.pool``, ``multiplexing.coalescing`` and ``multiplexing.watch_streams``.
+1. The API: ``value`` has the blocking client, ``Value``, and ``async_value`` the asyncio client.
+   Their methods are in ``methods`` and ``base_value``, and ``calls`` converts their arguments.
+2. The core, which makes the decisions but does no I/O: ``sessions.session``,
+   ``sessions.request_state``, ``servers``, ``watching`` and ``sessions.reconfiguration``.
+3. The I/O layer, ``transport``: an interface, with a blocking and an asyncio implementation.
+4. Support for many concurrent callers: ``sessions.pool`` and ``multiplexing``.
 5. Typed dicts and atomic functions: ``mapping``, ``codecs`` and ``atomic``.
 
 The module ``client`` has a simpler client without retries, which the command line uses.

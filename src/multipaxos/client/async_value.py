@@ -70,7 +70,6 @@ class Connecting:
     """An :class:`AsyncValue` that is not connected yet: ``await`` it, or use ``async with``."""
 
     def __init__(self, value: "AsyncValue") -> None:
-        """Take a *value* that has not contacted a server yet."""
         self._value = value
 
     def __await__(self) -> Generator[Any, Any, "AsyncValue"]:
@@ -156,7 +155,7 @@ class AsyncWatch(AsyncIterator[Change]):
         timeout_seconds: float,
         coalescer: CallCoalescer[Any] | None = None,
     ) -> None:
-        """Set up the watch without connecting. Applications call :meth:`AsyncValue.watch`."""
+        """Set up a watch on the session pool *lanes*. Applications use :meth:`AsyncValue.watch`."""
         self._pool = lanes
         self._key = key
         self._prefix = prefix
@@ -172,7 +171,8 @@ class AsyncWatch(AsyncIterator[Change]):
     async def __anext__(self) -> Change:
         """Wait for the next change; the iteration ends when the watch, or its client, is closed."""
         try:
-            change = await (await self._ensure_subscribed()).next_change()
+            subscription = await self._ensure_subscribed()
+            change = await subscription.next_change()
         except ClosedError:
             raise StopAsyncIteration from None
         assert change is not None, "there is no timeout"

@@ -37,15 +37,15 @@ TIMEOUT_SECONDS = 5.0
 
 
 class BaseValue:
-    """The base class of :class:`Value` and :class:`AsyncValue`."""
+    """The base class of the two clients, :class:`Value` and :class:`AsyncValue`."""
 
     _coalescer_type: ClassVar[type[CallCoalescer[Any]]]
     _make_pool: Callable[[], SessionPool] | None = None
-    """If ``join`` made this store: returns a pool that shares no connection with the store."""
+    """If ``multipaxos.join`` made this client: returns a pool that shares no connection with it."""
 
     def __init__(self, lanes: SessionPool, *, timeout_seconds: float) -> None:
         """
-        Set up the client without connecting.
+        Set up the client on the session pool *lanes*, without connecting.
 
         Applications do not call this directly: they use :func:`connect` or :func:`connect_async`.
         """
@@ -53,7 +53,7 @@ class BaseValue:
         self._pool = lanes
         """The sessions, each with its own connection, through which requests are sent."""
         self._unrouted_pool = lanes.without_master_routing()
-        """The sessions that still ask the first server, once the others have gone to the master."""
+        """Sessions that stay with the first server, even when ``_pool`` is routed to the master."""
         self._coalescer = self._coalescer_type(lanes)
         """Batches concurrent calls into shared requests."""
         self._servers_clock = ServersClock(self._unrouted_pool)
@@ -85,13 +85,12 @@ class BaseValue:
         """
         arguments = normalize_command(command)
         if timeout_seconds is None:
-            return match_result_type(
-                await self._coalescer.execute(arguments, self.timeout_seconds), command
+            outcome = await self._coalescer.execute(arguments, self.timeout_seconds)
+        else:
+            outcome = await self._run_in_session(
+                ClientSession.execute, arguments, seconds=timeout_seconds
             )
-        return match_result_type(
-            await self._run_in_session(ClientSession.execute, arguments, seconds=timeout_seconds),
-            command,
-        )
+        return match_result_type(outcome, command)
 
     async def _stale_get(self, *key: StrOrBytes, timeout_seconds: Timeout = None) -> StaleValue:
         """
@@ -104,9 +103,8 @@ class BaseValue:
         >>> value.stale_get()
         StaleValue(value='hello', link=1, server='127.0.0.1:7001')
         """
-        request = encode_resp(
-            "MULTIPAXOS", "STALE", *normalize_command(get_command("stale_get", key))
-        )
+        command = normalize_command(get_command("stale_get", key))
+        request = encode_resp("MULTIPAXOS", "STALE", *command)
 
         def send_query(
             session: ClientSession, *, deadline: float
@@ -128,7 +126,8 @@ class BaseValue:
         _, reply = await self._run_in_session(
             ClientSession.query, request, seconds=timeout_seconds, avoids_routing=True
         )
-        if (status_json := decode_optional_string(reply)) is None:
+        status_json = decode_optional_string(reply)
+        if status_json is None:
             raise ProtocolError("the server's answer is empty")
         return dict(json.loads(status_json))
 
@@ -138,7 +137,7 @@ class BaseValue:
 
     async def _close(self) -> None:
         """
-        Close all connections for good, and end the watches.
+        Close all connections permanently, and end the watches.
 
         A request that was already sent may still take effect.
         """
@@ -167,5 +166,7 @@ class BaseValue:
         avoids_routing: bool = False,
     ) -> A:
         seconds = self.timeout_seconds if seconds is None else check_timeout(seconds)
-        pool = self._unrouted_pool if avoids_routing and self._pool.route.was_used else self._pool
+        pool = self._pool
+        if avoids_routing and pool.route.was_used:
+            pool = self._unrouted_pool
         return await pool.run(operation, *arguments, deadline=pool.clock() + seconds)

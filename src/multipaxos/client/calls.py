@@ -83,24 +83,15 @@ def to_strings(command: Sequence[Argument]) -> Command:
 
     Bytes that are not valid UTF-8 are decoded with ``surrogateescape`` (PEP 383).
     """
-    return tuple(
-        [argument if isinstance(argument, str) else _to_string(argument) for argument in command]
-    )
+    return tuple([item if isinstance(item, str) else _to_string(item) for item in command])
 
 
 def normalize_command(command: Sequence[Argument]) -> RawCommand:
     """Prepare *command* for sending: convert its name and any numeric arguments to strings."""
-    arguments = tuple(
-        [
-            argument if isinstance(argument, (str, bytes)) else _to_string(argument)
-            for argument in command
-        ]
-    )
-    return (
-        (_to_string(arguments[0]), *arguments[1:])
-        if arguments and type(arguments[0]) is not str
-        else arguments
-    )
+    arguments = [item if isinstance(item, (str, bytes)) else _to_string(item) for item in command]
+    if arguments and type(arguments[0]) is not str:
+        arguments[0] = _to_string(arguments[0])
+    return tuple(arguments)
 
 
 def _to_string(argument: object) -> Any:
@@ -214,7 +205,7 @@ def to_ttl_ms(seconds: float) -> str:
 
 
 def expect_type(result: object, *types: type) -> Any:
-    """Return *result*; raise ProtocolError unless it is of one of these *kinds*."""
+    """Return *result*; raise ProtocolError unless it has one of these *types*."""
     if type(result) not in types:
         raise _unexpected_result_error(result)
     return result

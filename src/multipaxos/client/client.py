@@ -81,7 +81,8 @@ class Client:
         *identities* says which server is expected at each endpoint. If a different server answers
         there, the client raises OtherServerError instead of sending its request.
         """
-        client_id = new_client_id("client") if client_id is None else client_id
+        if client_id is None:
+            client_id = new_client_id("client")
         self._connect = connect
         self._session = ClientSession(
             check_name(client_id, "client_id", ID_LENGTH_MAX),
@@ -160,30 +161,26 @@ class Client:
         """
         started_at = boot_seconds()
         while True:
-            member_list = parse_member_list(
-                self._query("MEMBERS", "CHECK", timeout_seconds=timeout_seconds)
-            )
+            reply = self._query("MEMBERS", "CHECK", timeout_seconds=timeout_seconds)
+            member_list = parse_member_list(reply)
             waited_seconds = boot_seconds() - started_at
             absent = dict(unavailable_voters(member_list, silence_seconds_max=waited_seconds))
             if not absent or waited_seconds >= PROBE_TIMEOUT_SECONDS:
                 members = require_members(member_list).members
-                return [
-                    member.uid for member in members if member.votes and member.uid not in absent
-                ]
+                voters = [member.uid for member in members if member.votes]
+                return [uid for uid in voters if uid not in absent]
             time.sleep(max(FIRST_PAUSE_SECONDS, waited_seconds / 2))
 
     def history(self, count: int, *, timeout_seconds: float = TIMEOUT_SECONDS) -> list[HistoryLink]:
         """Return the newest *count* links that the server keeps, oldest first."""
-        text = self._query("HISTORY", count, timeout_seconds=timeout_seconds)
-        return [
-            HistoryLink(number=entry["link"], holds=entry["holds"]) for entry in json.loads(text)
-        ]
+        entries = json.loads(self._query("HISTORY", count, timeout_seconds=timeout_seconds))
+        return [HistoryLink(number=entry["link"], holds=entry["holds"]) for entry in entries]
 
     def backup(
         self, *, stale: bool = False, timeout_seconds: float = TIMEOUT_SECONDS
     ) -> Iterator[bytes]:
         """
-        Yield the text of a backup in parts. The backup's checksum line is not included.
+        Yield a backup in chunks. The backup's checksum line is not included.
 
         The backup is a copy of one server's state at one position in the log.
 
@@ -191,12 +188,11 @@ class Client:
         - If *stale* is true, it can be made without a majority of the servers. It is then marked as
           possibly out of date.
 
-        *timeout_seconds* applies to each part. Raises RefusedError if the server cannot make a
+        *timeout_seconds* applies to each chunk. Raises RefusedError if the server cannot make a
         backup now.
         """
-        self._poll_for_reply(
-            encode_resp("MULTIPAXOS", "BACKUP", *["STALE"] * stale), timeout_seconds
-        )
+        options = ["STALE"] * stale
+        self._poll_for_reply(encode_resp("MULTIPAXOS", "BACKUP", *options), timeout_seconds)
         next_chunk_request = encode_resp("MULTIPAXOS", "BACKUP", "NEXT")
         while (chunk := self._poll_for_reply(next_chunk_request, timeout_seconds)) != b"":
             yield chunk
@@ -226,9 +222,8 @@ class Client:
         Raises RefusedError if the server will not hand over, and UnknownOutcomeError if the request
         was sent, but not answered.
         """
-        reply = self._round_trip(
-            encode_resp("MULTIPAXOS", "HANDOVER", uid), timeout_seconds, is_query=False
-        )
+        request = encode_resp("MULTIPAXOS", "HANDOVER", uid)
+        reply = self._round_trip(request, timeout_seconds, is_query=False)
         if classify_error(reply) is ErrorKind.UNKNOWN_SUBCOMMAND:
             raise RefusedError("the master's version cannot hand over: upgrade it first")
         if isinstance(reply, hiredis.ReplyError):
@@ -283,9 +278,8 @@ class Client:
         return request
 
     def _query(self, *arguments: str | int, timeout_seconds: float) -> bytes:
-        return _expect_bytes(
-            self._round_trip(encode_resp("MULTIPAXOS", *arguments), timeout_seconds)
-        )
+        reply = self._round_trip(encode_resp("MULTIPAXOS", *arguments), timeout_seconds)
+        return _expect_bytes(reply)
 
     def _poll_for_reply(self, request_bytes: bytes, timeout_seconds: float) -> Any:
         """Repeat a query until its reply is not nil. An error reply raises RefusedError."""

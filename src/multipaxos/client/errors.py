@@ -1,12 +1,12 @@
 """
-The errors of clients, as one tree: catch the branch that you can handle.
+The exceptions of the client library.
 
 ::
 
     MultipaxosError
     └── ClientError
-        ├── BadArgumentError       an address, a time or a name makes no sense (also a ValueError)
-        ├── NotReachableError      no server could be asked: certainly nothing was done
+        ├── BadArgumentError       an address, a time or a name is invalid (also a ValueError)
+        ├── NotReachableError      no server could be reached: certainly nothing was done
         ├── AuthenticationError    the password is missing or wrong: nothing was done
         ├── OtherServerError       an unexpected server answers: nothing was done
         ├── ProtocolError          the peer speaks another protocol or version
@@ -49,7 +49,7 @@ class AuthenticationError(ClientError):
 
 
 class OtherServerError(ClientError):
-    """Another server than the expected one answers; nothing was done."""
+    """An unexpected server answers at the address; nothing was done."""
 
 
 class ProtocolError(ClientError):

@@ -28,7 +28,7 @@ V = TypeVar("V", default=Any)
 D = TypeVar("D")
 
 EXPIRY_SECONDS_MAX = 10**10
-"""About 300 years. A time that the servers cannot hold would fail only one write of a commit."""
+"""About 300 years. A TTL that is too long for the servers would fail only one write of a commit."""
 
 _MISSING: Any = object()
 
@@ -40,8 +40,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     The keys are strings, and the values are stored as JSON. With *type*, they are objects of that
     type: a dataclass, a pydantic model, or anything else that msgspec knows.
 
-    Within a function under ``@store.atomic``, it behaves like an ordinary dict, and a change in
-    place is written too. With an asyncio store, it works only there.
+    Within an atomic function (a transaction under ``@store.atomic``), it behaves like an ordinary
+    dict, and a change in place is written too. With an asyncio store, it works only there.
 
     Elsewhere each operation is a request, and raises the store's errors. A value that is read is a
     copy, so assign it again after changing it. ``d[key] += 1`` is two steps.
@@ -104,7 +104,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
 
     @override
     def __delitem__(self, key: str) -> None:
-        full_key, attempt = self._full_key(key), self._current_attempt()
+        full_key = self._full_key(key)
+        attempt = self._current_attempt()
         if attempt and attempt.has(full_key):
             attempt.delete(full_key)
         elif attempt or not self.store.delete(full_key):
@@ -112,17 +113,18 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
 
     @override
     def __contains__(self, key: object) -> bool:
-        exists = attempt.has if (attempt := self._current_attempt()) else self.store.exists
+        attempt = self._current_attempt()
+        exists = attempt.has if attempt else self.store.exists
         return isinstance(key, str) and bool(exists(self._full_key(key)))
 
     @override
     def __iter__(self) -> Iterator[str]:
         attempt = self._current_attempt()
-        full_keys = (
-            attempt.list_keys(self.prefix)
-            if attempt
-            else self.store.keys(escape_pattern(self.prefix) + "*")
-        )
+        if attempt:
+            full_keys = attempt.list_keys(self.prefix)
+        else:
+            full_keys = self.store.keys(escape_pattern(self.prefix) + "*")
+        # Hide the temporary keys with which atomic functions reserve contended keys.
         return (
             key.removeprefix(self.prefix)
             for key in full_keys
@@ -156,7 +158,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         >>> replies.expire("request 17", 3600), replies.expire("request 18", 3600)
         (True, False)
         """
-        full_key, ttl_ms = self._full_key(key), None if seconds is None else to_ttl_ms(seconds)
+        full_key = self._full_key(key)
+        ttl_ms = None if seconds is None else to_ttl_ms(seconds)
         if seconds is not None and seconds > EXPIRY_SECONDS_MAX:
             raise ValueError(f"a time to live of {seconds!r} seconds is too long: pass None")
         if (attempt := self._current_attempt()) is None:
@@ -178,7 +181,9 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     @override
     def keys(self) -> KeysView[str]:
         """Return a view of the keys. An atomic function may return it."""
-        return dict.fromkeys(self).keys() if self._current_attempt() else super().keys()
+        if self._current_attempt():
+            return dict.fromkeys(self).keys()
+        return super().keys()
 
     @override
     def items(self) -> ItemsView[str, V]:
@@ -197,28 +202,29 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         """Set all these items in one step."""
         items = dict(other, **more)
         if self._needs_atomic_function():
-            # Not as an argument, which would be copied for each run.
+            # The items are not passed as an argument, which would be copied for each attempt.
             self.store.atomic(lambda: MutableMapping.update(self, items))()
         else:
             encode = self._codec.encode
-            self.store.set_many(
-                {self._writable_full_key(key): encode(key, items[key]) for key in items}
-            )
+            json_by_key = {self._writable_full_key(key): encode(key, items[key]) for key in items}
+            self.store.set_many(json_by_key)
 
     @override
     def setdefault(self, key: str, default: V = None, /) -> V:  # type: ignore[assignment]
         """Set *key* unless it exists, in one step; return its value."""
         if self._current_attempt():
             return super().setdefault(key, default)
-        if self._needs_atomic_function() and any(
-            object_id in ORIGIN_REGISTRY.entries for object_id in reachable_objects(default)[0]
-        ):
-            # The default was read from a value with unknown fields.
-            value: V = self.store.atomic(self.setdefault)(key, default)
-            return value
+        if self._needs_atomic_function():
+            default_objects, _ = reachable_objects(default)
+            if any(object_id in ORIGIN_REGISTRY.entries for object_id in default_objects):
+                # The default was read from JSON with fields that its class does not declare. Only
+                # an atomic function preserves those fields.
+                value: V = self.store.atomic(self.setdefault)(key, default)
+                return value
         json_value = self._codec.encode(self._writable_full_key(key), default)
         old = self.store.call("SET", self._full_key(key), json_value, "NX", "GET")
-        return self._decode(key, json_value if old is None else old)
+        stored_json = json_value if old is None else old
+        return self._decode(key, stored_json)
 
     @overload
     def pop(self, key: str, /) -> V: ...
@@ -248,20 +254,20 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
 
     @override
     def clear(self) -> None:
-        """Remove all items; one that is added meanwhile may stay."""
+        """Remove all items. An item that is added meanwhile may stay."""
         if self._current_attempt():
             raise TypeError("an atomic function cannot clear a dict: use store.delete_prefix")
         self.store.delete_prefix(self.prefix)
 
     def _current_attempt(self) -> Attempt | None:
-        """Return the run of the atomic function that the caller is in, if any."""
+        """Return the current attempt of the atomic function that the caller is in, if any."""
         attempt = current_attempt(self.store)
         if attempt is None and isinstance(self.store, AsyncMethods):
             raise TypeError("with an asyncio store, use a dict in a function under @store.atomic")
         return attempt
 
     def _needs_atomic_function(self) -> bool:
-        """Tell whether to write in an atomic function. A typed dict checks what it replaces."""
+        """Return whether to write in an atomic function. A typed dict checks what it replaces."""
         return self._current_attempt() is not None or self._codec.type is not None
 
     def _full_key(self, key: object) -> str:
@@ -270,7 +276,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         return self.prefix + key
 
     def _writable_full_key(self, key: object) -> str:
-        if (full_key := self._full_key(key)).endswith(RESERVATION_SUFFIX):
+        full_key = self._full_key(key)
+        if full_key.endswith(RESERVATION_SUFFIX):
             raise ValueError(
                 f"the key {key!r} is reserved, since it ends with {RESERVATION_SUFFIX!r}"
             )

@@ -70,7 +70,9 @@ class MemberList:
         """Return the client endpoints of the members that vote."""
         identities = {}
         for member in self.members:
-            if member.votes and (address := address_or_none(member.client or "")):
+            if not member.votes:
+                continue
+            if address := address_or_none(member.client or ""):
                 identities[address.endpoint] = Identity(self.cluster, member.uid)
         return identities
 
@@ -90,6 +92,8 @@ def parse_member_list(reply: Any) -> MemberList:
     """Return the member list in the *reply* to ``MULTIPAXOS MEMBERS``, or raise ProtocolError."""
     try:
         fields = json.loads(reply)
+        # In the reply, "charter" means the members and the rules. "later_rules" has further rules,
+        # listed separately because older clients fail on a rule that they do not know.
         return MemberList(
             uid=fields["uid"],
             cluster=fields["cluster"],

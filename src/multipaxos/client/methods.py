@@ -1,9 +1,9 @@
 """
 The methods of a *store*: the object through which a program uses the replicated data.
 
-A ``Value`` is one kind of store. The methods are written as coroutines that build on ``execute``.
-:class:`BlockingMethods` generates blocking versions from the same code. The examples here use the
-blocking versions.
+The network client, ``Value``, is one kind of store. The methods are written as coroutines that
+build on ``execute``. :class:`BlockingMethods` generates blocking versions from the same code. In
+the examples, ``value`` and ``dictionary`` are blocking stores.
 """
 
 from abc import ABC, abstractmethod
@@ -87,7 +87,8 @@ class BaseStore(ABC):
 
     @cached_property
     def _atomic_runner(self) -> AtomicRunner:
-        # Only a store that has atomic functions pays for the check in its other methods.
+        # Make the other public methods raise inside an atomic function. This is done on first use,
+        # so that only a store with atomic functions pays for the check.
         for name, method in getmembers(type(self), isfunction):
             if not name.startswith("_") and name != "atomic":
                 vars(self).setdefault(name, NonAtomicMethod(method, self))
@@ -96,8 +97,9 @@ class BaseStore(ABC):
     async def _execute_typed(
         self, command: Sequence[Argument], seconds: Timeout, *types: type
     ) -> Any:
-        """Return the result of *command*, which must be of one of these *kinds*."""
-        return expect_type(result_or_raise(await self._execute(command, seconds)), *types)
+        """Return the result of *command*, which must have one of these *types*."""
+        outcome = await self._execute(command, seconds)
+        return expect_type(result_or_raise(outcome), *types)
 
     async def _execute_int(self, command: Sequence[Argument], seconds: Timeout) -> int:
         return int(await self._execute_typed(command, seconds, int))
@@ -164,7 +166,9 @@ class AsyncMethods(BaseStore):
         False
         """
         expiry = () if expires_seconds is None else ("PX", to_ttl_ms(expires_seconds))
-        options = (*(["NX"] * nx), *(["XX"] * xx), *expiry)
+        options = ["NX"] * nx
+        options += ["XX"] * xx
+        options += expiry
         if len(arguments) != 2 and (len(arguments) != 1 or options):  # noqa: PLR2004 - key and value
             raise TypeError(
                 "set takes a value, or a key and a value; nx, xx and expires_seconds need a key"
@@ -200,9 +204,8 @@ class AsyncMethods(BaseStore):
         >>> dictionary.compare_and_set("turn", "bob", "ann")
         False
         """
-        return bool(
-            await self._execute_typed(compare_and_set_command(*arguments), timeout_seconds, bool)
-        )
+        command = compare_and_set_command(*arguments)
+        return bool(await self._execute_typed(command, timeout_seconds, bool))
 
     # -- many keys --------------------------------------------------------------------------------
 
@@ -214,17 +217,21 @@ class AsyncMethods(BaseStore):
         >>> dictionary.delete("a", "b", "c")
         2
         """
-        return await self._execute_int(("DEL", *keys), timeout_seconds) if keys else 0
+        if not keys:
+            return 0
+        return await self._execute_int(("DEL", *keys), timeout_seconds)
 
     async def exists(self, *keys: StrOrBytes, timeout_seconds: Timeout = None) -> int:
         """Return how many of *keys* exist; a repeated key counts each time."""
-        return await self._execute_int(("EXISTS", *keys), timeout_seconds) if keys else 0
+        if not keys:
+            return 0
+        return await self._execute_int(("EXISTS", *keys), timeout_seconds)
 
     async def expire(
         self, key: StrOrBytes, seconds: float | None, *, timeout_seconds: Timeout = None
     ) -> bool:
         """
-        Expire *key* in *seconds*, or never if that is None; tell whether that changed anything.
+        Expire *key* in *seconds*, or never if that is None; return whether that changed anything.
 
         >>> dictionary.set("session", "ann", expires_seconds=60)
         True
@@ -241,13 +248,17 @@ class AsyncMethods(BaseStore):
     ) -> float | None:
         """Return the time to live of *key*: inf without an expiry, None if it does not exist."""
         ttl_ms = await self._execute_int(("PTTL", key), timeout_seconds)
-        return {TTL_NO_KEY: None, TTL_NO_EXPIRY: inf}.get(ttl_ms, ttl_ms / 1000)
+        if ttl_ms == TTL_NO_KEY:
+            return None
+        if ttl_ms == TTL_NO_EXPIRY:
+            return inf
+        return ttl_ms / 1000
 
     async def increment(
         self, key: StrOrBytes, amount: int = 1, *, timeout_seconds: Timeout = None
     ) -> int:
         """
-        Add *amount* to the whole number at *key*, or to 0 if there is none; return the sum.
+        Add *amount* to the integer at *key*, or to 0 if there is none; return the sum.
 
         >>> dictionary.increment("visits")
         1
@@ -274,17 +285,15 @@ class AsyncMethods(BaseStore):
     ) -> None:
         """Set all these keys in one step: no reader sees only some of them set."""
         if texts:
-            await self._execute_typed(
-                ("MSET", *chain.from_iterable(texts.items())), timeout_seconds, bool
-            )
+            keys_and_values: Iterator[Argument] = chain.from_iterable(texts.items())
+            await self._execute_typed(("MSET", *keys_and_values), timeout_seconds, bool)
 
     async def get_many(self, *keys: AnyStr, timeout_seconds: Timeout = None) -> list[AnyStr | None]:
         """Return the values of *keys* at one moment; None for each key that does not exist."""
         if not keys:
             return []
-        return [
-            *map(expect_string, await self._execute_typed(("MGET", *keys), timeout_seconds, tuple))
-        ]
+        values = await self._execute_typed(("MGET", *keys), timeout_seconds, tuple)
+        return [*map(expect_string, values)]
 
     async def get_versions(
         self, *keys: AnyStr, timeout_seconds: Timeout = None
@@ -299,9 +308,8 @@ class AsyncMethods(BaseStore):
         if not keys:
             return {}
         commands: list[Any] = [("MGET", *keys), *map(version_stamp_command, keys)]
-        values, *stamps = await self._execute_typed(
-            pack_conditional((), commands), timeout_seconds, tuple
-        )
+        transaction = pack_conditional((), commands)
+        values, *stamps = await self._execute_typed(transaction, timeout_seconds, tuple)
         return dict(zip(keys, map(Version, values, to_strings(stamps)), strict=True))
 
     async def get_prefix(
@@ -334,14 +342,12 @@ class AsyncMethods(BaseStore):
         2
         """
         time_left = countdown(timeout_seconds)
-        keys = await self._execute_typed(
-            ("KEYS", escape_pattern(*to_strings([prefix])) + "*"), time_left(), tuple
-        )
+        pattern = escape_pattern(*to_strings([prefix])) + "*"
+        keys = await self._execute_typed(("KEYS", pattern), time_left(), tuple)
         deleted = 0
         for start in range(0, len(keys), KEYS_PER_DELETE):
-            deleted += await self._execute_int(
-                ("DEL", *keys[start : start + KEYS_PER_DELETE]), time_left()
-            )
+            batch = keys[start : start + KEYS_PER_DELETE]
+            deleted += await self._execute_int(("DEL", *batch), time_left())
         return deleted
 
     async def transaction(
@@ -390,9 +396,8 @@ class AsyncMethods(BaseStore):
         cursor = ""
         while cursor != SCAN_END:
             command = ("SCAN", cursor or SCAN_END, "MATCH", pattern, "COUNT", str(SCAN_COUNT))
-            cursor, keys = parse_scan_result(
-                await self._execute_typed(command, timeout_seconds, tuple)
-            )
+            result = await self._execute_typed(command, timeout_seconds, tuple)
+            cursor, keys = parse_scan_result(result)
             for key in keys:
                 yield key
 
@@ -416,7 +421,7 @@ class AsyncMethods(BaseStore):
         """
         return result_or_raise(await self._execute(command, timeout_seconds))
 
-    # -- members and rules -------------------------------------------------------------------------
+    # -- members and shared settings ---------------------------------------------------------------
 
     async def members(self) -> tuple[Member, ...]:
         """

@@ -1,5 +1,5 @@
 """
-Decide which server a client asks next, and how long the client waits for an answer.
+Decides which server a client tries next, and how long the client waits for an answer.
 
 A recovery or a restore ends a chain and begins a new one, its *successor*.
 """
@@ -22,6 +22,7 @@ Endpoint: TypeAlias = tuple[str, int]
 BACKOFF_SECONDS = 0.02
 """The first pause between rounds of attempts. It doubles each time, up to REST_SECONDS_MAX."""
 REST_SECONDS_MAX = 0.5
+"""The longest backoff between rounds."""
 
 ATTEMPT_TIMEOUT_SECONDS = 2.0
 """
@@ -40,12 +41,13 @@ A call with less time than this, such as the renewal of a short lease, still tri
 SLOW_ATTEMPT_TIMEOUT_SECONDS = 5.0
 """How long to wait for each server while the servers count as slow."""
 SLOW_ATTEMPT_FRACTION_MAX = 0.8
-"""The most of a call's time that one slow server gets. It may be silent, and the next one quick."""
+"""The largest share of a call's time for one slow server. It may be down, and the next quick."""
 QUICK_ANSWER_SECONDS = 0.3
 """After an answer within this time, the servers no longer count as slow."""
 
-ID_LENGTH_MAX, NAME_LENGTH_MAX = 40, 23
-"""The maximum lengths of a client id and a client name. An id is a name plus a random suffix."""
+ID_LENGTH_MAX = 40
+"""The maximum length of a client id, which is the client's name plus a random suffix."""
+NAME_LENGTH_MAX = 23
 
 
 class Identity(NamedTuple):
@@ -80,12 +82,15 @@ class ChainProgress:
     def observe(self, link: int, server: Endpoint) -> None:
         """Record that *server* is working on log entry number *link*."""
         if link > self.link:
-            self.link, self.server = link, server
+            self.link = link
+            self.server = server
 
     def change_chain(self, link: int, server: Endpoint) -> None:
         """Record that *server* is at position *link* of a new log, after a recovery or restore."""
-        self.rewind_count += link < self.link
-        self.link, self.server = link, server
+        if link < self.link:
+            self.rewind_count += 1
+        self.link = link
+        self.server = server
 
 
 class Servers:
@@ -110,7 +115,7 @@ class Servers:
         """
         self._identities = dict(identities or {})
         self.uses_dns = uses_dns
-        """Whether the client looks up the hosts, and not a connection function of the program."""
+        """Whether the client resolves host names; false with a custom connection function."""
         self.chain_record = record
         """
         The file in which the client notes each recovery or restore of the cluster, so that it still
@@ -125,7 +130,7 @@ class Servers:
         self.configured = tuple(dict.fromkeys(endpoints))
         """The endpoints that the program or its configuration named."""
         self.discovered: Mapping[Endpoint, Identity] = {}
-        """The members that a server has reported, except those whose endpoints are in *given*."""
+        """The members that a server has reported, except for the *configured* endpoints."""
         self.chain = ""
         """The name of the cluster's replicated log; empty until a server has reported the name."""
         self._link = 0
@@ -141,7 +146,7 @@ class Servers:
         """The server to try first. It stays the same until it fails."""
         self.are_slow = False
         """
-        Whether the servers seem to be overloaded, all of them.
+        Whether all servers seem to be overloaded.
 
         A call then stays longer with its server, because each change adds a handshake to the load.
         """
@@ -150,7 +155,7 @@ class Servers:
 
     @property
     def endpoints(self) -> tuple[Endpoint, ...]:
-        """All endpoints: first the configured ones, then those learned from a server."""
+        """All endpoints: first the configured, then the discovered."""
         return (*self.configured, *self.discovered)
 
     def expected_identity(self, server: Endpoint) -> Identity | None:
@@ -176,7 +181,8 @@ class Servers:
             self.successor = SuccessorChain(chain, predecessor, link)
             if self.chain_record is not None:
                 self.chain_record.save(self.successor)
-        self.chain, self._link = chain, link
+        self.chain = chain
+        self._link = link
         self._origins |= origins
         return True
 
@@ -185,10 +191,12 @@ class Servers:
         Return an error message if a server's log is known to be obsolete, or else None.
 
         A log becomes obsolete when a recovery or restore of the cluster starts a new one. *chain*
-        is the name of the server's log, and *link* is the server's position in it. *predecessor* names
-        the log that came before it, if any.
+        is the name of the server's log, and *link* is the server's position in it. *predecessor*
+        names the log that came before it, if any.
         """
-        successors = (self.successor, *(self.chain_record.successors if self.chain_record else ()))
+        successors = [self.successor]
+        if self.chain_record:
+            successors.extend(self.chain_record.successors)
         superseding = [
             successor
             for successor in successors
@@ -196,17 +204,17 @@ class Servers:
         ]
         if not superseding:
             return None
-        advice = (
-            self.chain_record.deletion_hint(superseding[0].chain_id) if self.chain_record else ""
-        )
+        new_chain = superseding[0].chain_id
+        advice = self.chain_record.deletion_hint(new_chain) if self.chain_record else ""
         return (
             f"keeps chain {chain}, which was given up when the cluster was recovered or restored "
-            f"as chain {superseding[0].chain_id}: stop that server{advice}"
+            f"as chain {new_chain}: stop that server{advice}"
         )
 
     def replace_configured(self, other: "Servers") -> None:
         """Replace the configured endpoints with those of *other*, after a configuration change."""
-        self.configured, self._identities = other.configured, other._identities  # noqa: SLF001 - the same class
+        self.configured = other.configured
+        self._identities = other._identities  # noqa: SLF001 - the same class
         self.set_discovered(self.discovered)
         if self.chain_record is not None and other.chain_record is not None:
             self.chain_record.addresses |= other.chain_record.addresses
@@ -240,14 +248,14 @@ class Servers:
         """
         Return all endpoints, beginning with the preferred one.
 
-        The endpoints form two groups: those that the program gave, and those learned from a server.
+        The endpoints form two groups: the configured endpoints, and the discovered endpoints.
         The whole group of the preferred endpoint comes first, because the other group's addresses
         may be unreachable from this client.
         """
-        configured, discovered = self.configured, tuple(self.discovered)
-        first, second = (
-            (discovered, configured) if self.preferred in discovered else (configured, discovered)
-        )
+        first = self.configured
+        second = tuple(self.discovered)
+        if self.preferred in second:
+            first, second = second, first
         index = first.index(self.preferred) if self.preferred in first else 0
         return first[index:] + first[:index] + second
 
@@ -264,7 +272,6 @@ class Attempts:
     servers: Servers
     deadline: float
     clock: Callable[[], float]
-    """The clock."""
     pause: Callable[[float], Awaitable[None]]
     rng: Random
     tried: set[Endpoint] = field(default_factory=set)
@@ -291,19 +298,16 @@ class Attempts:
         Return the server to try, and the deadline for that attempt.
 
         *connected* is the server to which a connection is already open, if any; it is tried first.
-        Each untried server gets an equal share of the time, so that a silent
-        server leaves time for the others, unless all servers are slow.
+        Each untried server gets an equal share of the time, so that an unresponsive server leaves
+        time for the others, unless all servers are slow.
         """
         untried = self.servers.endpoints
         if self.tried or connected not in untried:
             if self.tried.issuperset(untried):
                 # The list of endpoints has shrunk, and no untried one is left. Begin a new round.
                 self.tried.clear()
-            untried = tuple(
-                endpoint
-                for endpoint in self.servers.in_preferred_order()
-                if endpoint not in self.tried
-            )
+            ordered = self.servers.in_preferred_order()
+            untried = tuple(endpoint for endpoint in ordered if endpoint not in self.tried)
         server = connected if connected in untried else untried[0]
         assert server is not None, "an untried server exists"
         now = self.clock()
@@ -315,9 +319,8 @@ class Attempts:
             seconds_per_server = (self.deadline - now) / len(untried)
             # Ever shorter attempts would each cost a slow server a handshake, and all fail.
             initial_seconds_per_server = total_seconds / len(self.servers.endpoints)
-            seconds = min(
-                self.attempt_timeout_seconds, max(seconds_per_server, initial_seconds_per_server)
-            )
+            seconds_per_server = max(seconds_per_server, initial_seconds_per_server)
+            seconds = min(self.attempt_timeout_seconds, seconds_per_server)
         return server, min(now + seconds, self.deadline)
 
     def record_success(self) -> None:
@@ -366,7 +369,8 @@ def check_name(name: str, description: str = "name", length_max: int = NAME_LENG
     """
     if not re.fullmatch(rf"[A-Za-z0-9_.:-]{{1,{length_max}}}", name):
         raise BadArgumentError(
-            f"{description} must be 1 to {length_max} letters, digits or '_', '-', '.', ':', not {name!r}"
+            f"{description} must be 1 to {length_max} letters, digits or '_', '-', '.', ':', "
+            f"not {name!r}"
         )
     return name
 

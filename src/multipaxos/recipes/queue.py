@@ -9,12 +9,13 @@ A work queue: each item is processed at least once, by one worker at a time.
 
 Item n is in ``<key>/item/<n>`` until it is done, and its worker holds ``<key>/worker/<n>``.
 ``<key>/last`` has the newest number, and all items below ``<key>/first`` are done. An empty
-queue has no keys, unless an older library uses it: that counts tokens in ``<key>/token``.
+queue has no keys, unless an older client library uses it, which keeps a counter for fencing tokens
+in ``<key>/token``.
 
-Workers wait in line, but need not wait for their turn: the third in line takes the third free item.
-So they claim items side by side, and none races another.
+Idle workers join a wait queue, but need not reach its front: the third waiter takes the third free
+item. So workers claim items in parallel, without racing each other.
 """
-# ruff: noqa: SLF001 - a worker's line takes the private attempts of its queue
+# ruff: noqa: SLF001 - QueuedWorker calls private methods of its queue
 
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -39,11 +40,11 @@ ITEMS_PER_EXISTS = 2048
 CLAIM_WINDOW_ITEMS = 64
 """How many items at the front a worker considers while others are ahead of it."""
 SKIPPED_MAX = 8
-"""A worker that has to skip this many finished items at the front moves the front."""
+"""A worker that has to skip this many finished items advances the head, ``<key>/first``."""
 
 
 class _ReferenceTracker:
-    """Lives as long as an item or any copy of that item, and then marks its *lease* as dropped."""
+    """Marks *lease* as unreferenced once its item and all copies have been garbage collected."""
 
     def __init__(self, lease: HeldLease) -> None:
         # A finalizer may run in a thread that holds any lock, so it only sets a flag.
@@ -52,7 +53,7 @@ class _ReferenceTracker:
 
     @override
     def __reduce__(self) -> tuple[type[None], tuple[()]]:
-        """Keep the claim for good, because nobody can tell how long a pickled copy is in use."""
+        """Keep the claim forever, because nobody can tell how long a pickled copy is in use."""
         self._finalizer.detach()
         return type(None), ()
 
@@ -67,7 +68,7 @@ class Item:
 
     The *token* is higher than any earlier worker's on this item. Anything that the work changes
     should refuse a token lower than one it has seen, because a paused worker does not know that
-    another has taken over. *hold* is this worker's claim on the item. The claim runs out once
+    another has taken over. *hold* is this worker's lease on the item. The lease expires once
     nothing refers to the item or to a copy of it.
     """
 
@@ -93,7 +94,7 @@ class QueueBounds(NamedTuple):
 
     @property
     def is_legacy(self) -> bool:
-        """Whether an older library has begun the queue, or worked on it."""
+        """Whether an older client library has created the queue, or worked on it."""
         return self.first is None or self.token is not None
 
 
@@ -112,9 +113,12 @@ class BaseQueue(KeyedRecipe):
         if bounds.last is None or bounds.is_legacy or len(bounds.numbers) > ITEMS_PER_EXISTS:
             return
         items = list(map(self._item_key, bounds.numbers))
-        if not (items and (await call.execute("EXISTS", items[-1])).result):
-            bound_values = {f"{self.key}/first": bounds.first, f"{self.key}/last": bounds.last}
-            await call.transact(bound_values | dict.fromkeys(items), ("DEL", *bound_values))
+        if items:
+            _, newest_exists = await call.execute("EXISTS", items[-1])
+            if newest_exists:
+                return
+        bound_values = {f"{self.key}/first": bounds.first, f"{self.key}/last": bounds.last}
+        await call.transact(bound_values | dict.fromkeys(items), ("DEL", *bound_values))
 
     async def _attempt(self, call: RecipeCall, queue_entry: HeldLease | None) -> Item | Blocked:
         bounds = await self._read_bounds(call)
@@ -132,12 +136,12 @@ class BaseQueue(KeyedRecipe):
     async def _claim_behind_predecessors(
         self, predecessors: list[str], queue_entry: HeldLease | None, call: RecipeCall
     ) -> Item | Blocked | None:
-        """Leave a free item to each waiter *predecessors*, and claim the next; None if there is none."""
+        """Leave a free item to each of the *predecessors*, and claim the next item, if any."""
         bounds = await self._read_bounds(call)
         numbers = bounds.numbers[:CLAIM_WINDOW_ITEMS]
         if len(numbers) <= len(predecessors):
             return None
-        # One transaction, because a waiter that claims an item leaves the line at the same instant.
+        # One transaction, because a waiter claims an item and leaves the wait queue atomically.
         _, (waiter_count, workers, *exists_flags) = await call.transact(
             {},
             ("EXISTS", *(queue_entry_key(self.key, name) for name in predecessors)),
@@ -160,9 +164,10 @@ class BaseQueue(KeyedRecipe):
         queue_entry: HeldLease | None,
         call: RecipeCall,
     ) -> Item | Blocked:
-        """Claim the item *number*; move the front to the *oldest* item if it lags."""
+        """Claim the item *number*; advance the head to the *oldest* unfinished item if it lags."""
         item = await self._claim(bounds, number, queue_entry, call)
-        first, finished = bounds.first, range(bounds.numbers.start, oldest)
+        first = bounds.first
+        finished = range(bounds.numbers.start, oldest)
         if isinstance(item, Item) and (first is None or len(finished) >= SKIPPED_MAX):
             try:
                 await self._advance_head(finished[:ITEMS_PER_EXISTS], first, item, call)
@@ -172,7 +177,7 @@ class BaseQueue(KeyedRecipe):
         return item
 
     async def _scan_claims(self, numbers: range, call: RecipeCall) -> dict[int, str | None]:
-        """Return the worker's text of each item, up to a free one; it is None for a free item."""
+        """Map item numbers to their workers' lease values, until a free item (None) is found."""
         workers: dict[int, str | None] = {}
         size = 2
         while numbers and None not in workers.values():
@@ -184,15 +189,18 @@ class BaseQueue(KeyedRecipe):
                 rows = zip(batch, values, values[len(batch) :], strict=False)
                 workers |= {number: worker for number, text, worker in rows if text is not None}
             elif (await call.execute("EXISTS", *keys)).result:
-                size //= 2
+                size //= 2  # Large batches only serve to skip finished items.
                 continue
-            numbers, size = numbers[size:], min(2 * size, ITEMS_PER_EXISTS)
+            numbers = numbers[size:]
+            size = min(2 * size, ITEMS_PER_EXISTS)
         return workers
 
     async def _claim(
         self, bounds: QueueBounds, number: int, queue_entry: HeldLease | None, call: RecipeCall
     ) -> Item | Blocked:
-        key, item_key, leases = self._worker_key(number), self._item_key(number), self.leases
+        key = self._worker_key(number)
+        item_key = self._item_key(number)
+        leases = self.leases
         lease = leases.new_lease(key, auto_renews=self.session is None, on_lost=self.on_lost)
         take = partial(leases.acquire, lease, {key: None}, ("GET", item_key), call=call)
         token_commands = [("INCR", f"{self.key}/token")] if bounds.is_legacy else []
@@ -201,11 +209,13 @@ class BaseQueue(KeyedRecipe):
         except MultipaxosError as error:
             if not is_refusal(error):
                 raise
-            # The store is full, and only finished items make room.
+            # The store is full, and only finishing items frees space. CLAIM works even then.
             try:
                 reply = await take(set_command=("CLAIM", key, item_key, lease.value, leases.ttl_ms))
             except MultipaxosError as claim_error:
-                raise error if is_refusal(claim_error) else claim_error from None
+                if is_refusal(claim_error):
+                    raise error from None
+                raise claim_error from None
             if reply is not None and queue_entry is not None:
                 leases.release_in_background(queue_entry)
         if reply is None:
@@ -214,9 +224,8 @@ class BaseQueue(KeyedRecipe):
         if text is None:
             leases.release_in_background(lease)  # Another worker finished the item after our read.
             return Blocked()
-        return Item(
-            number, text, max([reply.link, *legacy_tokens]), lease, _ReferenceTracker(lease)
-        )
+        token = max([reply.link, *legacy_tokens])
+        return Item(number, text, token, lease, _ReferenceTracker(lease))
 
     async def _advance_head(
         self, finished: range, first: str | None, item: Item, call: RecipeCall
@@ -236,23 +245,22 @@ class BaseQueue(KeyedRecipe):
 
 
 class QueuedWorker(QueuedWaiter[Item]):
-    """A worker's way through the line of *queue*."""
+    """A worker that waits for an item of *queue*."""
 
     _allows_parallel_attempts = True
 
     def __init__(self, queue: BaseQueue, call: RecipeCall) -> None:
-        """Stand outside the line."""
         super().__init__(queue.leases, queue.key, queue._attempt, call)
         self._queue = queue
 
     @override
     async def _attempt_behind_predecessors(self, link: int) -> Item | Blocked:
-        rows = await self._queue._claim_behind_predecessors(
+        result = await self._queue._claim_behind_predecessors(
             self._predecessors, self._queue_entry, self._call
         )
-        if isinstance(rows, Item):
+        if isinstance(result, Item):
             self._queue_entry = None
-        return rows or self._blocked_by_predecessor(link)
+        return result or self._blocked_by_predecessor(link)
 
 
 class AsyncQueue(BaseQueue):
@@ -271,12 +279,14 @@ class AsyncQueue(BaseQueue):
         with self._new_call() as call:
             while True:
                 link, last = await call.execute("GET", last_key)
-                # Each item takes a link, so numbers go on growing after the queue was empty.
+                # Each item takes a link, so numbers keep growing after the queue was empty.
                 number = int(last or link) + 1
                 commands = [("SET", self._item_key(number), text), ("SET", last_key, str(number))]
-                commands += [] if last else [("SET", f"{self.key}/first", str(number))]
+                if not last:
+                    commands.append(("SET", f"{self.key}/first", str(number)))
                 # An unknown outcome is left to the caller: a retry could add the item twice.
-                if (await call.transact({last_key: last}, *commands)).result is not None:
+                reply = await call.transact({last_key: last}, *commands)
+                if reply.result is not None:
                     return number
 
     async def take(self, *, timeout_seconds: float | None = None) -> Item | None:
@@ -295,7 +305,7 @@ class AsyncQueue(BaseQueue):
 
         If the claim was lost, another worker may process the item again.
 
-        In an outage this raises, and goes on trying in the background.
+        In an outage this raises, and keeps trying in the background.
         """
         item.hold.release_commands = (
             ("DEL", item.hold.key, self._item_key(item.number)),
@@ -315,10 +325,13 @@ class AsyncQueue(BaseQueue):
     async def length(self) -> int:
         """Return the number of items that are not done, including those being worked on."""
         with self._new_call() as call:
-            numbers, length = (await self._read_bounds(call)).numbers, 0
+            bounds = await self._read_bounds(call)
+            numbers = bounds.numbers
+            length = 0
             for start in range(0, len(numbers), ITEMS_PER_EXISTS):
                 keys = map(self._item_key, numbers[start : start + ITEMS_PER_EXISTS])
-                length += (await call.execute("EXISTS", *keys)).result
+                _, count = await call.execute("EXISTS", *keys)
+                length += count
         return length
 
 
@@ -335,5 +348,5 @@ class Queue(BaseQueue):
         return self.length()
 
     def __bool__(self) -> bool:
-        """Return True: a test of the object sends no request."""
+        """Return True, so that a truth test sends no request."""
         return True

@@ -1,12 +1,12 @@
 """
-Atomic functions: ``store.atomic``. They need only reads and conditional writes from the servers.
+``store.atomic``: runs a function as an optimistic transaction, using reads and conditional writes.
 
-A *call* of such a function consists of one or more *runs*. All values that a run sees come from one
-atomic read, its *snapshot*, which is made after the call began. The commit requires each of those
-values, and each absence, to be the same still, so the run could have happened at that instant. A
-run that writes nothing happened at its read. The client's request id makes a resent commit count
-once. An unknown outcome is raised, and never answered by running the function again.
+A call of such an atomic function consists of one or more attempts. All values that an attempt sees
+come from one atomic read, its snapshot, which is made after the call began. The commit requires
+each of those values, and each absence, to be unchanged, so the attempt could have happened at that
+instant. An attempt that writes nothing is linearized at its read. The servers deduplicate a resent
+commit by its request id. An unknown outcome is raised, and never leads to another attempt.
 
 Reading order: ``attempt`` (what a function sees), ``call``, ``requests`` (what is sent), ``runner``
-(read, run, commit), and then ``thread_runner`` and ``async_runner``, which decide whose turn it is.
+(read, run, commit), and then ``thread_runner`` and ``async_runner``, which schedule the calls.
 """

@@ -1,4 +1,8 @@
-"""Atomic functions of an asyncio store. The waiting calls share each read and each commit."""
+"""
+Runs atomic functions (optimistic transactions, ``store.atomic``) for the asyncio client.
+
+Concurrent calls are batched into rounds: one read, an attempt of each call, and one commit.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
@@ -13,9 +17,9 @@ from multipaxos.client.atomic.call import AtomicCall
 from multipaxos.client.atomic.runner import AtomicRunner
 
 CALLS_PER_COMMIT_MAX = 128
-"""The most calls in one commit. Their runs block the event loop, and a lost race repeats them."""
+"""The most calls in one commit. They block the event loop, and a conflict repeats them all."""
 BACKOFF_SLICE_SECONDS_MAX = 0.1
-"""The longest time for which the pause of some calls holds up the worker's other calls."""
+"""The longest time for which the backoff of some calls delays the other calls."""
 
 _FUNCTION_ATTRIBUTES = "__code__", "__defaults__", "__kwdefaults__"
 
@@ -24,8 +28,8 @@ class _AtomicFunction(partial[Any]):
     """
     An atomic function that ``inspect`` and web frameworks take for a coroutine function.
 
-    A real one would not do, since a nested call must run at once. But they all look through a
-    partial, and find a coroutine function in this one.
+    A real coroutine function would not do, since a nested call must run at once. But frameworks
+    unwrap a partial, and this partial wraps a coroutine function.
     """
 
     _atomic: Callable[..., Any]
@@ -54,9 +58,9 @@ class _AtomicFunction(partial[Any]):
 
 class AsyncAtomicRunner(AtomicRunner):
     """
-    A task of its own works for the callers, so any of them can be cancelled.
+    Runs the calls in a separate worker task, so that any caller can be cancelled.
 
-    Twisted and the simulator replace the last three methods.
+    The subclasses for Twisted and for the simulator override the last three methods.
     """
 
     @override
@@ -84,8 +88,8 @@ class AsyncAtomicRunner(AtomicRunner):
         try:
             if not (call.is_done or call.prefixes):
                 await self._submit_to_worker(call)
-            # A call that lists a dict goes on alone. Its read is slow, and the commit of others
-            # could not check that no key was added.
+            # A call that lists keys by prefix is not batched. Its read is slow, and a shared
+            # commit could not check that no key was added.
             while call.prefixes and not call.is_done:
                 await self._run_round([call])
         finally:
@@ -104,7 +108,7 @@ class AsyncAtomicRunner(AtomicRunner):
 
     async def _run_worker(self) -> None:
         while calls := [*islice(self._calls, CALLS_PER_COMMIT_MAX)]:
-            # The calls that keep losing must not hold up those that use other keys.
+            # Calls that keep conflicting must not delay the calls that use other keys.
             contended_keys = {key for call in calls for key in call.keys_to_reserve}
             uncontended_calls = [call for call in calls if contended_keys.isdisjoint(call.read_set)]
             contended_calls = [

@@ -1,4 +1,10 @@
-"""One run of an atomic function: what it has read, and what it would write."""
+"""
+One attempt of an atomic function (an optimistic transaction): its read set and buffered writes.
+
+Stored JSON may have unknown fields, which the program's classes do not declare, for example because
+a newer version of the program wrote them. A write must preserve these fields. So an attempt tracks
+each object's *origin*: the stored JSON from which the object was decoded.
+"""
 
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
@@ -34,10 +40,10 @@ class ReadSnapshot:
 
     json_by_key: JsonByKey = field(default_factory=dict)
     prefixes: tuple[str, ...] = ()
-    """All keys that begin with one of these are in *texts*."""
+    """All keys that begin with one of these are in *json_by_key*."""
 
     def covers(self, key: str) -> bool:
-        """Tell whether the read has shown the value of *key*, or its absence."""
+        """Return whether the read has shown the value of *key*, or its absence."""
         return key in self.json_by_key or key.startswith(self.prefixes)
 
 
@@ -60,7 +66,7 @@ class _CachedObject(NamedTuple):
 
 
 class Attempt:
-    """The keys of *store* as one run sees them: a *snapshot*, and the *earlier_writes* calls' writes."""
+    """An attempt's view of *store*: a *snapshot*, plus the writes of earlier calls in its batch."""
 
     def __init__(
         self, store: object, snapshot: ReadSnapshot, earlier_writes: Mapping[str, str | None]
@@ -78,25 +84,26 @@ class Attempt:
         self._objects: dict[str, _CachedObject] = {}
         self._deleted: dict[str, None] = {}
         self._ttls_ms: dict[str, str | None] = {}
-        """The milliseconds after which keys shall expire; None for never."""
+        """The TTLs to set; None removes a key's expiry."""
         self.origins = OriginTable()
         self._origin_by_key: dict[str, StoredOrigin] = {}
-        """The origin of the last object at each key that was not new. A new object inherits it."""
+        """The latest known origin at each key. A newly built object at that key inherits it."""
         self._has_blind_write = False
         """Whether it overwrites a value that may have unknown fields, and was not read."""
         self._restorers: list[UnknownFieldRestorer] = []
         self._has_returned = False
 
     def remember_origins(self, *, is_committed: bool) -> None:
-        """Remember the objects of this run, the last of its call. The program may keep them."""
-        for restorer in self._restorers if is_committed else ():
-            restorer.record_commit()
+        """Register the origins of a call's last attempt, whose objects the program may keep."""
+        if is_committed:
+            for restorer in self._restorers:
+                restorer.record_commit()
         if self.origins.has_unknown_fields:
             json_bytes = sum(len(json_value or "") for json_value in self.read_set.values())
             ORIGIN_REGISTRY.remember(self.origins.entries_to_remember(), json_bytes)
 
     def require_keys(self, keys: Iterable[str]) -> None:
-        """Depend on *keys*. Raises Restart unless all their values are known."""
+        """Add *keys* to the read set. Raises Restart unless all their values are known."""
         for key in keys:
             if key not in self._objects and key not in self._deleted:
                 self.has_all_reads &= self._depend_on(key)
@@ -104,11 +111,11 @@ class Attempt:
             raise Restart
 
     def has(self, key: str) -> bool:
-        """Tell whether *key* exists."""
+        """Return whether *key* exists."""
         self.require_keys([key])
-        return key in self._objects or (
-            key not in self._deleted and self._stored_json(key) is not None
-        )
+        if key in self._objects:
+            return True
+        return key not in self._deleted and self._stored_json(key) is not None
 
     def get(self, key: str, codec: Codec) -> Any:
         """Return the value of *key*, which exists: the same object each time."""
@@ -116,20 +123,21 @@ class Attempt:
             decoded = codec.decode_for_update(key, self._stored_json(key) or "")
             self._objects[key] = _CachedObject(decoded.value, codec, decoded)
             self.origins.add_decoded(decoded)
-            self._origin_by_key[key] = (
-                decoded.origins[0][1] if decoded.origins else NO_UNKNOWN_FIELDS
-            )
+            root_origin = NO_UNKNOWN_FIELDS
+            if decoded.origins:
+                _, root_origin = decoded.origins[0]
+            self._origin_by_key[key] = root_origin
         if self._objects[key].codec.type != codec.type:
             raise TypeError(f"an atomic function cannot read {key!r} as two different types")
         cached = self._objects[key]
         if cached.decoded is None and codec.type is not None and type(cached.value) not in SCALARS:
-            # The function reads what it has assigned, and may go on to move it.
+            # The function reads what it has assigned, and may then move it to another key.
             self._read_overwritten_origin(key, codec)
             self._origin_by_key[key] = self._new_restorer(key).assign_origins()
         return cached.value
 
     def assign(self, key: str, value: Any, codec: Codec) -> None:
-        """Let *key* have *value*, as that will be at the end of the run."""
+        """Set *key* to *value*, which is encoded only at the end of the attempt."""
         self._begin_write(key)
         if origin := self.origins.origin(unwrap_root_model(value)):
             self._origin_by_key[key] = origin
@@ -166,17 +174,15 @@ class Attempt:
         Return what the function, which has returned, has changed.
 
         A value that is overwritten may have unknown fields, so it must be read even if the function
-        has not looked at it. With *assumes_absent*, the commit requires instead that there is none.
-        That lets a function make up a new key in each run.
+        has not used it. With *assumes_absent*, the commit requires instead that the key is absent.
+        That lets a function generate a new key in each attempt.
         """
         self._has_returned = True
-        json_by_key: JsonByKey = {
-            **self._deleted,
-            **self._encode_changes(assumes_absent=assumes_absent),
-        }
-        json_by_key |= {
-            key: self._stored_json(key) for key in self._ttls_ms if key not in json_by_key
-        }
+        json_by_key: JsonByKey = {**self._deleted}
+        json_by_key.update(self._encode_changes(assumes_absent=assumes_absent))
+        for key in self._ttls_ms:
+            if key not in json_by_key:
+                json_by_key[key] = self._stored_json(key)
         if json_by_key and self.prefixes:
             raise TypeError(
                 f"an atomic function that writes cannot list or count {min(self.prefixes)!r}: "
@@ -190,13 +196,14 @@ class Attempt:
     def _encode_changes(self, *, assumes_absent: bool) -> dict[str, str]:
         """Return the JSON of each object that was assigned, or changed in place."""
         json_by_key = {}
-        # A validator may read further keys meanwhile, and the run then depends on those too.
+        # A validator may read further keys meanwhile, which then join the read set.
         for key, (value, codec, decoded) in [*self._objects.items()]:
             if decoded is None or codec.has_changed(key, decoded):
                 json_value = json_by_key[key] = codec.encode(key, value)
                 if decoded is None and codec.type is not None and json_value.startswith(("{", "[")):
                     self._read_overwritten_origin(key, codec)
-        self.has_all_reads &= assumes_absent or not self._has_blind_write
+        if self._has_blind_write and not assumes_absent:
+            self.has_all_reads = False
         if self.has_all_reads and (self.origins.has_unknown_fields or ORIGIN_REGISTRY.entries):
             self._add_unknown_fields(json_by_key)
         return json_by_key
@@ -205,15 +212,17 @@ class Attempt:
         """Depend on the stored value of *key*, which is overwritten, and find its origin."""
         if key not in self._deleted and not self._depend_on(key):
             self._has_blind_write = True
-        if key not in self._origin_by_key and (json_value := self._stored_json(key)):
-            self._origin_by_key[key] = codec.find_origin(key, json_value) or NO_UNKNOWN_FIELDS
-            self.origins.has_unknown_fields |= self._origin_by_key[key].has_unknown_fields
+        if key in self._origin_by_key:
+            return
+        if json_value := self._stored_json(key):
+            origin = codec.find_origin(key, json_value) or NO_UNKNOWN_FIELDS
+            self._origin_by_key[key] = origin
+            self.origins.has_unknown_fields |= origin.has_unknown_fields
 
     def _new_restorer(self, key: str) -> UnknownFieldRestorer:
         value, codec, _ = self._objects[key]
-        return UnknownFieldRestorer(
-            key, value, codec, self._origin_by_key.get(key, NO_UNKNOWN_FIELDS), self.origins
-        )
+        origin = self._origin_by_key.get(key, NO_UNKNOWN_FIELDS)
+        return UnknownFieldRestorer(key, value, codec, origin, self.origins)
 
     def _add_unknown_fields(self, json_by_key: dict[str, str]) -> None:
         # Two objects may have changed places although they differ only in their unknown fields.
@@ -223,22 +232,24 @@ class Attempt:
             if key not in json_by_key and decoded and _has_moved_objects(decoded)
         }
         for key, json_value in (json_by_key | moved).items():
-            if (
-                json_value.startswith(("{", "["))
-                and (restorer := self._new_restorer(key)).has_unknown_fields
-            ):
-                self._restorers.append(restorer)
-                restored_json = restorer.restore_fields(json_value)
-                if key in json_by_key or parse_json(restored_json) != parse_json(
-                    self._stored_json(key) or ""
-                ):
-                    json_by_key[key] = restored_json
+            if not json_value.startswith(("{", "[")):
+                continue
+            restorer = self._new_restorer(key)
+            if not restorer.has_unknown_fields:
+                continue
+            self._restorers.append(restorer)
+            restored_json = restorer.restore_fields(json_value)
+            if key in json_by_key or self._differs_from_stored(key, restored_json):
+                json_by_key[key] = restored_json
         absent = {key for key in self.read_set if self._stored_json(key) is None}
         check_inherited_once(self._restorers)
         check_no_element_loses_fields(self._restorers, deleted=absent.union(self._deleted))
 
+    def _differs_from_stored(self, key: str, json_value: str) -> bool:
+        return bool(parse_json(json_value) != parse_json(self._stored_json(key) or ""))
+
     def _depend_on(self, key: str) -> bool:
-        """Note that the run depends on *key*; return whether its value is known."""
+        """Add *key* to the read set; return whether its value is known."""
         self.read_set[key] = self.snapshot.json_by_key.get(key)
         return key in self._earlier_writes or self.snapshot.covers(key)
 
@@ -247,21 +258,21 @@ class Attempt:
 
 
 def _has_moved_objects(decoded: DecodedValue) -> bool:
-    """Tell whether an object in a value has been moved or replaced since the value was read."""
+    """Return whether an object in a value has been moved or replaced since the value was read."""
     if not (decoded.initial_copy and decoded.initial_copy.objects):
         return False
-    return [*map(id, decoded.initial_copy.objects)] != [
-        *map(id, StructuralCopy(decoded.value).objects)
-    ]
+    initial_ids = [*map(id, decoded.initial_copy.objects)]
+    current_ids = [*map(id, StructuralCopy(decoded.value).objects)]
+    return initial_ids != current_ids
 
 
 CURRENT_ATTEMPT: ContextVar[Attempt | None] = ContextVar("multipaxos_run", default=None)
 
 
 def current_attempt(store: object) -> Attempt | None:
-    """Return the run that the caller is in, if any. Raises TypeError unless it is of *store*."""
+    """Return the caller's attempt, if any. Raises TypeError if it belongs to another store."""
     attempt = CURRENT_ATTEMPT.get()
-    # A task that the function has started inherits the variable, and outlives the run.
+    # A task that the function has started inherits the variable, and outlives the attempt.
     if attempt is None or attempt.has_ended:
         return None
     if attempt.store is not store:
@@ -271,14 +282,15 @@ def current_attempt(store: object) -> Attempt | None:
 
 class NonAtomicMethod(partial[Any]):
     """
-    A method of a store or of a recipe, which raises TypeError within an atomic function.
+    Wraps a method of a store, a lock or the like, to raise TypeError within an atomic function.
 
     The method cannot check that itself: a plain function cannot await it, so it would never run.
     """
 
     @override
     def __call__(self, /, *arguments: Any, **options: Any) -> Any:
-        if (attempt := CURRENT_ATTEMPT.get()) is not None and not attempt.has_ended:
+        attempt = CURRENT_ATTEMPT.get()
+        if attempt is not None and not attempt.has_ended:
             raise TypeError(
                 "an atomic function can use a store only through a ReplicatedDict: call the "
                 "store's methods and the recipes before or after it"

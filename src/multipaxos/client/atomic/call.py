@@ -1,4 +1,10 @@
-"""One call of an atomic function, through all its runs."""
+"""
+One call of an atomic function (an optimistic transaction), through all its attempts.
+
+A call that keeps conflicting reserves its keys, which briefly makes other callers' commits fail.
+An object's *origin* is the stored JSON that it was decoded from. Origins are tracked so that writes
+preserve fields that the program's classes do not declare.
+"""
 
 import pickle
 from collections.abc import AsyncIterator, Callable, ItemsView, Iterator, ValuesView
@@ -19,17 +25,17 @@ from multipaxos.client.errors import NotReachableError, RefusedError, UnknownOut
 NOT_PLAIN_FUNCTION_MESSAGE = "an atomic function must be a plain def, without async, await or yield"
 
 CONFLICTS_BEFORE_RESERVING = 3
-"""After this many lost races, a call claims the keys that it has seen others change."""
+"""After this many conflicts, a call reserves the keys that it has seen others change."""
 RESERVE_AFTER_SECONDS = 0.2
-"""A slow call claims them sooner, once it has lost this much time."""
+"""A slow call reserves keys sooner, once conflicts have cost it this much time."""
 CONFLICTS_BEFORE_RESERVING_ALL = 6
-"""After this many lost races, it claims all keys that it reads."""
+"""After this many conflicts, a call reserves all keys that it reads."""
 FAILURES_PER_CHECK = 5
-"""While others change its keys, a call looks for false claims once in this many failures."""
+"""Under contention, a call checks for invalid reservations once in this many failures."""
 
 
 def make_argument_copier(arguments: list[Any]) -> Callable[[Attempt], list[Any]]:
-    """Return a function that copies the data in *arguments*, so that a run may change it."""
+    """Return a function that copies the data in *arguments*, so that an attempt may change it."""
     if SCALARS.issuperset(map(type, arguments)):
         return lambda _: arguments
     objects, opaque_objects = reachable_objects(arguments)
@@ -75,11 +81,11 @@ def _check_result(result: object) -> None:
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class AtomicCall:
-    """A function with its arguments, and what its runs have shown so far."""
+    """A function with its arguments, and the state that is kept between its attempts."""
 
     function: Callable[..., Any]
     copy_arguments: Callable[[Attempt], list[Any]]
-    """Returns the arguments for a run. The last ones are passed by their *keywords*."""
+    """Returns an attempt's positional arguments, followed by the values for *keywords*."""
     keywords: tuple[str, ...]
     timeout_seconds: float
     deadline: float
@@ -87,33 +93,34 @@ class AtomicCall:
     """No commit is sent after this time, since its outcome would probably be unknown."""
     context: Context = field(default_factory=copy_context)
     wake: Callable[[], None] = lambda: None
-    """Wakes the caller, if another task works for it."""
+    """Wakes the caller, if another task runs the call."""
 
     read_set: JsonByKey = field(default_factory=dict)
-    """The keys that its last run has needed, with the values that it saw."""
+    """The keys that the last attempt needed, with the values that it saw."""
     prefixes: set[str] = field(default_factory=set)
+    """The prefixes whose keys the function has listed."""
     writes: list[BufferedWrite] = field(default_factory=list)
-    """What its last run would write."""
+    """What the last attempt would write."""
     attempt_count: int = 0
     conflict_count: int = 0
-    """How many of its runs were in vain because of other writers."""
+    """How many attempts have failed because of other writers."""
     failed_reservations: int = 0
-    """How often another caller has had a claim that it wanted."""
+    """How often another caller had already reserved one of the keys."""
     contended_keys: set[str] = field(default_factory=set)
-    """The keys that have changed between two of its runs."""
+    """The keys that have changed between two attempts."""
     round_seconds: float = 0.0
-    """How long its last attempt has taken."""
+    """How long the last round of reading, running and committing took."""
     read_failure: str = "its keys could not be read in time"
-    """Why its read has no answer; empty once it has one."""
+    """Why the read has not succeeded; empty once it has."""
     reservation_error: str = ""
-    """Why it could not claim its keys, if it has tried."""
+    """Why the servers refused a reservation, if they did."""
     invalid_reservations: set[str] = field(default_factory=set)
-    """The names of claims under which somebody has stored something else."""
+    """The reservation keys in which somebody has stored unrelated data."""
     is_committing: bool = False
     is_done: bool = False
 
     _last_read_values: JsonByKey = field(default_factory=dict)
-    """Those of *keys* that the last snapshot really had."""
+    """The part of *read_set* that the last snapshot really contained."""
     _has_returned: bool = False
     _result: Any = None
     _last_attempt: Attempt | None = None
@@ -122,7 +129,9 @@ class AtomicCall:
     def run_attempt(self, attempt: Attempt) -> None:
         """Run the function once, and keep its result or its exception."""
         self.attempt_count += 1
-        self.writes, self._error, self._last_attempt = [], None, attempt
+        self.writes = []
+        self._error = None
+        self._last_attempt = attempt
         try:
             self.context.copy().run(self._call_function, attempt)
         except BaseException as error:  # noqa: BLE001 - the caller gets it
@@ -131,12 +140,12 @@ class AtomicCall:
         if isinstance(self._error, KeyboardInterrupt | SystemExit):
             self.finish()
         elif not attempt.has_all_reads:
-            # Nobody gets the error, and its traceback would keep the whole run alive.
+            # Nobody gets the error, and its traceback would keep the whole attempt alive.
             self._error = self._last_attempt = None
         values = attempt.snapshot.json_by_key
         changed = {key for key, value in self._last_read_values.items() if values.get(key) != value}
         if changed and not attempt.has_all_reads and len(attempt.read_set) <= len(self.read_set):
-            self.conflict_count += 1  # A changed value has led it to another key.
+            self.conflict_count += 1  # A changed value has led the function to another key.
         self.contended_keys |= changed
         self._last_read_values = {
             key: value for key, value in attempt.read_set.items() if key in values
@@ -159,28 +168,26 @@ class AtomicCall:
     def keys_to_reserve(self) -> set[str]:
         """The keys that others should leave alone during its next attempt."""
         is_late = self.conflict_count * self.round_seconds >= RESERVE_AFTER_SECONDS
-        if not (
-            self.contended_keys and (is_late or self.conflict_count >= CONFLICTS_BEFORE_RESERVING)
-        ):
+        should_reserve = is_late or self.conflict_count >= CONFLICTS_BEFORE_RESERVING
+        if not (self.contended_keys and should_reserve):
             return set()
-        return (
-            self.contended_keys
-            if self.conflict_count < CONFLICTS_BEFORE_RESERVING_ALL
-            else {*self.read_set}
-        )
+        if self.conflict_count < CONFLICTS_BEFORE_RESERVING_ALL:
+            return self.contended_keys
+        return {*self.read_set}
 
     @property
     def should_verify_reservations(self) -> bool:
-        """Whether it is worth a request to check that the claims in its way are real."""
+        """Whether it is worth a request to check that the blocking reservations are valid."""
         if not self.contended_keys:
             return self.conflict_count >= CONFLICTS_BEFORE_RESERVING
         return (self.conflict_count + self.failed_reservations) % FAILURES_PER_CHECK == 0
 
     def finish(self, error: BaseException | None = None) -> None:
-        """End the call with *error*, or else with the outcome of its last run."""
+        """End the call with *error*, or else with the outcome of its last attempt."""
         if not self.is_done:
             self.is_done = True
-            self._error = self._error if error is None else error
+            if error is not None:
+                self._error = error
             self.wake()
 
     def give_up(self) -> None:
@@ -190,19 +197,19 @@ class AtomicCall:
         elif self.read_failure:
             self.finish(NotReachableError(f"nothing was written: {self.read_failure}"))
         elif not self.is_done:
-            advice = (
-                "others keep writing the keys that it uses"
-                if self.conflict_count
-                else "keep it short, read many keys with get_many, and pass it any random key"
-            )
+            if self.conflict_count:
+                advice = "others keep writing the keys that it uses"
+            else:
+                advice = "keep it short, read many keys with get_many, and pass it any random key"
             if self.reservation_error:
                 advice += f", and it could not make them wait: {self.reservation_error}"
-            message = f"the atomic function ran out of time after {self.attempt_count} runs, and wrote nothing"
-            self.finish(RefusedError(f"{message}: {advice}"))
+            problem = f"the atomic function ran out of time after {self.attempt_count} runs"
+            self.finish(RefusedError(f"{problem}, and wrote nothing: {advice}"))
 
     def result(self) -> Any:
         """Return the result of the call, which has ended, or raise its exception."""
-        if (attempt := self._last_attempt) and attempt.has_ended:
+        attempt = self._last_attempt
+        if attempt and attempt.has_ended:
             attempt.remember_origins(is_committed=self._error is None)
         if self._error is not None:
             raise self._error

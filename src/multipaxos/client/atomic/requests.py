@@ -1,11 +1,11 @@
 """
-The requests that atomic functions send: a read, a commit, and a claim.
+The requests of atomic functions (optimistic transactions): reads, commits and reservations.
 
-A slow or distant caller could lose every race for a busy key. So a call that keeps losing *claims*
-the key for one attempt, and the commits of others fail meanwhile. Safety never depends on a claim.
-It is stored beside its key, so the same rights apply, and it expires. It is a set, because watches
-and ``get_prefix`` see only strings. Any other key with such a name is a *false claim*, which is
-ignored.
+A slow or distant caller could lose every race for a busy key. So a call that keeps conflicting
+reserves the key for one attempt, and the commits of others fail meanwhile. Safety never depends on
+a reservation. It is stored under the key's name plus a suffix, so the same ACL rules apply, and it
+expires. It is a Redis set, because watches and ``get_prefix`` see only strings. Any other key with
+such a name is an invalid reservation, and is ignored.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
@@ -32,12 +32,13 @@ Send: TypeAlias = Callable[[Command], Awaitable[Any]]
 """
 Sends a request, and returns its result or raises the store's error.
 
-The result is TOO_LARGE if the request was applied, but its reply was lost and too long to be kept.
+The result is RESULT_TOO_LARGE if the request was applied, but its reply was lost and was too large
+for the servers to keep.
 """
 
 RESERVATION_SUFFIX = ":multipaxos-claim"
 RESERVED_KEY_CHARACTERS_MAX = 1000
-"""A claim's name has only this much of its key, so that it is never too long."""
+"""A reservation's name has only this much of its key, so that it is never too long."""
 COMPARED_CHARACTERS_MAX = 256
 """For a longer value, a commit sends a hash to compare with."""
 SEPARATE_CONDITIONS_MAX = 8
@@ -52,16 +53,22 @@ async def read_snapshot(
     if len(keys) == 1 and not prefixes:
         with suppress(CommandError):  # The batch below gives an error that names the key.
             return ReadSnapshot({keys[0]: await send(("GET", keys[0]))})
-    reads: list[Command] = [("EXISTS", *keys), ("MGET", *keys)] if keys else []
+    reads: list[Command] = []
+    if keys:
+        # MGET returns None for a collection, as for a missing key. EXISTS tells them apart.
+        reads += [("EXISTS", *keys), ("MGET", *keys)]
     reads += [("GETPREFIX", prefix) for prefix in prefixes]
-    results: Any = await _execute_reads(send, reads) if reads else ()
+    results: Any = ()
+    if reads:
+        results = await _execute_reads(send, reads)
     for result in results:
         if isinstance(result, Failure):
             raise CommandError(result.text.removeprefix("ERR "))
     count, values = results[:2] if keys else (0, ())
     json_by_key: JsonByKey = dict(zip(keys, values, strict=True))
     if count + values.count(None) > len(keys):
-        suspects = " or ".join([repr(key) for key in keys if json_by_key[key] is None][-10:])
+        keys_without_value = [repr(key) for key in keys if json_by_key[key] is None]
+        suspects = " or ".join(keys_without_value[-10:])
         raise CommandError(f"WRONGTYPE a key holds a collection instead of JSON: see {suspects}")
     for prefix_result in results[len(reads) - len(prefixes) :]:
         json_by_key.update(zip(prefix_result[::2], prefix_result[1::2], strict=True))
@@ -70,7 +77,8 @@ async def read_snapshot(
 
 async def _execute_reads(send: Send, reads: list[Command]) -> Any:
     with suppress(RefusedError, CommandError, UnicodeEncodeError):
-        if RESEND_ALONE not in (results := await send(pack_batch(reads))):
+        results = await send(pack_batch(reads))
+        if RESEND_ALONE not in results:
             return results
     # A batch is limited in length, and leaves out what is invalid or follows a long reply. A
     # transaction costs a write, but is answered in full or refused with the reason.
@@ -87,16 +95,17 @@ def commit_command(
     ignored: Collection[str] = (),
 ) -> Command:
     """
-    Return a request that makes *writes* and ends our *reservations*, if all is as it was *read_set*.
+    Return a request that applies *writes* and ends our *reservations*, if *read_set* is unchanged.
 
-    It also requires that nobody else claims a key that it replaces. *ignored* are false claims.
+    It also requires that nobody else has reserved a key that it replaces. *ignored* names the
+    invalid reservations.
     """
     conditions = [
         _unchanged_condition(key, value) for key, value in read_set.items() if value is not None
     ]
     missing = [key for key, value in read_set.items() if value is None]
     keys = dict.fromkeys(write.key for write in writes)
-    # Creating a key ignores its claim. That can cost the claim's holder only one more attempt.
+    # Creating a key ignores its reservation. That can cost the holder only one more attempt.
     reservation_keys = [reservation_key(key) for key in keys if read_set.get(key, "") is not None]
     other_reservations = [
         name for name in reservation_keys if name not in reservations and name not in ignored
@@ -107,9 +116,9 @@ def commit_command(
     else:
         # Several calls write one key, and watchers must see each of its values.
         commands = mark_stepwise([*map(_write_command, writes)])
-    return pack_conditional(
-        conditions, commands + [("DEL", *sorted(reservations))] * bool(reservations)
-    )
+    if reservations:
+        commands.append(("DEL", *sorted(reservations)))
+    return pack_conditional(conditions, commands)
 
 
 def _write_command(write: BufferedWrite) -> Command:
@@ -120,20 +129,20 @@ def _write_command(write: BufferedWrite) -> Command:
 
 
 def _merge_writes(writes: Sequence[BufferedWrite]) -> Iterator[Command]:
-    """Yield few commands that make *writes* in their order."""
-    for (is_deleted, expiry), group in groupby(
-        writes, lambda write: (write.json_value is None, write.ttl_ms)
-    ):
+    """Yield the commands for *writes* in order, merging adjacent writes into MSET or DEL."""
+    groups = groupby(writes, lambda write: (write.json_value is None, write.ttl_ms))
+    for (is_deleted, ttl_ms), group in groups:
         commands = map(_write_command, group)
-        if expiry is None:
+        if ttl_ms is None:
+            command_name = "DEL" if is_deleted else "MSET"
             arguments = chain.from_iterable(command[1:] for command in commands)
-            yield "DEL" if is_deleted else "MSET", *arguments
+            yield command_name, *arguments
         else:
             yield from commands
 
 
 def reserve_command(names: Collection[str], seconds: float) -> Command:
-    """Return a request that takes the claims *names* for *seconds*, if all of them are free."""
+    """Return a request that takes the reservations *names* for *seconds*, if all are free."""
     commands: list[Command] = []
     for name in names:
         commands += ("SADD", name, "1"), ("PEXPIRE", name, to_ttl_ms(seconds))
@@ -141,11 +150,10 @@ def reserve_command(names: Collection[str], seconds: float) -> Command:
 
 
 async def find_invalid_reservations(send: Send, keys: Collection[str]) -> set[str]:
-    """Return the names of those claims on *keys* that exist, but are not sets that expire."""
+    """Return the reservation keys for *keys* that exist, but are not sets with a TTL."""
     names = [*map(reservation_key, keys)]
-    results = await _execute_reads(
-        send, [(read, name) for name in names for read in ("TYPE", "PTTL")]
-    )
+    reads: list[Command] = [(read, name) for name in names for read in ("TYPE", "PTTL")]
+    results = await _execute_reads(send, reads)
     states = zip(names, results[::2], results[1::2], strict=True)
     return {
         name
@@ -155,7 +163,7 @@ async def find_invalid_reservations(send: Send, keys: Collection[str]) -> set[st
 
 
 def reservation_key(key: str) -> str:
-    """Return the name of the claim on *key*."""
+    """Return the key that holds the reservation of *key*."""
     return key[:RESERVED_KEY_CHARACTERS_MAX] + RESERVATION_SUFFIX
 
 

@@ -1,4 +1,10 @@
-"""Reads, runs and commits the calls of one store's atomic functions."""
+"""
+Executes the calls of one client's atomic functions (optimistic transactions, ``store.atomic``).
+
+Each round reads a snapshot, runs a batch of calls on it, and commits their writes if the values
+read are unchanged. A call that keeps conflicting first reserves its keys, which briefly makes other
+callers' commits fail. A reservation is a key itself, and is invalid if it holds unrelated data.
+"""
 
 import inspect
 from abc import ABC, abstractmethod
@@ -39,26 +45,27 @@ from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import check_for_fork, reset_after_fork
 
 COMMIT_TIME_FRACTION = 0.1
-"""The last part of a call's time is left for the answer to its commit."""
-CONFLICT_BACKOFF_FACTOR, CONFLICT_BACKOFF_SECONDS_MAX = 8, 0.1
+"""This last fraction of a call's timeout is left for the reply to its commit."""
+CONFLICT_BACKOFF_FACTOR = 8
 """
-After a lost race, a caller pauses for up to this many times as long as its attempt has taken. The
-winner goes on undisturbed meanwhile.
+After a conflict, a caller backs off for up to this many times the duration of its round. The winner
+continues undisturbed meanwhile.
 """
+CONFLICT_BACKOFF_SECONDS_MAX = 0.1
 RESERVATION_BACKOFF_FACTOR = 48
-"""A failed claim shows a crowd, so the caller then pauses for up to this many attempts."""
+"""A failed reservation shows heavy contention, so the backoff lasts up to this many rounds."""
 BACKOFF_FRACTION_MAX = 0.4
-"""The longest pause after a failed claim, as a part of the timeout."""
+"""The longest backoff after a failed reservation, as a fraction of the timeout."""
 OUTAGE_PAUSE_SECONDS = 0.05
 RESERVATION_SECONDS_MIN = 0.1
-"""A claim lasts this long, plus twice the time of the last attempt."""
+"""A reservation lasts this long, plus twice the duration of the last round."""
 READS_PER_RESERVATION = 8
-"""How often an attempt reads if a call that claims keys keeps needing another key."""
+"""The most reads in one round, if a call with reservations keeps needing another key."""
 
 
 @dataclass(slots=True)
 class CommitBatch:
-    """The *calls* that share a commit, with all that they have *read_set*, and their *writes*."""
+    """The *calls* that share a commit, with their combined *read_set* and *writes*."""
 
     calls: list[AtomicCall] = field(default_factory=list)
     read_set: JsonByKey = field(default_factory=dict)
@@ -66,7 +73,7 @@ class CommitBatch:
 
 
 class AtomicRunner(ABC):
-    """What the atomic functions of *store* share. A subclass decides who waits for whom."""
+    """Runs the atomic functions of *store*. Subclasses schedule the calls of threads or tasks."""
 
     def __init__(self, store: Any) -> None:
         self.store = store
@@ -77,7 +84,7 @@ class AtomicRunner(ABC):
         """Forget the parent's calls."""
         self._rng = Random()
         self._prefetch_keys: list[str] = []
-        """The keys that the last batch of calls had in common. The next one reads them at once."""
+        """The keys that the last batch of calls had in common. The next batch prefetches them."""
 
     def wrap(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return *function* as an atomic function."""
@@ -98,7 +105,7 @@ class AtomicRunner(ABC):
         return atomic
 
     def _is_atomic(self, function: Callable[..., Any]) -> bool:  # noqa: ARG002 - for the subclass
-        """Tell whether *function* only looks like a coroutine function, since it is atomic."""
+        """Return whether *function* is already atomic, and only looks like a coroutine function."""
         return False
 
     @abstractmethod
@@ -115,7 +122,7 @@ class AtomicRunner(ABC):
     def _start_call(
         self, function: Callable[..., Any], arguments: tuple[Any, ...], options: dict[str, Any]
     ) -> AtomicCall:
-        """Begin a call with a run on no data, which shows what to read first."""
+        """Start a call with an attempt on an empty snapshot, which shows what to read first."""
         check_for_fork()
         seconds = self.store.timeout_seconds
         deadline = self._now() + seconds
@@ -131,8 +138,9 @@ class AtomicRunner(ABC):
         return call
 
     async def _run_round(self, calls: Sequence[AtomicCall]) -> None:
-        """Try once to finish *calls* together. Those that are not done need another attempt."""
-        if not (calls := self._drop_expired_calls(calls)):
+        """Try once to finish *calls* together. Unfinished calls need another round."""
+        calls = self._drop_expired_calls(calls)
+        if not calls:
             return
         try:
             await self._reserve_run_and_commit(calls)
@@ -160,9 +168,10 @@ class AtomicRunner(ABC):
             for call in calls:
                 call.failed_reservations += 1
         else:
-            started_at, is_committed = self._now(), False
+            started_at = self._now()
+            is_committed = False
             batch = await self._read_and_run(calls, send)
-            # A call may have run out of time during the runs, and later ones may rest on it.
+            # A call may have timed out meanwhile, and later calls may have read its writes.
             if batch.calls and self._drop_expired_calls(batch.calls) == batch.calls:
                 is_committed = await self._commit(batch, reservations, send)
             for call in calls:
@@ -175,7 +184,7 @@ class AtomicRunner(ABC):
         await self._handle_conflict(calls, send)
 
     async def _handle_conflict(self, calls: Sequence[AtomicCall], send: requests.Send) -> None:
-        """Wait after a lost race, and check that the claims in the way of *calls* are real."""
+        """Back off after a conflict, and sometimes check that blocking reservations are valid."""
         if any(call.should_verify_reservations for call in calls):
             await self._find_invalid_reservations(calls, send)
         await self._back_off(calls, self._backoff_seconds(calls))
@@ -186,16 +195,15 @@ class AtomicRunner(ABC):
             oldest = min(calls, key=lambda call: call.deadline)
             backoff_max = BACKOFF_FRACTION_MAX * oldest.timeout_seconds
             backoff = min(RESERVATION_BACKOFF_FACTOR * round_seconds, backoff_max)
-            # New calls stand back and old calls try often, so they finish roughly in order.
+            # New calls wait longer than old calls, so that they finish roughly in order.
             fraction_left = (oldest.deadline - self._now()) / oldest.timeout_seconds
             backoff *= max(0, fraction_left) ** 4
             return self._rng.uniform(backoff / 2, backoff + round_seconds)
         if any(call.keys_to_reserve for call in calls):
-            # Whoever claims next has waited long enough.
+            # A call that is about to reserve its keys has waited long enough.
             return self._rng.uniform(0, round_seconds)
-        return self._rng.uniform(
-            0, min(CONFLICT_BACKOFF_FACTOR * round_seconds, CONFLICT_BACKOFF_SECONDS_MAX)
-        )
+        backoff_max = min(CONFLICT_BACKOFF_FACTOR * round_seconds, CONFLICT_BACKOFF_SECONDS_MAX)
+        return self._rng.uniform(0, backoff_max)
 
     async def _back_off(self, calls: Sequence[AtomicCall], seconds: float) -> None:  # noqa: ARG002 - for the subclass
         """Let *calls* wait for *seconds* before their next attempt."""
@@ -205,8 +213,9 @@ class AtomicRunner(ABC):
         self, calls: Sequence[AtomicCall], send: requests.Send
     ) -> None:
         keys = {write.key for call in calls for write in call.writes}
-        if keys := keys.union(*(call.keys_to_reserve for call in calls)):
-            with suppress(RefusedError, CommandError):  # The user may lack the right to look.
+        keys = keys.union(*(call.keys_to_reserve for call in calls))
+        if keys:
+            with suppress(RefusedError, CommandError):  # The user may lack the permission.
                 invalid = await requests.find_invalid_reservations(send, sorted(keys))
                 for call in calls:
                     call.invalid_reservations = invalid
@@ -214,29 +223,31 @@ class AtomicRunner(ABC):
     async def _reserve_keys(
         self, calls: Sequence[AtomicCall], send: requests.Send
     ) -> set[str] | None:
-        """Take and return the claims that *calls* need; None if another caller has one of them."""
+        """Take and return the reservations that *calls* need; None if another caller has any."""
         names = {requests.reservation_key(key) for call in calls for key in call.keys_to_reserve}
-        if not (names := names.difference(*(call.invalid_reservations for call in calls))):
+        names = names.difference(*(call.invalid_reservations for call in calls))
+        if not names:
             return names
         seconds = RESERVATION_SECONDS_MIN + 2 * max(call.round_seconds for call in calls)
-        request = requests.reserve_command(
-            sorted(names), min(seconds, self.store.timeout_seconds / 2)
-        )
+        seconds = min(seconds, self.store.timeout_seconds / 2)
+        request = requests.reserve_command(sorted(names), seconds)
         try:
-            return None if await send(request) is None else names
+            results = await send(request)
         except (RefusedError, CommandError) as error:
             # The store is full, or the user may only read one of the keys.
             for call in calls:
                 call.reservation_error = str(error)
             return set()
+        return None if results is None else names
 
     async def _read_and_run(self, calls: Sequence[AtomicCall], send: requests.Send) -> CommitBatch:
         """Read what *calls* have needed so far, and run them on it."""
         batch = CommitBatch()
         for _ in range(READS_PER_RESERVATION):
             keys = {key: None for call in calls for key in call.read_set}
-            keys |= dict.fromkeys(self._prefetch_keys if len(calls) > 1 else ())
-            # No commit checks a listing, so only a call that is alone gets one.
+            if len(calls) > 1:
+                keys |= dict.fromkeys(self._prefetch_keys)
+            # A commit cannot check that no key was added, so only an unbatched call may list keys.
             prefixes = sorted(calls[0].prefixes) if len(calls) == 1 else ()
             snapshot = await requests.read_snapshot(send, keys, tuple(prefixes))
             for call in calls:
@@ -259,7 +270,8 @@ class AtomicRunner(ABC):
             if call.is_done or not attempt.has_all_reads:
                 continue
             read_set = {key: value for key, value in attempt.read_set.items() if key not in written}
-            if call.writes or len(read_set) < len(attempt.read_set):
+            has_read_uncommitted = len(read_set) < len(attempt.read_set)
+            if call.writes or has_read_uncommitted:
                 batch.calls.append(call)
                 batch.read_set |= read_set
                 batch.writes += call.writes
@@ -271,7 +283,7 @@ class AtomicRunner(ABC):
     async def _commit(
         self, batch: CommitBatch, reservations: set[str], send: requests.Send
     ) -> bool:
-        """Make the writes of *batch* and finish its calls; return False if it has lost a race."""
+        """Commit the writes of *batch* and finish its calls; return False on a conflict."""
         writers = [call for call in batch.calls if call.writes]
         ignored = {name for call in writers for name in call.invalid_reservations}
         request = requests.commit_command(batch.read_set, batch.writes, reservations, ignored)
@@ -301,11 +313,12 @@ class AtomicRunner(ABC):
     async def _send(self, deadline: float, command: Command) -> Any:
         seconds = max(deadline - self._now(), TIMEOUT_SECONDS_MIN)
         outcome = await self.store._execute(command, seconds)  # noqa: SLF001 - part of the store
-        is_result_lost = isinstance(outcome, Chosen) and outcome.result == RESULT_TOO_LARGE
-        return RESULT_TOO_LARGE if is_result_lost else result_or_raise(outcome)
+        if isinstance(outcome, Chosen) and outcome.result == RESULT_TOO_LARGE:
+            return RESULT_TOO_LARGE
+        return result_or_raise(outcome)
 
     def _drop_expired_calls(self, calls: Sequence[AtomicCall]) -> list[AtomicCall]:
-        """End those *calls* whose time is up, and return the ones that have not ended."""
+        """End the *calls* that have timed out, and return the calls that are still active."""
         now = self._now()
         for call in calls:
             if now >= call.commit_deadline:

@@ -1,4 +1,8 @@
-"""Atomic functions of a blocking store. Each call runs and commits on its caller's thread."""
+"""
+Runs atomic functions (optimistic transactions, ``store.atomic``) for the blocking client.
+
+Each call repeats a round of reading, running and committing, on its caller's thread.
+"""
 
 import threading
 from collections import deque
@@ -15,14 +19,14 @@ from multipaxos.client.transport.backend import run_blocking
 
 
 class ThreadAtomicRunner(AtomicRunner):
-    """Once a thread has lost a race for a key, the threads that use that key take turns."""
+    """After a conflict on a key, the threads that use that key run one at a time."""
 
     @override
     def after_fork(self) -> None:
         super().after_fork()
         self._lock = threading.Lock()
         self._queues: dict[str, deque[threading.Event]] = {}
-        """The threads that want each contested key. It is the turn of the first."""
+        """The threads that want each contended key. Only the first may run."""
 
     @override
     def _call(self, start_call: Callable[[], AtomicCall]) -> Any:
@@ -30,7 +34,8 @@ class ThreadAtomicRunner(AtomicRunner):
         while not call.is_done:
             locked_keys = [key for key in call.read_set if key in self._queues]
             if locked_keys or (call.conflict_count and call.contended_keys):
-                with self._local_key_lock(min(locked_keys or call.contended_keys), call):
+                lock_key = min(locked_keys or call.contended_keys)
+                with self._local_key_lock(lock_key, call):
                     while not call.is_done:
                         run_blocking(self._run_round([call]))
             else:

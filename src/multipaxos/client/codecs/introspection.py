@@ -1,8 +1,8 @@
 """
-Looks inside the objects that atomic functions take, store and return.
+Traverses and copies the objects that a client stores, so that changes to them can be detected.
 
 A *record* is an object with declared fields: a dataclass, a pydantic model, a msgspec struct or an
-attrs class. Records and containers are *data*. Anything else, such as a connection, is *foreign*.
+attrs class. Anything but a record, a container or an immutable value is *opaque*, such as a socket.
 """
 
 import dataclasses
@@ -34,7 +34,7 @@ _CONTAINERS = (
 
 
 def is_pydantic_model(value_type: type) -> bool:
-    """Tell whether *value_type* is a model of pydantic 2."""
+    """Return whether *value_type* is a model of pydantic 2."""
     # A program that has a model has imported pydantic, so we need not depend on it.
     pydantic = sys.modules.get("pydantic")
     return (
@@ -46,15 +46,13 @@ def is_pydantic_model(value_type: type) -> bool:
 
 def _field_names(value_type: Any) -> dict[str, tuple[str, ...]] | None:
     if issubclass(value_type, msgspec.Struct):
-        return dict(
-            zip(value_type.__struct_fields__, zip(value_type.__struct_encode_fields__), strict=True)
-        )
+        pairs = zip(value_type.__struct_fields__, value_type.__struct_encode_fields__, strict=True)
+        return {name: (json_name,) for name, json_name in pairs}
     if is_pydantic_model(value_type) or hasattr(value_type, "__pydantic_fields__"):
-        fields = (
-            value_type.model_fields
-            if is_pydantic_model(value_type)
-            else value_type.__pydantic_fields__
-        )
+        if is_pydantic_model(value_type):
+            fields = value_type.model_fields
+        else:
+            fields = value_type.__pydantic_fields__
         return {name: (*_aliases(field), name) for name, field in fields.items()}
     if dataclasses.is_dataclass(value_type):
         return {field.name: (field.name,) for field in dataclasses.fields(value_type)}
@@ -69,18 +67,17 @@ field_names: Callable[[Any], dict[str, tuple[str, ...]] | None] = lru_cache(1024
 
 def _aliases(field: Any) -> list[str]:
     validation_aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
-    return [
-        alias
-        for alias in (field.serialization_alias, *validation_aliases)
-        if isinstance(alias, str)
-    ]
+    aliases = (field.serialization_alias, *validation_aliases)
+    return [alias for alias in aliases if isinstance(alias, str)]
 
 
 def reachable_objects(
     value: object, skipped: Container[int] = ()
 ) -> tuple[dict[int, object], list[object]]:
-    """Return all objects in *value* but scalars, by identity, and the foreign ones among them."""
-    opaque_objects, seen, children = [], {}, [value]
+    """Return all non-scalar objects in *value* by id, and a list of the opaque objects."""
+    opaque_objects = []
+    seen = {}
+    children = [value]
     while children:
         child = children.pop()
         if type(child) in SCALARS or id(child) in seen or id(child) in skipped:
@@ -105,9 +102,9 @@ class StructuralCopy:
         self._with_attributes = with_attributes
         self._non_field_attributes: list[tuple[str, object]] = []
         self.fields = self._copy(value)
-        """All fields, in built-in types. What cannot be looked into stands for itself."""
+        """All fields, as built-in types. An object that cannot be inspected is not copied."""
         self.attributes: Counter[Any] | None = None
-        """The records' private attributes, and the others that are no fields."""
+        """The records' attributes that are not fields, such as private attributes."""
         if self._non_field_attributes:
             copied_ids = {id(child) for child in self.objects if field_names(type(child))}
             self.attributes = Counter(
@@ -115,12 +112,13 @@ class StructuralCopy:
             )
 
     def differs_from(self, other: "StructuralCopy") -> bool:
-        """Tell whether a field or another attribute differs."""
+        """Return whether a field or another attribute differs."""
         return self.fields != other.fields or self.attributes != other.attributes
 
     def differing_attributes(self, other: "StructuralCopy") -> set[str]:
         """Return the names of the attributes that differ, apart from the fields."""
-        ours, theirs = self.attributes or Counter(), other.attributes or Counter()
+        ours = self.attributes or Counter()
+        theirs = other.attributes or Counter()
         return {name for (name, _), _ in ours.items() ^ theirs.items()}
 
     def _copy(self, value: Any) -> object:
@@ -164,21 +162,19 @@ class StructuralCopy:
         if value_type.__dictoffset__:
             attributes.update(*map(vars, records))
         for name in attributes.difference(names):
-            if not (
-                name.endswith("__") or isinstance(getattr(value_type, name, None), cached_property)
-            ):
-                self._non_field_attributes += [
-                    (name, getattr(record, name, None)) for record in records
-                ]
+            if name.endswith("__") or isinstance(getattr(value_type, name, None), cached_property):
+                continue
+            for record in records:
+                self._non_field_attributes.append((name, getattr(record, name, None)))
 
 
 def _hashable_copy(value: Any, copied_ids: set[int]) -> object:
-    """Return a hashable copy of the data in *value*, but for objects that are *copied_ids* already."""
+    """Return a hashable copy of the data in *value*, except for the objects in *copied_ids*."""
     if isinstance(value, _IMMUTABLE):
         return StructuralCopy(value).fields
     fields = field_names(type(value))
     if id(value) in copied_ids or not (fields or isinstance(value, _COLLECTIONS)):
-        return ...  # A reference to a parent, or a foreign object such as a lock.
+        return ...  # A reference to a parent, or an opaque object such as a lock.
     children = [getattr(value, name, None) for name in fields] if fields else value
     copied_ids.add(id(value))
     items = children.items() if isinstance(children, Mapping) else children
@@ -189,16 +185,20 @@ def _hashable_copy(value: Any, copied_ids: set[int]) -> object:
 
 @lru_cache(1024)
 def _class_and_field_names(value_type: Any) -> tuple[str, ...] | None:
-    """Return the name of the class *value_type*, and those of its fields; None unless it is a record."""
+    """Return a record class's layout: its name and its field names. None for other classes."""
     if (fields := field_names(value_type)) is None:
         return None
     # pydantic makes a subclass for each use of a generic model, such as Page[int].
     name = value_type.__qualname__.partition("[")[0]
-    return name, *fields, *["__pydantic_extra__"] * is_pydantic_model(value_type)
+    if is_pydantic_model(value_type):
+        return name, *fields, "__pydantic_extra__"
+    return name, *fields
 
 
-def _sort_key(contents: object) -> tuple[float, str]:
-    return (contents, "") if isinstance(contents, int | float) else (0, repr(contents))
+def _sort_key(element: object) -> tuple[float, str]:
+    if isinstance(element, int | float):
+        return element, ""
+    return 0, repr(element)
 
 
 def _copy_opaque_object(value: Any) -> object:

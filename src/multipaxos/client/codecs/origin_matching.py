@@ -1,8 +1,12 @@
 """
-Pairs each object in a decoded value with its stored JSON, to find its unknown fields.
+Pairs each object in a decoded value with its *origin*, the stored JSON that it came from.
 
-*stored* is the JSON that was decoded, and *known* is the decoded value's own JSON. Validators may
-rename, normalise and reorder, so where the two differ, an experiment shows what decoding does.
+This finds the unknown fields: stored fields that the object's class does not declare, and that a
+later write must preserve. An undeclared field that a validator reads is *consumed*, not unknown.
+
+*stored* is the JSON that was decoded, and *reencoded* is the decoded value's own JSON. Validators
+may rename, normalise and reorder, so where the two differ, we decode variants of the stored JSON to
+see what decoding does. A *step* is one key or index in a JSON path.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -33,7 +37,7 @@ from multipaxos.client.codecs.type_hints import declares_mapping
 from multipaxos.client.codecs.untyped import Codec
 
 _REPETITIONS = 4
-"""How often an experiment decodes the original again, to rule out a difference by chance."""
+"""How often the original is decoded again, to find fields that differ at each decoding."""
 _RENAMED_FIELDS_MAX = 16
 """A dict in which decoding renames more keys is taken for a mapping, and not for a TypedDict."""
 
@@ -42,26 +46,29 @@ def find_origins(
     value: Any, codec: Codec, *, key: str, text: str, dumped: str
 ) -> list[tuple[object, StoredOrigin]]:
     """
-    Return each object in *value* with its origin, the outermost first; none without unknown fields.
+    Return each object in *value* with its origin, the outermost first.
 
-    *value* was decoded from *text*, and *dumped* is its own JSON.
+    *value* was decoded from *text*, and *dumped* is its own JSON. The result is empty if there are
+    no unknown fields.
     """
     if dumped == text:
         return []
     decoder = TrialDecoder(codec, key, text, dumped)
-    reencoded, stored = parse_json(dumped), parse_json(text)
+    reencoded = parse_json(dumped)
+    stored = parse_json(text)
     consumed: set[JsonPath] = set()
     while True:
         matcher = _OriginMatcher(key, codec.type, hash(text), consumed)
         root = matcher.visit(unwrap_root_model(value), reencoded, stored, ())
-        if not (
-            matcher.unknown_candidates
-            and (newly_consumed := decoder.consumed_fields([*matcher.unknown_candidates.values()]))
-        ):
+        if not matcher.unknown_candidates:
+            break
+        newly_consumed = decoder.consumed_fields([*matcher.unknown_candidates.values()])
+        if not newly_consumed:
             break
         consumed |= newly_consumed
     if not root.has_unknown_fields:
         return []
+    # Test whether decoding keeps the order: move the same element on both sides, and compare.
     for match in matcher.positional_matches:
         _move_to_end(match.reencoded, match.step)
         _move_to_end(match.stored, match.stored_step)
@@ -75,7 +82,9 @@ class TrialDecoder:
     """Decodes variants of *text*, the JSON of *key*, whose value has the JSON *dumped*."""
 
     def __init__(self, codec: Codec, key: str, text: str, dumped: str = "") -> None:
-        self._codec, self._key, self._text = codec, key, text
+        self._codec = codec
+        self._key = key
+        self._text = text
         self._dumped = dumped or codec.dump(self._decode_original())
 
     def changed_paths(self, variant: Any, expected: Any = None) -> set[JsonPath]:
@@ -86,20 +95,19 @@ class TrialDecoder:
             return set()
         original = parse_json(self._dumped)
         changes = {*_differences(parse_json(dumped), expected or original)}
-        # What differs at each decoding, such as a time stamp, is not the fault of the variant.
+        # Ignore what differs at each decoding, such as a timestamp.
         for _ in range(_REPETITIONS):
-            if (
-                changes
-                and (repeated_dump := self._codec.dump(self._decode_original())) != self._dumped
-            ):
-                unstable = {
-                    *map(_without_indexes, _differences(parse_json(repeated_dump), original))
-                }
+            if not changes:
+                break
+            repeated_dump = self._codec.dump(self._decode_original())
+            if repeated_dump != self._dumped:
+                differences = _differences(parse_json(repeated_dump), original)
+                unstable = {*map(_without_indexes, differences)}
                 changes = {path for path in changes if _without_indexes(path) not in unstable}
         return changes
 
     def decodes_unchanged(self, variant: Any, expected: Any = None) -> bool:
-        """Tell whether *variant* can be decoded, and has no :meth:`changed_paths`."""
+        """Return whether *variant* can be decoded, and has no :meth:`changed_paths`."""
         with suppress(Exception):  # A validator may raise anything.
             return not self.changed_paths(variant, expected)
         return False
@@ -108,7 +116,8 @@ class TrialDecoder:
         """Return the fields of those *groups* whose removal changes or breaks the value."""
         variant = parse_json(self._text)
         for *steps, name in chain.from_iterable(groups):
-            reduce(getitem, steps, variant).pop(name, None)
+            parent = reduce(getitem, steps, variant)
+            parent.pop(name, None)
         if not groups or self.decodes_unchanged(variant):
             return set()
         if len(groups) == 1:
@@ -119,15 +128,16 @@ class TrialDecoder:
         return self._codec.decode(self._key, self._text)
 
     def _equals_original(self, value: Any, dumped: str) -> bool:
-        """Tell whether *value* equals the original, even if a set is written in another order."""
-        return dumped == self._dumped or (
-            len(dumped) == len(self._dumped)
-            and StructuralCopy(value).fields == StructuralCopy(self._decode_original()).fields
-        )
+        """Return whether *value* equals the original, even if a set is written in another order."""
+        if dumped == self._dumped:
+            return True
+        if len(dumped) != len(self._dumped):
+            return False
+        return StructuralCopy(value).fields == StructuralCopy(self._decode_original()).fields
 
 
 class _PositionalMatch(NamedTuple):
-    """A collection that was paired by position, from *step* in *reencoded* and *stored_step* in *stored*."""
+    """A collection whose elements were paired by position, from *step* and *stored_step* on."""
 
     reencoded: Any
     stored: Any
@@ -138,32 +148,33 @@ class _PositionalMatch(NamedTuple):
 
 
 class _OriginMatcher:
-    """One walk through the value of *key*. Decoding is known to use the *consumed* fields."""
+    """One traversal of the value of *key*. Decoding is known to use the *consumed* fields."""
 
     def __init__(
         self, key: str, value_type: object, json_hash: int, consumed: set[JsonPath]
     ) -> None:
-        self._key, self._json_hash, self._consumed = key, json_hash, consumed
+        self._key = key
+        self._json_hash = json_hash
+        self._consumed = consumed
         self._types: dict[JsonPath, object] = {(): value_type}
-        """The type of the whole value, and the class of each record that has parts."""
+        """The type of the whole value, and of each dataclass or model that has children."""
         self.origins: list[tuple[object, StoredOrigin]] = []
         self.unknown_candidates: dict[object, list[JsonPath]] = {}
         """The fields that seem unknown, in groups that decoding treats alike."""
         self.positional_matches: list[_PositionalMatch] = []
-        """These hold only if decoding keeps the order."""
+        """These matches are valid only if decoding keeps the order."""
 
     def visit(self, value: Any, reencoded: Any, stored: Any, path: JsonPath) -> StoredOrigin:
-        """Find the origins of *value* and its parts; return its own."""
-        origin, first = (
-            StoredOrigin(type(value), self._key, path, self._json_hash),
-            len(self.origins),
-        )
+        """Find the origins of *value* and its children; return the origin of *value*."""
+        origin = StoredOrigin(type(value), self._key, path, self._json_hash)
+        first = len(self.origins)
         self.origins.append((value, origin))
         if type(reencoded) is not type(stored) or type(reencoded) not in JSON_CONTAINERS:
             return origin
         if not is_list(value, reencoded):
             origin.unknown_fields = self._collect_unknown_fields(value, reencoded, stored, path)
-        if not (children := child_objects(value, reencoded)):
+        children = child_objects(value, reencoded)
+        if not children:
             return origin
         if field_names(type(value)):
             self._types[path] = type(value)
@@ -178,35 +189,29 @@ class _OriginMatcher:
             for position in sorted(children.keys() - steps)
         ]
         # Even a wrong pairing shows whether there are unknown fields.
-        for step, stored_step in chain(
-            pairs, matched or zip(cycle(steps or children), stored_steps)
-        ):
+        element_pairs = matched or zip(cycle(steps or children), stored_steps)
+        all_pairs = chain(pairs, element_pairs)
+        for step, stored_step in all_pairs:
             if step in children and stored_step in keys_or_indexes(stored):
-                child = self.visit(
-                    children[step], reencoded[step], stored[stored_step], (*path, stored_step)
-                )
+                child_path = (*path, stored_step)
+                child = self.visit(children[step], reencoded[step], stored[stored_step], child_path)
                 if child.has_unknown_fields:
                     origin.children[step] = child
-        origin.elements = (
-            canonical_elements(value, reencoded)
-            if origin.children and is_list(value, reencoded)
-            else ()
-        )
+        needs_elements = bool(origin.children) and is_list(value, reencoded)
+        origin.elements = canonical_elements(value, reencoded) if needs_elements else ()
         if origin.children and stored_steps and not (matched or _is_heterogeneous_tuple(value)):
+            objects = self.origins[first:]
             if len(steps) == len(stored_steps) and not isinstance(value, set | frozenset):
-                self.positional_matches.append(
-                    _PositionalMatch(
-                        reencoded, stored, steps[0], stored_steps[0], self.origins[first:]
-                    )
-                )
+                match = _PositionalMatch(reencoded, stored, steps[0], stored_steps[0], objects)
+                self.positional_matches.append(match)
             else:
-                _mark_ambiguous(self.origins[first:])
+                _mark_ambiguous(objects)
         return origin
 
     def _collect_unknown_fields(
         self, value: object, reencoded: Any, stored: Any, path: JsonPath
     ) -> dict[PathStep, Any]:
-        """Return the fields of *value* that seem unknown, and add them to the strays."""
+        """Return the fields of *value* that seem unknown, and record them as candidates."""
         fields = _undeclared_fields(value, reencoded, stored)
         if not fields or isinstance(stored, list):
             return fields
@@ -216,46 +221,45 @@ class _OriginMatcher:
         )
         fields = {name: fields[name] for name in fields if (*path, name) not in self._consumed}
         for name in fields:
-            group = type(value), len(path), None if has_renamed_keys else name
+            group_name = None if has_renamed_keys else name
+            group = type(value), len(path), group_name
             self.unknown_candidates.setdefault(group, []).append((*path, name))
         # A mapping takes any key, so it lacks only the entries that were pruned on purpose.
-        return {} if isinstance(value, Mapping) and self._is_mapping(path) else fields
+        if isinstance(value, Mapping) and self._is_mapping(path):
+            return {}
+        return fields
 
     def _is_mapping(self, path: JsonPath) -> bool:
-        """Tell whether the nearest record around *path* declares a mapping there."""
+        """Return whether the nearest enclosing class declares a mapping at *path*."""
         depth = max(depth for depth in range(len(path) + 1) if path[:depth] in self._types)
         return declares_mapping(self._types[path[:depth]], path[depth:])
 
     def _unmatched_steps(
         self, value: object, reencoded: Any, stored: Any, path: JsonPath
     ) -> tuple[list[PathStep], list[PathStep]]:
-        """Return the steps in *reencoded* and in *stored* of a list's elements, or of renamed keys."""
+        """Return the steps of list elements or renamed keys, in *reencoded* and in *stored*."""
         if is_list(value, reencoded):
             return [*keys_or_indexes(reencoded)], [*keys_or_indexes(stored)]
         if not (self._consumed and isinstance(value, Mapping)):
             return [], []
-        return (
-            [
-                position
-                for position in reencoded
-                if type(reencoded[position]) in JSON_CONTAINERS and position not in stored
-            ],
-            [
-                position
-                for position in stored
-                if type(stored[position]) in JSON_CONTAINERS and (*path, position) in self._consumed
-            ],
-        )
+        new_keys = [key for key in _container_keys(reencoded) if key not in stored]
+        old_keys = [key for key in _container_keys(stored) if (*path, key) in self._consumed]
+        return new_keys, old_keys
+
+
+def _container_keys(tree: Any) -> list[PathStep]:
+    return [key for key in tree if type(tree[key]) in JSON_CONTAINERS]
 
 
 def _is_heterogeneous_tuple(value: object) -> bool:
-    """Tell whether *value* is like a ``tuple[str, Line]``, which cannot be decoded out of order."""
+    """Return whether *value* is like a ``tuple[str, int]``, whose order decoding must keep."""
     return isinstance(value, tuple) and len({*map(type, value)}) > 1
 
 
 def _mark_ambiguous(objects: list[tuple[object, StoredOrigin]]) -> None:
     """Forbid writing the contents of a collection. *objects* begins with the collection."""
-    collection = replace(objects[0][1])
+    _, collection_origin = objects[0]
+    collection = replace(collection_origin)
     for _, origin in objects[1:]:
         origin.ambiguous_collection = collection
 
@@ -270,22 +274,19 @@ def _move_to_end(tree: Any, step: PathStep) -> None:
 def _match_elements(
     value: object, reencoded: dict[PathStep, Any], stored: dict[PathStep, Any]
 ) -> list[tuple[PathStep, PathStep]]:
-    """Pair the elements of *value* with their sources if that needs no experiment, or else none."""
+    """Pair the elements of *value* with the stored elements; empty if that needs trial decoding."""
     if not (reencoded and stored):
         return []
     if len(reencoded) == len(stored):
-        is_intact = not isinstance(value, set | frozenset) and all(
-            map(_is_json_subset, reencoded.values(), stored.values())
-        )
+        is_ordered = not isinstance(value, set | frozenset)
+        is_intact = is_ordered and all(map(_is_json_subset, reencoded.values(), stored.values()))
         if is_intact or len(reencoded) == 1:
             return [*zip(reencoded, stored, strict=True)]
     # A set has no positions. Its elements must differ in the scalars that both sides have.
-    reencoded_leaves, stored_leaves = (
-        [{*_leaves(subtree, ())} for subtree in tree.values()] for tree in (reencoded, stored)
-    )
-    shared_paths = set.intersection(
-        *({*dict(element)} for element in reencoded_leaves + stored_leaves)
-    )
+    reencoded_leaves = [{*_leaves(subtree, ())} for subtree in reencoded.values()]
+    stored_leaves = [{*_leaves(subtree, ())} for subtree in stored.values()]
+    path_sets = [{path for path, _ in leaves} for leaves in reencoded_leaves + stored_leaves]
+    shared_paths = set.intersection(*path_sets)
     stored_steps = {
         _filter_leaves(element, shared_paths): position
         for position, element in zip(stored, stored_leaves, strict=True)
@@ -299,7 +300,7 @@ def _match_elements(
 
 
 def _is_json_subset(reencoded: Any, stored: Any) -> bool:
-    """Tell whether *stored* is *reencoded*, apart from further fields."""
+    """Return whether *stored* equals *reencoded*, apart from additional fields."""
     if isinstance(reencoded, dict) and isinstance(stored, dict):
         return all(
             name in stored and _is_json_subset(reencoded[name], stored[name]) for name in reencoded
@@ -320,7 +321,8 @@ def _stored_step(value: object, step: PathStep, tree: Any) -> PathStep:
 
 def _undeclared_fields(value: object, reencoded: Any, stored: Any) -> dict[PathStep, Any]:
     # The value's own JSON may lack a known field too, because of a default or an alias.
-    declared = {*keys_or_indexes(reencoded)}.union(*(field_names(type(value)) or {}).values())
+    fields = field_names(type(value)) or {}
+    declared = {*keys_or_indexes(reencoded)}.union(*fields.values())
     return {step: stored[step] for step in keys_or_indexes(stored) if step not in declared}
 
 
@@ -328,7 +330,8 @@ def _leaves(tree: Any, path: JsonPath) -> Iterator[tuple[JsonPath, str]]:
     """Yield each scalar in *tree* with the names that lead to it, but without indexes."""
     if isinstance(tree, dict | list):
         for step in keys_or_indexes(tree):
-            yield from _leaves(tree[step], (*path, step) if isinstance(step, str) else path)
+            child_path = (*path, step) if isinstance(step, str) else path
+            yield from _leaves(tree[step], child_path)
     else:
         yield path, canonical_scalar(tree)
 
@@ -336,7 +339,7 @@ def _leaves(tree: Any, path: JsonPath) -> Iterator[tuple[JsonPath, str]]:
 def _filter_leaves(
     leaves: set[tuple[JsonPath, str]], paths: Collection[JsonPath]
 ) -> frozenset[tuple[JsonPath, str]]:
-    return frozenset(leaf for leaf in leaves if leaf[0] in paths)
+    return frozenset((path, scalar) for path, scalar in leaves if path in paths)
 
 
 def _without_indexes(path: JsonPath) -> JsonPath:
@@ -346,7 +349,8 @@ def _without_indexes(path: JsonPath) -> JsonPath:
 
 def _differences(left: Any, right: Any, path: JsonPath = ()) -> Iterator[JsonPath]:
     if isinstance(left, list) and isinstance(right, list):
-        left, right = dict(enumerate(left)), dict(enumerate(right))
+        left = dict(enumerate(left))
+        right = dict(enumerate(right))
     if isinstance(left, dict) and isinstance(right, dict):
         if left.keys() == right.keys() and [*left] != [*right]:
             yield path

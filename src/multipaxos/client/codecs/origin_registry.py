@@ -1,4 +1,9 @@
-"""Remembers the origins of the objects that typed dicts have handed out, while they are in use."""
+"""
+Remembers the origins of the objects that a ``ReplicatedDict`` has returned, while they are in use.
+
+An object's *origin* describes the stored JSON that it was decoded from, including the unknown
+fields, which its class does not declare. A later write of the object puts those fields back.
+"""
 
 import gc
 import sys
@@ -13,22 +18,22 @@ from multipaxos.client.codecs.introspection import reachable_objects
 from multipaxos.client.codecs.origins import StoredOrigin
 
 SWEEP_BYTES_MIN = 250_000
-"""About this much is handed out between two sweeps, or as much as is in use if that is more."""
+"""About this much is registered between two sweeps, or as much as is in use if that is more."""
 _OBJECT_BYTES = 100
-"""A rough size for an object, without its texts."""
+"""A rough size for an object, without its strings."""
 
 
 class OriginRegistry:
     """
     The objects from values with unknown fields that the program still refers to.
 
-    An object has an entry only while it is alive, so no other object can have its identity.
-    Threads share a memory without a lock, since each step is one operation of a built-in type.
+    An object has an entry only while it is alive, so no other object can have its id.
+    Threads share the registry without a lock, since each step is one operation of a built-in type.
     """
 
     def __init__(self) -> None:
         self.entries: dict[int, tuple[object, StoredOrigin]] = {}
-        """Each object with its origin, by identity. A weak reference stands for it if possible."""
+        """Each object, or if possible a weak reference to it, with its origin, by id."""
         self._bytes_until_sweep = SWEEP_BYTES_MIN
 
     def remember(self, objects: Iterable[tuple[object, StoredOrigin]], json_bytes: int) -> None:
@@ -51,6 +56,7 @@ class OriginRegistry:
             for object_id, entry in self.entries.copy().items()
             if id(entry[0]) == object_id
         }
+        # Keep no intermediate result in a variable: that would raise the reference counts.
         objects = [
             *reachable_objects([instance for instance, _ in strongly_held.values()])[0].values()
         ]
@@ -63,7 +69,7 @@ class OriginRegistry:
 
 def _find_live_ids(objects: list[object], strongly_held: Iterable[int]) -> set[int]:
     """
-    Return the ids of what the program can reach of *objects*. The *strongly_held* ones have an entry.
+    Return the ids of the *objects* in use. The registry refers once to each *strongly_held* id.
 
     As in Python's garbage collector, an object is in use if it has more references than these
     objects account for, or if an object in use refers to it. So a cycle alone keeps nothing.
@@ -75,22 +81,21 @@ def _find_live_ids(objects: list[object], strongly_held: Iterable[int]) -> set[i
     ]
     counts = counts_and_referents[: len(objects)]
     referents = dict(zip(map(id, objects), counts_and_referents[len(objects) :], strict=True))
-    internal_references = Counter(
-        chain(strongly_held, map(id, chain.from_iterable(referents.values())))
-    )
+    referent_ids = map(id, chain.from_iterable(referents.values()))
+    internal_references = Counter(chain(strongly_held, referent_ids))
+    baseline = counts[-1]
     pairs = zip(referents, counts, strict=True)
     pending = [
-        object_id
-        for object_id, count in pairs
-        if count > counts[-1] + internal_references[object_id]
+        object_id for object_id, count in pairs if count > baseline + internal_references[object_id]
     ]
     live_ids = set()
     while pending:
-        if (object_id := pending.pop()) not in live_ids:
+        object_id = pending.pop()
+        if object_id not in live_ids:
             live_ids.add(object_id)
             pending += map(id, referents.get(object_id, ()))
     return live_ids
 
 
 ORIGIN_REGISTRY = OriginRegistry()
-"""All dicts share it, since an object may outlive its dict, and go to any other."""
+"""All dicts share it, since an object may outlive its dict, and be written to any other dict."""

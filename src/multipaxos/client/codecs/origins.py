@@ -1,4 +1,10 @@
-"""Describes a value's *unknown fields*: what its stored JSON has, and its classes lack."""
+"""
+Describes an object's *origin*: the stored JSON from which a ``ReplicatedDict`` decoded it.
+
+That JSON may have *unknown fields*, which the object's class does not declare, and which a later
+write must preserve. Here a *tree* is parsed JSON, and a *record* is an object with declared fields,
+such as a dataclass.
+"""
 
 import json
 from collections import Counter
@@ -20,33 +26,36 @@ _encode_sorted = msgspec.json.Encoder(order="sorted").encode
 
 @dataclass(slots=True)
 class StoredOrigin:
-    """What was stored for one object of the class *object_type*, at *path* in the value of *key*."""
+    """What was stored for one object of *object_type*, at *path* in the value of *key*."""
 
     object_type: type = object
     key: str = ""
     path: JsonPath = ()
     json_hash: int = 0
     unknown_fields: dict[PathStep, Any] = field(default_factory=dict)
-    """The object's unknown fields."""
     children: dict[PathStep, "StoredOrigin"] = field(default_factory=dict)
-    """The origins of those of its parts that have unknown fields, at any depth."""
+    """The origins of the children that have unknown fields, at any depth."""
     ambiguous_collection: "StoredOrigin | None" = None
     """The origin of a collection around it, if it is unclear which element has which fields."""
     elements: tuple[bytes, ...] = ()
     """For a list with unknown fields: the JSON of each element, without those fields."""
     is_inherited: bool = False
-    """Whether its object is new, and has it only for one run. The object may be a constant."""
+    """
+    Whether the object is newly built, and took this origin from the object that it replaces.
+
+    That lasts for only one attempt of a transaction, because the object may be a shared constant.
+    """
     written_identities: dict[str, object] = field(default_factory=dict)
     """The identity that the object got at its last write to each key."""
 
     @property
     def identity(self) -> object:
-        """The same for each reading of one stored object."""
+        """An id of the stored object, which is the same each time that it is read."""
         return self.key, self.json_hash, self.path
 
     @property
     def identities(self) -> set[object]:
-        """The stored objects for which its object stands."""
+        """The ids of all stored objects that the object was read from or written to."""
         return {self.identity, *self.written_identities.values()}
 
     @property
@@ -76,12 +85,14 @@ def parse_json(text: str) -> Any:
 
 def unwrap_root_model(value: Any) -> Any:
     """Return the contents of a pydantic root model, or any other *value* itself."""
-    is_wrapper = "root" in (field_names(type(value)) or ())
-    return value.root if is_wrapper and getattr(value, "__pydantic_root_model__", False) else value
+    has_root = "root" in (field_names(type(value)) or ())
+    if has_root and getattr(value, "__pydantic_root_model__", False):
+        return value.root
+    return value
 
 
 def is_list(value: object, tree: object) -> bool:
-    """Tell whether *value*, whose JSON is *tree*, has elements. A record may be an array too."""
+    """Return whether *tree* is a JSON array, and *value* is not a record stored as an array."""
     return isinstance(tree, list) and not (field_names(type(value)) or hasattr(value, "_fields"))
 
 
@@ -93,7 +104,7 @@ def canonical_elements(value: object, tree: list[Any]) -> tuple[bytes, ...]:
 def _with_sorted_sets(value: object, tree: Any) -> Any:
     """Return a copy of *tree*, the JSON of *value*, in which the sets of scalars are sorted."""
     children = child_objects(value, tree)
-    # Records keep their places, because they would inherit by position.
+    # Records are not sorted, because they inherit unknown fields by position.
     if isinstance(value, set | frozenset) and isinstance(tree, list) and not children:
         return sorted(tree, key=_encode_sorted)
     tree = tree.copy()
@@ -106,7 +117,7 @@ def child_objects(value: Any, tree: Any) -> dict[PathStep, Any]:
     """
     Return the object behind each list and dict that is directly in *tree*, the JSON of *value*.
 
-    Where a serializer hides the object, the JSON stands for itself, and so counts as a new object.
+    Where a serializer hides the object, the JSON is returned instead, and counts as a new object.
     """
     steps = [step for step in keys_or_indexes(tree) if type(tree[step]) in JSON_CONTAINERS]
     if not steps:
@@ -120,10 +131,11 @@ def _children_by_step(value: Any, tree: Any) -> Mapping[Any, Any]:
         has_tag = value.__struct_config__.tag is not None
         return dict(enumerate(msgspec.structs.astuple(value), has_tag))
     if (fields := field_names(type(value))) is not None:
-        return {
-            names[0] if names[0] in tree else name: getattr(value, name, None)
-            for name, names in fields.items()
-        }
+        values_by_name = {}
+        for name, json_names in fields.items():
+            json_name = json_names[0] if json_names[0] in tree else name
+            values_by_name[json_name] = getattr(value, name, None)
+        return values_by_name
     if isinstance(value, Mapping) and value.keys() >= {*keys_or_indexes(tree)}:
         return value
     if not isinstance(value, Collection) or len(value) != len(tree):
@@ -134,19 +146,17 @@ def _children_by_step(value: Any, tree: Any) -> Mapping[Any, Any]:
 
 
 def _is_reordered(children: dict[PathStep, Any], tree: Any) -> bool:
-    """Tell whether a serializer has written the records *children* in another order."""
+    """Return whether a serializer has written the records *children* in another order."""
     mismatches_by_field: dict[str, list[tuple[str, str]]] = {}
     for step, child in children.items():
-        if isinstance(written := tree[step], dict):
-            for name, in_memory in _children_by_step(child, written).items():
-                if (
-                    name in written
-                    and type(written[name]) not in JSON_CONTAINERS
-                    and in_memory != written[name]
-                ):
-                    mismatches_by_field.setdefault(name, []).append(
-                        (canonical_scalar(in_memory), canonical_scalar(written[name]))
-                    )
+        written = tree[step]
+        if not isinstance(written, dict):
+            continue
+        for name, in_memory in _children_by_step(child, written).items():
+            is_scalar = name in written and type(written[name]) not in JSON_CONTAINERS
+            if is_scalar and in_memory != written[name]:
+                mismatch = canonical_scalar(in_memory), canonical_scalar(written[name])
+                mismatches_by_field.setdefault(name, []).append(mismatch)
     pairs = (zip(*mismatches, strict=True) for mismatches in mismatches_by_field.values())
     return any(
         in_memory != written and Counter(in_memory) == Counter(written)
@@ -160,7 +170,7 @@ def keys_or_indexes(tree: Any) -> Collection[Any]:
 
 
 def canonical_scalar(scalar: Any) -> str:
-    """Return the same text for a scalar and its JSON, and for 1 and 1.0."""
+    """Return the same string for a scalar and its JSON, and for 1 and 1.0."""
     if isinstance(scalar, msgspec.Raw):
         scalar = float(bytes(scalar))
     return str(msgspec.to_builtins(scalar, enc_hook=str)).removesuffix(".0")

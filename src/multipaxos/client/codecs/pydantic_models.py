@@ -1,5 +1,5 @@
 """
-Lets pydantic read and write the types that are its own.
+Converts pydantic's types to JSON and back for a ``ReplicatedDict``, which otherwise uses msgspec.
 
 pydantic is optional: a program that has such a type has imported it.
 """
@@ -28,10 +28,9 @@ def type_adapter(value_type: object, **options: object) -> Any:
 
 
 class PydanticAdapter:
-    """Reads and writes *value_type* with pydantic, also if a field has an alias in only one direction."""
+    """Reads and writes *value_type*, even if a field has an alias in only one direction."""
 
     def __init__(self, value_type: object) -> None:
-        """Find the fields that could not be read under the name with which they are written."""
         self._adapter = type_adapter(value_type)
         asymmetric = {*_asymmetric_aliases(self._adapter.core_schema)}
         self._options = {"by_name": True} if asymmetric else {}
@@ -42,7 +41,7 @@ class PydanticAdapter:
         ]
 
     def load(self, text: str | bytes) -> Any:
-        """Return the value that *text* stands for. Raises ValueError."""
+        """Decode the JSON *text*. Raises ValueError."""
         return self._adapter.validate_json(text, **self._options)
 
     def dump(self, value: Any) -> bytes:
@@ -55,7 +54,7 @@ class PydanticAdapter:
 
 
 def _asymmetric_aliases(schema: Any, name: str = "") -> Iterator[tuple[str, str]]:
-    """Yield the name and the written name of each one-way field in pydantic's core *schema*."""
+    """Yield the name and alias of each field that cannot be read under its serialization alias."""
     if isinstance(schema, list | tuple):
         for subschema in schema:
             yield from _asymmetric_aliases(subschema)
@@ -64,11 +63,11 @@ def _asymmetric_aliases(schema: Any, name: str = "") -> Iterator[tuple[str, str]
             name = schema.get("name", name)
             serialization_alias: Any = schema.get("serialization_alias", name)
             validation_alias: Any = schema.get("validation_alias", name)
-            if serialization_alias != validation_alias and [serialization_alias] not in (
-                validation_alias,
-                *validation_alias,
-            ):
-                yield name, serialization_alias
+            if serialization_alias != validation_alias:
+                # A validation alias may also be a path, or a list of paths.
+                accepted_paths = (validation_alias, *validation_alias)
+                if [serialization_alias] not in accepted_paths:
+                    yield name, serialization_alias
         is_default = schema.get("type") == "default"
         for key, subschema in schema.items():
             if not (is_default and key == "default"):
@@ -86,11 +85,9 @@ def _model_adapter(value_type: type) -> PydanticAdapter:
 
 def model_from_builtins(value_type: Any, parsed_json: object) -> object:
     """Decode a model for msgspec, which has parsed its JSON into *parsed_json*."""
-    return (
-        parsed_json
-        if value_type is object
-        else _model_adapter(value_type).load(_encode_json(parsed_json))
-    )
+    if value_type is object:
+        return parsed_json
+    return _model_adapter(value_type).load(_encode_json(parsed_json))
 
 
 def model_to_json(model: Any) -> msgspec.Raw:

@@ -1,12 +1,13 @@
 """
-Applies pydantic's *rules* where msgspec would skip them: its dataclasses and its constraints.
+Applies the validation of pydantic's dataclasses and constraints, which msgspec would skip.
 
-If a dict's type shows such rules, pydantic reads and writes the whole value. If they are only in
-the fields of a plain class, msgspec does, and pydantic then checks those fields. It could not read
-the value itself, since it does not know all classes, and its JSON differs: for bytes, for example.
+If the value type of a ``ReplicatedDict`` has such validation itself, pydantic reads and writes the
+whole value. If it is only in the fields of a plain class, msgspec decodes the value, and pydantic
+then checks those fields. pydantic could not decode that value, since it does not know all classes,
+and its JSON differs: for bytes, for example.
 
-So msgspec has already parsed what pydantic checks. Marks that describe an encoding are skipped, and
-so is a validator of raw input that cannot take the parsed value.
+So msgspec has already parsed what pydantic checks. ``Annotated`` metadata that describes an
+encoding is skipped, and so is a validator of raw input that cannot take the parsed value.
 """
 
 import dataclasses
@@ -38,38 +39,39 @@ _JSON_TYPES = (NoneType, bool, int, float, str, list, dict)
 
 
 def needs_pydantic(annotation: Any) -> bool:
-    """Tell whether *annotation* has rules, or one of its arguments has."""
-    return "pydantic" in sys.modules and (
-        _has_direct_validation(annotation) or any(map(needs_pydantic, get_args(annotation)))
-    )
+    """Return whether *annotation*, or one of its arguments, uses pydantic's validation."""
+    if "pydantic" not in sys.modules:
+        return False
+    return _has_direct_validation(annotation) or any(map(needs_pydantic, get_args(annotation)))
 
 
 class FieldValidator:
-    """The rules in the fields of one type."""
+    """Validates the fields of one type with pydantic. Create it with :meth:`for_type`."""
 
     def __init__(self) -> None:
-        """Know no class yet. Use :meth:`for_type` instead."""
         self._hints: dict[type, dict[str, Any]] = {}
         """The types of the fields of each class."""
         self._adapters: dict[int, tuple[Any, Any, Any]] = {}
         """Each type with constraints and its adapters, by identity: a type may be unhashable."""
         self._metadata_names: dict[type, set[str]] = {}
-        """The names of the marks at any depth of each pydantic dataclass."""
+        """The class names of the metadata at any depth of each pydantic dataclass."""
 
     @classmethod
     def for_type(cls, annotation: Any) -> Self | None:
-        """Return the rules at any depth of *annotation*; None if there are none."""
+        """Return a validator for *annotation*; None if it has no validation at any depth."""
+        if "pydantic" not in sys.modules:
+            return None
         validator = cls()
-        has_validation = "pydantic" in sys.modules and any(
-            map(_has_direct_validation, validator._nested_types(annotation))
-        )
+        has_validation = any(map(_has_direct_validation, validator._nested_types(annotation)))
         return validator if has_validation else None
 
     def _nested_types(self, annotation: Any) -> Iterator[Any]:
-        """Yield the types and marks at any depth of *annotation*."""
-        seen, annotations = {}, [annotation]
+        """Yield the types and the ``Annotated`` metadata at any depth of *annotation*."""
+        seen = {}
+        annotations = [annotation]
         while annotations:
-            if id(annotation := annotations.pop()) not in seen:
+            annotation = annotations.pop()
+            if id(annotation) not in seen:
                 seen[id(annotation)] = annotation
                 yield annotation
                 annotations += [
@@ -80,8 +82,9 @@ class FieldValidator:
                 annotations += self._field_types(annotation).values()
 
     def validate(self, annotation: Any, value: Any, bindings: TypeBindings) -> Any:
-        """Return *value*, which msgspec has decoded as *annotation*, validated. Raises ValueError."""
-        origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
+        """Validate and return *value*, which msgspec decoded as *annotation*. Raises ValueError."""
+        origin = get_origin(annotation) or annotation
+        arguments = get_args(annotation)
         bound = [
             unwrap_type(argument, bindings) if isinstance(argument, TypeVar) else argument
             for argument in arguments
@@ -100,12 +103,11 @@ class FieldValidator:
         elif arguments:
             value = self._validate_items(arguments, value, bindings)
         if origin is Annotated:
-            return (
-                self._check_constraints(annotation, value)
-                if _has_direct_validation(annotation)
-                else value
-            )
-        return self._revalidate_dataclass(value) if _has_direct_validation(origin) else value
+            if _has_direct_validation(annotation):
+                return self._check_constraints(annotation, value)
+        elif _has_direct_validation(origin):
+            return self._revalidate_dataclass(value)
+        return value
 
     def _validate_fields(self, hints: dict[str, Any], value: Any, bindings: TypeBindings) -> Any:
         fields = _field_values(value)
@@ -116,9 +118,12 @@ class FieldValidator:
                 raise ValueError(f"{name}: {error}") from None
         if isinstance(value, dict | tuple):
             return type(value)(**fields)
-        is_struct = isinstance(value, msgspec.Struct)
         for name, child in fields.items():
-            (msgspec.structs.force_setattr if is_struct else object.__setattr__)(value, name, child)
+            # The object may be frozen.
+            if isinstance(value, msgspec.Struct):
+                msgspec.structs.force_setattr(value, name, child)
+            else:
+                object.__setattr__(value, name, child)
         return value
 
     def _validate_items(
@@ -149,8 +154,9 @@ class FieldValidator:
         return parsed_adapter.validate_python(value)
 
     def _revalidate_dataclass(self, record: Any) -> Any:
-        """Return a new pydantic dataclass like *record*, since pydantic trusts an instance."""
-        annotation, fields = type(record), _field_values(record)
+        """Rebuild the pydantic dataclass *record*, since pydantic does not validate an instance."""
+        annotation = type(record)
+        fields = _field_values(record)
         if annotation not in self._metadata_names:
             self._metadata_names[annotation] = {
                 type(item).__name__ for item in self._nested_types(annotation)
@@ -178,7 +184,7 @@ class FieldValidator:
         return _fill_defaults(record)
 
     def _field_types(self, annotation: Any) -> dict[str, Any]:
-        """Return the types of the fields that msgspec decodes for *annotation*, if that is a class."""
+        """Return the types of the fields that msgspec decodes, if *annotation* is a class."""
         annotation = get_origin(annotation) or annotation
         if not isinstance(annotation, type) or is_pydantic_model(annotation):
             return {}
@@ -197,8 +203,9 @@ class FieldValidator:
 
 
 def _annotate_with_field_info(hint: Any, owner: type, name: str) -> Any:
-    """Return the type *hint* of a field, with the rules in a default like ``Field(ge=0)``."""
-    default = getattr(getattr(owner, "__dataclass_fields__", {}).get(name), "default", None)
+    """Return the type *hint* of a field, with the constraints of a default like ``Field(ge=0)``."""
+    fields = getattr(owner, "__dataclass_fields__", {})
+    default = getattr(fields.get(name), "default", None)
     return Annotated[hint, default] if _is_field_info(default) else hint
 
 
@@ -209,8 +216,10 @@ def _is_field_info(value: object) -> bool:
 
 def _field_values(value: Any) -> dict[str, Any]:
     """Return the fields of *value*, without those where msgspec took ``Field()`` for a default."""
-    if isinstance(value, dict | tuple):
-        return dict(value) if isinstance(value, dict) else value._asdict()  # type: ignore[attr-defined]
+    if isinstance(value, dict):
+        return dict(value)
+    if isinstance(value, tuple):
+        return value._asdict()  # type: ignore[attr-defined, no-any-return]
     fields = {name: getattr(value, name, msgspec.UNSET) for name in field_names(type(value)) or ()}
     return {
         name: child
@@ -220,7 +229,7 @@ def _field_values(value: Any) -> dict[str, Any]:
 
 
 def _fill_defaults(record: Any) -> Any:
-    """Give *record* the real default wherever msgspec took ``Field()`` for one."""
+    """Give *record* the real default wherever msgspec used the ``Field()`` object instead."""
     for name in record.__pydantic_fields__:
         field: Any = getattr(record, name, None)
         if _is_field_info(field):
@@ -231,14 +240,15 @@ def _fill_defaults(record: Any) -> Any:
 
 
 def _constraint_adapter(annotation: Any, skipped: frozenset[str]) -> Any:
-    """Return an adapter for the marks of the annotated *annotation*, but for the *skipped* ones."""
+    """Return an adapter for the metadata of *annotation*, except for the *skipped* classes."""
     # Of a Field(), only the constraints matter here. pydantic would warn about an alias.
     metadata = [
         getattr(item, "metadata", ()) if _is_field_info(item) else [item]
         for item in annotation.__metadata__
     ]
-    if (shallow_type := _shallow_type(annotation)) in (Any, Any | None):
-        skipped |= {"Strict", "InstanceOf"}  # msgspec has checked the class of a record.
+    shallow_type = _shallow_type(annotation)
+    if shallow_type in (Any, Any | None):
+        skipped |= {"Strict", "InstanceOf"}  # msgspec has already checked the class.
     constraints = [
         item for item in chain.from_iterable(metadata) if type(item).__name__ not in skipped
     ]
@@ -255,8 +265,9 @@ def _shallow_type(annotation: Any) -> Any:
         return Union[*map(_shallow_type, get_args(annotation))]
     if not isinstance(origin, type):
         return annotation
-    is_record = field_names(origin) is not None or hasattr(origin, "_fields")
-    return Any if is_record else dict if is_typeddict(origin) else origin
+    if field_names(origin) is not None or hasattr(origin, "_fields"):
+        return Any
+    return dict if is_typeddict(origin) else origin
 
 
 def _has_direct_validation(annotation: Any) -> bool:
@@ -267,11 +278,12 @@ def _has_direct_validation(annotation: Any) -> bool:
 
 
 def _is_instance(value: Any, annotation: Any, bindings: TypeBindings) -> bool:
-    """Tell whether *annotation* is the member of a union as which *value* was decoded."""
+    """Return whether *annotation* is the member of a union as which *value* was decoded."""
     origin = get_origin(annotation) or annotation
     if (unwrapped := unwrap_type(annotation, bindings)) is not annotation:
         return _is_instance(value, unwrapped, bindings)
     if origin in (Union, UnionType):
         return any(_is_instance(value, member, bindings) for member in get_args(annotation))
-    origin = dict if is_typeddict(origin) else origin
+    if is_typeddict(origin):
+        origin = dict
     return isinstance(origin, type) and origin is not Any and isinstance(value, origin)

@@ -1,4 +1,8 @@
-"""Reads the types that a program has declared."""
+"""
+Inspects the type annotations of stored values, for the client's JSON codecs.
+
+A *record* is a class with declared fields, such as a dataclass, a NamedTuple or a TypedDict.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
@@ -28,7 +32,7 @@ _WRAPPERS = (Annotated, Final, Required, NotRequired, ReadOnly)
 
 
 def unwrap_type(annotation: Any, bindings: TypeBindings) -> Any:
-    """Return the type that *annotation* annotates, names or stands for; otherwise *annotation* itself."""
+    """Remove one wrapper, alias, NewType or type variable from *annotation*, if it has any."""
     origin = get_origin(annotation) or annotation
     if isinstance(annotation, TypeVar):
         return bindings.get(annotation, annotation.__bound__ or Any)
@@ -40,7 +44,7 @@ def unwrap_type(annotation: Any, bindings: TypeBindings) -> Any:
 
 
 def declares_mapping(annotation: Any, path: JsonPath) -> bool:
-    """Tell whether the dict at *path* in a value of *annotation* is surely a mapping, and no record."""
+    """Return whether *annotation* certainly has a mapping, not a record, at the JSON *path*."""
     annotations = [*_flatten_unions([annotation])]
     for step in path:
         # A recursive type names itself many times, and a type may be unhashable.
@@ -68,7 +72,7 @@ def _is_record(annotation: Any) -> bool:
 
 
 def _flatten_unions(annotations: Iterable[Any]) -> Iterator[Any]:
-    """Yield the *annotations* without unions and wrappers. A type variable stands for itself."""
+    """Yield the *annotations* without unions and wrappers. Type variables are not resolved."""
     for annotation in annotations:
         if get_origin(annotation) in (Union, UnionType):
             yield from _flatten_unions(get_args(annotation))
@@ -81,12 +85,14 @@ def _flatten_unions(annotations: Iterable[Any]) -> Iterator[Any]:
 
 
 def _child_types(annotation: Any, step: PathStep) -> Iterable[Any]:
-    """Return the types that the part at *step* in the JSON of a *annotation* may have."""
+    """Return the possible types of the child at *step*, a JSON key or index, in *annotation*."""
     origin = get_origin(annotation) or annotation
     if isinstance(annotation, TypeVar):
         return [annotation]
     if not _is_record(origin):
-        return get_args(annotation) or ([Any] if origin in (Any, dict, list) else [])
+        if arguments := get_args(annotation):
+            return arguments
+        return [Any] if origin in (Any, dict, list) else []
     aliases = field_names(origin) or {}
     return [
         hint

@@ -1,4 +1,9 @@
-"""The codec of a dict with a type. It checks that each value comes back as it was written."""
+"""
+The JSON codec of a ``ReplicatedDict`` with a value type. It checks that each value round-trips.
+
+Decoding also finds each object's *origin*: its stored JSON, including any fields that its class
+does not declare. A later write uses the origin to preserve those fields.
+"""
 
 import sys
 import warnings
@@ -15,7 +20,7 @@ from multipaxos.client.codecs.origin_registry import ORIGIN_REGISTRY
 from multipaxos.client.codecs.origins import StoredOrigin
 from multipaxos.client.codecs.untyped import Codec, DecodedValue
 
-_SECRET_MASK = '"**********"'
+_SECRET_MASK = '"**********"'  # noqa: S105 - a mask, not a password
 """What pydantic writes in place of a SecretStr."""
 
 _encode = msgspec.json.Encoder(enc_hook=pydantic_models.model_to_json).encode
@@ -31,12 +36,12 @@ class TypedCodec(Codec):
         self._dump: Callable[[Any], bytes] = _encode
         if pydantic_validation.needs_pydantic(value_type):
             adapter = pydantic_models.PydanticAdapter(value_type)
-            self._load, self._dump = adapter.load, adapter.dump
+            self._load = adapter.load
+            self._dump = adapter.dump
             return
         try:
-            self._load = load = msgspec.json.Decoder(
-                value_type, dec_hook=pydantic_models.model_from_builtins
-            ).decode
+            decoder = msgspec.json.Decoder(value_type, dec_hook=pydantic_models.model_from_builtins)
+            self._load = load = decoder.decode
         except TypeError as error:
             if not ("pydantic" in sys.modules and "custom type" in str(error)):
                 raise
@@ -80,16 +85,16 @@ class TypedCodec(Codec):
     def has_changed(self, key: str, decoded: DecodedValue) -> bool:
         if self.dump(decoded.value) != decoded.initial_json:
             return True
-        if decoded.initial_copy and _structural_copy(key, decoded.value).differs_from(
-            decoded.initial_copy
-        ):
+        initial_copy = decoded.initial_copy
+        if initial_copy and _structural_copy(key, decoded.value).differs_from(initial_copy):
             warnings.warn(f"a change to {key!r} is lost, since JSON does not show it", stacklevel=3)
         return False
 
     @override
     def encode(self, key: str, value: Any) -> str:
         text = self.dump(value)
-        decoded, written = self.decode(key, text), _structural_copy(key, value)
+        decoded = self.decode(key, text)
+        written = _structural_copy(key, value)
         read_back = _structural_copy(key, decoded, with_attributes=bool(written.attributes))
         if read_back.fields != written.fields:
             if origin := self.find_origin(key, text):
@@ -102,12 +107,13 @@ class TypedCodec(Codec):
                     f"the value of {key!r} has a secret that pydantic would write as asterisks: "
                     "give that field a serializer that returns get_secret_value()"
                 )
-        lost_attributes = read_back.differing_attributes(written) if written.attributes else None
+        lost_attributes: set[str] = set()
+        if written.attributes:
+            lost_attributes = read_back.differing_attributes(written)
         if lost_attributes:
-            # An attribute that each decoding makes anew, such as a time stamp, need not last.
-            lost_attributes -= read_back.differing_attributes(
-                _structural_copy(key, self.decode(key, text))
-            )
+            # Ignore attributes that differ at each decoding, such as a timestamp.
+            read_again = _structural_copy(key, self.decode(key, text))
+            lost_attributes -= read_back.differing_attributes(read_again)
         if lost_attributes or read_back.fields != written.fields:
             warnings.warn(
                 f"the value of {key!r} comes back from JSON as another value", stacklevel=3
@@ -121,7 +127,10 @@ class TypedCodec(Codec):
         except ValueError:
             return None  # An assignment may repair a value that does not fit.
         origins = find_origins(value, self, key=key, text=text, dumped=self.dump(value))
-        return origins[0][1] if origins else None
+        if not origins:
+            return None
+        _, root_origin = origins[0]
+        return root_origin
 
 
 def _structural_copy(key: str, value: Any, *, with_attributes: bool = True) -> StructuralCopy:

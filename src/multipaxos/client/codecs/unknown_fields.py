@@ -1,5 +1,8 @@
 """
-Puts unknown fields back into the JSON that is written.
+Preserves *unknown fields*: stored JSON fields that the program's classes do not declare.
+
+Each decoded object has an *origin*, which records where it was stored, and its unknown fields. An
+object without an origin is *new*. When a ``ReplicatedDict`` writes a value, these rules apply:
 
 1. An object that was read keeps its own unknown fields, wherever it is written.
 2. A new object inherits from the object of its class whose place it takes, unless that object
@@ -47,21 +50,24 @@ class _FieldOwner(NamedTuple):
 
 
 class OriginTable:
-    """The origins of the objects that one run of an atomic function has read."""
+    """The origins of the objects that one attempt of a transaction has read."""
 
     def __init__(self) -> None:
         self.entries: dict[int, tuple[object, StoredOrigin]] = {}
         """Each object with its origin, by identity."""
         self.has_unknown_fields = False
-        """Whether the run has come across an unknown field."""
+        """Whether the attempt has come across an unknown field."""
 
     def __contains__(self, identity: object) -> bool:
         return identity in self.entries or identity in ORIGIN_REGISTRY.entries
 
     def origin(self, child: object) -> StoredOrigin | None:
-        """Return the origin of *child*, in this run or before; None if it is a new object."""
+        """Return the origin of *child*, from this attempt or before; None if it is a new object."""
         entry = self.entries.get(id(child)) or ORIGIN_REGISTRY.entries.get(id(child))
-        return entry[1] if entry else None
+        if entry is None:
+            return None
+        _, origin = entry
+        return origin
 
     def add_without_unknown_fields(self, objects: Iterable[object]) -> None:
         """Note that the *objects* have no unknown fields."""
@@ -69,29 +75,29 @@ class OriginTable:
 
     def add_decoded(self, decoded: DecodedValue) -> None:
         """Note the objects of a value that was just decoded."""
-        self.add_without_unknown_fields(
-            decoded.initial_copy.objects if decoded.initial_copy else ()
-        )
+        if decoded.initial_copy:
+            self.add_without_unknown_fields(decoded.initial_copy.objects)
         if decoded.origins:
             self.entries |= {id(child): (child, origin) for child, origin in decoded.origins}
             self.has_unknown_fields = True
 
     def entries_to_remember(self) -> Iterator[tuple[object, StoredOrigin]]:
-        """Yield the entries that are worth remembering after the run."""
+        """Yield the entries that are worth remembering after the attempt."""
         for child, origin in self.entries.values():
             if origin is not NO_UNKNOWN_FIELDS and not origin.is_inherited:
                 yield child, origin
 
     def add_copies(self, copies: Mapping[int, object]) -> None:
-        """Let the *copies* of arguments stand for their originals, whose ids are the keys."""
+        """Give the *copies* of arguments the origins of their originals, whose ids are the keys."""
         for original, child in copies.items():
             if entry := ORIGIN_REGISTRY.entries.get(original):
-                self.entries[id(child)] = child, entry[1]
+                _, origin = entry
+                self.entries[id(child)] = child, origin
                 self.has_unknown_fields = True
 
 
 class UnknownFieldRestorer:
-    """Finds the unknown fields for *value*, which has taken the *replaced_origin* of the value of *key*."""
+    """Restores the unknown fields of *value*, which replaces a value with *replaced_origin*."""
 
     def __init__(
         self,
@@ -102,16 +108,13 @@ class UnknownFieldRestorer:
         origin_table: OriginTable,
     ) -> None:
         self.key = key
-        self._value, self._codec, self._replaced_origin, self._origin_table = (
-            unwrap_root_model(value),
-            codec,
-            replaced_origin,
-            origin_table,
-        )
+        self._value = unwrap_root_model(value)
+        self._codec = codec
+        self._replaced_origin = replaced_origin
+        self._origin_table = origin_table
         self._text = ""
         self.field_owners: list[_FieldOwner] = []
         self.lists_with_new_elements: list[StoredOrigin] = []
-        """The lists that have got a new element."""
         self._updates: list[tuple[StoredOrigin, StoredOrigin]] = []
         """The origin of each object that was read, before and after the commit."""
         self._new_objects: list[tuple[object, StoredOrigin]] = []
@@ -119,34 +122,34 @@ class UnknownFieldRestorer:
 
     @property
     def has_unknown_fields(self) -> bool:
-        """Whether the value, or the one that it replaces, has unknown fields."""
-        return self._replaced_origin.has_unknown_fields or any(
-            origin.has_unknown_fields for origin in self._origins
-        )
+        """Whether the value, or the value that it replaces, has unknown fields."""
+        if self._replaced_origin.has_unknown_fields:
+            return True
+        return any(origin.has_unknown_fields for origin in self._origins)
 
     def assign_origins(self) -> StoredOrigin:
-        """Let the new objects keep what they inherit here, wherever they go; return the origin."""
+        """Fix what the new objects inherit, in case they move later; return the value's origin."""
         if self._origin_table.origin(self._value) is self._replaced_origin:
             return self._replaced_origin
         if self._replaced_origin.has_unknown_fields or self._origin_table.has_unknown_fields:
             tree = parse_json(self._codec.dump(self._value))
             if isinstance(tree, JSON_CONTAINERS):
                 return self._assign_origin(self._value, tree, self._root_origin(tree))
-        self._origin_table.add_without_unknown_fields(
-            reachable_objects(self._value, skipped=self._origin_table)[0].values()
-        )
+        new_objects, _ = reachable_objects(self._value, skipped=self._origin_table)
+        self._origin_table.add_without_unknown_fields(new_objects.values())
         return NO_UNKNOWN_FIELDS
 
     def restore_fields(self, text: str) -> str:
         """Return *text*, the JSON of the value, with its unknown fields."""
-        tree, self._text = parse_json(text), text
+        tree = parse_json(text)
+        self._text = text
         self._visit(self._value, tree, (), self._root_origin(tree))
         if self.field_owners:
             self._text = _FieldMerger(self.key, tree, self._codec, self.field_owners).merge()
         return self._text
 
     def record_commit(self) -> None:
-        """Let the next write of these objects start from this one, which has taken effect."""
+        """Update the origins after a commit, for the next write of the same objects."""
         for origin, origin_after in self._updates:
             origin.children = origin_after.children
             origin.elements = origin_after.elements
@@ -157,11 +160,9 @@ class UnknownFieldRestorer:
     @cached_property
     def _origins(self) -> list[StoredOrigin]:
         """The origins of those objects in the value that are not new."""
-        return [
-            *filter(
-                None, map(self._origin_table.origin, reachable_objects(self._value)[0].values())
-            )
-        ]
+        objects, _ = reachable_objects(self._value)
+        origins = map(self._origin_table.origin, objects.values())
+        return [origin for origin in origins if origin is not None]
 
     @cached_property
     def _identities_in_use(self) -> set[object]:
@@ -174,42 +175,37 @@ class UnknownFieldRestorer:
         }
 
     def _root_origin(self, tree: Any) -> StoredOrigin:
-        return (
-            self._replaced_origin
-            if _may_inherit(self._value, tree, self._replaced_origin)
-            else NO_UNKNOWN_FIELDS
-        )
+        if _may_inherit(self._value, tree, self._replaced_origin):
+            return self._replaced_origin
+        return NO_UNKNOWN_FIELDS
 
     def _inherited_origin(
         self, child: object, tree: Any, old_origin: StoredOrigin | None
     ) -> StoredOrigin:
         """Return the origin for the new object *child*, which is where *old_origin* was."""
-        if old_origin is None or (
-            old_origin.unknown_fields and old_origin.identity in self._identities_in_use
-        ):
+        if old_origin is None:
             return NO_UNKNOWN_FIELDS
+        if old_origin.unknown_fields and old_origin.identity in self._identities_in_use:
+            return NO_UNKNOWN_FIELDS  # The old object has moved elsewhere in the value.
         return old_origin if _may_inherit(child, tree, old_origin) else NO_UNKNOWN_FIELDS
 
     def _is_copy(self, value: object, tree: Any, old_origin: StoredOrigin) -> bool:
-        """Tell whether the list *value* has only new elements, and begins exactly like *old_origin*."""
+        """Return whether the list *value* has only new elements, and begins like *old_origin*."""
         tracked_origin = self._origin_table.origin(value)
-        if (
-            isinstance(value, list)
-            and tracked_origin is not None
-            and not tracked_origin.is_inherited
-        ):
+        was_read = tracked_origin is not None and not tracked_origin.is_inherited
+        if isinstance(value, list) and was_read:
             return False  # It was changed in place, so it replaces no list.
-        if not old_origin.elements or any(
-            map(self._origin_table.origin, child_objects(value, tree).values())
-        ):
+        if not old_origin.elements:
+            return False
+        if any(map(self._origin_table.origin, child_objects(value, tree).values())):
             return False
         return canonical_elements(value, tree)[: len(old_origin.elements)] == old_origin.elements
 
     def _assign_origin(self, value: object, tree: Any, old_origin: StoredOrigin) -> StoredOrigin:
-        """Enter the new object *value* in the ledger, as the heir of *old_origin*."""
+        """Add the new object *value* to the origin table, inheriting from *old_origin*."""
         origin = replace(old_origin, object_type=type(value), children={}, is_inherited=True)
         if is_list(value, tree) and not self._is_copy(value, tree, old_origin):
-            # The commit checks both the elements that it has, and those that it has replaced.
+            # The commit checks both the list's own elements and the elements that it has replaced.
             elements = (
                 *old_origin.children.values(),
                 *map(self._origin_table.origin, child_objects(value, tree).values()),
@@ -221,10 +217,10 @@ class UnknownFieldRestorer:
             }
         else:
             for step, child in child_objects(value, tree).items():
-                if (tracked_origin := self._origin_table.origin(child)) is None:
-                    inherited = self._inherited_origin(
-                        child, tree[step], old_origin.children.get(step)
-                    )
+                tracked_origin = self._origin_table.origin(child)
+                if tracked_origin is None:
+                    old_child = old_origin.children.get(step)
+                    inherited = self._inherited_origin(child, tree[step], old_child)
                     tracked_origin = self._assign_origin(child, tree[step], inherited)
                 if tracked_origin.has_unknown_fields:
                     origin.children[step] = tracked_origin
@@ -234,13 +230,14 @@ class UnknownFieldRestorer:
     def _visit(
         self, value: object, tree: Any, path: JsonPath, origin: StoredOrigin
     ) -> StoredOrigin:
-        """Find the owners in *value*; return its *origin* as that will be after the write."""
+        """Collect the field owners in *value*; return its origin as it will be after the write."""
         if origin.ambiguous_collection:
             reason = "decoding reorders or merges the elements, so its owner is unclear"
             raise _field_loss_error(self.key, origin.ambiguous_collection, reason)
         if origin.unknown_fields:
             self.field_owners.append(_FieldOwner(path, tree, origin))
-        if not ((children := child_objects(value, tree)) or origin.children):
+        children = child_objects(value, tree)
+        if not (children or origin.children):
             return origin
         has_elements = is_list(value, tree)
         inherits = not has_elements or self._is_copy(value, tree, origin)
@@ -252,18 +249,16 @@ class UnknownFieldRestorer:
             origin_before = tracked_origin or self._inherited_origin(
                 child, tree[step], inheritable.get(step)
             )
-            if (
-                written := self._visit(child, tree[step], (*path, step), origin_before)
-            ).has_unknown_fields:
+            written = self._visit(child, tree[step], (*path, step), origin_before)
+            if written.has_unknown_fields:
                 origin_after.children[step] = written
             if has_elements and not tracked_origin:
                 new_elements.append((child, replace(written)))
-        origin_after.elements = (
-            canonical_elements(value, tree) if has_elements and origin_after.children else ()
-        )
+        needs_elements = has_elements and bool(origin_after.children)
+        origin_after.elements = canonical_elements(value, tree) if needs_elements else ()
         if new_elements:
             self.lists_with_new_elements.append(origin)
-            # An heir stays new, or a constant would take its fields to other keys.
+            # An object that inherits stays new, or a constant would carry the fields to other keys.
             self._new_objects += () if inherits else new_elements
         if origin is self._origin_table.origin(value) and origin is not NO_UNKNOWN_FIELDS:
             self._updates.append((origin, origin_after))
@@ -278,8 +273,9 @@ def check_inherited_once(restorers: list[UnknownFieldRestorer]) -> None:
     for origin in (owner.origin for restorer in restorers for owner in restorer.field_owners):
         if origin.is_inherited and id(origin) in seen:
             raise ValueError(
-                f"a new object has inherited {origin.first_unknown_field_path()} at {origin.key!r}, "
-                "and would be written to several places: give each place its own copy"
+                f"a new object has inherited {origin.first_unknown_field_path()} "
+                f"at {origin.key!r}, and would be written to several places: "
+                "give each place its own copy"
             )
         seen.add(id(origin))
 
@@ -288,14 +284,14 @@ def check_no_element_loses_fields(restorers: list[UnknownFieldRestorer], deleted
     """
     Raise ValueError if an element that may still be there would lose its fields in this commit.
 
-    A list that returns to one of the keys that were *deleted* starts afresh.
+    A list that is written back to its own key is exempt if that key was *deleted*.
     """
     written_origins = (owner.origin for restorer in restorers for owner in restorer.field_owners)
     written = {identity for origin in written_origins for identity in origin.identities}
     for restorer in restorers:
-        for owner in (
-            owner for origin in restorer.lists_with_new_elements for owner in origin.field_owners()
-        ):
+        lists = restorer.lists_with_new_elements
+        owners = (owner for origin in lists for owner in origin.field_owners())
+        for owner in owners:
             is_recreated = owner.key == restorer.key and owner.key in deleted
             if not (owner.identity in written or is_recreated):
                 raise _field_loss_error(
@@ -310,24 +306,26 @@ def check_no_element_loses_fields(restorers: list[UnknownFieldRestorer], deleted
 def _may_inherit(value: object, tree: object, old_origin: StoredOrigin) -> bool:
     if is_list(value, tree):
         return not old_origin.unknown_fields
-    return isinstance(value, old_origin.object_type) or issubclass(
-        old_origin.object_type, type(value)
-    )
+    old_type = old_origin.object_type
+    return isinstance(value, old_type) or issubclass(old_type, type(value))
 
 
 def _field_loss_error(key: str, origin: StoredOrigin, reason: str) -> ValueError:
+    field_path = origin.first_unknown_field_path()
     return ValueError(
-        f"writing the value of {key!r} would drop {origin.first_unknown_field_path()}, which its class lacks "
+        f"writing the value of {key!r} would drop {field_path}, which its class lacks "
         f"here: {reason}. To drop the field on purpose, pop the key and assign a deep copy, both "
         "in one atomic function"
     )
 
 
 class _FieldMerger:
-    """The JSON *tree* for *key*, whose *owners* get the fields that do not change the value."""
+    """Adds the unknown fields of *owners* to the JSON *tree*, unless they change its decoding."""
 
     def __init__(self, key: str, tree: Any, codec: Codec, owners: list[_FieldOwner]) -> None:
-        self._key, self._tree, self._owners = key, tree, owners
+        self._key = key
+        self._tree = tree
+        self._owners = owners
         self._trial_decoder = TrialDecoder(codec, key, self._encode())
 
     def merge(self) -> str:
@@ -339,7 +337,7 @@ class _FieldMerger:
                     owner.tree[step] = field
                     groups.setdefault((len(owner.path), step), []).append(owner)
                 elif step == len(owner.tree):
-                    owner.tree.append(field)  # A record that is stored as an array.
+                    owner.tree.append(field)  # An object whose fields are stored as an array.
         if not self._is_unchanged():
             for (_, step), owners in groups.items():
                 _remove_field(step, owners)
@@ -360,7 +358,8 @@ class _FieldMerger:
             owner.tree[step] = owner.origin.unknown_fields[step]
         # A validator may raise anything if it gets only one of two fields that belong together.
         with suppress(Exception):
-            changed = {path[: len(owners[0].path)] for path in self._changed_paths()}
+            depth = len(owners[0].path)
+            changed = {path[:depth] for path in self._changed_paths()}
             _remove_field(step, [owner for owner in owners if owner.path in changed])
             if not (changed and self._changed_paths()):
                 return

@@ -1,4 +1,9 @@
-"""The codec of a dict without a type: its values are whatever ``json`` can write."""
+"""
+The codec of a ``ReplicatedDict`` without a value type: it stores whatever ``json`` can write.
+
+It is also the base class of the typed codec. Only that subclass tracks *origins*: the stored JSON
+behind each object, including the unknown fields, which the object's class does not declare.
+"""
 
 import json
 import warnings
@@ -18,7 +23,7 @@ def from_json(key: str, text: str) -> Any:
 
 
 class DecodedValue(NamedTuple):
-    """A *value* that was read, with what it takes to notice a change to it later."""
+    """A *value* that was read, with the data needed to detect a later change to it."""
 
     value: Any
     initial_json: str
@@ -47,12 +52,12 @@ class Codec:
         return self.decode(key, text)
 
     def decode_for_update(self, key: str, text: str) -> DecodedValue:
-        """Decode *text* for an atomic function, which may change the value in place."""
+        """Decode *text* for a transaction, which may change the value in place."""
         value = self.decode(key, text)
         return DecodedValue(value, json.dumps(value))
 
     def has_changed(self, key: str, decoded: DecodedValue) -> bool:  # noqa: ARG002 - for the subclass
-        """Tell whether the JSON of a value has changed since it was read."""
+        """Return whether the JSON of a value has changed since it was read."""
         return json.dumps(decoded.value) != decoded.initial_json
 
     def encode(self, key: str, value: Any) -> str:  # noqa: ARG002 - for the subclass
@@ -60,7 +65,8 @@ class Codec:
         text = json.dumps(value, allow_nan=False)
         pending = [value]
         while pending:
-            match item := pending.pop():
+            item = pending.pop()
+            match item:
                 case dict():
                     for name in item:
                         if not isinstance(name, str):

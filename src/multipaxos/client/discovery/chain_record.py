@@ -55,32 +55,35 @@ class ChainRecord:
 
         If *config_path* is None, read the record for the server addresses *endpoints*.
 
-        The configuration has the *configured_endpoints* addresses, by default the *endpoints*. If it has none of
-        the endpoints, they may belong to another cluster. In that case the configuration's record
-        is still read, but updates go to a separate file for these endpoints.
+        *configured_endpoints* are the addresses in the configuration, by default the *endpoints*.
+        If the two do not overlap, the endpoints may belong to another cluster. In that case the
+        configuration's record is still read, but updates go to a separate file for the endpoints.
 
-        Updates go to the user's state directory, or with *writes_beside_config* beside the configuration.
+        Updates go to the user's state directory, unless *writes_beside_config* is true.
         """
         endpoints = sorted(endpoints)
-        used_addresses, configured_addresses = (
-            format_addresses(endpoints),
-            format_addresses(endpoints if configured_endpoints is None else configured_endpoints),
-        )
-        operator_path = config_path and chain_file_path(config_path.absolute())
-        # Use abspath rather than resolve(): the configuration's path may contain a symbolic link
-        # whose target changes with each deployment.
-        config_record_path = config_path and _user_state_path(os.path.abspath(config_path))  # noqa: PTH100
-        config_record_path = operator_path if writes_beside_config else config_record_path
-        matches_config = config_record_path is not None and not used_addresses.isdisjoint(
-            configured_addresses
-        )
-        self._write_path = (
-            config_record_path if matches_config else _user_state_path(repr(endpoints))
-        )
-        self._addresses_to_write = configured_addresses if matches_config else used_addresses
-        self._read_paths = [
-            *filter(None, dict.fromkeys((operator_path, config_record_path, self._write_path)))
-        ]
+        if configured_endpoints is None:
+            configured_endpoints = endpoints
+        used_addresses = format_addresses(endpoints)
+        configured_addresses = format_addresses(configured_endpoints)
+        operator_path = None
+        config_record_path = None
+        if config_path:
+            operator_path = chain_file_path(config_path.absolute())
+            # Use abspath rather than resolve(): the configuration's path may contain a symbolic
+            # link whose target changes with each deployment.
+            config_record_path = _user_state_path(os.path.abspath(config_path))  # noqa: PTH100
+        if writes_beside_config:
+            config_record_path = operator_path
+        self._write_path: Path | None
+        if config_record_path is not None and not used_addresses.isdisjoint(configured_addresses):
+            self._write_path = config_record_path
+            self._addresses_to_write = configured_addresses
+        else:
+            self._write_path = _user_state_path(repr(endpoints))
+            self._addresses_to_write = used_addresses
+        distinct_paths = dict.fromkeys((operator_path, config_record_path, self._write_path))
+        self._read_paths = [path for path in distinct_paths if path is not None]
         self.addresses = configured_addresses | self._addresses_to_write
         """The record has the successors of any cluster with one of these addresses."""
         self.successors: dict[SuccessorChain, list[Path]] = {}
@@ -95,36 +98,36 @@ class ChainRecord:
         """Reread the files that name the cluster's new log."""
         successors: dict[SuccessorChain, list[Path]] = {}
         for path in self._read_paths:
-            single_successor, entries = read_successor(path), _read_entries(chain_list_path(path))
+            single_successor = read_successor(path)
+            entries = _read_entries(chain_list_path(path))
             for successor, addresses in entries.items():
-                is_in_both = (
-                    single_successor is not None and single_successor.chain_id == successor.chain_id
-                )
-                if not addresses.isdisjoint(self.addresses):
-                    files = [chain_list_path(path), *[path] * is_in_both]
-                    successors.setdefault(successor, []).extend(files)
-            if single_successor is not None and all(
-                single_successor.chain_id != entry.chain_id for entry in entries
-            ):
+                if addresses.isdisjoint(self.addresses):
+                    continue
+                files = successors.setdefault(successor, [])
+                files.append(chain_list_path(path))
+                if single_successor is not None and single_successor.chain_id == successor.chain_id:
+                    files.append(path)
+            listed_ids = {entry.chain_id for entry in entries}
+            if single_successor is not None and single_successor.chain_id not in listed_ids:
                 successors.setdefault(single_successor, []).append(path)
         self.successors = successors
 
     def deletion_hint(self, chain_id: str) -> str:
         """Return a sentence that names the files which have the successor *chain_id*, if any."""
-        paths = [
-            path
-            for successor, successor_paths in self.successors.items()
-            if successor.chain_id == chain_id
-            for path in successor_paths
-        ]
+        paths: list[Path] = []
+        for successor, successor_paths in self.successors.items():
+            if successor.chain_id == chain_id:
+                paths += successor_paths
+        if not paths:
+            return ""
         files = " and ".join(map(str, dict.fromkeys(paths)))
-        return f". If that chain was a drill, or undone, delete {files} instead" if files else ""
+        return f". If that chain was a drill, or undone, delete {files} instead"
 
     def save(self, successor: SuccessorChain) -> None:
         """
         Record in a file that the client now uses *successor*, the cluster's new log.
 
-        If the file cannot be written, no error is raised: the reason is stored in ``self.trouble``,
+        If the file cannot be written, no error is raised: the reason is stored in ``write_error``,
         and the next call tries again.
         """
         if successor.chain_id == self._saved_chain_id:
@@ -134,19 +137,18 @@ class ChainRecord:
             return
         path = chain_list_path(self._write_path)
         entries = dict(_read_entries(path))
-        recorded = next(
-            (entry for entry in entries if entry.chain_id == successor.chain_id), successor
-        )
+        matching = (entry for entry in entries if entry.chain_id == successor.chain_id)
+        recorded = next(matching, successor)
         addresses = entries.pop(recorded, frozenset())
         try:
             if not addresses >= self._addresses_to_write:
-                _write(
-                    path, encode_entries(entries | {recorded: addresses | self._addresses_to_write})
-                )
+                entries[recorded] = addresses | self._addresses_to_write
+                _write(path, encode_entries(entries))
         except OSError as error:
             self.write_error = f"cannot write {path}: {error.strerror}"
         else:
-            self._saved_chain_id, self.write_error = successor.chain_id, ""
+            self._saved_chain_id = successor.chain_id
+            self.write_error = ""
             self.reload()
 
 
@@ -166,7 +168,7 @@ def chain_list_path(path: Path) -> Path:
 
 
 def format_addresses(endpoints: Iterable[tuple[str, int]]) -> frozenset[str]:
-    """Return the *endpoints* as a record writes them."""
+    """Return the *endpoints* as ``host:port`` strings."""
     return frozenset(str(Address(host=host, port=port)) for host, port in endpoints)
 
 
@@ -191,9 +193,9 @@ def read_successor(path: Path) -> SuccessorChain | None:
 
 def _read_entries(path: Path) -> SuccessorAddresses:
     def parse_entries(records: Any) -> SuccessorAddresses:
-        if not (
-            type(records) is list and all(type(record["addresses"]) is list for record in records)
-        ):
+        if type(records) is not list:
+            raise TypeError
+        if any(type(record["addresses"]) is not list for record in records):
             raise TypeError
         return {
             _parse_successor(record): frozenset(map(str, record["addresses"])) for record in records
@@ -235,7 +237,9 @@ def _warn_once(path: Path, reason: str) -> None:
 def _user_state_path(cluster_identifier: str) -> Path | None:
     name = sha256(os.fsencode(cluster_identifier)).hexdigest()[:FILE_NAME_HEX_DIGITS]
     home = Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"))  # noqa: PTH111 - it never raises
-    return home / "multipaxos-chains" / name if home.is_absolute() else None
+    if not home.is_absolute():
+        return None  # The user has no home directory.
+    return home / "multipaxos-chains" / name
 
 
 def _write(path: Path, text: str) -> None:

@@ -39,12 +39,12 @@ class CachedHost:
         reset_after_fork(self)
 
     def after_fork(self) -> None:
-        """Stop waiting for the parent's thread."""
+        """Forget any lookup that a thread of the parent process was running."""
         self._lookup: Future[None] = Future()
         self._lookup.set_result(None)
 
     def start_lookup(self) -> tuple[Future[None], float]:
-        """Begin a lookup, unless one is running. Return it, and how long it is worth a wait."""
+        """Start a lookup, unless one is running. Return it, and the seconds to wait for it."""
         if self._lookup.done() and not self._is_numeric:
             lookup: Future[None] = Future()
             lookup.set_running_or_notify_cancel()  # A caller that gives up must not cancel it.
@@ -52,9 +52,13 @@ class CachedHost:
                 start_daemon(lambda: self._run_lookup(lookup))
             except RuntimeError:
                 self._run_lookup(lookup)  # No thread can start while Python exits.
-            self._lookup, self.lookup_started_at = lookup, boot_seconds()
+            started_at = boot_seconds()
+            self._lookup = lookup
+            self.lookup_started_at = started_at
         seconds = max(0.0, self.lookup_started_at + LOOKUP_WAIT_SECONDS - boot_seconds())
-        return self._lookup, seconds if self._addresses else inf
+        if not self._addresses:
+            return self._lookup, inf
+        return self._lookup, seconds
 
     @property
     def is_resolved(self) -> bool:
@@ -62,7 +66,7 @@ class CachedHost:
         return bool(self._addresses)
 
     def addresses(self) -> list[str]:
-        """Return the addresses of the newest answer. If there never was any, raise the reason."""
+        """Return the latest known addresses. If no lookup has succeeded, raise the last error."""
         if not self._addresses:
             raise copy(self._failure)
         return [*self._addresses]

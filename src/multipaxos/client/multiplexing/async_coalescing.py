@@ -26,7 +26,6 @@ class AsyncQueuedCall(QueuedCall):
     __slots__ = ("answer",)
 
     def __init__(self, command: Command, deadline: float) -> None:
-        """Record the call, and create the future on which its task awaits the answer."""
         super().__init__(command, deadline)
         self.answer: asyncio.Future[CallResult] = asyncio.get_running_loop().create_future()
 

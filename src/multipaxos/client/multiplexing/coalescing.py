@@ -38,13 +38,13 @@ from multipaxos.system.forking import check_for_fork, reset_after_fork
 
 IN_FLIGHT_MAX = 2
 """
-The most requests in flight for one :class:`BatchQueue` (the calls that may be batched together). A limit
-of two lets the next request travel while the servers are still agreeing on the first.
+The most requests in flight for one :class:`BatchQueue`. A limit of two lets the next request travel
+while the servers are still agreeing on the first.
 """
 QUEUE_WAIT_SECONDS_MAX = 0.05
 """
 The longest time, in seconds, that a call waits in the queue. After that, the call is sent even if
-the maximum number of requests (UNDER_WAY_MAX) is already in flight.
+IN_FLIGHT_MAX requests are already in flight.
 """
 QUEUE_WAIT_FRACTION_MAX = 0.05
 """The largest fraction of its timeout that a call may spend waiting in the queue."""
@@ -75,7 +75,6 @@ class QueuedCall(ABC):
     __slots__ = ("command", "deadline", "is_abandoned")
 
     def __init__(self, command: Command, deadline: float) -> None:
-        """Record the *command* and the *deadline* of a call that is about to be queued."""
         self.command = command
         self.deadline = deadline
         self.is_abandoned = False
@@ -132,7 +131,6 @@ class CallCoalescer(ABC, Generic[C]):
     _call_type: type[C]
 
     def __init__(self, pool: SessionPool) -> None:
-        """Start with no queued calls. Requests will be sent through *pool*."""
         self._pool = pool
         self.after_fork()
         reset_after_fork(self)
@@ -140,7 +138,7 @@ class CallCoalescer(ABC, Generic[C]):
     def after_fork(self) -> None:
         """Forget all callers, which belong to the parent process."""
         self._queues: dict[tuple[str, float], BatchQueue[C]] = {}
-        """The groups of calls, by command name and timeout."""
+        """The queues, by command name and timeout."""
         self._lock = threading.Lock()
 
     async def execute(self, command: Command, timeout_seconds: float) -> Outcome:
@@ -151,9 +149,9 @@ class CallCoalescer(ABC, Generic[C]):
             return await self._execute_unbatched(command, deadline)
         key = command[0].upper(), timeout_seconds
         with self._lock:
-            queue = self._queues.get(key) or self._queues.setdefault(
-                key, BatchQueue(timeout_seconds)
-            )
+            queue = self._queues.get(key)
+            if queue is None:
+                queue = self._queues.setdefault(key, BatchQueue(timeout_seconds))
             call = None
             if queue.may_send and not (queue.defers_new_calls or queue.waiting):
                 queue.in_flight += 1
@@ -175,7 +173,7 @@ class CallCoalescer(ABC, Generic[C]):
         return answer
 
     def _is_batching_disabled(self) -> bool:
-        """Tell whether the current thread must send all its calls without batching."""
+        """Return whether the current thread must send all its calls without batching."""
         return False
 
     def _execute_unbatched(self, command: Command, deadline: float) -> Awaitable[Outcome]:
@@ -183,30 +181,28 @@ class CallCoalescer(ABC, Generic[C]):
 
     @abstractmethod
     async def _wait(self, queue: BatchQueue[C], call: C) -> CallResult:
-        """Wait for the answer to *call*, which has just joined the queue of *queue*."""
+        """Wait for the answer to *call*, which has just joined *queue*."""
 
     @abstractmethod
     def _end_request(self, queue: BatchQueue[C], calls: Sequence[C] = ()) -> None:
         """
         Record that a request of *queue* has finished, so that the next request can be sent.
 
-        *calls* are the calls that the request carried. Any that are still unanswered are told
-        that their outcome is unknown (the answer ENDED).
+        *calls* are the calls that the request carried. Any that are still unanswered get the answer
+        INTERRUPTED, because their outcome is unknown.
         """
 
 
 def can_batch(command: Command) -> bool:
     """
-    Tell whether *command* may be batched with other commands.
+    Return whether *command* may be batched with other commands.
 
-    It must be valid and not too large. The commands listed in SOLITARY are never batched, and
+    It must be valid and not too large. The commands listed in NEVER_BATCHED are not batched, and
     neither is SET with the GET option.
     """
     try:
-        if (
-            sum(map(len, command)) >= PIPELINE_CHARACTERS_MAX
-            or refusal_if_invalid(command) is not None
-        ):
+        is_too_large = sum(map(len, command)) >= PIPELINE_CHARACTERS_MAX
+        if is_too_large or refusal_if_invalid(command) is not None:
             return False
     except TypeError:
         return False
@@ -246,8 +242,12 @@ def pack_batch(commands: Sequence[RawCommand]) -> RawCommand:
         for name, *rest in commands
     ]
     payload = msgspec.json.encode(encoded_commands)
-    flag = ("PACKED",) if wants_bytes and b"\\u0000" in payload else ()
-    return (MULTIPAXOS, BATCH_SUBCOMMAND, payload if wants_bytes else payload.decode(), *flag)
+    if not wants_bytes:
+        return (MULTIPAXOS, BATCH_SUBCOMMAND, payload.decode())
+    if b"\\u0000" in payload:
+        # A NUL character marks a binary value in base64, which the request must announce.
+        return (MULTIPAXOS, BATCH_SUBCOMMAND, payload, "PACKED")
+    return (MULTIPAXOS, BATCH_SUBCOMMAND, payload)
 
 
 def _split_outcome(outcome: Outcome, count: int, *, is_past_deadline: bool) -> Sequence[CallResult]:

@@ -1,5 +1,5 @@
 """
-Combine calls that several threads make at the same time into one shared request (a *batch*).
+Combines calls that several threads make at the same time into one shared request (a *batch*).
 
 The rules for batching are in :mod:`multipaxos.client.multiplexing.coalescing`.
 """
@@ -26,10 +26,9 @@ class ThreadQueuedCall(QueuedCall):
     __slots__ = ("_wakeup", "answer", "batch_to_send", "has_answer")
 
     def __init__(self, command: Command, deadline: float) -> None:
-        """Record the call, and acquire a lock so that :meth:`wait` blocks until it is released."""
         super().__init__(command, deadline)
         self.answer: CallResult = None
-        """The answer to its command; valid only once *is_told* is true."""
+        """The answer to its command; valid only once *has_answer* is true."""
         self.has_answer = False
         self.batch_to_send: Sequence[ThreadQueuedCall] = ()
         """The callers whose commands this thread must send as one batch. It is one of them."""
@@ -41,11 +40,12 @@ class ThreadQueuedCall(QueuedCall):
     def deliver(self, answer: CallResult) -> None:
         """Wake the thread, if it still waits."""
         if not self.has_answer:
-            self.answer, self.has_answer = answer, True
+            self.answer = answer
+            self.has_answer = True
             self._wakeup.release()
 
     def assign_batch(self, batch: "Sequence[ThreadQueuedCall]") -> None:
-        """Wake the thread, so that it sends the commands of all *batch* in one request."""
+        """Wake the thread, so that it sends the commands of *batch* in one request."""
         self.batch_to_send = batch
         self._wakeup.release()
 

@@ -1,17 +1,17 @@
 """
-Let a client's *watches* (feeds of key changes) subscribe to a few shared connections (*streams*).
+Multiplexes a client's watches over a few shared connections (*streams*).
 
 A watch reports the changes to one key, or to all keys with a prefix. It receives them through a
 *subscription* to a stream. These streams have nothing to do with Redis' streams.
 
-Watches of the same key or prefix share a stream. Once there are NARROW_MAX such streams, all
-further watches share a *wide* stream, which covers their common prefix. If the user may not read
-all keys with that prefix, the watches are split over several wide streams (*branches*), by the
-character that follows the prefix.
+Watches of the same key or prefix share a dedicated stream. Once there are DEDICATED_STREAMS_MAX
+such streams, all further watches share a multiplexed stream, which covers their common prefix. If
+the user may not read all keys with that prefix, the watches are split over several multiplexed
+streams, by the character that follows the prefix.
 
 No thread or task reads in the background. Instead, one of the callers that wait for a change reads
-the stream on behalf of all its subscriptions (its *members*). That caller wakes the other callers
-when their changes arrive.
+the stream on behalf of all its subscriptions. That caller wakes the other callers when their
+changes arrive.
 """
 
 from collections import deque
@@ -31,10 +31,7 @@ from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.system.forking import check_for_fork, reset_after_fork
 
 DEDICATED_STREAMS_MAX = 6
-"""
-The maximum number of streams that are dedicated to a single key or prefix (*narrow* streams).
-Further watches share a *wide* stream, which covers their common prefix.
-"""
+"""The maximum number of streams that are dedicated to a single key or prefix."""
 BUFFERED_CHANGES_MAX = 1024
 """
 The maximum number of changes in a buffer. There are two kinds of buffer.
@@ -53,8 +50,8 @@ class WatchStream:
     """
     A connection that receives the changes to *target* (a key or prefix) for its subscriptions.
 
-    *shared_prefix* is None if the stream is dedicated to a single key or prefix. Otherwise the stream is
-    *wide*: it can serve any watch whose key or prefix begins with the string *shared_prefix*.
+    *shared_prefix* is None if the stream is dedicated to a single key or prefix. Otherwise it is
+    multiplexed: it can serve any watch whose key or prefix begins with *shared_prefix*.
     """
 
     def __init__(
@@ -65,11 +62,9 @@ class WatchStream:
         shared_prefix: str | None,
     ) -> None:
         """Create a stream of the changes after *position*. It does not connect yet."""
-        self.pool, self.shared_prefix, self.is_multiplexed = (
-            pool,
-            shared_prefix,
-            shared_prefix is not None,
-        )
+        self.pool = pool
+        self.shared_prefix = shared_prefix
+        self.is_multiplexed = shared_prefix is not None
         # The subscriptions that this stream serves, grouped by the key that they watch. Those that
         # watch a prefix are stored under None. All references are weak, so a watch that the program
         # abandons disappears from here.
@@ -94,13 +89,11 @@ class WatchStream:
         """
 
     def _start(self, target: WatchTarget, position: WatchPosition) -> None:
-        self.target, self.position, self.buffer_start = target, position, position
-        """
-        *position* is how far the stream has got: its subscriptions have been given all changes up
-        to that point.
-
-        *begin* is where the *recent* buffer starts: the buffer holds every change after that point.
-        """
+        self.target = target
+        self.position = position
+        """The subscriptions have been given all changes up to this position."""
+        self.buffer_start = position
+        """*recent_changes* holds every change after this position."""
         self.recent_changes: deque[tuple[WatchPosition, Change]] = deque()
         self.is_interrupted = False
         """Whether the connection was closed. If so, the stream is restarted before it is read."""
@@ -110,8 +103,9 @@ class WatchStream:
         )
 
     def can_serve(self, subscription: "Subscription") -> bool:
-        """Tell whether this stream has every change that the given subscription needs."""
-        wanted, provided = subscription.target, self.target
+        """Return whether this stream has every change that *subscription* needs."""
+        wanted = subscription.target
+        provided = self.target
         covers_prefix = provided.key is None and wanted.prefix.startswith(provided.prefix)
         is_compatible = (
             wanted.wants_bytes == provided.wants_bytes
@@ -126,10 +120,9 @@ class WatchStream:
             self.pending_subscriptions.add(subscription)
             self.interrupt()
             return
-        subscription.same_key_group = self.subscriptions_by_key.setdefault(
-            subscription.target.key, WeakSet()
-        )
-        subscription.same_key_group.add(subscription)
+        group = self.subscriptions_by_key.setdefault(subscription.target.key, WeakSet())
+        subscription.same_key_group = group
+        group.add(subscription)
         newer = takewhile(
             lambda buffered: buffered[0] > subscription.position, reversed(self.recent_changes)
         )
@@ -142,7 +135,8 @@ class WatchStream:
 
         The connection is closed if no subscription is left.
         """
-        same_key_group, subscription.same_key_group = subscription.same_key_group, None
+        same_key_group = subscription.same_key_group
+        subscription.same_key_group = None
         if same_key_group is not None:
             subscription.position = max(subscription.position, self.position)
             same_key_group.remove(subscription)
@@ -174,9 +168,8 @@ class WatchStream:
         subscriptions += self.pending_subscriptions
         target = self.target
         if any(subscription.target != target for subscription in subscriptions):
-            common_prefix = commonprefix(
-                [subscription.target.prefix for subscription in subscriptions]
-            )  # noqa: RUF071
+            prefixes = [subscription.target.prefix for subscription in subscriptions]
+            common_prefix = commonprefix(prefixes)  # noqa: RUF071 - keys are not paths
             target = WatchTarget(None, common_prefix, target.wants_bytes)
         self._start(target, min(subscription.position for subscription in subscriptions))
         while self.pending_subscriptions:
@@ -195,11 +188,10 @@ class WatchStream:
                     elif subscription.buffer_if_wanted(position, change):
                         self.wake(subscription)
             self.recent_changes.append((position, change))
-            is_long = (
-                isinstance(change.value, str | bytes)
-                and len(change.value) > BUFFERED_VALUE_LENGTH_MAX
-            )
-            while len(self.recent_changes) > (0 if is_long else BUFFERED_CHANGES_MAX):
+            value = change.value
+            is_large = isinstance(value, str | bytes) and len(value) > BUFFERED_VALUE_LENGTH_MAX
+            buffer_size = 0 if is_large else BUFFERED_CHANGES_MAX
+            while len(self.recent_changes) > buffer_size:
                 self.buffer_start, _ = self.recent_changes.popleft()
         self.position = position
 
@@ -213,14 +205,11 @@ class WatchStream:
         """
         self.pool.watch_streams.discard(self)
         for subscription in [*self._active_subscriptions(), *self.pending_subscriptions]:
-            has_missed = (
-                subscription not in self.pending_subscriptions
-                and subscription.position <= self.position
-            )
+            is_active = subscription not in self.pending_subscriptions
+            has_missed = is_active and subscription.position <= self.position
             self.remove(subscription)
-            subscription.needs_own_stream = (
-                has_missed and subscription.target.key != self.target.key
-            )
+            has_other_key = subscription.target.key != self.target.key
+            subscription.needs_own_stream = has_missed and has_other_key
             if has_missed and not subscription.needs_own_stream:
                 subscription.position = position
                 subscription.changes.append(gap)
@@ -231,11 +220,8 @@ class WatchStream:
             self.remove(subscription)
 
     def _active_subscriptions(self) -> list["Subscription"]:
-        return [
-            subscription
-            for subscriptions in self.subscriptions_by_key.values()
-            for subscription in subscriptions
-        ]
+        groups = self.subscriptions_by_key.values()
+        return [subscription for group in groups for subscription in group]
 
 
 class Subscription:
@@ -251,9 +237,9 @@ class Subscription:
         if not isinstance(string, str):
             raise TypeError(f"a watch needs a text, not {key_or_prefix!r}")
         is_key = prefix is None and key is not None
-        self.target = WatchTarget(
-            string if is_key else None, string, isinstance(key_or_prefix, bytes)
-        )
+        exact_key = string if is_key else None
+        self.target = WatchTarget(exact_key, string, isinstance(key_or_prefix, bytes))
+        # The rewind count orders positions across restores, after which link numbers may be lower.
         self.position = WatchPosition(pool.servers.progress.rewind_count, link, END_OF_LINK)
         """
         The log position up to which all changes have been received. Some of them may still be
@@ -267,14 +253,15 @@ class Subscription:
         The set in which the stream groups this subscription with others that watch the same key.
         The stream holds that set only weakly, so this reference keeps it alive.
         """
-        self.needs_own_stream = self._is_closed = False
-        """*is_alone* is true if this watch needs a new stream, rather than an existing one."""
+        self.needs_own_stream = False
+        """Whether this watch needs a new stream, rather than an existing stream."""
+        self._is_closed = False
         self._pool = pool
         with pool.lock:
             self._join_stream()
 
     def buffer_if_wanted(self, position: WatchPosition, change: Change) -> bool:
-        """Keep *change* if this watch wants it and has not had it yet; tell whether it was kept."""
+        """Buffer *change* if it is new and this watch covers it; return whether it was buffered."""
         is_wanted = position > self.position and self.target.covers(_key_as_string(change))
         if is_wanted:
             self.position = position
@@ -283,14 +270,17 @@ class Subscription:
 
     async def next_change(self, deadline: float = inf) -> Change | None:
         """
-        Wait for the next change and return it; return None if the deadline *deadline* passes first.
+        Wait for the next change and return it; return None if *deadline* passes first.
 
         Raises ClosedError if the watch or its client is closed.
         """
         check_for_fork()
         clock = self._pool.clock
         try:
-            while not isinstance(result := self._pop_change_or_register(), Change):
+            while True:
+                result = self._pop_change_or_register()
+                if isinstance(result, Change):
+                    return result
                 stream, event = result
                 if event is None:
                     await self._read(stream, deadline)
@@ -298,7 +288,6 @@ class Subscription:
                     await stream.session.backend.wait(event, deadline - clock())
                 if not self.changes and clock() >= deadline:
                     return None
-            return result
         finally:
             self._stop_waiting()
 
@@ -312,7 +301,9 @@ class Subscription:
         with self._pool.lock:
             if self._is_closed or self._pool.is_closed:
                 raise ClosedError("this client is closed")
-            stream = self.stream if self.changes else self.stream or self._join_stream()
+            stream = self.stream
+            if stream is None and not self.changes:
+                stream = self._join_stream()  # This may deliver the stream's recent changes.
             if self.changes or stream is None:
                 return self.changes.popleft()
             if stream.reader is not None:
@@ -328,7 +319,7 @@ class Subscription:
         change = None
         try:
             # Ignore ClosedError, since the stream may merely have been interrupted for a restart.
-            # If this watch itself was closed, the next call of _take raises the error.
+            # If this watch itself was closed, _pop_change_or_register raises the error.
             with suppress(ClosedError):
                 change = await stream.watcher.next_change(deadline)
         except RefusedError:
@@ -361,32 +352,22 @@ class Subscription:
 
     def _join_stream(self) -> WatchStream:
         streams: list[WatchStream] = [*self._pool.watch_streams]
-        must_multiplex = (
-            sum(not candidate.is_multiplexed for candidate in streams) >= DEDICATED_STREAMS_MAX
-            and not self.needs_own_stream
-        )
-        candidates = [
-            candidate
-            for candidate in streams
-            if candidate.can_serve(self) and not self.needs_own_stream
-        ]
-        shared_prefix = (
-            _shortest_allowed_prefix(self.target.prefix, self._pool.forbidden_prefixes)
-            if must_multiplex
-            else None
-        )
-        if must_multiplex:
-            stream_key = shared_prefix, self.target.wants_bytes
-            candidates += [
-                candidate
-                for candidate in streams
-                if (candidate.shared_prefix, candidate.target.wants_bytes) == stream_key
-            ]
-        stream = (
-            candidates[0]
-            if candidates
-            else WatchStream(self._pool, self.target, self.position, shared_prefix)
-        )
+        candidates = []
+        shared_prefix = None
+        if not self.needs_own_stream:
+            dedicated_count = sum(not candidate.is_multiplexed for candidate in streams)
+            candidates = [candidate for candidate in streams if candidate.can_serve(self)]
+            if dedicated_count >= DEDICATED_STREAMS_MAX:
+                forbidden_prefixes = self._pool.forbidden_prefixes
+                shared_prefix = _shortest_allowed_prefix(self.target.prefix, forbidden_prefixes)
+                stream_key = shared_prefix, self.target.wants_bytes
+                for candidate in streams:
+                    if (candidate.shared_prefix, candidate.target.wants_bytes) == stream_key:
+                        candidates.append(candidate)
+        if candidates:
+            stream = candidates[0]
+        else:
+            stream = WatchStream(self._pool, self.target, self.position, shared_prefix)
         self._pool.watch_streams.add(stream)
         stream.add(self)
         return stream
@@ -396,14 +377,11 @@ def _shortest_allowed_prefix(key: str, forbidden_prefixes: Iterable[str]) -> str
     """
     Return the shortest prefix of *key* that is not known to cover too many keys.
 
-    *forbidden_prefixes* holds the prefixes that the servers refused to watch. The result is one character
-    longer than the longest of those that *key* begins with, or empty if none matches.
+    The servers have refused to watch the *forbidden_prefixes*. The result is one character longer
+    than the longest such prefix of *key*, or empty if there is none.
     """
-    return key[
-        : max(
-            (len(prefix) + 1 for prefix in forbidden_prefixes if key.startswith(prefix)), default=0
-        )
-    ]
+    lengths = [len(prefix) + 1 for prefix in forbidden_prefixes if key.startswith(prefix)]
+    return key[: max(lengths, default=0)]
 
 
 def _wake_next_reader(stream: WatchStream) -> None:

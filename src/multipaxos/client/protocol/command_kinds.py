@@ -1,7 +1,8 @@
 """
 What a client must know about the built-in commands.
 
-It follows from their declarations, which take long to import. A test keeps the two equal.
+These sets follow from the servers' command declarations, which are slow to import. A test keeps the
+sets in step with the declarations.
 """
 
 KEYSPACE_SCANS = frozenset({"GETPREFIX", "KEYS", "RANDOMKEY", "SCAN"})
@@ -21,4 +22,4 @@ _SLOW_OR_RETURNING_OLD_VALUE = """
     ZUNIONSTORE
 """
 SLOW_OR_RETURNING_OLD_VALUE = frozenset(_SLOW_OR_RETURNING_OLD_VALUE.split())
-"""The commands whose work may grow with the state, and the writes that return the old value."""
+"""The commands whose cost may grow with the data, and the writes that return the old value."""

@@ -1,7 +1,7 @@
 """
-Recognizes the replies that only their words tell apart, so that other code can go by types.
+Classifies the server replies that differ only in their wording, so that other code can use types.
 
-These texts cannot change: older releases send or expect them, or Redis has chosen them, or they
+These messages cannot change: older releases send or expect them, or they come from Redis, or they
 are results of the state machine, which must replay unchanged.
 """
 
@@ -30,18 +30,27 @@ _LEGACY_ERROR_PATTERNS = {
 
 
 def legacy_error_code(error: str) -> Code | None:
-    """Return the code that a server of today would give to this *error*."""
-    return next(
-        (code for pattern, code in _LEGACY_ERROR_PATTERNS.items() if re.match(pattern, error)), None
-    )
+    """Return the code that a current server would send with this *error*."""
+    for pattern, code in _LEGACY_ERROR_PATTERNS.items():
+        if re.match(pattern, error):
+            return code
+    return None
 
 
 def with_phase_fields(status: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return *status* with the fields that servers up to release 0.8 only put into words."""
+    """
+    Add the fields to *status* that servers up to release 0.8 report only in the string ``phase``.
+
+    ``waits_for`` lists the peers that a server without saved state is waiting for. ``sits_out`` is
+    true while a server is not yet allowed to vote.
+    """
     phase = str(status.get("phase"))
-    awaited = phase.partition("no memory: waiting for ")[2]
+    _, _, awaited = phase.partition("no memory: waiting for ")
+    awaited_uids = []
+    if awaited not in ("", "nobody", "the others"):
+        awaited_uids = awaited.split(", ")
     return {
-        "waits_for": [] if awaited in ("", "nobody", "the others") else awaited.split(", "),
+        "waits_for": awaited_uids,
         "sits_out": phase.startswith("sitting out"),
         **status,
     }
@@ -53,16 +62,16 @@ def with_phase_fields(status: Mapping[str, Any]) -> Mapping[str, Any]:
 class ErrorKind(Enum):
     """The errors whose only code is ``ERR``, by their first words."""
 
-    # Redis' words:
+    # As in Redis:
     UNKNOWN_COMMAND = "unknown command"
     UNKNOWN_SUBCOMMAND = "unknown subcommand"
     ARGUMENT_COUNT = "wrong number of arguments"
     SYNTAX = "syntax error"
     TOO_LONG = "Protocol error: invalid bulk length"
     TOO_MANY_CLIENTS = "max number of clients"
-    # A result of the state machine: the members or rules are not those that the caller has read.
+    # A result of the state machine: the members or settings changed since the caller read them.
     CONFLICT = CONCURRENT_CHANGE_ERROR.removeprefix("ERR ").partition("{")[0]
-    # This one is sent before the client could ask for codes.
+    # Sent before the client can request error codes.
     TLS_ONLY = "this server takes clients with TLS only"
 
 
@@ -73,7 +82,7 @@ def classify_error(error: object) -> ErrorKind | None:
 
 
 def needs_built_in_machine(error: Exception) -> bool:
-    """Tell whether a command is unknown only because the cluster runs a user's state machine."""
+    """Return whether a command is unknown only because the cluster runs a user's state machine."""
     return classify_error(error) is ErrorKind.UNKNOWN_COMMAND and NEEDS_BUILT_IN in str(error)
 
 
@@ -83,6 +92,6 @@ def strip_quoted_arguments(error: Exception) -> str:
 
 
 def parse_noperm_user(error: Exception) -> str | None:
-    """Return the user who lacks a right, if *error* is a ``NOPERM``. Redis names it there too."""
+    """Return the user that a ``NOPERM`` error names, as in Redis; None for any other error."""
     match = re.match(r"NOPERM user (\S+)", str(error))
     return match[1] if match else None

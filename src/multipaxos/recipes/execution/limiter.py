@@ -1,8 +1,9 @@
 """
-Gates keep a crowd of callers inside its program, where waiting costs nothing.
+A first-come, first-served semaphore for threads or asyncio tasks.
 
-Only a few calls of one store send requests at a time, and only a few stand in each line. So
-connections, renewals and time-outs do not grow with the crowd.
+The recipes (locks, queues and so on) use it to limit how many calls of one client send requests, or
+join a wait queue on the servers. The other calls wait locally, which costs nothing. So the number
+of connections, lease renewals and timeouts does not grow with the number of callers.
 """
 
 import threading
@@ -13,13 +14,13 @@ from typing import Protocol
 
 
 class EventLike(Protocol):
-    """An event of the runner's kind, which one caller sets for another."""
+    """A ``threading.Event``, an ``asyncio.Event``, or the like."""
 
     def set(self) -> None:
-        """End the wait."""
+        """Wake the waiter."""
 
     def is_set(self) -> bool:
-        """Tell whether it was set."""
+        """Return whether the event was set."""
 
 
 _GRANTED_PERMIT = threading.Event()
@@ -30,19 +31,23 @@ class ConcurrencyLimiter:
     """Admits *capacity* callers at a time, in order."""
 
     def __init__(self, capacity: int, new_event: Callable[[], EventLike]) -> None:
-        """Begin without callers."""
         self.last_reply_at = -inf
-        """When a caller last got an answer."""
+        """When any admitted caller last got a reply from a server. The callers update it."""
         self._capacity = capacity
         self._new_event = new_event
         self._active_count = 0
         """How many callers are admitted at the moment."""
         self._waiting: OrderedDict[EventLike, None] = OrderedDict()
-        """The signals of the waiting callers, oldest first."""
-        self._lock = threading.RLock()  # Collecting an abandoned call may leave the gate.
+        """The events of the waiting callers, oldest first."""
+        # Reentrant, because garbage collection of an abandoned call may release a permit.
+        self._lock = threading.RLock()
 
     def request_permit(self) -> EventLike:
-        """Return a signal that is set once the caller is inside. It must :meth:`release_permit` with it."""
+        """
+        Return a permit: an event that is set once the caller is admitted.
+
+        The caller must pass it to :meth:`release_permit`, even if it is never admitted.
+        """
         with self._lock:
             if self._active_count < self._capacity:
                 self._active_count += 1
@@ -52,11 +57,12 @@ class ConcurrencyLimiter:
             return event
 
     def release_permit(self, permit: EventLike) -> None:
-        """Stop waiting, or pass this *permit* on."""
+        """Stop waiting for *permit* or, if it was granted, admit the next caller."""
         with self._lock:
             if permit in self._waiting:
                 del self._waiting[permit]
             elif self._waiting:
-                self._waiting.popitem(last=False)[0].set()
+                next_permit, _ = self._waiting.popitem(last=False)
+                next_permit.set()
             else:
                 self._active_count -= 1

@@ -1,5 +1,10 @@
-"""Loads all settings of a configuration: on demand, or in the background before its first read."""
-# ruff: noqa: SLF001 - the pools of a joined store are not public
+"""
+Loads all keys with a given prefix, for the recipe that caches an application's settings.
+
+The keys are loaded on demand, or in the background before the application first reads a setting.
+``Value`` is the blocking client of the store.
+"""
+# ruff: noqa: SLF001 - a client's session pool is not public
 
 import os
 from contextlib import suppress
@@ -17,20 +22,24 @@ from multipaxos.system.threads import may_gevent_patch, sleep_for_new_thread, st
 KEYS_PER_READ = 1000
 """The most keys that one request reads."""
 POLL_SECONDS = 1.0
-"""The pause between two loads in the background, and between two checks that they are wanted."""
+"""The pause between background loads, and between checks that the preloader is still needed."""
 
 
 class LoadedKeys(NamedTuple):
-    """The *raw_values* by name, the link that each key was *read in*, and whence changes are due."""
+    """The keys with one prefix."""
 
     raw_values: dict[str, str]
+    """The stored strings, by key without the prefix."""
     read_link_by_key: dict[str, int]
+    """The link at which each key was read."""
     from_link: int
+    """A watch that starts at this link misses no change."""
 
 
 async def load_prefix(prefix: str, call: RecipeCall) -> LoadedKeys:
     """Read all keys that start with *prefix*."""
-    loaded = LoadedKeys({}, {}, (await call.execute("EXISTS", prefix)).link)
+    start_link, _ = await call.execute("EXISTS", prefix)
+    loaded = LoadedKeys({}, {}, start_link)
     keys = [prefix + name for name in await call.key_suffixes(prefix)]
     for start in range(0, len(keys), KEYS_PER_READ):
         batch = keys[start : start + KEYS_PER_READ]
@@ -44,7 +53,7 @@ async def load_prefix(prefix: str, call: RecipeCall) -> LoadedKeys:
 
 class Preloader:
     """
-    Keeps the keys with *prefix* loaded, until it is dropped or *store* is closed.
+    Keeps the keys with *prefix* loaded, until it is garbage collected or *store* is closed.
 
     Its thread may begin before gevent patches the process. So that thread has a *pool* of its
     own, and shares nothing with the program but :attr:`loaded`.
@@ -52,17 +61,23 @@ class Preloader:
 
     def __init__(self, store: Value, pool: SessionPool, prefix: str) -> None:
         self.loaded: LoadedKeys | None = None
-        self._store, self._prefix = store, prefix
+        self._store = store
+        self._prefix = prefix
         self._runner = ThreadRunner(Value(pool, timeout_seconds=store.timeout_seconds))
         _preloaders.add(self)
         self._start()
 
     def _start(self) -> None:
-        weak_self, pid, sleep = ref(self), os.getpid(), sleep_for_new_thread()
-        pool, runner, prefix = self._store._pool, self._runner, self._prefix
+        # The thread must not refer to self, which would keep the preloader alive.
+        weak_self = ref(self)
+        pid = os.getpid()
+        sleep = sleep_for_new_thread()
+        pool = self._store._pool
+        runner = self._runner
+        prefix = self._prefix
 
         def is_needed() -> bool:
-            # Under gevent, the parent's thread goes on in a forked child.
+            # Under gevent, the parent's thread keeps running in a forked child.
             return bool(weak_self()) and not pool.is_closed and os.getpid() == pid
 
         async def load_and_await_change(call: RecipeCall) -> None:
@@ -74,7 +89,7 @@ class Preloader:
 
         def preload_loop() -> None:
             while is_needed():
-                # The first read reports what is wrong.
+                # The application's first read will raise any error that persists.
                 with suppress(Exception), RecipeCall(runner, runner.job_limiter) as call:
                     run_blocking(load_and_await_change(call))
                 sleep(POLL_SECONDS)
@@ -91,7 +106,7 @@ _preloaders: WeakSet[Preloader] = WeakSet()
 
 def _restart_all() -> None:
     if may_gevent_patch():
-        return  # A real thread that connects during the patch can hang the worker.
+        return  # An OS thread that connects during monkey-patching can hang the process.
     for preloader in [*_preloaders]:
         preloader._start()
 

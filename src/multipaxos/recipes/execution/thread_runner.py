@@ -1,4 +1,8 @@
-"""The runner for threads."""
+"""
+Runs the recipes (locks, queues and so on) in programs that use threads.
+
+Recipes are written once, as coroutines. With this runner, they block instead of suspending.
+"""
 
 import sys
 import threading
@@ -46,9 +50,10 @@ class ThreadRunner(RecipeRunner):
     @override
     def start_cleanup_job(self, work: JobFunction) -> None:
         with suppress(RuntimeError):  # The program is ending.
-            (job := self.new_job(work)).start()
+            job = self.new_job(work)
+            job.start()
             if isinstance(sys.exception(), KeyboardInterrupt | SystemExit):
-                job.join(GRACE_SECONDS)  # It may end as soon as the call has raised.
+                job.join(GRACE_SECONDS)  # The program may exit as soon as the call has raised.
 
     @override
     async def wait_for(self, event: threading.Event, seconds: float) -> None:
@@ -56,7 +61,8 @@ class ThreadRunner(RecipeRunner):
 
     @override
     async def next_change(self, watch: Any, seconds: float) -> Change | None:
-        return cast("Change | None", watch.next(None if seconds == inf else seconds))
+        timeout_seconds = None if seconds == inf else seconds
+        return cast("Change | None", watch.next(timeout_seconds))
 
 
 class _Stopped(BaseException):
@@ -64,21 +70,20 @@ class _Stopped(BaseException):
 
 
 class ThreadJob(RecipeCall):
-    """*work* in a new thread. Nothing can cancel a thread, so it looks whether it was *stopped*."""
+    """Runs *work* in a new thread. A thread cannot be cancelled, so the job checks a stop flag."""
 
     def __init__(self, runner: ThreadRunner, work: JobFunction) -> None:
-        """Run nothing yet."""
         super().__init__(runner, runner.job_limiter)
         self._work = work
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, name="multipaxos recipe", daemon=True)
 
     def start(self) -> None:
-        """Begin to run."""
+        """Start the thread."""
         self._thread.start()
 
     def stop(self) -> None:
-        """End the work where it waits next; do not wait for that."""
+        """Make the job end at its next request or wait, and return at once."""
         self._stopped.set()
         self._close_watch(self._watch)
 

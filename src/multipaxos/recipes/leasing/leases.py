@@ -1,13 +1,14 @@
 """
-Keys that are held under a lease: how they are taken, renewed and released.
+Acquires, renews and releases keys under a lease. Locks, elections and queues are built on this.
 
-A held key has a text that is unique to the hold, and expires in the chain one lease after its
-holder last renewed it. So only the chain decides when a lease is over, and others simply see the
-key vanish. Every later write of the holder is conditional on that text.
+A held key has a value that is unique to the acquisition, and expires on the servers one lease
+period after its holder last renewed it. So only the servers decide when a lease is over, and other
+clients simply see the key vanish. Every later write of the holder is conditional on that value.
 
-The holder trusts a lease from *before it asked*, on its own clock, and for a little less than the
-lease. The chain's time never runs faster than true time, so the holder stops trusting the lease
-before anyone else can take the key. (C. Gray and D. Cheriton, Leases, 1989)
+The holder times a lease on its own clock, from *before it sent the request*, and considers it valid
+for a little less than the lease period. The servers' replicated clock never runs faster than real
+time, so the holder stops relying on the lease before anyone else can acquire the key. (C. Gray and
+D. Cheriton, Leases, 1989)
 """
 
 import threading
@@ -38,20 +39,20 @@ from multipaxos.recipes.leasing.lock_record import format_lease_value
 from multipaxos.system.forking import check_for_fork, reset_after_fork
 
 RENEWALS_PER_LEASE = 4
-"""A hold is renewed after a quarter of its lease, and given up when only a quarter is left."""
+"""A lease is renewed after a quarter of its time, and given up when only a quarter is left."""
 TICK_SECONDS_MAX = 0.25
 """
-A renewal is brought forward to a multiple of this in the time of day, or less with a short lease.
+Renewal times are rounded down to ticks of the wall clock. Short leases have shorter ticks.
 
 So the renewals of many programs share links. Nothing else depends on their clocks agreeing.
 """
 TICKS_PER_RENEWAL_MIN = 8
 IDLE_SECONDS = 1.0
-"""A keeper that has nothing to keep ends within this time. A loop of turns thus needs only one."""
+"""An idle renewal job ends within this time, so a loop that acquires and releases can reuse it."""
 LEASES_PER_REQUEST = 1000
-"""The most holds that one transaction renews or releases; a request has a limit on its words."""
+"""The most leases that one transaction renews or releases; a request's arguments are limited."""
 SESSION_LEASE_VALUE = "anchor"
-"""The text of a key that others are tied to; its key is unique."""
+"""The value of a session lease, to which other keys are attached as in etcd. Its key is unique."""
 
 OnLost: TypeAlias = Callable[[str], object]
 OnRenewalInDoubt: TypeAlias = Callable[[bool], object]
@@ -60,46 +61,43 @@ ReleaseFunction: TypeAlias = Callable[["HeldLease", RecipeCall], Awaitable[bool]
 
 @dataclass(eq=False, slots=True)
 class HeldLease:
-    """
-    A claim on *key*, valid while the key has *value*, and trusted *valid_until* a local time.
-
-    *release_commands* holds the commands that give it up. *auto_renews* is true if it is renewed in the
-    background. *on_lost* is called with the key if it is lost. *token* is its fencing token.
-    *queue_entry_key* is the key of an heir's ticket, which stays until the release. *session_lease* is the hold
-    that its key may be tied to; once it is known to be, *valid_until* is infinite. See :mod:`.session_leases`.
-    *index_key* is a key that must last as long as this one, and is renewed with it. *period_marker* is the
-    key of a period that was used up with it; see :mod:`multipaxos.recipes.locking.once_per_period`. The signal *ended_event* is set as
-    soon as the hold is given up or released, and so before anybody else can get the key. A hold
-    *is dropped* once the program can no longer release it.
-    """
+    """One acquisition of *key*, which lasts while the key has *value*."""
 
     key: str
     value: str
     release_commands: tuple[Command, ...]
     auto_renews: bool = False
+    """Whether the lease is renewed in the background."""
     on_lost: OnLost | None = None
+    """Called with the key if the lease is lost."""
     valid_until: float = -inf
+    """A local time; infinite once the key is known to be attached to *session_lease*."""
     token: int = 0
+    """The fencing token."""
     queue_entry_key: str = ""
+    """If a lock was handed to a waiter: its wait queue entry, which stays until the release."""
     session_lease: "HeldLease | None" = None
+    """The lease to which the key may be attached; see :mod:`.session_leases`."""
     index_key: str | None = None
+    """A key that lists this key. It must last at least as long, so both are renewed together."""
     period_marker: "HeldLease | None" = None
+    """For a job that runs once per period: the key which records that the job has started."""
     ended_event: EventLike | None = None
+    """Set as soon as the lease is given up or released, so before anybody else can get the key."""
     is_unreferenced: bool = False
+    """True once the lease's work queue item is garbage collected, so that nobody can release it."""
 
     @property
     def expires_at(self) -> float:
-        """The local time from which the hold cannot be trusted."""
-        return (
-            self.valid_until
-            if self.session_lease is None
-            else min(self.valid_until, self.session_lease.valid_until)
-        )
+        """The local time from which the lease is no longer valid."""
+        if self.session_lease is None:
+            return self.valid_until
+        return min(self.valid_until, self.session_lease.valid_until)
 
 
 @contextmanager
 def log_callback_errors() -> Iterator[None]:
-    """Log an exception of a user's callback, which must not end the work in the background."""
+    """Log an exception of a user's callback, which must not end a background job."""
     try:
         yield
     except Exception:  # noqa: BLE001 - a callback may raise anything
@@ -107,11 +105,10 @@ def log_callback_errors() -> Iterator[None]:
 
 
 all_lease_sets: "WeakSet[LeaseSet]" = WeakSet()
-"""The holders in this process."""
 
 
 class LeaseSet:
-    """The holds of one holder, which may have *given* a name. Threads may share it."""
+    """The leases of one holder. Threads may share it."""
 
     def __init__(
         self,
@@ -123,7 +120,6 @@ class LeaseSet:
         on_doubt: OnRenewalInDoubt | None = None,
         clock: Callable[[], float] | None = None,
     ) -> None:
-        """Hold nothing yet. Raises ValueError for an invalid lease."""
         if not 0 < lease_seconds < inf:
             raise ValueError(f"lease_seconds must be above 0, not {lease_seconds!r}")
         if not 0 <= clock_rate_error < 1:
@@ -136,7 +132,7 @@ class LeaseSet:
         self.validity_seconds = lease_seconds * (1 - clock_rate_error) / (1 + clock_rate_error)
         self.now = clock or runner.now
         self.auto_renews_all = False
-        """Whether all holds are renewed in the background, and not only those that ask for it."""
+        """Whether all leases are renewed in the background, even without ``auto_renews``."""
         self._on_doubt = on_doubt
         self.ttl_ms = str(ceil(lease_seconds * 1000))
         self._renewal_seconds = self.validity_seconds / RENEWALS_PER_LEASE
@@ -148,26 +144,25 @@ class LeaseSet:
         all_lease_sets.add(self)
 
     def after_fork(self) -> None:
-        """Forget all holds: they belong to the parent."""
+        """Forget all leases: they belong to the parent process."""
         self.id = self.runner.new_id()
         self.is_in_doubt = False
         """Whether the last renewal went unanswered."""
         self._held_by_key: dict[str, HeldLease] = {}
-        """The holds, by key."""
         self._lost_by_key: dict[str, HeldLease] = {}
-        """The lost holds whose keys may still exist."""
+        """The lost leases whose keys may still exist."""
         self._renewal_job: BackgroundJob | None = None
-        """The job that renews holds and reports their loss."""
+        """The job that renews leases and reports their loss."""
         # Nothing waits while it holds this lock, so it also suits asyncio and gevent.
         self._lock = threading.Lock()
 
     @property
     def name(self) -> str:
-        """The name that others see."""
+        """The holder's name, as other clients see it."""
         return self.explicit_name or str(self.runner.name)
 
     def is_held(self, lease: HeldLease | None) -> bool:
-        """Tell whether *lease* can be trusted now. Once it cannot, it never can again."""
+        """Return whether *lease* is valid now. An invalid lease never becomes valid again."""
         check_for_fork()
         return (
             lease is not None
@@ -176,23 +171,23 @@ class LeaseSet:
         )
 
     def find(self, key: str) -> HeldLease | None:
-        """Return the hold on *key*, if it can be trusted now."""
+        """Return the lease on *key*, if it is valid now."""
         lease = self._held_by_key.get(key)
         return lease if self.is_held(lease) else None
 
     def pop_lost(self, key: str) -> HeldLease | None:
-        """Return the lost hold that may still occupy *key*, and forget it."""
+        """Return the lost lease that may still occupy *key*, and forget it."""
         return self._lost_by_key.pop(key, None)
 
     @property
     def held_leases(self) -> list[HeldLease]:
-        """All holds that were neither released nor found to be lost."""
+        """All leases that were neither released nor found to be lost."""
         return list(self._held_by_key.values())
 
-    # -- taking ------------------------------------------------------------------------------------
+    # -- acquiring ---------------------------------------------------------------------------------
 
     def new_lease(self, key: str, *, auto_renews: bool, on_lost: OnLost | None) -> HeldLease:
-        """Return a hold on *key* that is not taken yet."""
+        """Return a lease on *key* that is not acquired yet."""
         value = format_lease_value(self.name, self.runner.time_of_day(), self.runner.new_id())
         return HeldLease(key, value, (("DEL", key),), auto_renews=auto_renews, on_lost=on_lost)
 
@@ -207,11 +202,13 @@ class LeaseSet:
         call: RecipeCall,
     ) -> Reply | None:
         """
-        Take *lease* and run *commands*, if the *watched* keys have these values.
+        Acquire *lease* and run *commands*, if the *watched* keys have these values.
 
-        The same transaction releases the *queue_entry*. Return its link and the results of *commands*,
-        or None if the hold was not taken. The key is set *set_command* SET, unless another command is given.
-        The hold's token is that link, unless it takes more to be *previous_token* the given token.
+        The same transaction releases *queue_entry*, the caller's entry in a wait queue. Return its
+        link and the results of *commands*, or None if the lease was not acquired.
+
+        *set_command* replaces the SET that writes the key. The fencing token is the link's number,
+        raised if necessary to exceed *previous_token*.
         """
         transaction = [set_command or ("SET", lease.key, lease.value, "PX", self.ttl_ms), *commands]
         if queue_entry is not None:
@@ -242,33 +239,31 @@ class LeaseSet:
         return Reply(link, results[1 : 1 + len(commands)])
 
     def add(self, lease: HeldLease) -> None:
-        """Trust *lease*, which the chain has granted."""
+        """Start tracking *lease*, which the servers have granted."""
         with self._lock:
             replaced = self._held_by_key.get(lease.key)
             if replaced is not None:
                 self._unregister(replaced)
             self._register(lease)
         if replaced is not None:
-            self._report_lost([replaced])  # The key was free, so that hold had ended.
+            self._report_lost([replaced])  # The key was free, so the earlier lease had ended.
         if lease.auto_renews or lease.on_lost is not None or self.auto_renews_all:
             self.start_renewal_job()
         self._set_renewal_in_doubt(is_in_doubt=False)
 
     def forget_all(self) -> None:
-        """Stop trusting all holds, because their keys are about to be deleted."""
+        """Invalidate all leases, because their keys are about to be deleted."""
         self._remove(self.held_leases)
 
     def _remove(self, leases: Sequence[HeldLease]) -> list[HeldLease]:
-        """Stop trusting *leases*; return those that were listed."""
+        """Invalidate *leases*; return the leases that were still registered."""
         with self._lock:
-            removed = [
-                lease
-                for lease in dict.fromkeys(leases)
-                if self._held_by_key.get(lease.key) is lease
-            ]
+            distinct = dict.fromkeys(leases)
+            removed = [lease for lease in distinct if self._held_by_key.get(lease.key) is lease]
             for lease in removed:
                 self._unregister(lease)
-        # A thread is costly to start, so it stays for the next hold. A task might outlive its loop.
+        # A thread is costly to start, so it stays for the next lease. An asyncio task is stopped,
+        # because it might outlive its event loop.
         if self.runner.is_async and any(lease.auto_renews for lease in removed):
             self.stop_renewal_job_if_idle()
         return removed
@@ -284,7 +279,7 @@ class LeaseSet:
     # -- renewing ----------------------------------------------------------------------------------
 
     async def renew(self, leases: Sequence[HeldLease], call: RecipeCall) -> None:
-        """Start a new lease for all *leases*, in one transaction; report those that are lost."""
+        """Renew *leases*, in one transaction per batch, and report any lease that is lost."""
         self._let_expire([lease for lease in leases if lease.is_unreferenced])
         for chunk in split_into_batches(leases):
             batch = list(dict.fromkeys([*_session_leases(chunk), *chunk]))
@@ -308,21 +303,22 @@ class LeaseSet:
         for lease in self._remove(unreferenced):
             log.warning("%r is no longer renewed: its item was dropped without done()", lease.key)
             if lease.session_lease is not None:
-                self.release_in_background(lease)  # A tied key would never expire.
+                self.release_in_background(lease)  # An attached key would never expire.
 
     def _renewal_commands(self, lease: HeldLease) -> Sequence[Command]:
         keys = [lease.key] if lease.index_key is None else [lease.key, lease.index_key]
-        return [("PEXPIRE", key, self.ttl_ms, "GT") for key in keys]  # GT leaves a tie alone.
+        # With GT, a key that is attached to a session lease stays attached.
+        return [("PEXPIRE", key, self.ttl_ms, "GT") for key in keys]
 
     async def _auto_renew(self, leases: Sequence[HeldLease], call: RecipeCall) -> None:
         await self.renew(leases, call)
 
     def _monitored_leases(self) -> list[HeldLease]:
-        """Return the holds whose leases the keeper must follow."""
+        """Return the leases whose expiry the renewal job must track."""
         return self.held_leases
 
     def start_renewal_job(self) -> None:
-        """Make sure that the keeper runs for as long as anything is held."""
+        """Make sure that the renewal job runs for as long as anything is held."""
         check_for_fork()
         with self._lock:
             if self._renewal_job is not None or not self._held_by_key:
@@ -331,26 +327,26 @@ class LeaseSet:
         renewal_job.start()
 
     def stop_renewal_job_if_idle(self) -> bool:
-        """Stop the keeper if nothing is held; tell whether that is so."""
+        """Stop the renewal job and return True if nothing is held."""
         with self._lock:
             if self._held_by_key:
                 return False
-            renewal_job, self._renewal_job = self._renewal_job, None
+            renewal_job = self._renewal_job
+            self._renewal_job = None
         if renewal_job is not None:
             renewal_job.stop()
         return True
 
     async def _run_renewal_loop(self, call: RecipeCall) -> None:
-        """Renew the kept holds when the first is due, and give up those that are running out."""
+        """Renew the leases together when the first is due; give up leases about to expire."""
         while not self.stop_renewal_job_if_idle():
             now = self.now()
-            self._give_up(
-                [lease for lease in self._monitored_leases() if self._give_up_time(lease) <= now]
-            )
+            leases = self._monitored_leases()
+            self._give_up([lease for lease in leases if self._give_up_time(lease) <= now])
             leases = self._monitored_leases()
             auto_renewed = sorted(filter(self._auto_renews, leases), key=self._renewal_time)
             renewal_at = min(map(self._renewal_time, auto_renewed), default=inf)
-            # A hold that is taken from now on needs nothing for this long, so nobody must wake us.
+            # A lease acquired from now on needs no renewal before this, so nobody has to wake us.
             next_check_at = min([now + self._renewal_seconds, *map(self._give_up_time, leases)])
             if now < renewal_at - self._tick_seconds:
                 seconds = self._round_down_to_tick(min(renewal_at - now, IDLE_SECONDS))
@@ -367,7 +363,7 @@ class LeaseSet:
         return seconds - (self.runner.time_of_day() + seconds) % self._tick_seconds
 
     def needs_renewal(self, lease: HeldLease) -> bool:
-        """Tell whether *lease* is due for renewal."""
+        """Return whether *lease* is due for renewal."""
         return self.now() >= self._renewal_time(lease)
 
     def _auto_renews(self, lease: HeldLease) -> bool:
@@ -377,11 +373,13 @@ class LeaseSet:
         return lease.expires_at - self.validity_seconds + self._renewal_seconds
 
     def _give_up_time(self, lease: HeldLease) -> float:
-        """Return when to give up *lease*: early, unless its holder may still renew it by hand."""
-        return lease.expires_at - self._renewal_seconds * self._auto_renews(lease)
+        """Return when to give up *lease*: early, unless its holder may still renew it manually."""
+        if self._auto_renews(lease):
+            return lease.expires_at - self._renewal_seconds
+        return lease.expires_at
 
     def _give_up(self, leases: Sequence[HeldLease]) -> None:
-        """Lose those *leases* that are listed, and their anchors, which would keep them alive."""
+        """Mark *leases* as lost, and also their session leases, which would keep the keys alive."""
         registered = [lease for lease in leases if self._held_by_key.get(lease.key) is lease]
         self._mark_lost([*registered, *_session_leases(registered)])
 
@@ -413,11 +411,12 @@ class LeaseSet:
                     callback()
 
         if callbacks:
-            # A job of their own, so that a slow callback delays no renewal.
+            # In a separate job, so that a slow callback delays no renewal.
             self.runner.new_job(report).start()
 
     def _set_renewal_in_doubt(self, *, is_in_doubt: bool) -> None:
-        was_in_doubt, self.is_in_doubt = self.is_in_doubt, is_in_doubt
+        was_in_doubt = self.is_in_doubt
+        self.is_in_doubt = is_in_doubt
         if self._on_doubt is not None and is_in_doubt != was_in_doubt:
             with log_callback_errors():
                 self._on_doubt(is_in_doubt)
@@ -428,9 +427,9 @@ class LeaseSet:
         self, *leases: HeldLease, call: RecipeCall, fast_release: ReleaseFunction | None = None
     ) -> bool:
         """
-        Release *holds*; return whether all were held until now.
+        Release *leases*; return whether all were held until now.
 
-        They are no longer trusted from this call on. In an outage, a job finishes the release.
+        They are invalid from this call on. In an outage, a background job finishes the release.
         """
         valid = list(filter(self.is_held, leases))
         if len(valid) < len(leases):
@@ -451,19 +450,18 @@ class LeaseSet:
         call: RecipeCall,
         fast_release: ReleaseFunction | None = None,
     ) -> bool:
-        """Release *leases*, if possible *fast_release* a quicker way; return whether the chain had all."""
+        """Release *leases*, trying *fast_release* first; return whether all were still held."""
         self._remove(leases)
         try:
-            is_done = (
-                fast_release is not None and bool(leases) and await fast_release(leases[0], call)
-            )
-            return is_done or await self._release_all(leases, call)
+            if fast_release is not None and leases and await fast_release(leases[0], call):
+                return True
+            return await self._release_all(leases, call)
         except BaseException:
             self.release_in_background(*leases)
             raise
 
     def release_in_background(self, *leases: HeldLease) -> None:
-        """Release *holds* in the background, if that succeeds before they expire anyway."""
+        """Release *leases* in the background, retrying until they would expire anyway."""
         self._remove(leases)
         if leases:
             self.runner.start_cleanup_job(partial(self._release_with_retries, leases))
@@ -473,27 +471,28 @@ class LeaseSet:
         try:
             await call.retry_on_outage(lambda: self._release_all(leases, call))
         except MultipaxosError:
-            self._mark_lost(_session_leases(leases))  # Tied keys would never expire.
+            self._mark_lost(_session_leases(leases))  # Attached keys would never expire.
 
     async def _release_all(self, leases: Sequence[HeldLease], call: RecipeCall) -> bool:
         count = 0
-        for batch in split_into_batches(
-            sorted(leases, key=lambda lease: lease.value == SESSION_LEASE_VALUE)
-        ):
+        # Session leases go last, because their attached keys vanish with them.
+        ordered = sorted(leases, key=lambda lease: lease.value == SESSION_LEASE_VALUE)
+        for batch in split_into_batches(ordered):
             released = set(
                 await self._execute_if_held(batch, lambda lease: lease.release_commands, call)
             )
             missing = [lease for lease in batch if lease not in released]
-            flushed = [
-                HeldLease(lease.key, value, ())
-                for lease in missing
-                if (value := mark_lost(lease.value))
-            ]
+            # FLUSHDB does not delete a held key, but marks its value as lost.
+            flushed = []
+            for missing_lease in missing:
+                lost_value = mark_lost(missing_lease.value)
+                if lost_value:
+                    flushed.append(HeldLease(missing_lease.key, lost_value, ()))
             await self._execute_if_held(flushed, lambda lease: [("DEL", lease.key)], call)
             count += len(released)
         return count == len(leases)
 
-    # -- many holds at once ------------------------------------------------------------------------
+    # -- many leases at once -----------------------------------------------------------------------
 
     async def _execute_if_held(
         self,
@@ -501,11 +500,11 @@ class LeaseSet:
         make_commands: Callable[[HeldLease], Sequence[Command]],
         call: RecipeCall,
     ) -> list[HeldLease]:
-        """Run the commands of those *leases* that the chain still has; return these holds."""
+        """Run the commands for each lease that the servers still have; return these leases."""
         if not leases:
             return []
         commands = [command for lease in leases for command in make_commands(lease)]
-        reply = await call.transact({held.key: held.value for held in leases}, *commands)
+        reply = await call.transact({lease.key: lease.value for lease in leases}, *commands)
         self._observe_link(reply.link)
         if reply.result is not None:
             return list(leases)
@@ -529,7 +528,7 @@ def _session_leases(leases: Sequence[HeldLease]) -> list[HeldLease]:
 
 
 def split_into_batches(leases: Sequence[HeldLease]) -> Iterator[Sequence[HeldLease]]:
-    """Return *leases* in parts that each fit into a request."""
+    """Split *leases* into batches that each fit into a request."""
     return (
         leases[start : start + LEASES_PER_REQUEST]
         for start in range(0, len(leases), LEASES_PER_REQUEST)

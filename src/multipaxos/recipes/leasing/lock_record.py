@@ -1,4 +1,10 @@
-"""Converts between Python and the JSON of :mod:`multipaxos.machines.keyspace.lock_records`."""
+"""
+Formats and parses the JSON in the key of a lock, or of another lease.
+
+A held key has the holder's name, and a unique acquisition id in the field ``hold``. FLUSHDB revokes
+the lease by renaming that field to ``lost``. :mod:`multipaxos.machines.keyspace.lock_records`
+defines the exact layout, which the servers also read.
+"""
 
 import json
 from contextlib import suppress
@@ -9,38 +15,38 @@ from multipaxos.machines.keyspace.lock_records import held_lock_value, legacy_lo
 
 
 def format_lease_value(name: str, since: float, lease_id: str) -> str:
-    """Return the text of a key that *name* holds."""
-    return held_lock_value(
-        json.dumps(name, ensure_ascii=False), since=int(since), acquisition_id=lease_id
-    )
+    """Return the value of a key that *name* has held *since* a Unix time."""
+    quoted_name = json.dumps(name, ensure_ascii=False)
+    return held_lock_value(quoted_name, since=int(since), acquisition_id=lease_id)
 
 
 def parse_lease_fields(value: str | None) -> dict[str, Any]:
-    """Return the fields of a held key's *value*, even if it was revoked; none for any other text."""
+    """Return the fields of a held or revoked key's *value*; an empty dict for any other value."""
     with suppress(ValueError, RecursionError):
-        match fields := json.loads(value or "null"):
+        fields = json.loads(value or "null")
+        match fields:
             case {"holder": str(), "hold": str()} | {"holder": str(), "lost": str()}:
                 return dict(fields)
     return {}
 
 
 def parse_holder(value: str | None) -> str | None:
-    """Return the holder's name in a held key's *value*; None if it is no such text."""
+    """Return the holder's name in a held key's *value*; None for any other value."""
     return parse_lease_fields(value).get("holder")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockRecord:
-    """
-    The newest *token*, and the names of the *readers* that may still hold the lock.
-
-    *owner* is the older holder, if there is one, and *renewals* counts its renewals.
-    """
+    """The value of a lock that is free, shared by readers, or held by a legacy client library."""
 
     token: int = 0
+    """The newest fencing token."""
     owner: str | None = None
+    """The legacy client that holds the lock."""
     renewals: int = 0
+    """How often *owner* has renewed the lock."""
     readers: tuple[str, ...] = ()
+    """The names of the readers that may still hold the lock."""
 
     @property
     def serialized(self) -> str:
@@ -52,7 +58,10 @@ class LockRecord:
     @property
     def name(self) -> str | None:
         """The owner's name, without the random id that follows it."""
-        return None if self.owner is None else self.owner.rpartition(":")[0]
+        if self.owner is None:
+            return None
+        name, _, _ = self.owner.rpartition(":")
+        return name
 
 
 def parse_lock_record(value: str | None) -> LockRecord:
@@ -68,8 +77,6 @@ def parse_lock_record(value: str | None) -> LockRecord:
                 **extra_fields,
             } if not extra_fields:
                 return LockRecord(token=token, owner=owner, renewals=renewals)
-            case {"token": int(token), "readers": [str(), *_] as readers, **extra_fields} if (
-                not extra_fields
-            ):
+            case {"token": int(token), "readers": [str(), *_] as readers, **extra} if not extra:
                 return LockRecord(token=token, readers=tuple(readers))
     raise ValueError(f"this is not a lock, but another value: {value[:80]!r}")

@@ -1,8 +1,9 @@
 """
-A session with many holds ties their keys to one more key, its *anchor*, and renews only that.
+A session that holds many keys attaches them to one session lease, as in etcd, and renews only that.
 
-A tied key has no expiry of its own, and the servers remove it once the anchor is gone. So a tied
-hold is trusted for as long as the anchor is. A tie is for life: otherwise a request that arrives
+The session lease is itself a key, and our command TIE attaches other keys to it. An attached key
+has no expiry of its own, and the servers remove it once the session lease is gone. So it is valid
+for as long as the session lease is. An attachment is permanent: otherwise a request that arrives
 late could move a key to a lease that ends sooner than its holder believes.
 """
 
@@ -25,7 +26,7 @@ from multipaxos.recipes.leasing.leases import (
 )
 
 UNATTACHED_MAX = 10
-"""A session ties its holds once more are loose. Each renewal checks this many tied ones in turn."""
+"""With more unattached keys, a session attaches them. A renewal checks this many attached keys."""
 LINKS_PER_SECOND_MAX = 100_000
 """No chain is this fast, but a restore or a recovery skips ten times as many links a second."""
 
@@ -37,20 +38,23 @@ class SessionLeaseSet(LeaseSet):
     def after_fork(self) -> None:
         super().after_fork()
         self._unattached: dict[HeldLease, None] = {}
-        """The holds that are not tied to the anchor, including the anchor itself."""
+        """The leases that are not attached, including the session lease itself."""
         self._attached: OrderedDict[HeldLease, None] = OrderedDict()
-        """The holds that are tied to the anchor. The next to be checked comes first."""
+        """The attached leases. The next to be verified comes first."""
         self._session_lease: HeldLease | None = None
         self._last_link_and_time = 0, -inf
-        """The newest link that the session has heard of, and when."""
+        """The link of the latest reply, and when that reply arrived."""
 
     async def renew_all(self, call: RecipeCall) -> None:
-        """Start a new lease for everything that is held."""
+        """Renew everything that is held."""
         await self._renew_and_attach(list(self._unattached), call)
 
     @override
     async def _auto_renew(self, leases: Sequence[HeldLease], call: RecipeCall) -> None:
-        await (self._renew_and_attach if self.auto_renews_all else self.renew)(leases, call)
+        if self.auto_renews_all:
+            await self._renew_and_attach(leases, call)
+        else:
+            await self.renew(leases, call)
 
     async def _renew_and_attach(self, leases: Sequence[HeldLease], call: RecipeCall) -> None:
         with self._lock:
@@ -71,7 +75,8 @@ class SessionLeaseSet(LeaseSet):
                 await self._acquire_session_lease(SESSION_KEY_PREFIX, call)
             except RefusedError as error:
                 # The refusal names the user, which a client with a certificate does not know.
-                if not (user := parse_noperm_user(error)):
+                user = parse_noperm_user(error)
+                if not user:
                     raise
                 await self._acquire_session_lease(f"{SESSION_KEY_PREFIX}{user}/", call)
         for chunk in split_into_batches(leases):
@@ -82,7 +87,7 @@ class SessionLeaseSet(LeaseSet):
                 batch = [lease for lease in chunk if lease.session_lease in (None, session_lease)]
                 for lease in batch:
                     lease.session_lease = session_lease
-            # The anchor is renewed, so that no key ends sooner than its holder was promised.
+            # Renew the session lease too, so that no key ends sooner than its holder was promised.
             attach_commands = [
                 ("TIE", lease.key, session_lease.key, lease.value) for lease in batch
             ]
@@ -92,12 +97,14 @@ class SessionLeaseSet(LeaseSet):
                 return
             with self._lock:
                 for lease in filter(self._unattached.__contains__, batch):
-                    self._attached[lease], lease.valid_until = self._unattached.pop(lease), inf
+                    del self._unattached[lease]
+                    self._attached[lease] = None
+                    lease.valid_until = inf
 
     async def _acquire_session_lease(self, prefix: str, call: RecipeCall) -> None:
         key = f"{prefix}{self.runner.new_id()}"
         session_lease = HeldLease(key, SESSION_LEASE_VALUE, (("DEL", key),))
-        # This ties nothing, but fails the transaction if the chain lacks the command.
+        # This TIE attaches nothing, but fails the transaction if the servers lack the command.
         await self.acquire(session_lease, {}, ("TIE", key, key, ""), call=call)
         with self._lock:
             if self._session_lease is None and session_lease in self._unattached:
@@ -105,12 +112,12 @@ class SessionLeaseSet(LeaseSet):
 
     @override
     def _observe_link(self, link: int) -> None:
-        """Give up the anchor in a new chain, which may have other keys tied to it than we know."""
-        (last_link, observed_at), now = self._last_link_and_time, self.now()
+        """Give up the session lease after a restore, which may have changed its attached keys."""
+        last_link, observed_at = self._last_link_and_time
+        now = self.now()
         self._last_link_and_time = link, now
-        if self._session_lease is not None and link - last_link > LINKS_PER_SECOND_MAX * (
-            1 + now - observed_at
-        ):
+        plausible_links = LINKS_PER_SECOND_MAX * (1 + now - observed_at)
+        if self._session_lease is not None and link - last_link > plausible_links:
             self._mark_lost([self._session_lease])
 
     @override

@@ -1,4 +1,4 @@
-"""Who holds what, and who waits, as the keys of the recipes tell it."""
+"""Lists the holders of locks and other leases, and their waiters, from the stored keys."""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -19,7 +19,7 @@ Role = Literal["holds", "reads", "waits"]
 
 
 class Contender(NamedTuple):
-    """*name* has this *role* at *key*, *since* a Unix time on its own clock, if that is known."""
+    """A holder of *key*, or a waiter for it. *since* is a Unix time on its own clock, if known."""
 
     key: str
     name: str
@@ -28,35 +28,45 @@ class Contender(NamedTuple):
 
 
 def list_contenders(values: Mapping[str, str]) -> list[Contender]:
-    """Return the claims that the *values* of keys show: by key, holders first, waiters in order."""
-    holders, waiters = [], []
+    """Return the contenders in the stored *values*: by key, holders first, waiters in order."""
+    holders = []
+    waiters = []
+    queue_suffix = wait_queue_key("")
     for key, value in values.items():
+        # The marker of a once-per-period job looks like a held key, but is not a lock.
         if parse_holder(value) is not None and PERIOD_KEY_INFIX not in key:
-            lock_key, is_reader, _ = key.rpartition(READERS_INFIX)
-            role: Role = "reads" if is_reader else "holds"
-            holders.append(
-                Contender(lock_key if is_reader else key, *_parse_name_and_time(value), role)
-            )
-        elif key == wait_queue_key(lock_key := key.removesuffix(wait_queue_key(""))):
-            queue_entries = filter(
-                None, (values.get(queue_entry_key(lock_key, name)) for name in value.split())
-            )
-            waiters += [
-                Contender(
-                    lock_key, *_parse_name_and_time(entry.removeprefix(WAITING_PREFIX)), "waits"
-                )
-                for entry in queue_entries
-            ]
+            holders.append(_holder_or_reader(key, value))
+        elif key.endswith(queue_suffix):
+            waiters += _list_waiters(key.removesuffix(queue_suffix), value, values)
         else:
+            # An older client library may hold the lock.
             with suppress(ValueError):
                 if (name := parse_lock_record(value).name) is not None:
                     holders.append(Contender(key, name, None, "holds"))
     return sorted(holders + waiters, key=lambda contender: contender.key)
 
 
+def _holder_or_reader(key: str, value: str) -> Contender:
+    name, since = _parse_name_and_time(value)
+    lock_key, infix, _ = key.rpartition(READERS_INFIX)
+    if infix:
+        return Contender(lock_key, name, since, "reads")
+    return Contender(key, name, since, "holds")
+
+
+def _list_waiters(lock_key: str, queue_value: str, values: Mapping[str, str]) -> list[Contender]:
+    waiters = []
+    for waiter_id in queue_value.split():
+        if entry := values.get(queue_entry_key(lock_key, waiter_id)):
+            name, since = _parse_name_and_time(entry.removeprefix(WAITING_PREFIX))
+            waiters.append(Contender(lock_key, name, since, "waits"))
+    return waiters
+
+
 def _parse_name_and_time(value: str) -> tuple[str, float | None]:
-    # Any client may have written the text.
+    # Any client may have written the value.
     with suppress(ValueError, LookupError, TypeError, OverflowError):
-        if isfinite(since := float(parse_lease_fields(value)["since"])):
+        since = float(parse_lease_fields(value)["since"])
+        if isfinite(since):
             return parse_holder(value) or "", since
     return parse_holder(value) or "", None

@@ -1,12 +1,13 @@
 """
-A job begins at most once in a period, and nothing but that job uses the period up.
+Makes ``Lock.run_once`` start a job at most once per period of the clock, such as an hour or a day.
 
-The write that takes the lock also sets the period's key, as *taken*, for one lease. So if the
-caller never hears the answer, the period is open again when the lock is. Otherwise it marks the key
-as *begun*, which lasts, and starts the job. The release of the lock removes the mark.
+The write that acquires the lock also sets the period's key, marked as reserved, for one lease. So
+if the caller never gets the reply, the period becomes available again together with the lock.
+Otherwise the caller marks the key as started, makes it outlast the period, and starts the job.
+Releasing the lock removes the marker, but keeps the key.
 
-Nothing can make that second write and the start of the job one step. So a later caller warns if it
-finds the mark of a holder that is gone. Release 0.4 sets the same key, without marks.
+That second write and the start of the job cannot be atomic. So a later caller warns if it finds the
+marker of a holder that is gone. Release 0.4 sets the same key, without markers.
 """
 
 import json
@@ -25,23 +26,26 @@ from multipaxos.recipes.leasing.wait_queue import Attempt, Blocked, ChangeWaiter
 
 PERIOD_KEY_INFIX = "#period/"
 """The key of a period consists of the lock's key, this, and the Unix time at which it begins."""
-RESERVED_MARKER, STARTED_MARKER = "taken", "begun"
+RESERVED_MARKER = "taken"
+STARTED_MARKER = "begun"
 LATE_SECONDS_MAX = 120.0
 """The key outlasts its period by twice this: once for slow callers, and once for slow clocks."""
 DST_SHIFT_SECONDS = 3600
-"""Summer time repeats or skips whole periods of up to this length, and stretches longer ones."""
+"""Daylight saving repeats or skips whole periods of up to this length, and stretches the others."""
 
 
 class JobNotStartedError(MultipaxosError):
-    """A job raises this if it could not begin. Its period is then given back."""
+    """A job raises this if it could not start. Its period then becomes available again."""
 
 
 def resolve_zone(zone: tzinfo | str | None) -> tzinfo:
     """Return the time zone that *zone* names, by default UTC. Raises ValueError."""
     from zoneinfo import ZoneInfo  # noqa: PLC0415 - few programs need it
 
+    if not isinstance(zone, str):
+        return zone or UTC
     try:
-        return ZoneInfo(zone) if isinstance(zone, str) else zone or UTC
+        return ZoneInfo(zone)
     except (KeyError, ValueError, OSError) as error:
         raise ValueError(
             f"no time zone is named {zone!r}; a name is like Europe/Berlin. If this system has no "
@@ -58,29 +62,29 @@ def period_bounds(now: float, seconds: float, zone: tzinfo | str | None) -> tupl
     local_start = (now + offset) // seconds * seconds
     if seconds <= DST_SHIFT_SECONDS or zone is UTC:
         return local_start - offset, local_start + seconds - offset
-    start_time, end_time = (
-        datetime.fromtimestamp(timestamp, UTC) for timestamp in (local_start, local_start + seconds)
-    )
-    # Where the clocks change, a local time has two readings.
+    start_time = datetime.fromtimestamp(local_start, UTC)
+    end_time = datetime.fromtimestamp(local_start + seconds, UTC)
+    # When the clocks change, a local time is ambiguous.
     end = max(end_time.replace(tzinfo=zone, fold=fold).timestamp() for fold in (0, 1))
     return start_time.replace(tzinfo=zone).timestamp(), end
 
 
 class PeriodReservation:
-    """One caller's bid for the period of the lock *key* that lies between these *start_and_end*."""
+    """One caller's attempt to reserve a period, given as two Unix times, for the lock *key*."""
 
     def __init__(self, leases: LeaseSet, key: str, start_and_end: tuple[float, float]) -> None:
-        """Read nothing yet."""
-        self.leases, self.lock_key = leases, key
-        self.key = f"{key}{PERIOD_KEY_INFIX}{start_and_end[0]:.15g}"
-        self._start_deadline = start_and_end[1] + LATE_SECONDS_MAX
+        start, end = start_and_end
+        self.leases = leases
+        self.lock_key = key
+        self.key = f"{key}{PERIOD_KEY_INFIX}{start:.15g}"
+        self._start_deadline = end + LATE_SECONDS_MAX
         """
-        The time of day after which the bid is too late, because the key of a rival that has run the
-        job may have expired.
+        The Unix time after which the job must not start, because the key of another caller that has
+        run the job may have expired.
         """
 
     async def read(self, call: RecipeCall) -> tuple[int, str | None]:
-        """Return a link and the key's text. A caller that keeps finding none does not get late."""
+        """Return the read's link and the key's value. An absent key extends the start deadline."""
         requested_at = self.leases.runner.time_of_day()
         link, value = await call.retry_on_outage(lambda: call.execute("GET", self.key))
         if value is None and self.leases.runner.time_of_day() <= self._start_deadline:
@@ -88,9 +92,10 @@ class PeriodReservation:
         return link, value
 
     async def is_available(self, call: RecipeCall) -> bool:
-        """Tell whether the job may still begin. If it may not, and may not have run, say why."""
+        """Return whether the job may still start. If not, log the reason."""
         lease_seconds = self.leases.lease_seconds
-        # Even a single attempt waits to see whether a rival that has taken the period begins.
+        # Even a call with a timeout of 0 waits to see whether a caller that has reserved the period
+        # starts the job.
         deadline = call.deadline
         if deadline.grace_seconds == inf:
             deadline = Deadline.after(deadline.clock, 2 * lease_seconds)
@@ -100,42 +105,41 @@ class PeriodReservation:
             await waiter.wait(Blocked(link, {self.key: value}), deadline)
             link, value = await self.read(call)
         if value is None:
-            if is_late := self.leases.runner.time_of_day() > self._start_deadline:
+            is_late = self.leases.runner.time_of_day() > self._start_deadline
+            if is_late:
                 self.warn("is skipped: its period is long over")
             return not is_late
+        holder = parse_holder(value)
         if RESERVED_MARKER in parse_lease_fields(value):
-            self.warn(f"is skipped here: {parse_holder(value)} has taken the period, but not begun")
+            self.warn(f"is skipped here: {holder} has taken the period, but not begun")
         elif await call.retry_on_outage(lambda: self._is_abandoned(value, call)):
-            self.warn(
-                f"may not have run: {parse_holder(value)} took the period, and reported no end"
-            )
+            self.warn(f"may not have run: {holder} took the period, and reported no end")
         else:
-            log.info(
-                "the job %r was begun in this period by %s", self.lock_key, parse_holder(value)
-            )
+            log.info("the job %r was begun in this period by %s", self.lock_key, holder)
         return False
 
     async def _is_abandoned(self, value: str, call: RecipeCall) -> bool:
-        if (key := parse_lease_fields(value).get(STARTED_MARKER)) is None:
+        """Return whether the job is marked as started by a caller that has since lost the lock."""
+        key = parse_lease_fields(value).get(STARTED_MARKER)
+        if key is None:
             return False
         _, (current_value, lock_value) = await call.execute("MGET", self.key, key)
-        return current_value == value and (
-            lock_value is None or value != _with_marker(lock_value, STARTED_MARKER, key)
-        )
+        if current_value != value:
+            return False
+        return lock_value is None or value != _with_marker(lock_value, STARTED_MARKER, key)
 
     def reserve_command(self, lease: HeldLease) -> Command:
-        """Return the command that takes the period for one lease, together with *lease*."""
+        """Return the command that reserves the period, for the transaction that takes *lease*."""
         value = _with_marker(lease.value, RESERVED_MARKER, lease.key)
         return ("SET", self.key, value, "PX", self.leases.ttl_ms)
 
     async def mark_started(self, lease: HeldLease, call: RecipeCall) -> bool:
-        """Use up the period that was taken with *lease*; return whether the job may start now."""
+        """Use up the period that was reserved with *lease*; return whether the job may start."""
         now = self.leases.runner.time_of_day()
         if now > self._start_deadline:
             return False
-        marker = HeldLease(
-            self.key, _with_marker(lease.value, STARTED_MARKER, lease.key), (("DEL", self.key),)
-        )
+        started_value = _with_marker(lease.value, STARTED_MARKER, lease.key)
+        marker = HeldLease(self.key, started_value, (("DEL", self.key),))
         seconds = max(self._start_deadline - now, LATE_SECONDS_MAX) + LATE_SECONDS_MAX
 
         async def write() -> bool:
@@ -145,8 +149,11 @@ class PeriodReservation:
             }
             set_marker = ("SET", self.key, marker.value, "PX", str(ceil(seconds * 1000)))
             reply = await call.transact(watched, set_marker)
+            if reply.result is not None:
+                return True
             # An earlier attempt may have been applied.
-            return reply.result is not None or (await self.read(call))[1] == marker.value
+            _, stored_value = await self.read(call)
+            return stored_value == marker.value
 
         try:
             is_marked = await call.retry_on_outage(write)
@@ -163,17 +170,16 @@ class PeriodReservation:
         return is_marked
 
     def warn(self, message: str) -> None:
-        """Log *message* has become of the job."""
+        """Log a warning about the job."""
         log.warning("the job %r %s", self.lock_key, message, extra={"period": self.key})
 
 
 class PeriodWaiter(QueuedWaiter[HeldLease]):
-    """A way through the line of a lock, which ends when a rival takes the *period*."""
+    """A waiter for a lock that gives up when another caller reserves the *period*."""
 
     def __init__(
         self, period: PeriodReservation, attempt: Attempt[HeldLease], call: RecipeCall
     ) -> None:
-        """Stand outside the line."""
         super().__init__(period.leases, period.lock_key, attempt, call)
         self._period = period
 

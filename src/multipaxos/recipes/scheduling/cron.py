@@ -1,4 +1,4 @@
-"""Checks cron expressions, and says what to write instead of those of other dialects."""
+"""Validates a schedule's cron expression, and suggests corrections for other cron dialects."""
 
 import re
 from datetime import UTC, datetime
@@ -32,7 +32,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def parse_cron(cron: str, *, has_zone: bool) -> str:
-    """Return *cron* as cronsim takes it. Raises TypeError or ValueError."""
+    """Return *cron* in the form that cronsim accepts. Raises TypeError or ValueError."""
     if not isinstance(cron, str):
         raise TypeError(f'cron must be a text, such as "30 2 * * *", not {cron!r}')
     expression = NICKNAMES.get(cron.strip().lower(), cron)
@@ -44,7 +44,8 @@ def parse_cron(cron: str, *, has_zone: bool) -> str:
     if has_zone and _TIME_OF_DAY_WITH_SECONDS.fullmatch(expression):
         without_seconds = " ".join(expression.split()[1:])
         raise ValueError(
-            f"summer time could double or skip {cron!r}: leave out the seconds, as in {without_seconds!r}"
+            f"summer time could double or skip {cron!r}: "
+            f"leave out the seconds, as in {without_seconds!r}"
         )
     return expression
 
@@ -55,8 +56,9 @@ def _correction_hint(cron: str, problem: str) -> str:
     if "@" in cron:
         return f"write one of {', '.join(NICKNAMES)}, or give an interval as every_seconds=300"
     if "?" in cron:
-        # Those dialects differ in the order of the fields and in the number of Sunday.
-        return f"write * for ?, and names such as MON for weekdays. The fields are {_FIELDS_DESCRIPTION}"
+        # Dialects with "?" differ in the order of the fields and in the number of Sunday.
+        advice = "write * for ?, and names such as MON for weekdays"
+        return f"{advice}. The fields are {_FIELDS_DESCRIPTION}"
     if problem in _FIELD_EXAMPLES:
         problem += f": write {_FIELD_EXAMPLES[problem]}"
     return f"{problem}. The fields are {_FIELDS_DESCRIPTION}"
@@ -67,6 +69,7 @@ def shortest_gap_seconds(expression: str) -> int:
     fields = CronSim(expression, _EPOCH)
     seconds = sorted(fields.seconds)
     minutes = {60 * hour + minute for hour in fields.hours for minute in fields.minutes}
-    if any((minute + 1) % (24 * 60) in minutes for minute in minutes):
+    has_adjacent_minutes = any((minute + 1) % (24 * 60) in minutes for minute in minutes)
+    if has_adjacent_minutes:
         seconds.append(seconds[0] + 60)
     return min((later - earlier for earlier, later in pairwise(seconds)), default=60)

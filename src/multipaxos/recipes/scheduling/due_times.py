@@ -1,4 +1,4 @@
-"""When a schedule is due. All times are milliseconds since the Unix epoch."""
+"""Computes when a scheduled job is due. All times are milliseconds since the Unix epoch."""
 
 from collections.abc import Iterator
 from datetime import datetime, tzinfo
@@ -13,7 +13,7 @@ from multipaxos.recipes.scheduling.schedule_record import Timetable
 from multipaxos.recipes.scheduling.time_zones import FoldAwareZone, zone_name
 
 SKIPPED_COUNT_MAX = 10_000
-"""No more skipped times are counted, because a year has millions of them."""
+"""Counting of skipped due times stops here, because a year can have millions of them."""
 EVERY_SECONDS_MIN = 0.001
 
 
@@ -23,7 +23,6 @@ class DueTimes:
     def __init__(
         self, cron: str | None, every_seconds: float | None, zone: tzinfo | str | None
     ) -> None:
-        """Raise TypeError or ValueError."""
         if (cron is None) == (every_seconds is None):
             raise TypeError("a schedule needs either cron or every_seconds")
         if not isinstance(zone, tzinfo | str | None):
@@ -62,32 +61,26 @@ class DueTimes:
 
     def latest(self, now_ms: int) -> int:
         """Return the last due time up to *now_ms*."""
-        # Going backwards, cronsim would treat a time that summer time skips differently.
+        # Going backwards, cronsim would treat a time that daylight saving skips differently.
         lookback_ms = 1000
         while self.first_after(now_ms - lookback_ms) > now_ms:
             lookback_ms *= 2
-        return max(
-            takewhile(lambda due_ms: due_ms <= now_ms, self._iterate_after(now_ms - lookback_ms))
-        )
+        recent_times = self._iterate_after(now_ms - lookback_ms)
+        return max(takewhile(lambda due_ms: due_ms <= now_ms, recent_times))
 
     def count_between(self, start_ms: int, end_ms: int) -> int:
-        """Return how many due times lie strictly between these times, but at most COUNTED."""
-        return len(
-            [
-                *islice(
-                    takewhile(lambda due_ms: due_ms < end_ms, self._iterate_after(start_ms)),
-                    SKIPPED_COUNT_MAX,
-                )
-            ]
-        )
+        """Return how many due times lie strictly between these times, up to SKIPPED_COUNT_MAX."""
+        due_times = takewhile(lambda due_ms: due_ms < end_ms, self._iterate_after(start_ms))
+        return len(list(islice(due_times, SKIPPED_COUNT_MAX)))
 
     def _iterate_after(self, time_ms: int) -> Iterator[int]:
         if self._cron is None:
-            yield from count(
-                time_ms - time_ms % self._interval_ms + self._interval_ms, self._interval_ms
-            )
+            first_ms = time_ms - time_ms % self._interval_ms + self._interval_ms
+            yield from count(first_ms, self._interval_ms)
             return
         for moment in CronSim(self._cron, datetime.fromtimestamp(time_ms / 1000, self._cron_zone)):
+            due_ms = round(1000 * moment.timestamp())
             # In the hour that is repeated in autumn, a later local time may be an earlier instant.
-            if (due_ms := round(1000 * moment.timestamp())) > time_ms:
-                yield (time_ms := due_ms)
+            if due_ms > time_ms:
+                time_ms = due_ms
+                yield due_ms

@@ -1,5 +1,5 @@
 """
-What a schedule stores: its times, and the last run that any process has begun.
+The stored record of a distributed cron job: its timetable, and the last run that any process began.
 
 All times are milliseconds since the Unix epoch.
 """
@@ -27,13 +27,14 @@ class ScheduleRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     """
     The stored JSON. Release 0.11.0 drops the optional fields when it writes.
 
-    Unless it adds an error, the end of a run makes the record shorter, so a full store takes it.
+    Unless it adds an error, the end of a run makes the record shorter, so a full store accepts it.
     """
 
     due: int
     name: str
+    """The name of the process that began the run."""
     attempt: int
-    """Attempt 0 is no run: *due* is then the time of the schedule's first start."""
+    """0 if there has been no run: *due* is then the time of the schedule's first start."""
     outcome: RunOutcome
     timetable: Timetable | None = None
     timetable_since: int = 0
@@ -51,7 +52,7 @@ class ScheduleRecord(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def handled_until_ms(self) -> int:
-        """The time up to which no further run is owed."""
+        """The time up to which no further run is needed."""
         return max(self.due, self.timetable_since)
 
     def current_outcome(self, *, is_locked: bool) -> RunOutcome:

@@ -28,11 +28,8 @@ class FoldAwareZone(tzinfo):
         offset_after = self._offset_at(local + _DAY)
         if offset_before == offset_after:
             return offset_before
-        valid = [
-            offset
-            for offset in (offset_before, offset_after)
-            if self._offset_at(local - offset) == offset
-        ]
+        candidates = (offset_before, offset_after)
+        valid = [offset for offset in candidates if self._offset_at(local - offset) == offset]
         if len(valid) == 1:
             return valid[0]
         return offset_after if local.fold else offset_before
@@ -61,5 +58,5 @@ def zone_name(zone: tzinfo) -> str:
     """Return a name to show for *zone*, such as Europe/Berlin."""
     if file_match := _DATEUTIL_FILE.match(str(zone)):
         return file_match[1]
-    # Python's default text has an address, which differs from one process to the next.
+    # The default repr contains a memory address, which differs from one process to the next.
     return re.sub(r" at 0x\w+", "", str(zone))
