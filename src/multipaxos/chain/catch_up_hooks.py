@@ -1,4 +1,4 @@
-"""The hooks for servers that are at different links."""
+"""A base class of the replica, with the hooks that let a lagging server catch up with its peers."""
 
 from composable_paxos import Accept, PeerID, Prepare
 from multipaxos.chain.events import Reason, Refusal
@@ -7,19 +7,24 @@ from multipaxos.chain.position import ChainPosition
 
 
 class CatchUpHooks(ChainPosition):
-    """Notices who is behind. The strategies ``sync``, ``replay`` and ``parts`` do the helping."""
+    """
+    Detects that this server or a peer lags, by comparing their Paxos instances (link numbers).
+
+    The hooks that transfer data do nothing here. Mixins override them, to send either the missed
+    links or a snapshot.
+    """
 
     def take_hint(self, envelope: Envelope) -> None:
-        """Handle the hints in any message's *envelope*."""
+        """Handle what is piggybacked on *envelope*: which proposal decided the previous link."""
 
     def receive_from_behind(self, envelope: Envelope) -> None:
-        """Refuse a request about a closed link, and help its sender; a reply may just be late."""
+        """Refuse a request about a decided link, and catch its sender up. Ignore a late reply."""
         if isinstance(envelope.message, Prepare | Accept):
             self._refuse_instance(envelope, Reason.BEHIND, "closed")
             self.help_peer(envelope.sender, envelope.instance)
 
     def receive_from_ahead(self, envelope: Envelope) -> None:
-        """Refuse a request about a link to come, and ask the sender of any message for help."""
+        """Refuse a request about a future link. After any message, catch up from its sender."""
         if isinstance(envelope.message, Prepare | Accept):
             self._refuse_instance(envelope, Reason.AHEAD, "to come")
         self.ask_for_help(envelope.sender)
@@ -32,7 +37,7 @@ class CatchUpHooks(ChainPosition):
         self.note_refusal(envelope.message, refusal, sender=envelope.sender)
 
     def receive_sync(self, envelope: Envelope, message: Sync) -> None:  # noqa: ARG002 - for strategies
-        """Help a server that is behind, and ask one that is ahead for help."""
+        """Handle a position report: start a catch-up of whichever server is behind."""
         if envelope.instance < self.instance:
             self.help_peer(envelope.sender, envelope.instance)
         elif envelope.instance > self.instance:
@@ -42,10 +47,10 @@ class CatchUpHooks(ChainPosition):
         """Ask *uid*, which is at a later link, for what this server missed."""
 
     def help_peer(self, uid: PeerID, instance: int) -> None:
-        """Tell *uid* what it missed. Its *instance* must be below this server's."""
+        """Send *uid* what it missed. Its *instance* must be below this server's."""
 
     def help_outsider(self, uid: PeerID, instance: int) -> None:
-        """Tell *uid*, which the chain does not list, at most what happened until its removal."""
+        """Catch up the non-member *uid*, but no further than the link that removed it."""
 
     def receive_catch_up(self, envelope: Envelope, message: CatchUp) -> None:
         """Handle a snapshot of the state before the envelope's instance."""

@@ -1,7 +1,8 @@
 """
-The effects of one event, which ``Driver._perform`` performs: it saves first.
+The effects that a replica requests while it handles one event: saves, messages, timers and replies.
 
-So the same classes run on sockets, in a simulator, from a script and in the explorer.
+The replica does no I/O. Its driver performs the effects, beginning with the save. The same protocol
+code therefore runs on sockets, in the simulator, in scripted scenarios and in the model checker.
 """
 
 from dataclasses import dataclass, field
@@ -22,11 +23,11 @@ from multipaxos.machines.state_machine import Change, Command, State, StateMachi
 
 class Timer(StrEnum):
     """
-    A timer, by name. Setting one that runs restarts it.
+    The name of a timer. Setting a running timer restarts it.
 
-    A strategy declares a timer by having a method for it: ``Timer("pre vote")`` calls
-    ``timeout_pre_vote``. A new timer needs no member here; the members are those that earlier
-    releases made public.
+    A strategy (a mixin of the replica) declares a timer by having a method for it:
+    ``Timer("pre vote")`` calls ``timeout_pre_vote``. A new timer needs no member here. The members
+    exist because they are public.
     """
 
     RETRANSMIT = "retransmit"
@@ -34,22 +35,23 @@ class Timer(StrEnum):
     TAKEOVER = "takeover"
     SYNC = "sync"
     CATCH_UP = "catch up"
-    PART = "part"
-    PINNED = "pinned snapshot"
+    PART = "part"  # Waits for the next chunk of a snapshot.
+    PINNED = "pinned snapshot"  # Releases the snapshot that is being sent in chunks.
     FORWARD = "forward"
-    SETTLE = "settle"
-    TELL = "tell"
+    SETTLE = "settle"  # Saves decided links that are still unsaved.
+    TELL = "tell"  # Announces a decision that no other message has carried.
     COMPARE = "compare"
     REJOIN = "rejoin"
-    GRACE = "founding grace"
-    GREETING = "greeting"
+    GRACE = "founding grace"  # Listens for an existing cluster before bootstrapping.
+    GREETING = "greeting"  # Contacts servers that may not know this server.
     VOUCH = "vouch"  # No longer set.
-    DOUBT = "doubt"
+    DOUBT = "doubt"  # Waits for the peers to report which chain they are on.
     UPGRADE = "upgrade"
     EXPIRY = "expiry"
-    FOREIGN_LEASE = "foreign lease"
+    FOREIGN_LEASE = "foreign lease"  # Measures another server's lease.
     ELECTION = "election"
     RENEWAL = "renewal"
+    # A master alternates between two timers, for its current lease and for the next lease.
     LEASE_LEFT = "left hourglass"
     LEASE_RIGHT = "right hourglass"
     HOURGLASS_LEFT = LEASE_LEFT  # The names in release 0.2.0.
@@ -92,7 +94,7 @@ class Save:
 
 @fast_dataclass
 class Answer:
-    """Tell this server's client of *request_id* the outcome."""
+    """Send *outcome* to the client that waits for *request_id* at this server."""
 
     request_id: RequestID
     outcome: Outcome
@@ -101,12 +103,12 @@ class Answer:
 @fast_dataclass
 class LocalRead:
     """
-    A master's read without a round. It is good if *lease* still runs after the value was read.
+    A master's lease read. It is valid if the timer *lease* still runs after the value was read.
 
-    The driver looks at the clock and calls ``release_read(this)`` if *lease* runs, otherwise
+    The driver checks the clock and calls ``release_read(this)`` if *lease* runs, otherwise
     ``timeout(lease)`` and ``retry_read(this)``. The *outcome* is computed first, because a process
-    may pause between reading the value and reading the clock. *origin* is the server whose client
-    asked.
+    may pause between reading the value and reading the clock. *origin* is the server that received
+    the client's request.
     """
 
     update: Update
@@ -133,11 +135,7 @@ class AppliedCommands(NamedTuple):
     """
     The *commands* that *link* applied to the state *before*, with *machine* at *time*.
 
-    :func:`multipaxos.machines.state_machine.changes_of` computes their changes on demand. That is
-    quicker with the state *after* them. They change no other *keys*. Either is None if not at hand.
-    With *has_only_small_overwrites*, they have replaced only short values. Beside the entries of their keys, they
-    have replaced *replaced_page_bytes* of collections. The changes of a long link may be *precomputed_changes* already.
-    *flushed_databases* has the numbers of the databases that they have flushed.
+    :func:`multipaxos.machines.state_machine.changes_of` computes their changes on demand.
     """
 
     link: int
@@ -146,23 +144,29 @@ class AppliedCommands(NamedTuple):
     machine: StateMachine
     time: int
     after: State = None
+    """The resulting state, which speeds up computing the changes; None if it is not available."""
     keys: tuple[str, ...] | None = None
+    """All keys that the commands may have changed; None if unknown."""
     has_only_small_overwrites: bool = False
+    """Whether the commands have only replaced short values."""
     replaced_page_bytes: int = 0
+    """The size of the replaced tree pages of collections, not counting the keys' own entries."""
     precomputed_changes: tuple[Change, ...] | None = None
+    """The changes, if they were computed while a slow link was applied."""
     flushed_databases: frozenset[int] = frozenset()
+    """The numbers of the databases that the commands have flushed."""
 
 
 @dataclass(init=False)
 class Outbox:
     """
-    The effects of one event, gathered while it lasts.
+    The effects of one event, collected while the replica handles it.
 
-    - *before_save*: the effects that overtake the save.
+    - *before_save*: the effects that need not wait for the save.
     - *is_save_large*: true if the save has a large snapshot that another server has sent.
-    - *timers*: the seconds of each, from the start of the event; None cancels it.
+    - *timers*: each timer's duration in seconds, from the start of the event; None cancels it.
     - *learned*: the links that were applied, even if they changed nothing.
-    - *charter*: set when the members or the rules change.
+    - *charter*: the cluster configuration (members and replicated settings), if it has changed.
     - *warning*: a message for the operator. *halt*: the reason why the server must stop.
     """
 
@@ -181,7 +185,7 @@ class Outbox:
     halt: str | None = None
 
     def __init__(self, **effects: object) -> None:
-        """Hold these *effects*. An event has few, so the defaults stay in the class."""
+        # An event has few effects, so the defaults stay in the class instead of being copied.
         self.timers = {}
         if effects:
             vars(self).update(effects)

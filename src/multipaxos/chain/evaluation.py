@@ -1,14 +1,15 @@
 """
-Some requests are evaluated by their proposer, and the chain holds only their effects.
+A base class of the replica that runs Lua scripts at the proposer, and replicates their effects.
 
-A script is such a request. It waits in the queue like any update, and is forwarded like one. When a
-server forms a link, it evaluates the request on the state and at the time that this link will meet,
-and puts its effects first. A value is only ever chosen for the link that it was proposed for, and
-an early one only behind the links that it names. So if this link is chosen, the evaluation has seen
-just what it would have seen in it (Linearizable, I11). If another is chosen, the request is still
-queued, and the next proposer evaluates it.
+A script waits in the queue and is forwarded like any other update (client request). When a server
+builds a link, it evaluates the script with the state and the time at which that link will be
+applied, and puts the effects first in the link. A value is only ever chosen for the link number
+that it was proposed for, and a pipelined value only after the predecessors that it specifies. So if
+this value is chosen, the script has seen exactly the state at its position in the chain, which
+preserves linearizability (invariant I11). If another value is chosen, the script is still queued,
+and the next proposer evaluates it.
 
-The proposer also decides the requests that watch keys: see :mod:`multipaxos.chain.watches`.
+The proposer also checks transactions for WATCH conflicts: see :mod:`multipaxos.chain.watches`.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -60,54 +61,54 @@ EVALUATED_MAX = 128
 
 
 class EvaluatedRequest(NamedTuple):
-    """What the proposer has made of a *request*."""
+    """A script *request* that the proposer has run."""
 
     request: Update
     effects: Command
-    """What takes its place in the link."""
+    """The command that replaces the request in the link."""
     result: Result
     """The result that the effects will have, unless a limit of the chain refuses them."""
     application: ApplyOutcome | None = None
-    """What the effects do to the state, if the proposer knows that already."""
+    """The outcome of applying the effects to the state, if the proposer already has it."""
     time: int | None = None
-    """Set if it was evaluated at an earlier time than its link's. The link must then have this."""
+    """The time of the evaluation, if earlier than the link's. The link must then use this time."""
 
 
 class Evaluator(Protocol):
-    """Evaluates requests. How to do that is no part of the protocol, so the server provides it."""
+    """Runs scripts. The server provides it, because Lua is not part of the protocol."""
 
     def evaluate(
         self, requests: Sequence[Update], before: Snapshot, time: int, is_unwritten: IsUnwritten
     ) -> list[EvaluatedRequest]:
         """
-        Evaluate some of *requests*, one after the other. Only the last may lack its application.
+        Evaluate some of *requests*, in order. Only the last result may lack its ``application``.
 
-        One that watches keys must be the first, because *is_unwritten* covers only earlier links.
-        One with a time of its own must be the only one.
+        A request that watches keys must come first, because *is_unwritten* covers only earlier
+        links. A result that sets ``time`` must be the only result.
         """
 
     @property
     def is_busy(self) -> bool:
-        """Whether an evaluation goes on between events, at a time that has passed by now."""
+        """Whether a script is still running between events, with a timestamp in the past."""
 
     def prepare(self, request: Command) -> None:
-        """Read a long *request* ahead of its evaluation. Any thread may do so."""
+        """Parse a large *request* ahead of its evaluation. Any thread may call this."""
 
     def is_held(self, update: Update) -> bool:
-        """Tell whether *update* must wait for an evaluation. ``propose_next`` follows that."""
+        """Return whether a running script blocks *update*. Its end triggers ``propose_next``."""
 
     def note_held(self, request_ids: Sequence[RequestID]) -> None:
-        """Learn that these queued updates wait for a slow script, here or at the leader."""
+        """Record that a slow script blocks these queued updates, here or at the leader."""
 
 
 class BackgroundApplier(Protocol):
-    """Applies links that take long. The protocol has no clock or thread, so the server does."""
+    """Applies slow links. The server provides it, because the protocol has no clock or threads."""
 
     def try_inline(self, work: Callable[[], T], updates: Iterable[Update]) -> T | None:
         """Return the result of *work*, which applies *updates*; None if that takes long."""
 
     def begin(self, work: ComputeEffect, event: Callable[[ComputeEffect], None]) -> None:
-        """Do *work*; then run *event* with a function that returns or raises what it did."""
+        """Run *work*, then call *event* with a function that returns its result or reraises."""
 
 
 class Evaluation(RequestQueue):
@@ -116,15 +117,15 @@ class Evaluation(RequestQueue):
     evaluator: Evaluator | None = None
     background: BackgroundApplier | None = None
     write_history: WriteHistory | None = None
-    """Provided by a server that has clients. Any other aborts all transactions that watch keys."""
+    """Set by a server that has clients. Without it, every transaction that watches keys aborts."""
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self._cached_effects: dict[int, tuple[Snapshot, Link, ComputeEffect]] = {}
         """
-        By number: the snapshot before a link, that link, and a function that returns its effect.
+        By link number: the snapshot before the link, the link, and a function for its effect.
 
-        That spares the proposer from applying again what it has evaluated.
+        With this cache, the proposer need not apply again what it has already evaluated.
         """
 
     @override
@@ -138,15 +139,16 @@ class Evaluation(RequestQueue):
             self.evaluator.note_held(request_ids)
 
     def takes_link(self, read: Command) -> bool:
-        """Tell whether even a master must put *read* into a link, which records its time."""
+        """Return whether even a master must put *read* into a link, which records its time."""
         # The read would otherwise show a later time than an evaluation that takes effect after it.
         is_evaluating = self.evaluator is not None and self.evaluator.is_busy
         return needs_link(read) or (is_evaluating and depends_on_time(self.machine, read))
 
     def evaluated(self, link: Link | None, after: Sequence[Link] = ()) -> Link | None:
-        """Return *link* as it is proposed *after* those in flight; None if nothing is left."""
+        """Return *link* with its scripts run, to follow the links *after*; None if it must wait."""
         if not isinstance(link, Updates):
             return link
+        # A reconfiguration may upgrade a custom state machine, which then converts its state.
         may_convert = not (self.newest_machine.is_built_in or has_no_reconfiguration(link.updates))
         may_convert = may_convert and self.machine.version < self.newest_machine.version
         if not (may_convert or needs_evaluation(link.updates)):
@@ -154,10 +156,8 @@ class Evaluation(RequestQueue):
         effects = self._effects_if_quick(after)
         if effects is None:
             return None
-        before, number = (
-            effects[-1].snapshot if effects else self.snapshot,
-            self.instance + len(after),
-        )
+        before = effects[-1].snapshot if effects else self.snapshot
+        number = self.instance + len(after)
         if may_convert:
             checked_updates = check_version_switch(link.updates, before, self.newest_machine)
             return replace(link, updates=tuple(checked_updates))
@@ -167,9 +167,8 @@ class Evaluation(RequestQueue):
             link, applications = self._replace_requests_by_effects(
                 self.evaluator, link, before, number, is_unwritten
             )
-        link = replace(
-            link, updates=tuple(abort_watch_conflicts(link.updates, is_unwritten, self.machine))
-        )
+        updates = abort_watch_conflicts(link.updates, is_unwritten, self.machine)
+        link = replace(link, updates=tuple(updates))
         self._cache_effect(before, number, link, applications)
         return link if link.updates else None
 
@@ -179,11 +178,11 @@ class Evaluation(RequestQueue):
     def is_unwritten(
         self, in_flight: Sequence[LinkEffect], link: int, names: Sequence[str]
     ) -> bool:
-        """Tell whether no key in *names* was written after *link*, nor by a link *in_flight*."""
+        """Return whether no key in *names* was written after *link*, nor by a link *in_flight*."""
         history = self.write_history
         if history is None or max(map(history.last_written, names)) > link:
             return False
-        # The server that was asked may have learned some of those links before this one.
+        # The client's server may have learned some of the links in flight before this server.
         later_effects = in_flight[max(0, link + 1 - self.instance) :]
         return all(
             effect.written_keys is not None and effect.written_keys.isdisjoint(names)
@@ -198,12 +197,10 @@ class Evaluation(RequestQueue):
         number: int,
         is_unwritten: IsUnwritten,
     ) -> tuple[Updates, list[Any]]:
-        """Return *link* with the effects of evaluated requests first, and their applications."""
+        """Return *link* with the scripts' effects first, and the outcomes of applying them."""
         if watch_condition(self.machine, link.updates[0].command):
             # Effects that always went first could keep this request out of every link.
-            ordinary_updates = (
-                request for request in link.updates if not is_script(request.command)
-            )
+            ordinary_updates = (update for update in link.updates if not is_script(update.command))
             return replace(link, updates=tuple(ordinary_updates)), []
         updates = {update.request_id: update for update in link.updates}
         if len(updates) == 1:
@@ -214,39 +211,45 @@ class Evaluation(RequestQueue):
         time = before.time + link.passed
         evaluations = evaluator.evaluate(requests, before, time, is_unwritten) if requests else []
         evaluations = _truncate_at_possible_refusal(evaluations, before)
-        # No earlier link holds these requests. To say so keeps this link from forgetting them.
+        # No earlier link holds these requests. A current `since` records that, so they are still
+        # applied if this link evicts client sessions.
         effect_updates = [
-            Update(request_id=request.request.request_id, command=request.effects, since=number)
-            for request in evaluations
+            Update(request_id=script.request.request_id, command=script.effects, since=number)
+            for script in evaluations
         ]
         if evaluations and evaluations[-1].time is not None:
-            # The others may have arrived after that time, so their keys would expire too early.
             self.backdate_proposal(number, time - evaluations[-1].time)
-            time, others = evaluations[-1].time, []
+            time = evaluations[-1].time
+            # The other updates may have arrived after that time, so their keys would expire early.
+            others = []
         elif evaluations and isinstance(evaluations[-1].effects, MeasuredRequest):
-            others = []  # They would exceed a batch, so they wait for the next link.
+            # The effects are large and fill the batch, so the other updates wait for the next link.
+            others = []
         all_updates = (*effect_updates, *filterfalse(evaluator.is_held, others))
-        applications = [*takewhile(bool, (request.application for request in evaluations))]
+        applications = [*takewhile(bool, (script.application for script in evaluations))]
         return replace(link, updates=all_updates, passed=time - before.time), applications
 
     def effects_of(self, links: Sequence[Link]) -> list[LinkEffect]:
-        """Return what each of *links* does if they are the next ones."""
-        snapshot, effects = self.snapshot, []
+        """Return the effect of each of *links*, assuming that they are chosen next."""
+        snapshot = self.snapshot
+        effects = []
         for number, link in enumerate(links, self.instance):
-            work = self._cached_effect_for(snapshot, number, link)
-            effects.append((work or self._cache_effect(snapshot, number, link, ()))())
-            snapshot = effects[-1].snapshot
+            cached = self._cached_effect_for(snapshot, number, link)
+            compute_effect = cached or self._cache_effect(snapshot, number, link, ())
+            effect = compute_effect()
+            effects.append(effect)
+            snapshot = effect.snapshot
         return effects
 
     def _effects_if_quick(self, links: Sequence[Link]) -> list[LinkEffect] | None:
-        """Return the effects of *links*; None if they take long, so that the next must wait."""
+        """Return the effects of *links*; None if they are slow, so that the next link must wait."""
         if self.background is None or not links:
             return self.effects_of(links)
         updates = [update for link in links for update in updates_in(link)]
         return self.background.try_inline(partial(self.effects_of, links), updates)
 
     def _lazy_effect_of(self, link: Link) -> ComputeEffect:
-        """Return a function that tells what *link* does if this instance chooses it."""
+        """Return a function that computes the effect of *link* in the current instance."""
         effect = self._cached_effects and self._cached_effect_for(
             self.snapshot, self.instance, link
         )
@@ -275,10 +278,8 @@ class Evaluation(RequestQueue):
             for link_number, entry in self._cached_effects.items()
             if link_number >= self.instance
         }
-        self._cached_effects, (cached_snapshot, cached_link, effect) = (
-            current,
-            current.get(number, (None, None, None)),
-        )
+        self._cached_effects = current
+        cached_snapshot, cached_link, effect = current.get(number, (None, None, None))
         return effect if cached_snapshot is before and cached_link is link else None
 
     def _split_for_evaluation(
@@ -287,8 +288,8 @@ class Evaluation(RequestQueue):
         """
         Return the requests to evaluate for the next link, and the updates that need no evaluation.
 
-        The link must be sure to apply the former. It could skip the second request of one client,
-        or those beyond all its sessions, so these are left out.
+        The link must be certain to apply every evaluated request. It could skip a client's second
+        request, or requests beyond the limit on client sessions, so such requests are left out.
         """
         requests: dict[str, Update] = {}
         others = []
@@ -299,18 +300,23 @@ class Evaluation(RequestQueue):
                 requests.setdefault(update.request_id.client, update)
             else:
                 others.append(update)
-        return [*requests.values()][: min(self.sessions_max, SESSIONS_MAX)], others
+        requests_max = min(self.sessions_max, SESSIONS_MAX)
+        return [*requests.values()][:requests_max], others
 
 
 def _truncate_at_possible_refusal(
     evaluations: list[EvaluatedRequest], before: Snapshot
 ) -> list[EvaluatedRequest]:
-    """Leave out the effects that build on a request whose result a proxy's session may not keep."""
+    """
+    Cut *evaluations* after the first result that may not fit into the proxies' client sessions.
+
+    That request could be refused, and the later evaluations depend on its effects.
+    """
     result_bytes = 0
     for count, evaluation in enumerate(evaluations, 1):
-        if evaluation.request.client[:1] == PROXY_CLIENT_PREFIX and (
-            size := charged_size(evaluation.result)
-        ):
+        is_from_proxy = evaluation.request.client[:1] == PROXY_CLIENT_PREFIX
+        size = charged_size(evaluation.result) if is_from_proxy else 0
+        if size:
             result_bytes += size
             if result_bytes > (before.proxies or NO_SESSIONS).free_bytes():
                 return evaluations[:count]
@@ -318,5 +324,5 @@ def _truncate_at_possible_refusal(
 
 
 def needs_evaluation(updates: Iterable[Update]) -> bool:
-    """Tell whether the proposer must evaluate any of *updates*, or check its watched keys."""
+    """Return whether the proposer must evaluate any of *updates*, or check its watched keys."""
     return any(map(needs_preprocessing, map(_command_of, updates)))

@@ -1,4 +1,4 @@
-"""What the protocol reports to the trace. It has no effect on the run."""
+"""The trace events that a replica emits for logs, metrics and checkers. They do not affect it."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -10,27 +10,27 @@ from multipaxos.chain.messages import ChainMessage
 
 
 class EventKind(StrEnum):
-    """The kinds of events that the protocol reports; the engines report the rest."""
+    """The kinds of events that the protocol reports. The runtime and simulator report others."""
 
     REFUSED = "refused"
     PROMISED = "promised"
     ACCEPTED = "accepted"
-    ACCEPTED_EARLY = "accepted early"
-    RESOLVED = "resolved"
+    ACCEPTED_EARLY = "accepted early"  # A pipelined vote, on a link that has not begun here.
+    RESOLVED = "resolved"  # A quorum has accepted the link.
     LEARNED = "learned"
     CAUGHT_UP = "caught up"
     ROUND_LOST = "round lost"
-    TAKEOVER = "takeover"
+    TAKEOVER = "takeover"  # This server completes another server's stalled proposal.
     FORWARDED = "forwarded"
     LEASE_BEGAN = "lease began"
     LEASE_ENDED = "lease ended"
-    FOREIGN_LEASE = "foreign lease"
+    FOREIGN_LEASE = "foreign lease"  # This server waits out another server's lease.
     MEMBERS = "members"
     WAITING = "waiting"
-    FOUNDED = "founded"
+    FOUNDED = "founded"  # The cluster was bootstrapped.
     REJOINED = "rejoined"
-    FORGOT = "forgot"
-    DIFFERS = "differs"
+    FORGOT = "forgot"  # The disk was rolled back, so votes may be lost.
+    DIFFERS = "differs"  # A peer's state checksum differs from this server's.
 
 
 @fast_dataclass
@@ -38,7 +38,8 @@ class Event:
     """
     One trace event, with the *details* that docs/reference/trace.md lists for its *kind*.
 
-    *template* is a format string over the details. Most events are only counted, so it is lazy.
+    *template* is a format string over the details. It is formatted only on demand, because most
+    events are merely counted.
     """
 
     kind: EventKind
@@ -47,7 +48,7 @@ class Event:
 
     @property
     def text(self) -> str:
-        """The event in words."""
+        """The human-readable description."""
         return self.template.format_map(self.details)
 
 
@@ -57,28 +58,28 @@ def escape_template(text: str) -> str:
 
 
 class Reason(StrEnum):
-    """Why a message is refused. In brackets: the details that come with it."""
+    """Why a message is refused. The comments list the keys of ``Refusal.details`` in brackets."""
 
-    PROMISED = "promised"  # The acceptor has promised more (promised_id).
+    PROMISED = "promised"  # The acceptor has promised a higher proposal (promised_id).
     LEASE = "lease"  # Another server's lease still runs (master).
-    NUMBER_ONE = "number one"  # The number belongs to the master alone (master, None if none).
-    VOTES_FROM = "votes from"  # Votes below link votes_from may have been forgotten (votes_from).
-    FOUNDERS = "founders"  # The proposer founds a chain without this server or rules.
-    NO_MEMBER = "no member"  # The chain does not name this server in its present life.
-    NO_MEMORY = "no memory"  # This server has no memory yet.
-    UNSURE = "unsure"  # Only in traces of earlier releases: its state may be an old copy.
-    NO_STRATEGY = "no strategy"  # None of this server's strategies takes such a message.
+    NUMBER_ONE = "number one"  # Only the master may use proposal number 1 (master, or None).
+    VOTES_FROM = "votes from"  # Votes below link votes_from may have been lost (votes_from).
+    FOUNDERS = "founders"  # The proposed link 0 has other members, or no replicated settings.
+    NO_MEMBER = "no member"  # This incarnation of the server is not a member.
+    NO_MEMORY = "no memory"  # This server has no durable state yet.
+    UNSURE = "unsure"  # Only in traces of earlier releases: the disk may have been rolled back.
+    NO_STRATEGY = "no strategy"  # None of this server's protocol mixins handles the message.
     OTHER_CHAIN = "other chain"  # The message is about another chain (chain).
-    OTHER_FOUNDING = "other founding"  # A catch-up tells of another link 0 (chain).
-    TOO_FAR = "too far"  # A catch-up skips more links than is plausible (links).
-    BEHIND = "behind"  # The message asks about a link that is closed here (asked).
-    CONDITION = "condition"  # An early request names another link than the one decided before it.
-    AHEAD = "ahead"  # The message asks about a link that is still to come here (asked).
+    OTHER_FOUNDING = "other founding"  # A snapshot comes with a different link 0 (chain).
+    TOO_FAR = "too far"  # A snapshot skips more links than is plausible (links).
+    BEHIND = "behind"  # The message is about a link that is already decided here (asked).
+    CONDITION = "condition"  # A pipelined Accept expects a predecessor that was not chosen.
+    AHEAD = "ahead"  # The message is about a link that this server has not reached (asked).
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """Why a message is refused: a *reason* that programs compare, *words*, and *details*."""
+    """Why a message is refused: a *reason* code, an explanation in *words*, and *details*."""
 
     reason: Reason
     words: str

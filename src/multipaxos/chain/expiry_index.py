@@ -1,4 +1,9 @@
-"""When keys expire. Each database has its own times, which FLUSHDB drops at once."""
+"""
+An in-memory index of keys by expiry time, with which a server finds the keys to remove.
+
+Each database is indexed separately, so that FLUSHDB drops its entries at once. Instead of having a
+TTL, a key may be attached to a lease key, as in etcd, and then expires together with that key.
+"""
 
 from bisect import bisect_left, insort
 from collections import defaultdict
@@ -15,17 +20,18 @@ from multipaxos.machines.keyspace.flat_view import flatten_databases
 from multipaxos.machines.state_machine import KeyExpiry, State, StateMachine
 
 BUCKET_SIZE_MAX = 1024
-"""A longer run is split, so that no change takes time in proportion to all keys."""
+"""A larger bucket is split, so that no change takes time in proportion to all keys."""
 
 _last_item = itemgetter(-1)
 
 
 @dataclass(slots=True)
 class _DatabaseExpiries:
-    """The expiry times *by_key* in one database, and in sorted *buckets*, of which none is empty."""
+    """The expiry times of one database."""
 
     by_key: dict[str, int] = field(default_factory=dict)
     buckets: list[list[tuple[int, str]]] = field(default_factory=list)
+    """The sorted pairs of expiry time and key, split into lists of which none is empty."""
 
     def build_buckets(self) -> None:
         items = [(expiry, key) for key, expiry in self.by_key.items()]
@@ -38,26 +44,27 @@ class _DatabaseExpiries:
         ]
 
     def add(self, key: str, expiry: int) -> None:
-        self.by_key[key], item, buckets = expiry, (expiry, key), self.buckets
+        self.by_key[key] = expiry
+        item = expiry, key
+        buckets = self.buckets
         if not buckets:
             buckets.append([item])
             return
-        position = (
-            len(buckets) - 1
-            if item > buckets[-1][0]
-            else bisect_left(buckets, item, key=_last_item)
-        )
-        insort(bucket := buckets[position], item)
+        if item > buckets[-1][0]:
+            position = len(buckets) - 1
+        else:
+            position = bisect_left(buckets, item, key=_last_item)
+        bucket = buckets[position]
+        insort(bucket, item)
         if len(bucket) > BUCKET_SIZE_MAX:
-            buckets[position : position + 1] = (
-                bucket[: BUCKET_SIZE_MAX // 2],
-                bucket[BUCKET_SIZE_MAX // 2 :],
-            )
+            middle = BUCKET_SIZE_MAX // 2
+            buckets[position : position + 1] = bucket[:middle], bucket[middle:]
 
     def discard(self, key: str) -> None:
         if key in self.by_key:
             item = self.by_key.pop(key), key
-            bucket = self.buckets[position := bisect_left(self.buckets, item, key=_last_item)]
+            position = bisect_left(self.buckets, item, key=_last_item)
+            bucket = self.buckets[position]
             del bucket[bisect_left(bucket, item)]
             if not bucket:
                 del self.buckets[position]
@@ -68,7 +75,7 @@ class _DatabaseExpiries:
 
 @dataclass(slots=True)
 class ExpiryIndex:
-    """An index of the keys that expire, by their stored names."""
+    """An index of the keys that expire. Keys are qualified: they include their database prefix."""
 
     databases: defaultdict[int, _DatabaseExpiries] = field(
         default_factory=lambda: defaultdict(_DatabaseExpiries)
@@ -77,30 +84,33 @@ class ExpiryIndex:
     earliest_time: int | None = None
     """The earliest of all expiry times; None if no key expires."""
     earliest_key: str = ""
-    """The key that expires at that time."""
+    """The key that expires at ``earliest_time``."""
     attached_to: dict[str, str] = field(default_factory=dict)
-    """For each key that expires together with another, that other key: its anchor."""
+    """The lease key of each attached key."""
     lease_keys: set[str] = field(default_factory=set)
-    """The keys that others are tied to. It may still hold keys to which none is tied any more."""
+    """All lease keys. Some may no longer have any attached key."""
 
     @classmethod
     def from_state(cls, machine: StateMachine, state: State) -> Self:
         """Return the index of a whole *state*."""
         index = cls()
-        for key, expiry in index._record_attachments(machine.ends(state)).items():
-            index.databases[split_qualified_key(key)[0]].by_key[key] = expiry
+        # machine.ends() pairs each expiring key with its expiry time or its lease key.
+        times = index._record_attachments(machine.ends(state))
+        for key, expiry in times.items():
+            database, _ = split_qualified_key(key)
+            index.databases[database].by_key[key] = expiry
         for expiries in index.databases.values():
             expiries.build_buckets()
         index._record_times((), {})
         return index
 
     def copy(self) -> Self:
-        """Return an index that can follow a link while this one is still read."""
+        """Return a copy that another thread can update while this index is still being read."""
         databases = defaultdict[int, _DatabaseExpiries](_DatabaseExpiries)
         for number, expiries in self.databases.items():
-            databases[number] = _DatabaseExpiries(
-                expiries.by_key.copy(), [bucket.copy() for bucket in expiries.buckets]
-            )
+            by_key = expiries.by_key.copy()
+            buckets = [bucket.copy() for bucket in expiries.buckets]
+            databases[number] = _DatabaseExpiries(by_key, buckets)
         return replace(
             self,
             databases=databases,
@@ -111,7 +121,7 @@ class ExpiryIndex:
     def update_keys(
         self, machine: StateMachine, state: State, keys: Collection[str] | FlushChanges
     ) -> None:
-        """Follow a link that has led to *state*, and may have changed the expiry of *keys*."""
+        """Reindex *keys*, whose expiry may have changed in the link that produced *state*."""
         if isinstance(keys, FlushChanges):
             for database in keys.databases:
                 self.databases.pop(database, None)
@@ -135,23 +145,21 @@ class ExpiryIndex:
         return [key for _, key in sorted(due)[:at_most]]
 
     def _detach(self, state: State, keys: Collection[str]) -> list[str]:
-        """Forget the ties of *keys*. Forget and return those to any of them that *state* lacks."""
+        """Detach *keys*. Also detach, and return, the keys whose lease key was just deleted."""
         for key in keys:
             self.attached_to.pop(key, None)
         remaining = flatten_databases(state) if isinstance(state, Map) else ()
         deleted = {key for key in keys if key in self.lease_keys and key not in remaining}
         self.lease_keys -= deleted
-        orphans = (
-            [key for key, lease_key in self.attached_to.items() if lease_key in deleted]
-            if deleted
-            else []
-        )
+        if not deleted:
+            return []
+        orphans = [key for key, lease_key in self.attached_to.items() if lease_key in deleted]
         for key in orphans:
             del self.attached_to[key]
         return orphans
 
     def _record_attachments(self, expiries: Iterable[KeyExpiry]) -> dict[str, int]:
-        """Record the ties among *expiries*, and return the times."""
+        """Record the attached keys among *expiries*, and return the other keys' expiry times."""
         times = {}
         for expiry, key in expiries:
             if isinstance(expiry, str):
@@ -162,7 +170,7 @@ class ExpiryIndex:
         return times
 
     def _record_times(self, keys: Iterable[str], times: dict[str, int]) -> None:
-        """Record *times*, and that no other of *keys* has one."""
+        """Index *times*, and remove the remaining *keys* from the index."""
         for key in keys:
             if key not in times:
                 self.databases[split_qualified_key(key)[0]].discard(key)

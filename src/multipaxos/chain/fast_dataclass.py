@@ -1,4 +1,4 @@
-"""Internal values that every write builds, and that must therefore be quick to build."""
+"""A dataclass decorator for internal objects on the write path, which must be quick to build."""
 
 from dataclasses import dataclass, field
 from typing import TypeVar
@@ -13,7 +13,7 @@ def fast_dataclass(cls: type[T]) -> type[T]:
     """
     Make *cls* a dataclass that is frozen for the type checker only.
 
-    One that is also frozen at run time, as public ones are, takes three times as long to build.
-    Keywords double the time too, so code that runs for every event passes the fields in order.
+    A dataclass that is also frozen at run time, as our public classes are, takes three times as
+    long to build. Keyword arguments double the time too, so hot code passes fields by position.
     """
     return dataclass(slots=True, unsafe_hash=True)(cls)

@@ -1,4 +1,10 @@
-"""The hooks with which a server founds, joins or leaves a chain, and tells chains apart."""
+"""
+A base class of the replica, with the hooks for bootstrapping, joining and leaving a cluster.
+
+Servers *found* (bootstrap) a chain by deciding its link 0, the ``Founding``. It sets the charter:
+the members, and the replicated settings (``Rules``). A server's ``birth`` is its incarnation id,
+which changes when it loses its disk. It is ``memoryless`` until it votes or learns of a chain.
+"""
 
 from typing import Any
 
@@ -22,41 +28,39 @@ from multipaxos.machines.version_gates import SinceVersion
 
 
 class JoiningHooks(RequestQueue):
-    """
-    What the strategies ``rejoin``, ``strangers``, ``recovery`` and ``upgrade`` share.
-
-    *whereabouts*: the position that each peer has reported since this server's birth. The runtime
-    sets *backup*, the state to found a chain with, and *wall_microseconds*, the time of a recovery.
-    It also sets *holds_version* if the operator wants to be able to go back to an earlier release.
-    """
+    """The state and hooks that the mixins for joining, disaster recovery and upgrades share."""
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self.whereabouts: dict[PeerID, IAmAt] = {}
+        """The position that each peer has reported to this incarnation."""
         self.backup: Backup | None = None
+        """The initial state for a new chain. The runtime sets it."""
         self.wall_microseconds = 0
+        """The wall-clock time of a disaster recovery. The runtime sets it."""
         self.holds_version = False
+        """Whether the operator has pinned the state machine's version, to allow a downgrade."""
         self.superseded_by: SuccessorChain | None = None
-        """The chain that this server has halted for."""
+        """The chain that has replaced this server's chain, and so made this server halt."""
         self.told_by = ""
-        """The name or the address of the server that has told it of that chain."""
+        """The name or the address of the server that reported ``superseded_by``."""
 
-    # -- where the others are ----------------------------------------------------------------------
+    # -- the peers' positions ----------------------------------------------------------------------
 
     def ask_around(self) -> None:
-        """Ask every other server where it is."""
+        """Request every peer's position in the chain."""
         for uid in self.peers:
             self.ask_where(uid)
 
     def ask_where(self, uid: PeerID) -> None:
-        """Ask *uid* where it is."""
+        """Request the position of *uid* in the chain."""
         self.send(uid, WhereAreYou(birth=self.birth, release=RELEASE, asked_at=self.now))
 
     def receive_where_are_you(self, envelope: Envelope, message: WhereAreYou) -> None:
-        """Handle the question of a server that may know no chain."""
+        """Handle a position request, whose sender may not have a chain yet."""
 
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
-        """Record a peer's position, unless it answers an earlier life of this server."""
+        """Record a peer's position, unless it replies to an earlier incarnation of this server."""
         if message.asked_in == self.birth:
             self.whereabouts[envelope.sender] = message
         if successor := as_successor(message.founding, message.may_have_voted_on):
@@ -64,10 +68,10 @@ class JoiningHooks(RequestQueue):
 
     def release_for(self, chain_id: str) -> int:
         """
-        Return the release whose links this server agrees to in the chain *chain_id*, if any.
+        Return the protocol release to announce in the chain *chain_id*, which may be empty.
 
-        A server that holds the version poses as the oldest release that can run the chain. An
-        upgrade waits for the oldest member, so one such server is enough to hold it back.
+        A server with a pinned version announces the oldest release that can run the chain. An
+        upgrade waits for the oldest member, so one such server is enough to block it.
         """
         if not (self.holds_version and chain_id and self.newest_machine.is_built_in):
             return RELEASE
@@ -86,14 +90,14 @@ class JoiningHooks(RequestQueue):
     # -- founding and joining ----------------------------------------------------------------------
 
     def newborn(self) -> Founders:
-        """Return the voters that answered, and this one, each with its present life."""
+        """Return this server and the voters that have replied, each with its incarnation id."""
         incarnations = {
             uid: position.birth for uid, position in self.whereabouts.items() if uid in self.voters
         }
         return tuple(sorted({**incarnations, self.uid: self.birth}.items()))
 
     def may_found_yet(self) -> bool:
-        """Tell whether to found a chain once no configured server knows one. True by default."""
+        """Return whether to found a chain once no configured server knows one. True by default."""
         return True
 
     def chain_to_succeed(self) -> str:
@@ -104,7 +108,8 @@ class JoiningHooks(RequestQueue):
 
     def first_rules(self) -> Rules:
         """Return the initial rules of a new or upgraded chain: the newest that all servers know."""
-        machine, sessions_max = self.newest_machine, self.settings.sessions_max
+        machine = self.newest_machine
+        sessions_max = self.settings.sessions_max
         releases = [position.release for position in self.whereabouts.values()]
         release = min(releases, default=RELEASE) if self.founding is None else CHARTER_RELEASE
         if machine.is_built_in:
@@ -120,20 +125,20 @@ class JoiningHooks(RequestQueue):
         return min(self.newest_machine.version, max(release, SinceVersion.TRANSACTIONS))
 
     def begin_life(self) -> None:
-        """Stop being memoryless: this server votes, or knows the chain."""
+        """Leave the ``memoryless`` state, because this server now votes or knows the chain."""
         if self.memoryless:
             self.memoryless = False
             self.joined()
 
     def joined(self) -> None:
-        """Begin to work, now that this server has memory: propose what waits, by default."""
+        """Start to work, now that this server has state. By default, propose queued updates."""
         self.propose_next()
 
     def learn_of_removal(self, link: int) -> None:
         """
-        Serve no clients before *link*, at which another server's chain does not list this one.
+        Serve no clients before *link*, at which a peer reports that this server is not a member.
 
-        It still votes: the members that lag behind may need that to decide the removal again.
+        It still votes, because lagging members may need its vote to decide the removal again.
         """
         self.unlisted_at = max(self.unlisted_at, link)
         if not self.is_outsider:
@@ -142,7 +147,7 @@ class JoiningHooks(RequestQueue):
             self.tell_charter()
 
     def give_up_requests(self) -> None:
-        """End the requests that wait here: an outsider will never learn what became of them."""
+        """Fail the queued requests, because a non-member will never learn their outcome."""
         for request_id in tuple(self.queue):
             self.answer(request_id, Unknown(reason=f"{self.uid} was removed from the cluster"))
             self.withdraw_update(request_id)
@@ -150,7 +155,8 @@ class JoiningHooks(RequestQueue):
     # -- other chains ------------------------------------------------------------------------------
 
     def _envelope_refusal(self, envelope: Envelope) -> Refusal | None:
-        message, theirs = envelope.message, envelope.chain_id
+        message = envelope.message
+        theirs = envelope.chain_id
         if self.founding is not None and theirs == self.founding.chain_id:
             return None
         if isinstance(message, WhereAreYou | IAmAt):
@@ -178,34 +184,36 @@ class JoiningHooks(RequestQueue):
         return "" if uids == {*self.voters} else "with other servers than are configured here"
 
     def receive_other_chain(self, envelope: Envelope) -> None:
-        """Ask a server that keeps another chain whether that one succeeds ours."""
+        """Request the position of a server on another chain, which may have replaced this chain."""
         if envelope.chain_id != self.chain_id:
             self.ask_where(envelope.sender)
 
     def hear_of_successor(self, successor: SuccessorChain, *, told_by: str) -> None:
         """
-        Halt if *successor* came after this server's chain, even if a quorum is left (OneChain).
+        Halt if *successor* came after this server's chain, even if a quorum is left.
 
-        An operator has declared this chain to be over, and clients have moved on. That stays true,
-        so it does not matter how old the news is. The state stays as it is, votes included.
+        Only one chain may stay active (invariant OneChain). An operator has abandoned this chain,
+        and clients have moved on. That stays true, so even a stale report is valid. The state is
+        left unchanged, votes included.
         """
         succeeds = self.founding.succeeds if self.founding else ""
         if successor.supersedes(self.chain_id, self.instance, succeeds=succeeds):
-            self.superseded_by, self.told_by = successor, told_by
+            self.superseded_by = successor
+            self.told_by = told_by
             self.halt(
                 f"Chain {self.chain_id} was given up: an operator has recovered or restored the "
                 f"cluster as chain {successor.chain_id}. This server keeps its state, at link "
                 f"{self.instance}, but what only that has is not in the new chain. "
-                f"{rejoin_instructions(self.uid)}. If the recovery was a mistake, see 'Undo a recovery' in "
-                "the manual"
+                f"{rejoin_instructions(self.uid)}. If the recovery was a mistake, see "
+                "'Undo a recovery' in the manual"
             )
 
     def go_on_alone(self) -> None:
-        """Begin another chain with this server's state, alone. It must know a chain."""
+        """Force a new one-member cluster from this server's state. It must already have a chain."""
 
 
 def rejoin_instructions(uid: PeerID) -> str:
-    """Say how the server *uid* gets from its own chain to that of the others."""
+    """Return instructions for moving the server *uid* from its own chain to its peers' chain."""
     return (
         "To let it join the others, move its state file to a safe place, keep it, and start the "
         f"server again; if 'multipaxos members' does not list {uid}, add it with 'multipaxos "
@@ -214,7 +222,7 @@ def rejoin_instructions(uid: PeerID) -> str:
 
 
 def _is_for_empty_server(envelope: Envelope) -> bool:
-    """Tell whether *envelope* founds a chain, or carries its whole state."""
+    """Return whether *envelope* founds a chain, or carries its whole state."""
     if isinstance(envelope.message, Prepare | Accept):
         return envelope.instance == 0
     return getattr(envelope.message, "is_for_newcomers", False)

@@ -1,4 +1,4 @@
-"""The hooks for clusters in which one server proposes for all."""
+"""A base class of the replica, with the hooks for leadership, forwarding and lease reads."""
 
 from collections.abc import Mapping
 from typing import Any, TypeVar
@@ -16,35 +16,32 @@ K = TypeVar("K")
 
 
 class LeaderHooks(RequestQueue):
-    """
-    What the strategies ``master``, ``hand-over``, ``lease``, ``reads`` and ``forwarding`` share.
-
-    *lease*: the timer that runs while this server may answer reads alone; None if it may not.
-    *renewed_at*: when it last took part in a renewal without a link.
-    """
+    """The state and hooks that the leadership strategies (mixins of the replica) share."""
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self.lease: Timer | None = None
+        """The timer that runs while this server may serve reads locally; None if it may not."""
         self.renewed_at = 0.0
+        """When this server last took part in a lease renewal by heartbeat."""
 
     def leader(self) -> PeerID | None:
         """
-        Return the server that proposes for all clients: the master, or whose turn it is.
+        Return the server that proposes for all clients: the master, or else :meth:`whose_turn`.
 
-        None: each server proposes for its own clients.
+        None means that each server proposes for its own clients, as before link 0 (``founding``).
         """
         return self.master or (None if self.founding is None else self.whose_turn())
 
     def whose_turn(self) -> PeerID | None:
-        """Return who proposes for all while there is no master; None: every server may."""
+        """Return the designated proposer while there is no master; None if all may propose."""
         return None
 
     def takes_part(self, uid: PeerID) -> bool:
         """
-        Tell whether *uid* may vote and propose in this instance, as far as this server knows.
+        Return whether *uid* may vote and propose in this instance, as far as this server knows.
 
-        A server that lost its memory may not while its request to be readmitted is pending.
+        A server that has lost its disk (``memoryless``) may not until it is readmitted.
         """
         if uid == self.uid:
             return not self.memoryless and self.is_member and self.instance >= self.votes_from
@@ -60,7 +57,7 @@ class LeaderHooks(RequestQueue):
 
     @property
     def is_handing_over(self) -> bool:
-        """Whether a hand-over is under way."""
+        """Whether a leadership transfer is in progress."""
         return False
 
     @property
@@ -71,13 +68,13 @@ class LeaderHooks(RequestQueue):
     # -- forwarding --------------------------------------------------------------------------------
 
     def receive_forward(self, envelope: Envelope, message: Forward) -> None:
-        """Take updates of another server's clients."""
+        """Queue the updates that another server has forwarded for its clients."""
         for update in message.updates:
             self.take_update(update, origin=envelope.sender)
         self.propose_next()
 
     def receive_answered(self, message: Answered) -> None:
-        """Take the result of a read that was forwarded."""
+        """Pass the result of a forwarded read to its client."""
         self.queue.pop(message.request_id, None)
         self.answer(message.request_id, Chosen(link=message.link, result=message.result))
 
@@ -91,7 +88,7 @@ class LeaderHooks(RequestQueue):
     # -- leases and local reads --------------------------------------------------------------------
 
     def _start_next_lease_timer(self) -> Timer:
-        """Start the spare one of the two lease timers, before the request leaves; return it."""
+        """Start and return the idle lease timer of the two. Call it before requesting a lease."""
         timer = Timer.LEASE_RIGHT if self.lease is Timer.LEASE_LEFT else Timer.LEASE_LEFT
         held_seconds = self.settings.held_lease_seconds
         self.set_timer(timer, held_seconds)
@@ -99,32 +96,34 @@ class LeaderHooks(RequestQueue):
         return timer
 
     def _trust_lease(self, timer: Timer) -> None:
-        """Go over to the lease that *timer* has measured since before its request (OneReader)."""
+        """Switch to the lease of *timer*, which must have started before the lease request."""
         if self.lease is not None:
             self.cancel_timer(self.lease)
-        self.lease, held_seconds = timer, self.settings.held_lease_seconds
+        self.lease = timer
+        held_seconds = self.settings.held_lease_seconds
         self.note(EventKind.LEASE_BEGAN, "is master", lease=timer, seconds=held_seconds)
 
     def _end_lease(self) -> None:
-        """Stop answering reads alone. This is always safe, and is due before a lease runs out."""
+        """Stop serving reads locally. This is always safe, and required before a lease expires."""
         if self.lease is not None:
             self.note(EventKind.LEASE_ENDED, "is master no more", lease=self.lease)
             self.cancel_timer(self.lease)
             self.lease = None
 
     def lease_renewed(self) -> None:
-        """Handle a renewal without a link, which this server has granted, or won as master."""
+        """Handle a lease renewal by heartbeat, which this server has granted, or won as master."""
         self.renewed_at = self.now
 
     def foreign_lease_ended(self) -> None:
-        """Handle the end of another server's lease: propose what waits, by default."""
+        """Handle the end of another server's lease. By default, propose queued updates."""
         self.propose_next()
 
     def voted_early(self, link: Link) -> None:
-        """Handle this server's early vote for *link*, which may be its own proposal."""
+        """Handle this server's pipelined vote for a future *link*, possibly its own proposal."""
 
     def last_link_ahead_of(self, read: Command) -> int:  # noqa: ARG002 - for strategies
         """Return the last link that a master must have learned before it answers *read*."""
+        # Once this server has proposed or promised in this instance, its link may be chosen.
         return self.instance - 1 if self.is_untouched else self.instance
 
     def time_to_read_at(self) -> int:
@@ -133,7 +132,7 @@ class LeaderHooks(RequestQueue):
 
     def read_at_once(self, commands: Mapping[K, Command]) -> dict[K, Result]:  # noqa: ARG002
         """
-        Return the results of those *commands* that are reads and need no event; none by default.
+        Return the results of the reads in *commands* that can be served now; none by default.
 
         It changes nothing. The caller must check that :attr:`lease` still runs afterwards.
         """
@@ -141,10 +140,11 @@ class LeaderHooks(RequestQueue):
 
     def release_read(self, read: LocalRead) -> None:
         """Answer *read*: the lease still ran after its value was read."""
-        request_id, outcome = read.update.request_id, read.outcome
+        request_id = read.update.request_id
+        outcome = read.outcome
         if read.origin == self.uid:
             self.answer(request_id, outcome)
-        elif isinstance(outcome, Chosen) and self.lists(read.origin):
+        elif isinstance(outcome, Chosen) and self.lists(read.origin):  # Only members may get data.
             answered = Answered(request_id=request_id, link=outcome.link, result=outcome.result)
             self.send(read.origin, answered)
 

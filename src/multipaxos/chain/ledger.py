@@ -1,4 +1,9 @@
-"""Applying links: the state that the chain leads to, as pure functions."""
+"""
+Pure functions that apply a decided link to the replicated state.
+
+They run the link's updates (client requests) on the state machine, deduplicate them by client
+session, and maintain the charter: the cluster's members and its replicated settings (``Rules``).
+"""
 
 from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
@@ -75,7 +80,7 @@ class LinkEffect(NamedTuple):
     outcomes: tuple[tuple[RequestID, Outcome], ...] = ()
     changes: tuple[AppliedCommands, ...] = ()
     written_keys: AbstractSet[str] | None = frozenset()
-    """The stored names of the keys that it has given a value; None beyond WRITTEN_KEYS_MAX."""
+    """The keys that it has set, with their database prefixes; None beyond WRITTEN_KEYS_MAX."""
 
 
 def apply_link(
@@ -90,28 +95,31 @@ def apply_link(
     """
     Return what *link*, the chain's *number*-th, does to *snapshot*.
 
-    A request that is in the chain already is skipped, and gets its first outcome (AppliedOnce). The
-    chain remembers the newest request of each of the clients that used it last; a request that it
-    may have forgotten is skipped. Its rules say how many clients these are, and which version of
-    *machine* applies; *sessions_max* counts only while it has no rules. Raises UnknownVersionError
-    if *machine* lacks that version.
+    A duplicate request is skipped, and gets its first outcome (invariant AppliedOnce). The sessions
+    record the newest request of each recently active client. A request whose session may have been
+    evicted is skipped too. The replicated settings specify the number of sessions and the version
+    of *machine*; *sessions_max* applies only to a chain without such settings. Raises
+    UnknownVersionError if *machine* lacks that version.
 
-    The proposer of scripts has applied the first updates already, with the *precomputed* outcome.
+    *precomputed* has the outcomes of the first updates, if they are scripts that this server ran.
     """
     if isinstance(link, Updates):
         return _apply_updates(snapshot, number, link, machine, sessions_max, precomputed)
     if isinstance(link, Founding):
         charter = initial_charter(link)
-        machine.of_version(version_of_machine(charter))  # Another founder may have newer code.
+        # This raises if the proposer of link 0 has a newer state machine than this server.
+        machine.of_version(version_of_machine(charter))
         return LinkEffect(snapshot.replaced(charter=charter))
-    return LinkEffect(snapshot.replaced(master=link) if isinstance(link, NewMaster) else snapshot)
+    if isinstance(link, NewMaster):
+        return LinkEffect(snapshot.replaced(master=link))
+    return LinkEffect(snapshot)
 
 
 def initial_charter(founding: Founding) -> Charter | None:
-    """Return the charter that a chain begins with; None if an older version founded it."""
+    """Return the charter that link 0, *founding*, sets; None if an older release wrote it."""
     if founding.rules is None:
         return None
-    members = tuple(Member(uid=uid, birth=birth) for uid, birth in founding.founders)
+    members = tuple(Member(uid=uid, birth=incarnation) for uid, incarnation in founding.founders)
     return Charter(members=members, rules=founding.rules, since=0)
 
 
@@ -122,17 +130,19 @@ def recorded_outcome(
     proxies: ProxySessions | None = None,
 ) -> Outcome | None:
     """
-    Return what became of *update* in the links so far; None if it is certainly not in them.
+    Return the outcome of *update* in the links so far; None if it is certainly not in them.
 
-    The other arguments are those of the :class:`Snapshot` after them.
+    The other arguments are fields of the current :class:`Snapshot`.
     """
     client, sequence = update.request_id
     session = sessions.get(client)
     if session is None and client[:1] == PROXY_CLIENT_PREFIX:
         proxies = proxies or NO_SESSIONS
-        session, forgotten_before = proxies.sessions.get(client), proxies.forgotten_before
+        session = proxies.sessions.get(client)
+        forgotten_before = proxies.forgotten_before
     if session is None:
-        # If it was applied and forgotten, that was in a link from *since* on.
+        # No link below update.since holds the request, and only sessions that were last used
+        # below forgotten_before have been evicted.
         return None if update.since >= forgotten_before else FORGOTTEN
     if session.sequence < sequence:
         return None
@@ -150,28 +160,33 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
     sessions_max: int,
     precomputed: Sequence[ApplyOutcome],
 ) -> LinkEffect:
-    sized_state, charter, forgotten_before = (
-        snapshot.tally(),
-        snapshot.charter,
-        snapshot.forgotten_before,
-    )
-    initial, applications = sized_state, iter(precomputed)
-    old_sessions, proxies = snapshot.sessions, snapshot.proxies
-    # dict() would insert each of a thousand sessions anew, because some were taken out before.
+    sized_state = snapshot.tally()  # The state together with its size, for the quota.
+    charter = snapshot.charter
+    forgotten_before = snapshot.forgotten_before
+    initial = sized_state
+    applications = iter(precomputed)
+    old_sessions = snapshot.sessions
+    proxies = snapshot.proxies
+    # After deletions, dict() would reinsert a thousand sessions one by one. copy() does not.
     sessions = old_sessions.copy() if type(old_sessions) is dict else dict(old_sessions)
     time = snapshot.time + link.passed
-    # Only a request that was under way at the last change of the rules can have missed a switch.
+    # Only a request that was in flight when the rules last changed can have been encoded for an
+    # older version of the state machine.
     if charter is None:
-        rules, rules_changed_at = Rules(sessions_max=sessions_max), -1
+        rules = Rules(sessions_max=sessions_max)
+        rules_changed_at = -1
     else:
-        rules, rules_changed_at = charter.rules, charter.since or -1
-    machine, quota_mib = newest_machine.of_version(rules.machine_version), rules.quota_mib
+        rules = charter.rules
+        rules_changed_at = charter.since or -1
+    machine = newest_machine.of_version(rules.machine_version)
+    quota_mib = rules.quota_mib
     outcomes: list[tuple[RequestID, Outcome]] = []
     applied: list[Command] = []
     executed: list[Command] = []
     written: list[str] = []
     for update in link.updates:
-        request_id, command = update.request_id, update.command
+        request_id = update.request_id
+        command = update.command
         is_read = machine.is_read(command)
         outcome = None if is_read else recorded_outcome(update, sessions, forgotten_before, proxies)
         result: Result
@@ -181,17 +196,18 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
             )
             proxies, refusal = (proxies or NO_SESSIONS).with_request(
                 *request_id,
-                application[1],
+                application[1],  # The command's result.
                 link=number,
                 time=time,
                 is_pipeline=has_separate_results(command),
             )
-            sized_state, result, effective, names = (
-                (sized_state, refusal, (), ()) if refusal else application
-            )
-            applied += effective
-            written += names
-            executed += () if refusal else (command,)
+            if refusal:
+                result = refusal
+            else:
+                sized_state, result, effective_commands, keys = application
+                applied += effective_commands
+                written += keys
+                executed += (command,)
             outcome = Chosen(link=number, result=result)
         elif outcome is None:
             if command[0] == MULTIPAXOS:
@@ -201,11 +217,12 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
             elif is_read:
                 result = _read_in_link(machine, sized_state.state, command, time)
             else:
-                sized_state, result, effective, names = next(
-                    applications, None
-                ) or apply_within_quota(quota_mib, machine, sized_state, command, time)
-                applied += effective
-                written += names
+                application = next(applications, None) or apply_within_quota(
+                    quota_mib, machine, sized_state, command, time
+                )
+                sized_state, result, effective_commands, keys = application
+                applied += effective_commands
+                written += keys
             outcome = Chosen(link=number, result=result)
             # A read needs no session: repeating it is harmless, and its result may be large.
             if not is_read:
@@ -218,11 +235,9 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
                     oldest = sessions.pop(next(iter(sessions)))
                     forgotten_before = max(forgotten_before, oldest.link + 1)
         outcomes.append((request_id, outcome))
-    value, touched_keys, only_overwrites = (
-        sized_state.state,
-        machine.keys_of_all(executed),
-        sized_state.change_marker is initial.change_marker,
-    )
+    value = sized_state.state
+    touched_keys = machine.keys_of_all(executed)
+    only_overwrites = sized_state.change_marker is initial.change_marker
     flushed = flush_changes(machine, executed, sized_state) if touched_keys is None else None
     digest = snapshot.digest
     if executed:
@@ -241,6 +256,7 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
         tag=link.tag,
         proxies=proxies,
         known=sized_state,
+        # The keys whose expiry may have changed.
         retimed=() if only_overwrites else flushed or touched_keys,
     )
     if charter is not snapshot.charter and charter is not None:
@@ -267,7 +283,7 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
 
 
 def _read_in_link(machine: StateMachine, state: State, read: Command, time: int) -> Result:
-    """Answer *read*. It may take as long as a write only if no server may answer it alone."""
+    """Execute *read*. It gets a write's cost limit only if it could not be a local read."""
     read_machine = machine.at(time) if needs_link(read) else for_quick_reads(machine, time)
     return apply_safely(read_machine, state, read)[1]
 
@@ -275,8 +291,9 @@ def _read_in_link(machine: StateMachine, state: State, read: Command, time: int)
 def _with_new_charter(
     after: Snapshot, charter: Charter, old_machine: StateMachine, newest_machine: StateMachine
 ) -> Snapshot:
-    """Adapt the snapshot *after* a link to its new *charter*; its state is that of *old_machine*."""
-    value, new_machine = after.value, newest_machine.of_version(charter.rules.machine_version)
+    """Adapt the snapshot *after* a link, which *old_machine* produced, to the new *charter*."""
+    value = after.value
+    new_machine = newest_machine.of_version(charter.rules.machine_version)
     if not needs_no_conversion(old_machine, after.tally()):
         value = new_machine.upgraded_from(old_machine.version, value)
     master = after.master if after.master and charter.member(after.master.uid) else None

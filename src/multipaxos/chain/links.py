@@ -1,4 +1,4 @@
-"""What the chain holds, from a client's request to what a server must remember across a crash."""
+"""The chain's data types: client requests, links, snapshots, and a server's durable state."""
 # ruff: noqa: PLC0414 - servers and their strategies import the outcomes from here
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -16,9 +16,7 @@ from multipaxos.chain.outcomes import Outcome as Outcome
 from multipaxos.chain.outcomes import Refused as Refused
 from multipaxos.chain.outcomes import RequestID as RequestID
 from multipaxos.chain.outcomes import Unknown as Unknown
-from multipaxos.chain.proxy_sessions import (
-    ProxySessions,
-)
+from multipaxos.chain.proxy_sessions import ProxySessions
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Rules
 from multipaxos.machines.chunking import MeasuredRequest, count_characters
 from multipaxos.machines.keyspace.databases import FlushChanges
@@ -26,13 +24,14 @@ from multipaxos.machines.keyspace.quota import SizedState, measure_state
 from multipaxos.machines.state_machine import Command, Result, State
 
 LINK_BYTES_MAX = 79 * 2**20
-"""The limit on a link as JSON. A message holds that, and an envelope."""
+"""The limit on a link as JSON. A link of this size and its envelope fit into one message."""
 UPDATE_OVERHEAD_BYTES_MAX = 200
-"""The most that a link with one update takes beside its command."""
+"""The maximum size of a link with one update, not counting the command."""
 MERGED_RENEWALS_PREFIX = "renewals:"
-"""The prefix of a bid in the history that stands for many. No server draws a name like it."""
+"""Marks a stored ``NewMaster.bid`` that stands for many lease renewals. No random id has it."""
 NO_VOTES = AcceptorState()
-_command_of, _name_of = attrgetter("command"), itemgetter(0)
+_command_of = attrgetter("command")
+_name_of = itemgetter(0)
 
 # -- requests --------------------------------------------------------------------------------------
 
@@ -42,8 +41,9 @@ class Update:
     """
     A command for the state machine, with its request's id.
 
-    *since* is the link in progress when the client first asked: no earlier one holds the request.
-    The chain remembers a limited number of requests; *since* tells whether that covers this one.
+    *since* is the link that was in progress when the client first sent the request, so no earlier
+    link holds it. Client sessions get evicted; *since* shows whether the remaining sessions reach
+    back far enough to detect a duplicate.
     """
 
     request_id: RequestID
@@ -55,7 +55,8 @@ class Update:
 
     @property
     def characters(self) -> int:
-        """About how many characters it takes in a message."""
+        """The approximate length of this update in a message."""
+        # The id and the field names, the arguments, and each argument's quotes and comma.
         return 80 + count_characters(self.command) + 3 * len(self.command)
 
 
@@ -75,18 +76,18 @@ def busy_refusal(why: str) -> Refused:
 # -- links -----------------------------------------------------------------------------------------
 
 Founders: TypeAlias = tuple[tuple[PeerID, str], ...]
-"""Servers that began without memory, each with the *birth* that names that life."""
+"""The servers that bootstrapped a chain, each with its incarnation id."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Founding:
     """
-    Link 0: names the chain, its first members and its rules.
+    Link 0, which bootstraps a chain with its id, its first members and its replicated settings.
 
-    *founders* are all configured servers, each with its birth at that time. *machine_kind* is the
-    kind of state machine. *rules* is None if an older version founded the chain. *succeeds* is
-    the chain that this one continues after a disaster, alone or from a :class:`Backup`. For a copy,
-    it is a name that no chain has; see :mod:`multipaxos.chain.successor_chains`.
+    *founders* are all configured servers. *machine_kind* is the kind of state machine. *rules* are
+    the replicated settings; None if an older release created the chain. *succeeds* is the chain
+    that this chain replaces after a disaster recovery or a restore. For an independent copy, it is
+    an id that no chain has; see :mod:`multipaxos.chain.successor_chains`.
     """
 
     chain_id: str
@@ -116,7 +117,8 @@ class NewMaster:
     """
     Elects *uid*, or renews its lease, for *lease_seconds* on every server's own clock.
 
-    *bid* tells this proposal from one that the same server made before a crash.
+    *bid* is a random id, which distinguishes this proposal from the server's earlier proposals,
+    even across a crash.
     """
 
     uid: PeerID
@@ -146,25 +148,25 @@ def updates_in(link: Link) -> tuple[Update, ...]:
 
 
 def has_large_request(link: Link | None) -> bool:
-    """Tell whether *link* holds a long request."""
+    """Return whether *link* holds a large request. Only such requests carry their measured size."""
     return type(link) is Updates and any(
         map(isinstance, map(_command_of, link.updates), repeat(MeasuredRequest))
     )
 
 
 def has_no_reconfiguration(updates: Iterable[Update]) -> bool:
-    """Tell whether *updates* leave the chain's members and rules as they are."""
+    """Return whether *updates* leave the chain's members and rules as they are."""
     return MULTIPAXOS not in map(_name_of, map(_command_of, updates))
 
 
 def tag_of(link: Link) -> str:
-    """Return the name that *link* has and no other, for one link number; empty if it has none."""
+    """Return the id of *link* among all proposals for its link number; empty if it has none."""
     if isinstance(link, Updates):
         return link.tag
     return link.bid if isinstance(link, NewMaster) else ""
 
 
-# -- what the links lead to, and what a server must remember ---------------------------------------
+# -- replicated and durable state ------------------------------------------------------------------
 
 
 @fast_dataclass
@@ -178,27 +180,26 @@ class Session:
 
 @dataclass(frozen=True, kw_only=True)
 class Snapshot:
-    """
-    The state after the links so far; equal on every server at the same instance.
-
-    *value* is the state machine's state. *sessions* has the newest request of each client, the
-    least recently used first, and is never changed in place; requests in links below
-    *forgotten_before* may be missing. *master* is the newest NewMaster link. The *charter* is None
-    in a chain of an older version that does not know its members yet. *digest* is a checksum of all
-    changes, which servers compare. *time* is the chain's own, in microseconds. *tag* is that of the
-    newest updates.
-    """
+    """The state after the links so far; equal on every server at the same instance."""
 
     value: State = None
+    """The state machine's state."""
     sessions: Mapping[str, Session] = field(default_factory=dict)
+    """Each client's newest request, the least recently used first. Never changed in place."""
     forgotten_before: int = 0
+    """Sessions that were last used below this link may have been evicted."""
     master: NewMaster | None = None
+    """The newest NewMaster link."""
     charter: Charter | None = None
+    """The members and replicated settings; None until an older release's chain is upgraded."""
     digest: int = 0
+    """A checksum of all changes, which servers compare."""
     time: int = 0
+    """The replicated clock, in microseconds."""
     tag: str = ""
+    """The tag of the newest Updates link."""
     proxies: ProxySessions | None = None
-    """The sessions of proxies, once one has written."""
+    """The sessions of proxies; None until a proxy has written."""
     known: SizedState | None = field(default=None, compare=False, repr=False, metadata=DERIVED)
     """*value*, or an older state, together with its size; None until one has been measured."""
     retimed: tuple[str, ...] | FlushChanges | None = field(
@@ -211,21 +212,22 @@ class Snapshot:
         return replace(self, **fields)
 
     def tally(self) -> SizedState:
-        """Return the size of *value*, and more. Only the first call for a state may take long."""
+        """Return *value* together with its size. Only the first call for a state may be slow."""
         sized_state = self.known
         if sized_state is None or sized_state.state is not self.value:
-            object.__setattr__(self, "known", sized_state := measure_state(self.value))
+            sized_state = measure_state(self.value)
+            object.__setattr__(self, "known", sized_state)
         return sized_state
 
     def follows(self, tag: str) -> bool:
-        """Tell whether the newest updates, or the newest bid, have this *tag*."""
+        """Return whether the newest updates, or the newest bid, have this *tag*."""
         return tag == self.tag or (self.master is not None and tag == self.master.bid)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EarlyVote:
     """
-    An acceptance of *value* on a *link* that the voter has not reached, under the master's number.
+    A pipelined acceptance of the master's *value*, for a *link* that the voter has not reached.
 
     It takes effect only if the link before has the tag *after*. See
     :mod:`multipaxos.speed.pipelining`.
@@ -244,7 +246,8 @@ class EarlyVote:
 
 
 def new_votes(old_votes: Sequence[EarlyVote], votes: Iterable[EarlyVote]) -> list[EarlyVote]:
-    """Return those *votes* that are not *old_votes*. Most are the very same, which is quick to see."""
+    """Return the *votes* that are not in *old_votes*."""
+    # Most votes are the same objects, and identity is much cheaper to check than equality.
     old_ids = set(map(id, old_votes))
     return [vote for vote in votes if id(vote) not in old_ids and vote not in old_votes]
 
@@ -252,7 +255,7 @@ def new_votes(old_votes: Sequence[EarlyVote], votes: Iterable[EarlyVote]) -> lis
 def initial_acceptor_state(
     instance: int, snapshot: Snapshot, early_votes: Iterable[EarlyVote]
 ) -> AcceptorState:
-    """Return the votes with which a server begins *instance*: an early one that holds, or none."""
+    """Return the acceptor state for a new *instance*: from a valid early vote, or else empty."""
     for vote in early_votes:
         if vote.link == instance and snapshot.follows(vote.after):
             return vote.acceptance
@@ -265,10 +268,10 @@ class Backup:
     The state of the chain *chain_id*, from which a new chain starts.
 
     The new chain continues at *instance*, far above the old links, so clients never see a link
-    number twice. It remembers *sessions_max* clients, and none of the old ones. *quota_mib* is 0
-    if the old chain had no quota. The state is in the newest version of its machine, unless the
-    chain is *held at* an earlier one. For the log, *taken_at* says when the backup was made.
-    The new chain replaces the old one, unless it *is_copy*.
+    number twice. It starts without client sessions, and keeps up to *sessions_max*. *quota_mib* is
+    0 if the old chain had no quota. The state is in the newest version of its machine, unless there
+    is a *pinned_version*. *taken_at* is the time of the backup, for log messages. The new chain
+    replaces the old chain, unless *is_copy* is set.
     """
 
     chain_id: str
@@ -284,27 +287,30 @@ class Backup:
 @fast_dataclass
 class DurableState:
     """
-    What a server must remember across a crash; saved as one.
+    What a server must remember across a crash. It is saved atomically.
 
-    A server that lost its disk may have forgotten votes, so it counts as a new member. Each life
-    has a random name, its *birth*, and does not vote below *votes_from*, the first link on which it
-    is a member (0 for a founder). *founding* is link 0, once known; *instance* is the link in
-    progress, and *acceptor* this server's votes on it; *early_votes* are on later links.
-    *founders* matter to chains of an older version only.
+    A server that lost its disk may have forgotten votes, so it rejoins as a new incarnation.
     """
 
     birth: str
+    """The random id of this incarnation."""
     founders: Founders = ()
+    """Needed only for chains that an older release created."""
     founding: Founding | None = None
+    """Link 0, once it is known."""
     instance: int = 0
+    """The number of the link in progress."""
     votes_from: int = 0
+    """The first link on which this incarnation is a member and may vote; 0 for a founder."""
     acceptor: AcceptorState = NO_VOTES
+    """This server's votes on the link in progress."""
     snapshot: Snapshot = field(default_factory=Snapshot)
     early_votes: tuple[EarlyVote, ...] = ()
+    """This server's votes on later links."""
 
     @property
     def is_blank(self) -> bool:
-        """Whether this life has neither voted nor learned of a chain."""
+        """Whether this incarnation has neither voted nor learned of a chain."""
         return self.founding is None and self.acceptor.promised_id == LOWEST
 
     @property
@@ -315,7 +321,7 @@ class DurableState:
 
 @fast_dataclass
 class DecidedLink:
-    """A link for the history: its number and what it holds."""
+    """A chosen link with its number, as it is appended to the log."""
 
     number: int
     link: Link

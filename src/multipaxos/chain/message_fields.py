@@ -1,8 +1,8 @@
 """
-What the fields of a message may hold.
+Checks that the fields of a message between servers have types and values that can be encoded.
 
-The codec derives a message's wire format from the types of its fields. The simulator and the
-explorer encode nothing, so they check messages here, and refuse what real servers could not send.
+The codec derives a message's wire format from the types of its fields. The simulator and the model
+checker encode nothing, so they check messages here, and refuse what real servers could not send.
 """
 
 import re
@@ -15,9 +15,7 @@ from typing import Annotated, Any, TypeAlias, Union, get_args, get_origin, get_t
 
 from composable_paxos import LOWEST, ProposalID
 from multipaxos.chain.links import DecidedLink, Founding, Link, RequestID, Snapshot, Update
-from multipaxos.chain.proxy_sessions import (
-    PROXY_CLIENT_PREFIX,
-)
+from multipaxos.chain.proxy_sessions import PROXY_CLIENT_PREFIX
 from multipaxos.machines.charter import UID_PATTERN
 
 INTEGER_MAX = 2**53 - 1
@@ -31,9 +29,9 @@ SCALARS = (bool, int, float, str)
 PROTOCOL_TYPES: tuple[Any, ...] = (
     ProposalID,
     RequestID,
-    Update,
+    Update,  # A client's request.
     Link,
-    Founding,
+    Founding,  # Link 0, which bootstraps a chain.
     DecidedLink,
     Snapshot,
 )
@@ -70,11 +68,12 @@ def without_none(hint: Any) -> Any:
     options = get_args(hint)
     if get_origin(hint) not in (Union, UnionType) or NoneType not in options:
         return None
-    return Union[tuple(option for option in options if option is not NoneType)]  # noqa: UP007 - computed
+    other_options = tuple(option for option in options if option is not NoneType)
+    return Union[other_options]  # noqa: UP007 - computed
 
 
 def is_frozen_dataclass(cls: object) -> bool:
-    """Tell whether *cls* is a frozen dataclass, as every message is."""
+    """Return whether *cls* is a frozen dataclass, as every message is."""
     parameters = getattr(cls, "__dataclass_params__", None)
     return isinstance(cls, type) and parameters is not None and bool(parameters.frozen)
 
@@ -94,11 +93,9 @@ def why_class_unsendable(cls: type) -> str:
     if not all(field.init for field in fields(cls)):
         return f"{name} has a field that its constructor does not take"
     invalid_fields = [field for field, hint in hints.items() if not _is_allowed_type(hint)]
-    return (
-        f"the type of {name}.{invalid_fields[0]} must be {_ALLOWED_TYPES_TEXT}"
-        if invalid_fields
-        else ""
-    )
+    if invalid_fields:
+        return f"the type of {name}.{invalid_fields[0]} must be {_ALLOWED_TYPES_TEXT}"
+    return ""
 
 
 def why_message_unsendable(message: object) -> str:
@@ -107,31 +104,38 @@ def why_message_unsendable(message: object) -> str:
     if problem := why_class_unsendable(cls):
         return problem
     for field, hint in field_types(cls).items():
-        if not _matches_type(value := getattr(message, field), hint):
+        value = getattr(message, field)
+        if not _matches_type(value, hint):
             return f"{cls.__name__}.{field} cannot hold {value!r:.80}"
     return ""
 
 
 def _is_allowed_type(hint: Any) -> bool:
-    origin, items = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    items = get_args(hint)
     if origin is Annotated:
         return _is_allowed_type(items[0])
     if origin is tuple:
         return bool(items) and all(_is_allowed_type(item) for item in items if item is not Ellipsis)
     inner = without_none(hint)
-    return hint in (*SCALARS, *PROTOCOL_TYPES) if inner is None else _is_allowed_type(inner)
+    if inner is not None:
+        return _is_allowed_type(inner)
+    return hint in (*SCALARS, *PROTOCOL_TYPES)
 
 
 def _matches_type(value: Any, hint: Any) -> bool:  # noqa: PLR0911 - one case per type
-    origin, items = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    items = get_args(hint)
     if origin is Annotated:
         return _matches_type(value, items[0])
     if origin is tuple:
         if not isinstance(value, tuple):
             return False
-        items = items[:1] * len(value) if items[-1] is Ellipsis else items
+        if items[-1] is Ellipsis:
+            items = items[:1] * len(value)
         return len(items) == len(value) and all(map(_matches_type, value, items))
-    if (inner := without_none(hint)) is not None:
+    inner = without_none(hint)
+    if inner is not None:
         return value is None or _matches_type(value, inner)
     if hint in (int, float):
         is_integer = type(value) is int and abs(value) <= INTEGER_MAX
@@ -142,7 +146,7 @@ def _matches_type(value: Any, hint: Any) -> bool:  # noqa: PLR0911 - one case pe
 
 
 def _is_valid_id(value: object) -> bool:
-    """Tell whether *value* is within its limits, if it is a proposal's or a request's id."""
+    """Return whether *value* is within its limits, if it is a proposal's or a request's id."""
     match value:
         case ProposalID(number, uid) if value != LOWEST:
             return 1 <= number <= NUMBER_MAX and bool(re.match(UID_PATTERN, uid))

@@ -1,10 +1,11 @@
 """
-The messages that several strategies share, and the envelope that carries every message.
+The messages between servers beyond basic Paxos, and the envelope that carries every message.
 
-A message that only one strategy uses is declared in that strategy's file. Either way it is a frozen
-dataclass, whose fields have the types that :mod:`multipaxos.chain.message_fields` allows.
+A message that only one strategy (a mixin of the replica) uses is declared in that strategy's file.
+Every message is a frozen dataclass, with the field types that
+:mod:`multipaxos.chain.message_fields` allows.
 
-As in :mod:`composable_paxos.paxos`, a verb asks or tells, a participle answers.
+As in :mod:`composable_paxos.paxos`, requests are named by verbs, and replies by participles.
 """
 
 import re
@@ -23,15 +24,16 @@ RELEASE = NEWEST_VERSION
 """
 The protocol release that servers announce to each other.
 
-Release 0 has no charter; 1 reports no clock and cannot found a chain from a backup; 2 has no quota,
-only version 2 of the built-in machines, and names no voters; a later one has their version of its
-own number. New messages and links are sent only if all their receivers understand them.
+From release 3 on, it equals the newest version of the built-in state machines that a server has.
+New messages and links are sent only if all their receivers understand them.
 """
-CHARTER_RELEASE = 1
-CLOCK_RELEASE = 2
-BACKUP_RELEASE = 2
+
+# The first protocol release that has each feature.
+CHARTER_RELEASE = 1  # The chain stores the members and the replicated settings.
+CLOCK_RELEASE = 2  # IAmAt reports the sender's clock.
+BACKUP_RELEASE = 2  # A chain can start from a backup.
 QUOTA_RELEASE = 3
-VOTERS_RELEASE = 3
+VOTERS_RELEASE = 3  # IAmAt can list the voters.
 SAVE_COUNT_RELEASE = 4
 HEARTBEAT_RELEASE = 4
 LEARNER_RELEASE = 7
@@ -44,7 +46,7 @@ class ChainMessage(Protocol):
     """
     Any message beyond the five of Paxos.
 
-    A server without memory takes only those whose class sets ``is_for_newcomers`` to true.
+    A server that has no state yet handles a message only if its class sets ``is_for_newcomers``.
     """
 
     __dataclass_fields__: ClassVar[dict[str, Any]]
@@ -55,8 +57,8 @@ class Sync:
     """
     Any server to another: the envelope says which link I am at.
 
-    The one that is behind gets help. The sender votes from link *votes_from* on. *digest* is a
-    link, and the digest of the state before it; None if the sender does not say.
+    The server that is behind then catches up. The sender votes from link *votes_from* on. The
+    optional *digest* is a link number, and the checksum of the state before that link.
     """
 
     votes_from: Natural
@@ -69,7 +71,7 @@ class CatchUp:
 
     is_for_newcomers: ClassVar[bool] = True
 
-    founding: Founding
+    founding: Founding  # Link 0, which identifies the chain.
     snapshot: Snapshot
 
 
@@ -106,8 +108,8 @@ class WhereAreYou:
     """
     Any server to all others: tell me your link.
 
-    The sender has no memory or no chain, or has lately heard from too few peers. *birth* names its
-    present life, *release* its protocol. It is *asked_at* this time of the sender's clock.
+    The sender has no state or no chain, or has recently heard from too few peers. *birth* is its
+    incarnation id, *release* its protocol release, and *asked_at* the time on its clock.
     """
 
     birth: str
@@ -122,13 +124,13 @@ class IAmAt:
 
     The other fields describe the sender:
 
-    - *birth*, *release*: its present life, and its protocol release.
+    - *birth*, *release*: its incarnation id and its protocol release.
     - *newborn*: true if it knows no chain. Otherwise *founding* is link 0.
     - *may_have_voted_on*: the last link on which it may have voted.
-    - *stamps*: the save counts that it has heard from the asking server, by their name on the wire.
-    - *has_backup*: true if it will found the chain with a backup.
-    - *clock*: its time in seconds; None if the asking server would not understand that.
-    - *voters*: sent only to a server on another chain, or to one that the chain does not list.
+    - *stamps*: the save counts that it has received from the requester, to detect disk rollbacks.
+    - *has_backup*: true if it will bootstrap the chain from a backup.
+    - *clock*: its time in seconds; None if the requester's release lacks this field.
+    - *voters*: sent only to a server on another chain, or to a non-member.
     - *founders*, *heard*: only earlier releases send these.
     """
 
@@ -147,7 +149,7 @@ class IAmAt:
     asked_at: float | None = field(default=None, compare=False, metadata={"derived": True})
 
     def excludes(self, uid: PeerID) -> bool:
-        """Tell whether this answer names the voters, and the asking server *uid* is not one."""
+        """Return whether this reply lists the voters, and *uid* is not among them."""
         return bool(self.voters) and uid not in self.voters
 
 
@@ -166,7 +168,7 @@ def snake_name(message_class: type) -> str:
 
 @lru_cache
 def message_method(message_class: type) -> str:
-    """Return the name of the method that receives this *message_class* of message."""
+    """Return the name of the method that handles messages of *message_class*."""
     return f"receive_{snake_name(message_class)}"
 
 
@@ -176,8 +178,8 @@ class Envelope:
     A message from *sender* to *receiver*, about link *instance* of one chain.
 
     *cluster* is the configured name; *chain_id* is empty until the sender knows link 0.
-    *decided_by* is the proposal that decided the link before *instance*; None if the sender does
-    not say. Only drivers use the *save_count*: see :mod:`multipaxos.runtime.rollback_detection`.
+    *decided_by* is the proposal that decided the link before *instance*, if the sender reports it.
+    Only the runtime uses *save_count*: see :mod:`multipaxos.runtime.rollback_detection`.
     """
 
     cluster: str

@@ -1,4 +1,4 @@
-"""A request's id and its outcomes: the part of ``links`` that a client needs too."""
+"""A client request's id and its possible outcomes. Both servers and clients import this module."""
 
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -16,7 +16,7 @@ class RequestID(NamedTuple):
     """
     The id of a request; a retry through any server is applied once.
 
-    *client* is unique to one run of a client; *sequence* counts its requests, sent one at a time.
+    *client* is unique to one client session; *sequence* numbers its requests, sent one at a time.
     """
 
     client: str
@@ -24,7 +24,6 @@ class RequestID(NamedTuple):
 
     @override
     def __str__(self) -> str:
-        """Write the request as ``client/sequence``."""
         return f"{self.client}/{self.sequence}"
 
 
@@ -37,7 +36,7 @@ class Chosen:
 
 
 class Code(StrEnum):
-    """A cause that a client acts on. Clients up to release 0.4 go by the reason's words instead."""
+    """An error code that clients act on. Clients up to release 0.4 parse the reason instead."""
 
     BUSY = "BUSY"
     """The server is overloaded, or not ready for this yet: try again after a pause."""
@@ -46,11 +45,15 @@ class Code(StrEnum):
     NO_MEMORY = "NO_MEMORY"
     """The state would outgrow the server's memory: delete keys first."""
     FORGOTTEN = "FORGOTTEN"
-    """The request is older than all that the chain remembers: no server can tell more."""
+    """The request predates all remaining client sessions, so no server knows its outcome."""
     NOT_PROPOSED = "NOT_PROPOSED"
-    """The same, but this server did not propose it. If no other was asked, send it as a new one."""
+    """
+    The request is too old to deduplicate, and this server did not propose it.
+
+    If no other server has received it, the client can resend it as a new request.
+    """
     SUPERSEDED = "SUPERSEDED"
-    """The chain has a later request of this client: no server can tell more."""
+    """A later request of this client was applied, so no server knows this request's outcome."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,9 +1,12 @@
 """
-A server's state, and the effects that it can ask its driver for.
+The lowest base class of the replica: its state, and the effects that it can request.
 
 An *instance* is the run of Paxos that decides one link, and has that link's number. The protocol
 does no I/O itself: while it handles an event, it collects messages, timers and answers in an
 *outbox*, which the *driver* then carries out.
+
+The members and the replicated settings (``Rules``) form the snapshot's ``charter``. Names such as
+PromiseKept refer to the protocol's invariants.
 """
 
 from collections import deque
@@ -58,27 +61,28 @@ The number below it is reserved for the master.
 """
 
 # These are looked up only once, because accessing a member of an enum is slow.
-_PROMISED, _ACCEPTED = EventKind.PROMISED, EventKind.ACCEPTED
+_PROMISED = EventKind.PROMISED
+_ACCEPTED = EventKind.ACCEPTED
 
 
 class ChainPosition:
     """
-    One server's place in the chain, and the outbox of the event in progress.
+    One server's position in the chain, and the outbox of the event in progress.
 
     The fields that are marked as durable, and the acceptor in ``paxos``, are saved whenever they
-    change: see :class:`DurableState`. A strategy changes them only through this package's methods.
+    change: see :class:`DurableState`. Mixins change them only through this package's methods.
     """
 
     roles: type[PaxosInstance] = PaxosInstance
     """The class that runs one instance: single-decree Paxos, or a variant."""
     _has_injected_bug = False
-    """Whether a bug is switched on, whose harm the assertions in :attr:`durable` would prevent."""
+    """Whether a deliberate bug is on, which the assertions in :attr:`durable` must not stop."""
     chain_id = ""
     """The chain's name; empty until link 0 is known."""
     peers: tuple[PeerID, ...] = ()
     """The other voters."""
     unlisted_at = 0
-    """A link at which, according to another server, the chain does not list this one."""
+    """A link at which, according to a peer, this server is not a member."""
     voters: tuple[PeerID, ...]
     """The servers that vote on the link in progress."""
     quorums: Quorums
@@ -86,9 +90,7 @@ class ChainPosition:
     is_member: bool
     """Whether the chain lists this server in its present incarnation. Only members vote."""
     is_outsider: bool
-    """
-    Whether the chain does not even list this server's name, now or at the link ``unlisted_at``.
-    """
+    """Whether no incarnation of this server is a member, now or at the link ``unlisted_at``."""
     sessions_max: int
     """The maximum number of clients whose last result the chain remembers."""
     queue_max: int
@@ -103,7 +105,7 @@ class ChainPosition:
         state: DurableState | None,
         rng: Random,
     ) -> None:
-        """Resume from *state*, or begin without memory (None). All randomness is from *rng*."""
+        """Resume from *state*, or start empty if it is None. All randomness comes from *rng*."""
         self.membership = membership
         self.settings = settings
         self.newest_machine = self.machine = machine
@@ -190,15 +192,15 @@ class ChainPosition:
 
     @property
     def master(self) -> PeerID | None:
-        """The master that the links before this instance name; None if they name none."""
+        """The master that the decided links have elected; None if there is no master."""
         return None if self.snapshot.master is None else self.snapshot.master.uid
 
     @property
     def was_member(self) -> bool:
         """Whether the chain has ever listed this server in its present incarnation."""
-        return self.votes_from > 0 or (
-            self.founding is not None and (self.uid, self.birth) in self.founding.founders
-        )
+        if self.votes_from > 0:
+            return True
+        return self.founding is not None and (self.uid, self.birth) in self.founding.founders
 
     @property
     def is_untouched(self) -> bool:
@@ -209,10 +211,11 @@ class ChainPosition:
     def usual_quorums(self) -> Quorums:
         """The voters' quorums on every link but the first."""
         charter = self.snapshot.charter
-        return self.choose_quorums(self.voters, None if charter is None else charter.rules)
+        rules = None if charter is None else charter.rules
+        return self.choose_quorums(self.voters, rules)
 
     def lists(self, uid: PeerID) -> bool:
-        """Tell whether *uid* is a member or is about to join, and so may get the chain's data."""
+        """Return whether *uid* is a member or is about to join, and so may get the chain's data."""
         charter = self.snapshot.charter
         return uid in self.peers or charter is None or charter.member(uid) is not None
 
@@ -221,7 +224,7 @@ class ChainPosition:
         return Quorums.majority(voters) if rules is None else quorums_of(voters, rules)
 
     def draw_name(self) -> str:
-        """Draw a unique name: 64 random bits."""
+        """Return a unique id of 64 random bits."""
         return f"{self.rng.getrandbits(64):016x}"
 
     # -- changing the durable state ----------------------------------------------------------------
@@ -230,7 +233,7 @@ class ChainPosition:
         """
         Become a new incarnation of this server, which has cast no votes.
 
-        Once the server has started, call ``become_stranger`` instead.
+        Once the server has started, call ``become_stranger`` instead, which also runs the hooks.
         """
         self.birth = self.draw_name()
         self.votes_from = 0
@@ -245,7 +248,9 @@ class ChainPosition:
 
         No chain lists it yet, so nobody relies on it for the old votes (VotesNotForgotten).
         """
-        self.birth, self.votes_from, self.early_votes = self.draw_name(), votes_from, ()
+        self.birth = self.draw_name()
+        self.votes_from = votes_from
+        self.early_votes = ()
 
     def _begin_voting(self) -> None:
         """
@@ -273,7 +278,8 @@ class ChainPosition:
 
         The link must not have changed the charter, and this server must have no early votes.
         """
-        self.instance, self.snapshot = self.instance + 1, snapshot
+        self.instance += 1
+        self.snapshot = snapshot
         self.paxos = self._new_paxos(NO_VOTES)
 
     def _derive_membership(self) -> None:
@@ -291,8 +297,8 @@ class ChainPosition:
             self.is_member = self.founding is None or self.was_member
             self.is_outsider = False
             self.sessions_max = self.settings.sessions_max
-        # Fewer requests may wait than the chain remembers clients, so that a link of the whole
-        # queue forgets none of its own.
+        # The queue is smaller than the session table, so that a link that holds the whole queue
+        # evicts none of its own requests' sessions.
         self.queue_max = min(self.settings.queue_max, max(1, self.sessions_max - 1))
         self.quorums = self.usual_quorums
         if self.instance == 0:
@@ -322,8 +328,9 @@ class ChainPosition:
             self._messages_to_self.append((self.instance, self.envelope_to(receiver, message)))
 
     def envelope_to(self, receiver: PeerID, message: Message | ChainMessage) -> Envelope:
-        """Return *message* in an envelope that says where this server is."""
-        cluster, sender = self.membership.cluster, self.uid
+        """Return *message* in an envelope that carries this server's position."""
+        cluster = self.membership.cluster
+        sender = self.uid
         return Envelope(
             cluster, self.chain_id, self.instance, sender, receiver, message, self.decided_by
         )
@@ -359,25 +366,25 @@ class ChainPosition:
         """Report the members and their addresses to the driver and the trace."""
         charter = self.outbox.charter = self.snapshot.charter
         if charter is not None:
-            self.note(
-                EventKind.MEMBERS, escape_template(charter.describe_members()), charter=charter
-            )
+            template = escape_template(charter.describe_members())
+            self.note(EventKind.MEMBERS, template, charter=charter)
 
     def warn(self, sentence: str) -> None:
         """Warn the operator with a *sentence* that says what to do."""
         self.outbox.warning = sentence
 
     def halt(self, reason: str) -> None:
-        """Stop this server for good. The *reason* says what to do."""
+        """Stop this server permanently. The *reason* tells the operator what to do."""
         self.outbox.halt = reason
 
     def take_save(self) -> Save | None:
-        """Return the save of this event; there is one whenever the durable state changed."""
+        """Return what this event must save; None if the durable state has not changed."""
         state = self.durable
         if state is self.saved:
             return None
         self.saved = state
-        decided, self.unsaved_links = tuple(self.unsaved_links), []
+        decided = tuple(self.unsaved_links)
+        self.unsaved_links = []
         return Save(state, decided)
 
     # -- the trace ---------------------------------------------------------------------------------

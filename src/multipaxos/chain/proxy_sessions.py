@@ -1,11 +1,12 @@
 """
-The sessions of proxies. They keep whole results, and no other client can evict them.
+The replicated client sessions that deduplicate the requests of proxies, which serve Redis clients.
 
-A session's next request releases its result, as in RIFL (Lee et al., SOSP 2015). A request whose
-result could not be kept has no effect. That refusal is its result, so no copy has an effect either.
+Unlike ordinary sessions, they keep complete results, and other clients cannot evict them. A
+session's next request releases its result, as in RIFL (Lee et al., SOSP 2015). A request whose
+result cannot be kept has no effect. The refusal becomes its result, so retries have none either.
 
-One result at a time may be too long for a snapshot. Each server that has applied its link keeps it
-in memory. The others know only its size, which is all that later links depend on.
+One result at a time may be too large for a snapshot. Each server that has applied its link keeps it
+in memory. The other servers know only its size, which is all that later links depend on.
 """
 
 from collections.abc import Mapping
@@ -22,16 +23,16 @@ from multipaxos.machines.texts.sizes import (
 )
 
 PROXY_CLIENT_PREFIX = "/"
-"""Begins the name of a proxy's session. No other client can spell it."""
+"""The prefix of a proxy's client ids. It is invalid in any other client's id."""
 SESSIONS_MAX = 4096
 SESSION_TTL_SECONDS = 300
-"""A session is dropped this long after its last request, by the chain's time."""
+"""A session is dropped this long after its last request, by the replicated clock."""
 EVICTABLE_AFTER_SECONDS = 20
-"""After this long, a long result gives way if there is no room: its proxy is probably dead."""
+"""The age at which a large result may be evicted to free space: its proxy is probably dead."""
 SMALL_RESULT_BYTES = 4096
 """A result of up to this size as JSON is always kept."""
 LARGE_RESULTS_BYTES_MAX = 32 * 2**20
-"""The limit on the total size of the longer results, because all sessions must fit one message."""
+"""The limit on the total size of large results, because all sessions must fit one message."""
 
 NO_SPACE_FOR_RESULT = Failure(
     "REFUSED busy: the servers keep too many long replies; nothing was written"
@@ -43,7 +44,7 @@ TOO_LONG_TO_KEEP = Failure(
 
 @fast_dataclass
 class ProxySession:
-    """The newest request: its *sequence*, *link*, *result*, *time*, and the *size* that counts."""
+    """A session's newest request. *time* is in microseconds; *size* is from ``charged_size``."""
 
     sequence: int
     link: int
@@ -53,12 +54,16 @@ class ProxySession:
 
     @property
     def stored_result(self) -> Result:
-        """What a snapshot has of the result, on a disk or in a message."""
+        """The result as a snapshot stores it, on disk or in a message."""
         return self.result if self.size <= LARGE_RESULTS_BYTES_MAX else RESULT_TOO_LARGE
 
 
 def charged_size(result: Result) -> int:
-    """Return what *result* counts against BYTES_MAX; beyond that, only its characters."""
+    """
+    Return the bytes that *result* is charged against LARGE_RESULTS_BYTES_MAX.
+
+    If its characters alone exceed that limit, return their number instead.
+    """
     if isinstance(result, int):
         return 0
     if result == RESULT_TOO_LARGE:
@@ -66,11 +71,9 @@ def charged_size(result: Result) -> int:
     if fits_message(result, SMALL_RESULT_BYTES):
         return 0
     characters = result_characters(result)
-    return (
-        characters
-        if characters > LARGE_RESULTS_BYTES_MAX
-        else min(json_size(result), LARGE_RESULTS_BYTES_MAX + 1)
-    )
+    if characters > LARGE_RESULTS_BYTES_MAX:
+        return characters
+    return min(json_size(result), LARGE_RESULTS_BYTES_MAX + 1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,12 +84,13 @@ class ProxySessions:
     forgotten_before: int
 
     def free_bytes(self) -> int:
-        """Return how much of BYTES_MAX is free."""
-        return LARGE_RESULTS_BYTES_MAX - sum(
+        """Return how much of LARGE_RESULTS_BYTES_MAX is free."""
+        used_bytes = sum(
             session.size
             for session in self.sessions.values()
             if session.size <= LARGE_RESULTS_BYTES_MAX
         )
+        return LARGE_RESULTS_BYTES_MAX - used_bytes
 
     def _has_space(self, size: int) -> bool:
         if size <= LARGE_RESULTS_BYTES_MAX:
@@ -104,27 +108,30 @@ class ProxySessions:
         is_pipeline: bool = False,
     ) -> tuple["ProxySessions", Failure | None]:
         """Record a request. Also return the refusal that replaces its *result*, if any."""
-        sessions, forgotten_before = dict(self.sessions), self.forgotten_before
+        sessions = dict(self.sessions)
+        forgotten_before = self.forgotten_before
         sessions.pop(client, None)
         for name, oldest in self.sessions.items():
             if len(sessions) < SESSIONS_MAX and time - oldest.time < SESSION_TTL_SECONDS * 10**6:
                 break
             if sessions.pop(name, None):
                 forgotten_before = oldest.link + 1
-        updated, size, refusal = (
-            ProxySessions(sessions, forgotten_before),
-            charged_size(result),
-            None,
-        )
-        # A proxy sends the commands of a pipeline again one by one, so that snapshots have them.
-        if size > (LARGE_RESULTS_BYTES_MAX if is_pipeline else REPLY_CHARACTERS_MAX):
-            size, refusal = 0, TOO_LONG_TO_KEEP
+        updated = ProxySessions(sessions, forgotten_before)
+        size = charged_size(result)
+        refusal: Failure | None = None
+        # A proxy resends the commands of a refused pipeline one by one, so that snapshots can
+        # store their results.
+        size_max = LARGE_RESULTS_BYTES_MAX if is_pipeline else REPLY_CHARACTERS_MAX
+        if size > size_max:
+            size = 0
+            refusal = TOO_LONG_TO_KEEP
         elif size and not updated._has_space(size):
             for name, session in sessions.items():
                 if session.size and time - session.time >= EVICTABLE_AFTER_SECONDS * 10**6:
                     sessions[name] = replace(session, result=RESULT_TOO_LARGE, size=0)
             if not updated._has_space(size):
-                size, refusal = 0, NO_SPACE_FOR_RESULT
+                size = 0
+                refusal = NO_SPACE_FOR_RESULT
         sessions[client] = ProxySession(
             sequence=sequence, link=link, result=refusal or result, time=time, size=size
         )

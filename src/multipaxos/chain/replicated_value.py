@@ -4,10 +4,13 @@ The passive server: a chain of Paxos instances, each of which decides the next l
 This class answers messages and never takes the initiative; strategies add that. A strategy is a
 mixin over it: it overrides hooks, calls ``super()``, and knows no other mixin.
 
-The methods are in the order in which a write meets them. What a first reading can skip is in the
-base classes: the state and the effects (``position``), clients' requests (``request_queue``),
-their scripts and watches (``evaluation``), ``long_links``, and the hooks for catching up, joining
-and leading.
+The methods are in the order in which a write passes through them. A first reading can skip the base
+classes: the state and the effects (``position``), client requests (``request_queue``), scripts and
+WATCH (``evaluation``), ``slow_links``, and the hooks for catching up, joining and leading.
+
+From them come ``founding`` (link 0), ``snapshot.charter`` (the members and replicated settings),
+and ``paxos.wish`` (the value that this server wants to propose). Names such as SavedBeforeSent
+refer to the protocol's invariants.
 """
 
 from typing import Any, ClassVar, assert_never
@@ -72,9 +75,9 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
     """
 
     strategy: ClassVar = Strategy()
-    """Each strategy declares its own."""
+    """The name and options of a strategy. Each mixin sets this attribute."""
     save_decides = True
-    """Whether a decision may rest on the newest save, so that nobody may read while it runs."""
+    """Whether a decision may depend on the newest save, so that reads must wait for that save."""
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
@@ -83,19 +86,20 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
     # -- events ------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Begin. Called once, before any other event."""
+        """Start the replica. Called once, before any other event."""
         self.tell_charter()
-        if not self.memoryless:
+        if not self.memoryless:  # A server without durable state must first find its cluster.
             self.joined()
 
     @override
     def receive(self, envelope: Envelope) -> None:
-        """Handle a message of another server."""
-        message, refusal = envelope.message, self._envelope_refusal(envelope)
+        """Handle a message from another server."""
+        message = envelope.message
+        refusal = self._envelope_refusal(envelope)
         if refusal is not None:
             self.note_refusal(message, refusal, sender=envelope.sender)
             return
-        self.take_hint(envelope)
+        self.take_hint(envelope)  # Any envelope may report that the previous link is decided.
         self.note_progress(envelope)
         if (
             self._applying
@@ -111,11 +115,11 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
             self.receive_from_ahead(envelope)
         else:
             if self.memoryless:
-                self.begin_life()
+                self.begin_life()  # Its first vote gives an empty server durable state.
             self.receive_in_instance(message)
 
     def receive_of_chain(self, envelope: Envelope, message: ChainMessage) -> None:
-        """Pass a message beyond Paxos to the method of its name, such as ``receive_catch_up``."""
+        """Dispatch a non-Paxos message to the method of its name, such as ``receive_catch_up``."""
         if type(message) is Answered:
             self.receive_answered(message)
         elif type(message) is OtherChain:
@@ -127,7 +131,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
             self.note_refusal(message, refusal, sender=envelope.sender)
 
     def timeout(self, timer: Timer) -> None:
-        """Pass the end of *timer* to the method of its name, such as ``timeout_catch_up``."""
+        """Dispatch the expired *timer* to the method of its name, such as ``timeout_catch_up``."""
         handle = getattr(self, timer_method(timer), None)
         if handle is not None:
             handle()
@@ -138,8 +142,8 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
         """
         Return the effects of the event, and forget them.
 
-        Messages to oneself are delivered first, so that their effects are saved together with what
-        leaves (SavedBeforeSent).
+        The server's messages to itself are delivered first, so that their effects are saved before
+        any other message is sent (SavedBeforeSent).
         """
         while self._messages_to_self:
             instance, message = self._messages_to_self.popleft()
@@ -148,18 +152,22 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
             elif instance == self.instance:
                 self.receive_in_instance(message)
             elif isinstance(message, Prepare):
-                # The link closed before this server promised the number to itself.
-                self.outbox.send = tuple(e for e in self.outbox.send if e.message is not message)
+                # The link was decided before this server promised the number to itself.
+                self.outbox.send = tuple(
+                    envelope for envelope in self.outbox.send if envelope.message is not message
+                )
         self.outbox.save = self.take_save()
-        outbox, self.outbox = self.outbox, Outbox()
+        outbox = self.outbox
+        self.outbox = Outbox()
         return outbox
 
     def is_steady(self) -> bool:
         """
-        Tell whether a link of ordinary updates would need no special handling here.
+        Return whether a link of ordinary updates would need no special handling here.
 
-        This server must vote, on a chain that names its members. A strategy that handles such a
-        link differently in some state returns False in that state, to close the fast path.
+        This server must be a voting member, and must not be waiting for a slow link to be applied
+        (``is_patient_at``). A strategy that handles ordinary links differently in some state
+        returns False in that state, to disable the fast path.
         """
         can_vote = self.is_member and self.instance >= self.votes_from
         is_listed = self.snapshot.charter is not None and not self.is_outsider
@@ -167,18 +175,18 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
 
     @property
     def awaits_own_link(self) -> bool:
-        """Whether it applies a long link while it proposes as the master, so that it cannot bid."""
+        """Whether this master is applying its own slow link, and so cannot propose a renewal."""
         return self.is_applying and self.paxos.proposal_id == (MASTERS_NUMBER, self.uid)
 
     def work_ahead(self) -> None:
-        """Use the pause after a save, without any effect that others could see."""
+        """Precompute in the idle time after a save, without any visible effect."""
 
     # -- proposing ---------------------------------------------------------------------------------
 
     @override
     def propose_next(self) -> None:
         """Choose the value to propose in this instance, if there is none yet."""
-        # During a replay this instance is about to close. A Prepare for it would be sent, but
+        # During a replay this instance is about to end. A Prepare for it would be sent, but
         # this server's own promise of that number would never be saved.
         if self.paxos.wish is None and not self.is_replaying and self.may_propose():
             link = self.evaluated(self.next_link())
@@ -187,9 +195,10 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
                 self.paxos.propose_value(link)
 
     def may_propose(self) -> bool:
-        """Tell whether this server may begin rounds now: nobody else leads, and it votes itself."""
+        """Return whether this server may begin rounds now: nobody else leads, and it may vote."""
         if self.founding is None:
-            is_our_turn = self.paxos.wish is not None  # Only a founder has one.
+            # Only a server that bootstraps the chain has a value for link 0.
+            is_our_turn = self.paxos.wish is not None
         else:
             is_our_turn = self.master is not None or self.whose_turn() in (None, self.uid)
         own_proposal_id = ProposalID(LOWEST_ORDINARY_NUMBER, self.uid)
@@ -249,7 +258,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
         self.broadcast(accept)
 
     def receive_accept(self, message: Accept) -> None:
-        """Accept, and tell all learners; or refuse, as acceptor."""
+        """Accept and notify all learners, or refuse, as acceptor."""
         reply = self.vote(message)
         if isinstance(reply, Accepted):
             self.tell_acceptance(reply)
@@ -257,7 +266,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
             self.send(message.proposal_id.uid, reply)
 
     def tell_acceptance(self, accepted: Accepted) -> None:
-        """Tell all learners of this server's acceptance."""
+        """Send this server's acceptance to all learners."""
         self.broadcast(accepted)
 
     def receive_accepted(self, message: Accepted) -> None:
@@ -279,7 +288,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
             self.round_lost(prepare)
 
     def round_lost(self, prepare: Prepare) -> None:
-        """Go on after a round that can no longer succeed: send *prepare*, by default."""
+        """Retry after a round that can no longer succeed. By default, send *prepare* at once."""
         self.broadcast(prepare)
 
     # -- voting, or refusing to --------------------------------------------------------------------
@@ -290,12 +299,12 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
         if refusal is not None:
             self.leave_unanswered(message, refusal)
             return None
-        reply = (
-            self.paxos.receive_prepare(message)
-            if isinstance(message, Prepare)
-            else self.paxos.receive_accept(message)
-        )
-        if self.is_watched:
+        reply: Promise | Accepted | Nack
+        if isinstance(message, Prepare):
+            reply = self.paxos.receive_prepare(message)
+        else:
+            reply = self.paxos.receive_accept(message)
+        if self.is_watched:  # Tracing is enabled.
             self._trace_vote(message, reply)
         return reply
 
@@ -303,7 +312,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
         """
         Return why this server does not vote on *proposal_id* at all; None if it votes.
 
-        Such a refusal is silent; the acceptor's own is a Nack.
+        Such a refusal sends no reply, whereas the acceptor refuses with a Nack.
         """
         if not self.is_member:
             return Refusal(Reason.NO_MEMBER, "this server, as it is now, is not a member")
@@ -322,7 +331,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
         return None
 
     def leave_unanswered(self, message: Prepare | Accept, refusal: Refusal) -> None:
-        """Do not vote on *message*, because of *refusal*, and tell only the trace."""
+        """Do not vote on *message*, and only record *refusal* in the trace."""
         self.note_refusal(message, refusal, sender=message.proposal_id.uid)
 
     # -- learning ----------------------------------------------------------------------------------
@@ -336,7 +345,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
         self.propose_next()
 
     def learn_link(self, link: Link) -> None:
-        """Apply *link*, which this instance has chosen, and go on to the next instance."""
+        """Apply *link*, which this instance has chosen, and advance to the next instance."""
         number = self.instance
         try:
             effect = self._effect_of(link)
@@ -345,7 +354,8 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
             self.halt(f"At link {number}, {error}")
             return
         if isinstance(link, Founding):
-            self.founding, self.chain_id = link, link.chain_id
+            self.founding = link
+            self.chain_id = link.chain_id
         self._report_link(link, effect)
         self.advance_instance(number + 1, effect.snapshot, learned=link)
 
@@ -359,6 +369,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
         # Most links that a follower learns hold only the requests of other servers' clients.
         if self.queue or self._awaiting_answer:
             for request_id, outcome in effect.outcomes:
+                # A queued update that was too old to deduplicate may still be proposed again.
                 if outcome is not FORGOTTEN or request_id not in self.queue:
                     self.queue.pop(request_id, None)
                     self.answer(request_id, outcome)
@@ -366,9 +377,10 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
                 self.renew_updates(effect)
 
     def install(self, instance: int, founding: Founding, snapshot: Snapshot) -> None:
-        """Take over the state before a later *instance*, without the links that led to it."""
+        """Install a *snapshot* of the state before a later *instance*, skipping some links."""
         assert instance > self.instance, "AppliedOnce: a chain never goes back"
-        first, last = self.instance, instance - 1
+        first = self.instance
+        last = instance - 1
         try:
             self.newest_machine.of_version(version_of_machine(snapshot.charter))
         except UnknownVersionError as error:
@@ -377,28 +389,28 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
         links = f"link {first}" if first == last else f"links {first} to {last}"
         text = escape_template(f"caught up with {links}")
         self.note(EventKind.CAUGHT_UP, text, instance=instance, value=snapshot.value)
-        self.founding, self.chain_id = founding, founding.chain_id
+        self.founding = founding
+        self.chain_id = founding.chain_id
         self.outbox.changes += (Changes(link=last, changes=None),)
         if self.write_history is not None:
             self.write_history.skip_to(last)
         for update in tuple(self.queue.values()):
-            self.settle(update, snapshot)
+            self.settle(update, snapshot)  # This answers it if a skipped link has applied it.
         self.advance_instance(instance, snapshot, learned=None)
         self.begin_life()
         self.propose_next()
 
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         """
-        Go on to *instance* with the state *snapshot*; the caller then calls propose_next.
+        Advance to *instance* with the state *snapshot*; the caller then calls propose_next.
 
         *learned* is the link just before it; None after a catch-up, which may have skipped many.
         Change the snapshot in no other way: unless links were skipped, only the links are saved.
         """
-        is_first, is_reconfigured = (
-            self.instance == 0,
-            snapshot.charter is not self.snapshot.charter,
-        )
-        self.instance, self.snapshot = instance, snapshot
+        is_first = self.instance == 0
+        is_reconfigured = snapshot.charter is not self.snapshot.charter
+        self.instance = instance
+        self.snapshot = snapshot
         if is_first or is_reconfigured:
             self._derive_membership()
         self.paxos = self._new_paxos(self.promote_early_vote(learned=learned))
@@ -408,7 +420,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
 
     def promote_early_vote(self, *, learned: Link | None) -> AcceptorState:  # noqa: ARG002 - for bugs
         """
-        Return the acceptor for the instance that begins, and forget the early votes up to it.
+        Return the new instance's acceptor state, and drop the early (pipelined) votes up to it.
 
         Every server does this, because it may have been restarted without ``pipelining``.
         """
@@ -417,19 +429,20 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
         acceptor = initial_acceptor_state(self.instance, self.snapshot, self.early_votes)
         self.early_votes = tuple(vote for vote in self.early_votes if vote.link > self.instance)
         if acceptor.accepted_value is not None:
-            number, value = acceptor.accepted_id, acceptor.accepted_value
+            number = acceptor.accepted_id
+            value = acceptor.accepted_value
             text = "accepted {proposal_id}: the condition of its early vote holds"
             self.note(EventKind.ACCEPTED, text, proposal_id=number, value=value, was_early=True)
         return acceptor
 
     def become_stranger(self) -> None:
-        """Begin a new life with the same snapshot, as if a catch-up had ended the membership."""
+        """Become a new incarnation, which keeps the snapshot but is not a member."""
         self.forget_votes()
         self.advance_instance(self.instance, self.snapshot, learned=None)
         self.charter_changed()
 
     def charter_changed(self) -> None:
-        """Handle new members or rules of the chain."""
+        """Handle a change of the members or the replicated settings."""
         self.tell_charter()
 
     def instance_began(self, *, learned: Link | None) -> None:
@@ -437,6 +450,6 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
 
 
 def _user_overrides_timeout(server: type) -> bool:
-    """Tell whether a user's strategy overrides ``timeout``, and so may take any timer."""
+    """Return whether a user's strategy overrides ``timeout``, and so may handle any timer."""
     layers = (layer for layer in server.__mro__ if "timeout" in vars(layer))
     return any(not layer.__module__.startswith("multipaxos.") for layer in layers)

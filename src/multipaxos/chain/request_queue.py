@@ -1,4 +1,4 @@
-"""Clients' requests, from their arrival until they are in the chain."""
+"""A base class of the replica that queues updates (client requests) until a link applies them."""
 
 from abc import abstractmethod
 from collections.abc import Iterable, Sequence
@@ -38,32 +38,29 @@ _since_of = attrgetter("since")
 
 
 class RequestQueue(ChainPosition):
-    """
-    Queues clients' updates, and answers those that need no link.
-
-    *queue*: the updates that no decided link has applied yet, oldest first.
-    *held*: the ids of those that wait for a slow script, and of some that have left the queue.
-    """
+    """Queues updates, and immediately answers duplicates and updates that it must refuse."""
 
     link_bytes_max: ClassVar = LINK_BYTES_MAX
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self.queue: dict[RequestID, Update] = {}
+        """The updates that no decided link has applied yet, oldest first."""
         self.held: frozenset[RequestID] = frozenset()
+        """The ids of the updates that a slow Lua script blocks. Some may have left the queue."""
 
     def propose_update(
         self, request_id: RequestID, command: Command, since: int | None = None
     ) -> None:
         """
-        Take a request of a client of this server. Its outcome comes as an Answer.
+        Submit a request from a client of this server. Its outcome is reported as an Answer effect.
 
-        *since* is the newest link that the client knew when it first asked, if it says so.
+        *since* is the newest link that the client knew when it first sent the request, if given.
         """
         self.propose_updates(((request_id, command, since),))
 
     def propose_updates(self, requests: Iterable[Request]) -> None:
-        """Take requests that came in together, each as :meth:`propose_update` takes one."""
+        """Submit a batch of requests, as :meth:`propose_update` submits a single request."""
         for update in self._register_requests(requests):
             self.take_update(update, origin=self.uid)
         self.propose_next()
@@ -73,8 +70,8 @@ class RequestQueue(ChainPosition):
         updates = []
         for request_id, command, since in requests:
             self._awaiting_answer.add(request_id)
-            first_asked = self.instance if since is None else since
-            updates.append(Update(request_id=request_id, command=command, since=first_asked))
+            earliest_link = self.instance if since is None else since
+            updates.append(Update(request_id=request_id, command=command, since=earliest_link))
         return updates
 
     def withdraw_update(self, request_id: RequestID) -> None:
@@ -86,24 +83,26 @@ class RequestQueue(ChainPosition):
 
     def links_in_flight(self) -> Sequence[Link]:
         """Return this server's proposals from this instance on: at most one, by default."""
-        return () if self.paxos.wish is None else (self.paxos.wish,)
+        own_proposal = self.paxos.wish
+        return () if own_proposal is None else (own_proposal,)
 
     def waiting_updates(self) -> Iterable[Update]:
         """Return the updates that the next link may hold, oldest first: all, by default."""
         return self.queue.values()
 
     def prepare_to_stop(self) -> None:
-        """Propose what a stop would lose. The server runs on briefly if that is not done."""
+        """Propose any state that a shutdown would lose. The server waits briefly for the result."""
 
     def take_update(self, update: Update, *, origin: PeerID) -> None:  # noqa: ARG002 - for strategies
         """
         Queue *update*, unless the chain has it already; the caller then calls propose_next.
 
-        *origin* is the server whose client asked.
+        *origin* is the server that received the client's request.
         """
         request_id = update.request_id
-        if (queued := self.queue.get(request_id)) and queued.since > update.since:
-            update = replace(update, since=queued.since)  # It was renewed here.
+        queued = self.queue.get(request_id)
+        if queued and queued.since > update.since:
+            update = replace(update, since=queued.since)  # renew_updates() has advanced it.
         # An update that is queued already may have been forwarded, so it can no longer be refused.
         if self.is_outsider and request_id not in self.queue:
             members = " or ".join(self.voters)
@@ -120,14 +119,14 @@ class RequestQueue(ChainPosition):
             self.queue[request_id] = update
 
     def has_room(self, ahead: int = 0) -> bool:
-        """Tell whether the queue can take another update, after *ahead* others."""
+        """Return whether the queue can take another update, after *ahead* others."""
         capacity = self.queue_max - ahead
-        return len(self.queue) < capacity or bool(
-            self.held and len(self.queue.keys() - self.held) < capacity
-        )
+        if len(self.queue) < capacity:
+            return True
+        return bool(self.held and len(self.queue.keys() - self.held) < capacity)
 
     def mark_held(self, request_ids: Iterable[RequestID]) -> None:
-        """Let these updates leave their room to those that may pass them."""
+        """Mark updates as blocked by a script, which frees their queue slots for other updates."""
         held = self.held & self.queue.keys()
         newly_held = [
             request_id
@@ -144,26 +143,26 @@ class RequestQueue(ChainPosition):
 
     def renew_updates(self, effect: LinkEffect) -> None:
         """
-        Keep the queued updates from being forgotten because of the link that has this *effect*.
+        Keep the queued updates valid although the link with this *effect* evicts client sessions.
 
         An update's *since* says that no earlier link has applied it. If the sessions before this
         link prove that, and this link applies nothing of its client, then *since* may move past
-        this link (AppliedOnce). So an update can wait for any number of other clients.
+        this link (invariant AppliedOnce). So an update can wait for any number of other clients.
         """
-        before, after = self.snapshot, effect.snapshot
-        forgotten_before = max(
-            after.forgotten_before, (after.proxies or NO_SESSIONS).forgotten_before
-        )
+        before = self.snapshot
+        after = effect.snapshot
+        proxy_sessions = after.proxies or NO_SESSIONS
+        forgotten_before = max(after.forgotten_before, proxy_sessions.forgotten_before)
         if min(map(_since_of, self.queue.values())) >= forgotten_before:
             return
         served_clients = {
             request.client for request, outcome in effect.outcomes if outcome is not FORGOTTEN
         }
-        # The ledger also reads *since* to find the updates that have missed a change of the rules.
+        # apply_link() also reads *since*, to find the updates that predate a change of the charter
+        # (the cluster configuration).
         rules_changed_at = (after.charter and after.charter.since) or -1
-        for update in [
-            request for request in self.queue.values() if request.since < forgotten_before
-        ]:
+        too_old = [update for update in self.queue.values() if update.since < forgotten_before]
+        for update in too_old:
             if (
                 update.client in served_clients
                 or update.since <= rules_changed_at
@@ -177,22 +176,21 @@ class RequestQueue(ChainPosition):
 
     def fits_link(self, update: Update) -> bool:
         """
-        Tell whether a link with *update* can be sent; no other is queued.
+        Return whether a link with *update* fits a message. Larger updates are never queued.
 
-        An acceptor reports its vote to every later proposer, so one vote that fits no message would
-        silence it for good.
+        An acceptor reports its vote to every later proposer, so after a vote that fits no message
+        it could never reply again.
         """
         if ESCAPE_BYTES_MAX * update.characters <= self.link_bytes_max:
             return True
-        command, command_bytes_max = update.command, self.link_bytes_max - UPDATE_OVERHEAD_BYTES_MAX
-        return (
-            command.json_bytes <= command_bytes_max
-            if isinstance(command, MeasuredRequest)
-            else fits_message(command, command_bytes_max)
-        )
+        command = update.command
+        command_bytes_max = self.link_bytes_max - UPDATE_OVERHEAD_BYTES_MAX
+        if isinstance(command, MeasuredRequest):
+            return command.json_bytes <= command_bytes_max
+        return fits_message(command, command_bytes_max)
 
     def settle(self, update: Update, snapshot: Snapshot) -> bool:
-        """Answer *update*, and drop it, if the links of *snapshot* tell its outcome."""
+        """Answer and dequeue *update* if *snapshot* has its outcome. Return whether it does."""
         outcome = recorded_outcome(
             update, snapshot.sessions, snapshot.forgotten_before, snapshot.proxies
         )

@@ -1,12 +1,13 @@
 """
-A link that takes long is applied in the background, while its server answers and renewals go on.
+A base class of the replica that applies slow links in the background, so that it stays responsive.
 
-States are immutable and the machine is pure, so a link's effect can be worked out anywhere, even
+States are immutable and the state machine is pure, so any thread can compute a link's effect, even
 before the link is chosen. Until that is done, the server learns nothing: it stays an acceptor in
-its instance, and keeps the messages about later ones. To its peers and clients, the news of the
-decision is merely late, which is always safe. A master's reads go on as during any link in flight:
-those of the link's keys wait, and the others need the lease (Linearizable, I11). The effect is used
-only if this very instance chooses that link (ResolvedMeansChosen).
+its instance, and defers the messages about later instances. Lease renewals continue. To peers and
+clients, the decision merely seems late, which is always safe. A master serves reads as during any
+link in flight: reads of the link's keys wait, and other reads need the lease (invariant I11,
+linearizability). The effect is used only if this very instance chooses that link (invariant
+ResolvedMeansChosen).
 """
 
 from abc import abstractmethod
@@ -26,22 +27,21 @@ _NOT_PRECOMPUTED = None, None, None
 
 
 class SlowLinks(Evaluation):
-    """Works out a link's effect before it is learned; in the *background* if that takes long."""
+    """Computes a link's effect before it is learned, in the background if that is slow."""
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with no work."""
         self._precomputed: tuple[PaxosInstance | None, Link | None, Any] = _NOT_PRECOMPUTED
         """A Paxos instance, a link, and the effect that this link would have in that instance."""
         self._applying: tuple[PaxosInstance, Link, float] | None = None
-        """The instance and the link whose effect is being worked out, and when that began."""
+        """The instance and the link whose effect is being computed, and the start time."""
         self._deferred_envelopes: tuple[Envelope, ...] = ()
-        """The messages that wait until that work is done."""
+        """The messages that wait until the background work is done."""
         self._peers_done_at = -inf
-        """The time by which the peers should have applied the last long link."""
+        """The time by which the peers should have applied the last slow link."""
         self._slow_link_number = inf
-        """The number of that link."""
+        """The number of the last slow link."""
         self._peers_done: frozenset[PeerID] = frozenset()
-        """The peers that have applied it, as their messages about later links show."""
+        """The peers that have applied the last slow link, as their later messages show."""
         super().__init__(**arguments)
 
     @property
@@ -50,22 +50,22 @@ class SlowLinks(Evaluation):
         return self._applying is not None
 
     def is_patient_at(self, now: float) -> bool:
-        """Tell whether a long link explains a lack of progress. Peers get up to twice our time."""
+        """Return whether a slow link explains a stall. Peers may take twice as long as we did."""
         return self.is_applying or (now < self._peers_done_at and not self.have_peers_applied())
 
     def have_peers_applied(self) -> bool:
-        """Tell whether those that this server depends on are beyond the last long link."""
+        """Return whether the last slow link is applied at our master, or otherwise at a quorum."""
         if self.master not in (None, self.uid):
             return self.master in self._peers_done
         return self.quorums.have_accepted({self.uid, *self._peers_done})
 
     def note_progress(self, envelope: Envelope) -> None:
-        """Note whether the sender of *envelope* has applied the last long link."""
+        """Record whether the sender of *envelope* has applied the last slow link."""
         if envelope.instance > self._slow_link_number and envelope.sender in self.peers:
             self._peers_done |= {envelope.sender}
 
     def may_learn(self, link: Link) -> bool:
-        """Tell whether *link* can be learned at once; if not, work in the background has begun."""
+        """Return whether *link* can be learned at once; if not, background work has begun."""
         if self.background is None or self._applying:
             return not self._applying
         if type(link) is Updates and has_no_reconfiguration(link.updates):
@@ -73,7 +73,7 @@ class SlowLinks(Evaluation):
         return not self._applying
 
     def _with_index_updates(self, work: ComputeEffect) -> ComputeEffect:
-        """Add to a long link's *work* what a strategy derives from its effect, if anything."""
+        """Let a mixin extend a slow link's background *work* to update its own indexes."""
         return work
 
     def keep_for_later(self, envelope: Envelope) -> None:
@@ -83,31 +83,37 @@ class SlowLinks(Evaluation):
     def link_applied(self, effect: ComputeEffect) -> None:
         """Handle the end of the work in the background, which returns its *effect* or raises."""
         assert self._applying is not None, "only work that has begun can end"
-        (paxos, link, started_at), self._applying = self._applying, None
+        paxos, link, started_at = self._applying
+        self._applying = None
         self._precomputed = paxos, link, effect()
         self._peers_done_at = self.now + (self.now - started_at)
-        deferred, self._deferred_envelopes = self._deferred_envelopes, ()
+        deferred = self._deferred_envelopes
+        self._deferred_envelopes = ()
         if self.paxos.resolution and self.may_learn(self.paxos.resolution.value):
             self.resolve(self.paxos.resolution)
         for envelope in deferred:
             self.receive(envelope)
 
     def _precompute_effect(self, link: Updates) -> None:
-        """Foresee the effect of *link*, or begin to. A user's machine may be slow, or print."""
+        """Compute the effect of *link* now, or start to compute it in the background."""
         paxos, precomputed_link, _ = self._precomputed
+        # A custom state machine is never run speculatively: it may be slow, or print.
         if self.machine.is_built_in and not (paxos is self.paxos and precomputed_link == link):
-            work, background = self._lazy_effect_of(link), self.background
+            work = self._lazy_effect_of(link)
+            background = self.background
             effect = work() if background is None else background.try_inline(work, link.updates)
             if background is None or effect:
                 self._precomputed = self.paxos, link, effect
             else:
                 self._applying = self.paxos, link, self.now
-                self._slow_link_number, self._peers_done = self.instance, frozenset()
+                self._slow_link_number = self.instance
+                self._peers_done = frozenset()
                 background.begin(self._with_index_updates(work), self.link_applied)
 
     def _effect_of(self, link: Link) -> LinkEffect:
-        """Return what *link* does, which this instance has chosen."""
-        (paxos, precomputed_link, effect), self._precomputed = self._precomputed, _NOT_PRECOMPUTED
+        """Return the effect of *link*, which this instance has chosen."""
+        paxos, precomputed_link, effect = self._precomputed
+        self._precomputed = _NOT_PRECOMPUTED
         is_precomputed = paxos is self.paxos and (
             precomputed_link is link or precomputed_link == link
         )

@@ -1,4 +1,4 @@
-"""How a strategy declares itself, in its own file."""
+"""The declaration of a strategy: a mixin that adds one protocol feature to the replica class."""
 
 from dataclasses import KW_ONLY, dataclass
 
@@ -14,21 +14,22 @@ class Strategy:
     """
     A strategy's *name*, and which servers have it.
 
-    *needs* names the strategies that come with it. *is_usual*: on by default. *for_masters*: only
-    in servers that elect a master. *is_removable*: false if other servers rely on it. *is_plain*:
-    in the textbook, or needed for safety. *is_explored*: false if the explorer adds it only on
-    request, as when it makes no difference in a network that loses nothing.
-
-    A strategy of your own needs no name: it is called ``package.module:Class``. It goes on top of
-    the stack, or right below the strategy that *inside* names.
+    A strategy of your own needs no name: it is called ``package.module:Class``.
     """
 
     name: str = ""
     _: KW_ONLY
     needs: tuple[str, ...] = ()
+    """The strategies that it depends on, which are enabled with it."""
     is_usual: bool = True
+    """Whether it is enabled by default."""
     for_masters: bool = False
+    """Whether it is only for servers that elect a master."""
     is_removable: bool = True
+    """False if other servers rely on it."""
     is_plain: bool = True
+    """Whether it is part of textbook multi-Paxos, or needed for safety."""
     is_explored: bool = True
+    """False if the model checker adds it only on request, as when it matters only after a loss."""
     inside: str = ""
+    """The strategy that yours directly follows in method resolution order; empty to go first."""

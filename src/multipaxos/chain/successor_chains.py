@@ -1,16 +1,18 @@
 """
-The name and the first link of a chain that succeeds another, after a recovery or a restore.
+The id and the first link number of a chain that replaces another, after a recovery or a restore.
 
 Clients use link numbers as fencing tokens and as the positions of watches, so a successor must
-begin above every link of every earlier chain. Its founder cannot know these links: they were lost
-with the servers, or came after the backup, perhaps in chains that it has never heard of. Only time
+begin above every link of every earlier chain. The server that creates it cannot know these links:
+they were lost with the servers, or came after the backup, perhaps in unknown chains. Only time
 orders them all. So a successor begins at the wall-clock time in microseconds. No chain decides a
 link per microsecond, so every link number stays below the time at which it was decided.
 
-The links thus also order the chains of one origin. Whoever knows of two gives up the earlier one.
+A chain and its successors share an id prefix, their *origin*. Link numbers thus order the chains of
+one origin, and a server or client that knows of two abandons the earlier chain.
 
-A *copy* begins with a backup too, but succeeds no chain. It gets an origin of its own, which its
-link 0 names in place of a predecessor. No chain has that name, so none yields to it (HarmlessCopy).
+A *copy* begins with a backup too, but replaces no chain. It gets a new origin, which its link 0
+(``Founding``) gives in place of a predecessor. No chain has that id, so a copy never supersedes
+another chain (invariant HarmlessCopy).
 """
 
 from __future__ import annotations
@@ -24,18 +26,18 @@ if TYPE_CHECKING:  # Clients import this module, and need neither links nor mess
 LINKS_SKIPPED = 10**9
 """How many links a successor skips if the clock is evidently wrong."""
 ORIGIN_LENGTH = 15
-"""With a dot and a drawn name, an origin of this length fills a chain's name."""
+"""An origin of this length, a dot and a random id make a chain id of the maximum length."""
 COPY_PREFIX = "copy-"
-"""The first characters of a copy's origin. A drawn name has only hexadecimal digits."""
+"""The prefix of a copy's origin. No random id has it, because random ids are hexadecimal."""
 
 
 def first_link_after(current_link: int, wall_microseconds: int) -> int:
-    """Return the first link of a successor whose founder has *current_link* as its link in progress."""
+    """Return the first link number for the successor of a chain that is at *current_link*."""
     return wall_microseconds if wall_microseconds > current_link else current_link + LINKS_SKIPPED
 
 
 def successor_name(chain_id: str, random_id: str) -> str:
-    """Return the name of a successor of *chain_id*: their common origin, and the *random_id* name."""
+    """Return the id of a successor of *chain_id*: their common origin, and *random_id*."""
     return f"{origin_of(chain_id)}.{random_id}"
 
 
@@ -45,12 +47,12 @@ def origin_of(chain_id: str) -> str:
 
 
 def origin_of_copy(random_id: str) -> str:
-    """Return the origin of a new copy, which is made of the *random_id* name."""
+    """Return the origin of a new copy, derived from *random_id*."""
     return origin_of(COPY_PREFIX + random_id)
 
 
 def is_copy(chain_id: str) -> bool:
-    """Tell whether the chain *chain_id* is a copy, or a successor of one."""
+    """Return whether the chain *chain_id* is a copy, or a successor of one."""
     return chain_id.startswith(COPY_PREFIX)
 
 
@@ -72,7 +74,7 @@ class SuccessorChain(NamedTuple):
 
     def supersedes(self, chain_id: str, link: int, *, succeeds: str = "") -> bool:
         """
-        Tell whether this chain came after *chain_id*, which is at *link* and *succeeds* another.
+        Return whether this chain came after *chain_id*, which is at *link* and *succeeds* another.
 
         A chain that names its predecessor came after it, even if a wrong clock gave it low links.
         Of two chains at the same link, the one with the greater name counts as the later one.
@@ -92,6 +94,6 @@ def as_successor(founding: Founding | None, link: int) -> SuccessorChain | None:
 
 
 def is_superseded(chain_id: str, instance: int, *, by: IAmAt) -> bool:
-    """Tell whether the chain of the server *by* came after *chain_id*, which is at *instance*."""
+    """Return whether the position report *by* shows a successor of *chain_id* at *instance*."""
     successor = as_successor(by.founding, by.may_have_voted_on)
     return successor is not None and successor.supersedes(chain_id, instance)

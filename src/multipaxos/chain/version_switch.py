@@ -1,8 +1,8 @@
 """
-A proposer tries the conversion of a user's state machine before it proposes a switch of versions.
+Dry-runs the state conversion of a custom state machine, before a version upgrade is proposed.
 
-An exception there would stop every server at that link. The link holds the verdict, because the
-user will mend the conversion, and a replay must then still refuse the switch.
+An exception in the conversion would stop every server at that link. A failure is recorded in the
+link, because the user will fix the conversion, and a replay must then still refuse the upgrade.
 """
 
 from collections.abc import Sequence
@@ -23,9 +23,10 @@ def check_version_switch(
     updates: Sequence[Update], before: Snapshot, newest_machine: StateMachine
 ) -> Sequence[Update]:
     """
-    Return what to propose of *updates*, one of which changes the charter, on the state *before*.
+    Return the *updates* (client requests) to propose next, on the state *before*.
 
-    That change gets a link of its own, so that a conversion meets exactly this state.
+    At least one update changes the charter: the cluster configuration, which includes the state
+    machine's version. That update gets its own link, so that it converts exactly the tested state.
     """
     change_index = next(
         index for index, update in enumerate(updates) if not has_no_reconfiguration([update])
@@ -33,7 +34,8 @@ def check_version_switch(
     if change_index:
         return updates[:change_index]
     charter, _ = apply_charter_command(before.charter, 0, updates[0].command)
-    old_version, new_version = version_of_machine(before.charter), version_of_machine(charter)
+    old_version = version_of_machine(before.charter)
+    new_version = version_of_machine(charter)
     if old_version < new_version <= newest_machine.version:
         try:
             _try_conversion(newest_machine.of_version(new_version), old_version, before.value)

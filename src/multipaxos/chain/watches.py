@@ -1,15 +1,15 @@
 """
 WATCH: the proposer of a transaction decides whether a watched key was written before it.
 
-A transaction names its watched keys, and a link up to which the server that was asked has seen them
+A transaction carries its watched keys, and a link up to which the client's server has seen them
 unwritten. A proposer knows all links before its own, so it checks the rest. If a key was written,
 or its history does not reach back far enough, it proposes a transaction that does nothing instead.
-A value is only ever chosen for the link that it was proposed for, so the verdict holds wherever
-the link is chosen (Linearizable, I11). If another link wins, the next proposer judges again.
+A value is only ever chosen for the link number that it was proposed for, so the check still holds
+when it is chosen (invariant I11, linearizability). Otherwise, the next proposer checks again.
 
-The history has only the writes that give a key a value. A key that is deleted, flushed or expires
-stays missing until it gets one. So the transaction also has the ordinary condition that as many of
-its keys are present as at WATCH.
+The history has only the writes that give a key a value. A key that is deleted, flushed or expired
+stays missing until such a write. So the transaction also checks, when it is applied, that as many
+of its keys exist as at the time of WATCH.
 """
 
 from collections import OrderedDict
@@ -24,19 +24,19 @@ from multipaxos.machines.state_machine import StateMachine
 RECENT_KEYS_MAX = 32 * 1024
 """The history reaches back over at least this many different keys that were written."""
 WATCHED_KEYS_MAX = 64 * 1024
-"""It reaches back without limit for this many keys, which were watched most recently."""
+"""The history reaches back without limit for this many of the most recently watched keys."""
 
 IsUnwritten: TypeAlias = Callable[[int, Sequence[str]], bool]
-"""Tells whether none of some keys was written after a link, and before the one that is proposed."""
+"""Returns whether none of the keys was written between the given link and the proposed link."""
 
 
 @dataclass(slots=True)
 class WriteHistory:
     """
-    Knows for each key a link after which it was not written. It is never saved or sent.
+    Records for each key a link after which it was not written. It is never saved or sent.
 
-    Keys are held by their hashes, so that long ones take no more memory. If two keys had the same
-    64 bits, a transaction could be aborted needlessly, but none could pass wrongly.
+    Keys are stored as hashes, so that long keys take no extra memory. A collision of the 64 bits
+    could abort a transaction needlessly, but could never let a conflicting transaction commit.
     """
 
     forgotten_until: int
@@ -47,27 +47,32 @@ class WriteHistory:
     _older_until: int = 0
     """The last link that the older table covers."""
     _watched: OrderedDict[int, int] = field(default_factory=OrderedDict)
-    """For each watched key, what the tables said of it before they dropped it."""
+    """For each watched key, its last write that the other two tables no longer hold."""
 
     def record(self, link: int, names: Collection[str] | None) -> None:
-        """Note that *link* has written the keys with these stored *names*; None means any key."""
+        """Record that *link* has written the keys *names*; None means any key."""
         if names is None:
             self.skip_to(link)
             return
         hashes: Iterable[int] = map(hash, names)
         if len(names) > RECENT_KEYS_MAX:
-            # The table would grow too large. Forget all but those that are followed.
-            hashes, self.forgotten_until = self._watched.keys() & hashes, link
+            # The table would grow too large, so record only the watched keys.
+            hashes = self._watched.keys() & hashes
+            self.forgotten_until = link
         self._newer.update(dict.fromkeys(hashes, link))
         if len(self._newer) >= RECENT_KEYS_MAX:
             for key in self._watched.keys() & self._older.keys():
                 self._watched[key] = max(self._watched[key], self._older[key])
             self.forgotten_until = max(self.forgotten_until, self._older_until)
-            self._newer, self._older, self._older_until = {}, self._newer, link
+            self._older = self._newer
+            self._older_until = link
+            self._newer = {}
 
     def skip_to(self, link: int) -> None:
         """Note that any key may have been written up to *link*, as after a snapshot."""
-        self._newer, self._older, self.forgotten_until = {}, {}, link
+        self._newer = {}
+        self._older = {}
+        self.forgotten_until = link
         self._watched = OrderedDict.fromkeys(self._watched, link)
 
     def watch(self, names: Iterable[str]) -> None:

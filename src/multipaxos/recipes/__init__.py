@@ -1,14 +1,21 @@
 """
-Coordination recipes on a store: locks, elections, queues, shared settings and more.
+Coordination recipes on a store (a connected client): locks, elections, queues, settings and more.
 
-Reading order: ``execution.calls`` (all that a recipe waits for), ``leasing.leases`` (keys that expire with their
-holder), ``leasing.wait_queue`` (waiting in order of arrival), ``base.ownership`` (callers and tokens), then ``lock``
-and the other recipes. ``locking.lock_handoff`` only makes a busy lock faster, ``leasing.session_leases`` a large session
-cheaper, and ``execution.limiter`` many callers. ``execution.thread_runner`` and ``execution.async_runner`` have what differs
+Reading order:
+
+1. ``execution.calls``: how a recipe sends requests and waits.
+2. ``leasing.leases``: keys that expire unless their holder renews them.
+3. ``leasing.wait_queue``: waiting in order of arrival.
+4. ``base.ownership``: which thread or task owns a lease, and fencing tokens.
+5. ``lock``, and then the other recipes.
+
+Three modules are only optimizations: ``locking.lock_handoff`` for contended locks,
+``leasing.session_leases`` for sessions with many keys, and ``execution.limiter`` for many
+concurrent callers. ``execution.thread_runner`` and ``execution.async_runner`` contain what differs
 between threads and asyncio.
 
-As in the client, a recipe's asyncio class has its methods, and the blocking class shares their
-code. So these methods call no public method.
+As in the client, a recipe's asyncio class defines the methods, and the blocking class wraps them.
+These methods therefore never call a public method, which would not be a coroutine in both classes.
 """
 
 from multipaxos.recipes.configuration import AsyncConfiguration, Configuration

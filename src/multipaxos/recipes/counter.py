@@ -17,7 +17,7 @@ from multipaxos.recipes.base.recipe import KeyedRecipe, StoreOrSession
 class BaseCounter(KeyedRecipe):
     """A counter at *key* that resets *window_seconds* after its first addition, or never."""
 
-    is_paced = False  # The more additions are under way, the more share a request.
+    is_paced = False  # No concurrency limit: concurrent additions are batched into one request.
 
     def __init__(
         self, value: StoreOrSession, *, key: str, window_seconds: float | None = None
@@ -39,8 +39,10 @@ class AsyncCounter(BaseCounter):
         increment = ("INCRBY", self.key, str(amount))
         with self._new_call() as call:
             if self.window_seconds is None:
-                return int((await call.execute(*increment)).result)
-            start_window = ("SET", self.key, "0", "NX", "PX", str(ceil(self.window_seconds * 1000)))
+                reply = await call.execute(*increment)
+                return int(reply.result)
+            window_ms = ceil(self.window_seconds * 1000)
+            start_window = ("SET", self.key, "0", "NX", "PX", str(window_ms))
             link, (_, total) = await call.transact({}, start_window, increment)
         # A command that fails inside a transaction has its error as its result.
         result_or_raise(Chosen(link=link, result=total))
@@ -49,7 +51,8 @@ class AsyncCounter(BaseCounter):
     async def read(self) -> int:
         """Return the current total."""
         with self._new_call() as call:
-            return int((await call.execute("GET", self.key)).result or 0)
+            reply = await call.execute("GET", self.key)
+            return int(reply.result or 0)
 
 
 class Counter(BaseCounter):

@@ -1,1 +1,1 @@
-"""Strategies that only make servers faster; a plain server does not run them."""
+"""Strategies (mixins of the replica) that only add speed. Textbook multi-Paxos omits them."""

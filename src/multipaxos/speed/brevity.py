@@ -1,4 +1,9 @@
-"""Brevity: acceptances go only to a distinguished learner, the proposer."""
+"""
+A strategy (a mixin of the replica) that makes the proposer the distinguished learner.
+
+A *plain* peer runs textbook Paxos without this optimization, and still gets full acceptances.
+Names such as OneValuePerNumber refer to the protocol's invariants.
+"""
 
 from collections.abc import Collection, Iterable
 from dataclasses import replace
@@ -33,11 +38,11 @@ class DistinguishedLearner(SpeedHooks):
     Every server is asked to accept, and a number stands for one value (OneValuePerNumber). So an
     acceptance needs no value; and a server that accepted the decided proposal needs only its number
     to know the link. Each message says which number decided the previous link; usually that message
-    is the next Accept. If none follows, the others are told after *tell_seconds*; one whose client
-    waits is told at once. With n servers a link takes 2(n - 1) messages; telling all takes
+    is the next Accept. If no message follows, the peers are notified after *tell_seconds*, or at
+    once if their clients wait. With n servers a link takes 2(n - 1) messages; broadcasting takes
     (n + 1)(n - 1), most of them with the value. (Paxos Made Simple, 2.3: a distinguished learner)
 
-    Where two votes decide, a follower whose client waits need not be told. The master makes it a
+    Where two votes decide, a follower whose client waits needs no notice. The master makes it a
     second *learner*: it sends that follower its own vote, and the follower adds its own. That saves
     a round trip. The Accept cannot stand for this vote, because it leaves before the master's save
     (ResolvedMeansChosen). The follower then knows the link before the master does, which is why a
@@ -51,7 +56,7 @@ class DistinguishedLearner(SpeedHooks):
         self._resolved_by: ProposalID | None = None
         """The proposal that resolved the current link."""
         self._origins: dict[RequestID, PeerID] = {}
-        """The server that each queued request came from, unless it is this one."""
+        """The peer that forwarded each queued request. Local requests have no entry."""
         self._unnotified_peers: tuple[PeerID, ...] = ()
         """The peers that have yet to hear of the last decision, while the timer runs."""
         self._deferred_master_vote: Accepted | None = None
@@ -59,15 +64,14 @@ class DistinguishedLearner(SpeedHooks):
 
     @override
     def is_steady(self) -> bool:
-        """Also require that a server which is no longer the master owes no announcement."""
-        owes_announcement = (
-            self._origins or self._unnotified_peers or self.learners
-        ) and self.master != self.uid
+        """Disable the fast path while a former master owes a notice, or a vote is deferred."""
+        waiting_peers = self._origins or self._unnotified_peers or self.learners
+        owes_announcement = waiting_peers and self.master != self.uid
         return not (owes_announcement or self._deferred_master_vote) and super().is_steady()
 
     @override
     def tell_acceptance(self, accepted: Accepted) -> None:
-        """Tell the proposer, this server, its learners, and plain servers; super() tells all."""
+        """Send only to the proposer, this server, its learners and plain peers, unlike super()."""
         if self.speaks_plainly(accepted.proposal_id.uid):
             # A plain proposer announces no decision, so everybody must count the votes.
             super().tell_acceptance(accepted)
@@ -92,7 +96,7 @@ class DistinguishedLearner(SpeedHooks):
 
     @override
     def add_learners(self, number: int, link: Link) -> None:
-        """Enlist the origins of ordinary updates, if two votes decide; super() enlists none."""
+        """If two votes decide, make learners of the peers that forwarded the requests in *link*."""
         if not self._origins:
             return
         updates = updates_in(link)
@@ -104,9 +108,10 @@ class DistinguishedLearner(SpeedHooks):
 
     @override
     def found_plain(self, uid: PeerID) -> None:
-        """Make up for the acceptance that *uid* did not get: it learns only by counting them."""
+        """Send the plain peer *uid* the acceptance that it missed. It learns only by counting."""
         super().found_plain(uid)
-        number, value = self.paxos.state.accepted_id, self.paxos.state.accepted_value
+        number = self.paxos.state.accepted_id
+        value = self.paxos.state.accepted_value
         if value is not None:
             self.send(uid, Accepted(acceptor=self.uid, proposal_id=number, value=value))
 
@@ -119,7 +124,7 @@ class DistinguishedLearner(SpeedHooks):
             if number == (MASTERS_NUMBER, message.acceptor):
                 if message.value is None:
                     self._deferred_master_vote = message
-                else:  # This server's own vote is not counted yet if it was cast early.
+                else:  # This server's own vote is not counted yet if it was pipelined.
                     self.paxos.receive_accepted(replace(message, acceptor=self.uid))
         super().receive_accepted(message)
 
@@ -133,13 +138,13 @@ class DistinguishedLearner(SpeedHooks):
             and envelope.chain_id == self._chain_of(accepted.accepted_value)
             and self.may_learn(accepted.accepted_value)
         ):
-            self.resolve(
-                Resolution(
-                    proposal_id=accepted.accepted_id,
-                    value=accepted.accepted_value,
-                    acceptors=frozenset(),
-                )
+            # The envelope reports that the proposal which this server accepted was chosen.
+            resolution = Resolution(
+                proposal_id=accepted.accepted_id,
+                value=accepted.accepted_value,
+                acceptors=frozenset(),
             )
+            self.resolve(resolution)
 
     @override
     def take_update(self, update: Update, *, origin: PeerID) -> None:
@@ -154,7 +159,8 @@ class DistinguishedLearner(SpeedHooks):
 
     @override
     def resolve(self, resolution: Resolution) -> None:
-        number, link = self.instance, resolution.value
+        number = self.instance
+        link = resolution.value
         waiting = self._servers_waiting_for(link)
         self._resolved_by = resolution.proposal_id
         super().resolve(resolution)
@@ -182,11 +188,12 @@ class DistinguishedLearner(SpeedHooks):
 
     def timeout_tell(self) -> None:
         """Tell the others what was decided, unless a later message did."""
-        unnotified, self._unnotified_peers = self._unnotified_peers, ()
+        unnotified = self._unnotified_peers
+        self._unnotified_peers = ()
         self._notify_of_decision(unnotified)
 
     def _chain_of(self, link: Link) -> str:
-        # A server may found a chain twice, if it lost its memory, and use one number in both.
+        # A server that lost its disk may propose link 0 (a Founding) of two chains with one number.
         return link.chain_id if isinstance(link, Founding) else self.chain_id
 
     def _servers_waiting_for(self, link: Link) -> Collection[PeerID]:
@@ -206,7 +213,7 @@ class DistinguishedLearner(SpeedHooks):
             }
 
     def pop_waiting_peers(self, link: Link) -> Collection[PeerID]:
-        """Forget who waited for *link*, which was just applied; return those that must be told."""
+        """Forget who waited for *link*, which was just applied. Return the peers to notify."""
         if not (self._origins or self.learners):
             return ()
         waiting = self._servers_waiting_for(link)
@@ -215,7 +222,7 @@ class DistinguishedLearner(SpeedHooks):
         return waiting
 
     def announce_link(self, link: Link, waiting: Collection[PeerID]) -> None:
-        """Tell the *waiting* servers of *link* now, and the rest soon, unless an Accept did."""
+        """Announce *link* to the *waiting* peers now and the rest soon, unless an Accept did."""
         if self.paxos.asked_to_accept:
             return
         self._unnotified_peers = self.peers
@@ -230,13 +237,13 @@ class DistinguishedLearner(SpeedHooks):
 
     def _notify_of_decision(self, uids: Iterable[PeerID]) -> None:
         for uid in uids:
-            # A plain server counts acceptances itself. If it is ahead, it would read this as a call
-            # for help.
+            # A plain peer counts acceptances itself. If it is ahead, it would mistake a Sync for a
+            # catch-up request.
             if not self.speaks_plainly(uid):
                 self.send(uid, Sync(votes_from=self.votes_from))
 
     def cancel_announcement(self) -> None:
-        """Leave the news of the last decision to the message that is about to be sent."""
+        """Cancel the pending announcement, because the next message will carry the decision."""
         if self._unnotified_peers:
             self._unnotified_peers = ()
             self.cancel_timer(Timer.TELL)

@@ -1,4 +1,4 @@
-"""Courtesy: fast servers use textbook messages with peers that take no shortcuts."""
+"""A strategy (a mixin of the replica) that stays compatible with plain (textbook Paxos) peers."""
 
 from typing import Any
 
@@ -14,12 +14,10 @@ class PlainFallback(SpeedHooks):
     """
     Detects peers that need every acceptance in full, such as plain servers.
 
-    With brevity, an acceptance goes to its proposer only, and without the value; the others learn
-    from the next message what was decided. A server that was started plain, or without brevity,
-    neither sends nor understands that. Its acceptances identify it: they carry the value, and say
-    nothing about the previous link. So fast servers adapt to plain ones, not the other way round.
-
-    *_plain*: the peers whose last acceptance was in full.
+    With the distinguished learner optimization, an acceptance goes only to its proposer, without
+    the value. The other servers learn the decision from ``decided_by`` in the next envelope. A
+    plain server neither sends nor understands that. Its acceptances identify it: they carry the
+    value, and lack ``decided_by``. Optimized servers adapt to plain servers, never the reverse.
     """
 
     strategy = Strategy("courtesy", for_masters=True, is_plain=False, is_explored=False)
@@ -27,6 +25,7 @@ class PlainFallback(SpeedHooks):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self._textbook_peers: set[PeerID] = set()
+        """The peers whose last acceptance included the value."""
 
     @override
     def take_hint(self, envelope: Envelope) -> None:
@@ -41,10 +40,12 @@ class PlainFallback(SpeedHooks):
 
     @override
     def is_steady(self) -> bool:
+        # The fast path sends only the short messages.
         return not self._textbook_peers and super().is_steady()
 
     @override
     def charter_changed(self) -> None:
+        # The membership may have changed, so forget the servers that were removed.
         self._textbook_peers.intersection_update(self.voters)
         super().charter_changed()
 

@@ -1,11 +1,13 @@
 """
 Express: a straight-line fast path for what a busy cluster does nearly all the time.
 
-Updates reach the master, it proposes them, the others vote, and all learn the link. Through the
-strategies each of these steps takes a hundred calls and more, most of which find that there is
-nothing to do. A step here calls only those that have something to do.
+Updates (client requests) reach the master, it proposes them, the followers vote, and all learn the
+link. Through the hooks of all strategies (the replica's mixins), each of these steps takes over a
+hundred calls, most of which do nothing. A step here makes only the calls that have an effect.
 
-Start at :meth:`Express._may_take_fast_path`, which says when that is enough.
+Start at :meth:`Express._may_take_fast_path`, which explains when that is enough. Names such as
+SavedBeforeSent refer to the protocol's invariants. ``paxos.wish`` is the value that this server
+proposes, and a *bid* is a proposal to become or remain the master.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -63,7 +65,7 @@ from multipaxos.strategies.upgrade import Upgrading
 K = TypeVar("K")
 
 COMPATIBLE_HOOKS = frozenset({"ask_around", "choose_quorums", "first_rules", "roles"})
-"""Hooks that another strategy may extend: they are called here too, or in no step."""
+"""Hooks that another strategy may extend: the fast path either calls them or never needs them."""
 _RESOLVED = Event(kind=EventKind.RESOLVED, template="a link is decided", details={})
 
 
@@ -94,13 +96,13 @@ class Express(
 
     It replaces exactly its base classes. If one is left out or another is added, it is not used.
     The exceptions are heartbeats, which have no part in an ordinary write, and pipelining, for
-    which it steps aside only while a link is proposed early.
+    which the fast path closes only while a link is proposed early (before its turn).
     """
 
     strategy = Strategy("express", is_plain=False, for_masters=True, is_explored=False)
 
     events_are_only_counted = False
-    """Set by a server whose events reach only its metrics, which need no details, and no votes."""
+    """Set if trace events only feed metrics, which need neither details nor events for votes."""
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
@@ -115,66 +117,65 @@ class Express(
         self._cached_vote: Accepted | None = None
         """A follower's vote, which is the same for each link of one master."""
         self._is_own_vote_uncounted = False
-        """True if a follower has not counted its own vote. It seldom gets another."""
+        """True if a follower has put off counting its own vote. It seldom gets a second vote."""
         self._in_flight_keys_cache: tuple[tuple[Update, ...], ChangedKeys] = (), frozenset()
 
     # -- recognizing the common case ---------------------------------------------------------------
 
     def _may_take_fast_path(self, envelope: Envelope | None) -> bool:
         """
-        Tell whether *envelope* may take the fast path; None stands for requests of local clients.
+        Return whether *envelope* may take the fast path; None stands for local clients' requests.
 
         It may if three conditions hold, and together they are enough:
 
-        1. The path is open (:meth:`_fast_path_id_if_steady`). No strategy is in a state that it treats
-           specially, and this instance has seen nothing but the master's round for ordinary
+        1. The path is open (:meth:`_fast_path_id_if_steady`). No strategy is in a state that it
+           treats specially, and this instance has seen nothing but the master's round for ordinary
            updates. So nothing is refused, and the hooks that a step leaves out would do nothing.
-           Each step keeps that true. After anything else, the strategies are asked again.
+           Each step keeps that true. After anything else, the condition is checked again.
         2. This event has cast no vote. So all of this server's votes are on its disk, and whatever
            a step decides, answers or sends before the save survives a crash (SavedBeforeSent).
            Only a follower may still count the master's vote, and then nothing overtakes the save.
         3. The message is the next one of that round, in this chain and under the master's number.
            A number stands for one value, so the link that it decides is the one accepted here
-           (ResolvedMeansChosen). A vote on a closed link changes nothing, so it may come any time.
+           (ResolvedMeansChosen). A vote on a decided link changes nothing, so it may come any time.
 
-        tests/strategies/test_express.py gives each event of random runs to a twin without this
-        file, and compares their effects and their whole states.
+        tests/strategies/test_express.py also feeds each event of random runs to a replica without
+        the fast path, and compares the effects and the complete states of both.
         """
         proposal_id = self._fast_path_id
         if envelope is None:
             return proposal_id is not None and self._may_stay_on_fast_path
         if proposal_id is None or envelope.chain_id != self.chain_id:
             return False
-        message, links_ahead = envelope.message, envelope.instance - self.instance
+        message = envelope.message
+        links_ahead = envelope.instance - self.instance
         if type(message) is Accept:
             accepted_id = self.paxos.state.accepted_id
+            if links_ahead:
+                is_next = links_ahead == 1 and envelope.decided_by == accepted_id == proposal_id
+            else:
+                is_next = accepted_id == LOWEST
             is_next = (
-                (
-                    envelope.decided_by == accepted_id == proposal_id
-                    if links_ahead
-                    else accepted_id == LOWEST
-                )
-                and links_ahead in (0, 1)
+                is_next
                 and message.proposal_id == proposal_id
                 and proposal_id.uid != self.uid
                 and _is_ordinary_link(message.value)
             )
         elif type(message) is Accepted:
-            return message.value is None and (
-                links_ahead < 0
-                or (
-                    not links_ahead
-                    and message.proposal_id == proposal_id
-                    and self._may_count(message)
-                )
+            if links_ahead:
+                return message.value is None and links_ahead < 0
+            return (
+                message.value is None
+                and message.proposal_id == proposal_id
+                and self._may_count(message)
             )
         elif type(message) is Forward:
-            is_for_me = (
-                proposal_id.uid == self.uid and links_ahead <= 0 and envelope.sender in self.peers
-            )
-            updates = message.updates
             is_next = (
-                is_for_me and has_no_reconfiguration(updates) and self._are_new_writes(updates)
+                proposal_id.uid == self.uid
+                and links_ahead <= 0
+                and envelope.sender in self.peers
+                and has_no_reconfiguration(message.updates)
+                and self._are_new_writes(message.updates)
             )
         elif type(message) is Sync and message.digest is None and proposal_id.uid != self.uid:
             accepted_id = self.paxos.state.accepted_id
@@ -186,7 +187,7 @@ class Express(
         return is_next and self._may_stay_on_fast_path
 
     def _may_count(self, vote: Accepted) -> bool:
-        """Tell whether *vote* is for the master's link in flight, or is the master's own."""
+        """Return whether *vote* is for the master's link in flight, or is the master's own."""
         if self.is_proposing:
             return self._may_stay_on_fast_path
         state = self.paxos.state
@@ -195,12 +196,14 @@ class Express(
         )
 
     def _fast_path_id_if_steady(self) -> ProposalID | None:
-        """Return the master's number if this server is steady, and at rest or in a routine link."""
-        master, paxos = self.master, self.paxos
+        """Return the master's proposal id if this server is idle or in an ordinary link."""
+        master = self.master
+        paxos = self.paxos
         is_busy = self.window or self.early_votes or self._applying
         if master is None or is_busy or not self.is_steady():
             return None
-        proposal_id, has_voted = ProposalID(MASTERS_NUMBER, master), not self.is_untouched
+        proposal_id = ProposalID(MASTERS_NUMBER, master)
+        has_voted = not self.is_untouched
         if master == self.uid:
             is_ordinary = (
                 self._holds_lease()
@@ -210,11 +213,9 @@ class Express(
             )
         else:
             is_ordinary = self.respects_lease and paxos.wish is None
-        return (
-            proposal_id
-            if is_ordinary and (not has_voted or self._has_saved_vote(proposal_id))
-            else None
-        )
+        if is_ordinary and (not has_voted or self._has_saved_vote(proposal_id)):
+            return proposal_id
+        return None
 
     @override
     def is_steady(self) -> bool:
@@ -225,8 +226,9 @@ class Express(
         return self.is_elected and self.lease is not None and not self.is_handing_over
 
     def _has_saved_vote(self, proposal_id: ProposalID) -> bool:
-        """Return whether its newest vote is for ordinary updates under *proposal_id*, and is saved."""
-        saved, state = self.saved, self.paxos.state
+        """Return whether the newest vote is saved, and for ordinary updates under *proposal_id*."""
+        saved = self.saved
+        state = self.paxos.state
         return (
             state.promised_id == state.accepted_id == proposal_id
             and _is_ordinary_link(state.accepted_value)
@@ -236,7 +238,7 @@ class Express(
         )
 
     def _are_new_writes(self, updates: Sequence[Update]) -> bool:
-        """Tell whether *updates* are writes that no link holds, and the queue has room."""
+        """Return whether *updates* are writes that no link holds, and the queue has room."""
         snapshot = self.snapshot
         for update in updates:
             if (
@@ -255,27 +257,29 @@ class Express(
         self._count_own_vote()
         outbox = self.outbox
         if outbox.before_save is not None:
-            outbox.send, outbox.before_save = outbox.before_save.send + outbox.send, None
+            outbox.send = outbox.before_save.send + outbox.send
+            outbox.before_save = None
 
     def _count_own_vote(self) -> None:
         if self._is_own_vote_uncounted:
-            proposal_id, link = self.paxos.state.accepted_id, self.paxos.state.accepted_value
-            self.paxos.receive_accepted(
-                Accepted(acceptor=self.uid, proposal_id=proposal_id, value=link)
-            )
+            proposal_id = self.paxos.state.accepted_id
+            link = self.paxos.state.accepted_value
+            own_vote = Accepted(acceptor=self.uid, proposal_id=proposal_id, value=link)
+            self.paxos.receive_accepted(own_vote)
             self._is_own_vote_uncounted = False
 
     # -- the events --------------------------------------------------------------------------------
 
     @override
     def propose_updates(self, requests: Iterable[Request]) -> None:
-        """Take *requests*, then propose what is due, or forward them to the master."""
+        """Queue *requests*, then propose what is due, or forward them to the master."""
         if not self._may_take_fast_path(None):
             self._leave_fast_path()
             super().propose_updates(requests)
             return
         assert self._fast_path_id is not None
-        updates, master = self._register_requests(requests), self._fast_path_id.uid
+        updates = self._register_requests(requests)
+        master = self._fast_path_id.uid
         self._finish_outbox = _do_nothing
         if master != self.uid:
             for update in updates:
@@ -292,7 +296,7 @@ class Express(
 
     @override
     def receive(self, envelope: Envelope) -> None:
-        """Take a step of the fast path if *envelope* may; otherwise call super()."""
+        """Handle *envelope* on the fast path if possible; otherwise call super()."""
         if not self._may_take_fast_path(envelope):
             self._leave_fast_path()
             super().receive(envelope)
@@ -307,9 +311,8 @@ class Express(
         self._finish_outbox = self._finish_outbox or _do_nothing
         if type(message) is Accepted:
             if envelope.instance == self.instance:
-                (self._count_follower_vote if self.is_proposing else self._count_masters_vote)(
-                    message
-                )
+                count = self._count_follower_vote if self.is_proposing else self._count_masters_vote
+                count(message)
         elif type(message) is Forward:
             for update in message.updates:
                 self.queue[update.request_id] = update
@@ -320,21 +323,23 @@ class Express(
 
     @override
     def propose_next(self) -> None:
-        """Step aside first: a read on the fast path may make ``expiry`` propose a removal."""
+        """Leave the fast path first: a read on it may trigger a proposal to remove expired keys."""
         if self._fast_path_id:
             self._leave_fast_path()
         super().propose_next()
 
     @override
     def take_outbox(self) -> Outbox:
-        finish_outbox, self._finish_outbox = self._finish_outbox, None
+        finish_outbox = self._finish_outbox
+        self._finish_outbox = None
         if finish_outbox is None:
             self._leave_fast_path()
             outbox = super().take_outbox()
             self._fast_path_id = self._fast_path_id_if_steady()
         else:
             finish_outbox()
-            outbox, self.outbox = self.outbox, Outbox()
+            outbox = self.outbox
+            self.outbox = Outbox()
         self._may_stay_on_fast_path = True
         return outbox
 
@@ -347,12 +352,12 @@ class Express(
 
     @override
     def work_ahead(self) -> None:
-        """Work out what the accepted link will do if it is chosen, while the votes travel."""
+        """Precompute the effect of the accepted link while the votes are in flight."""
         link = self.paxos.state.accepted_value
         if self._fast_path_id and link:
             self._precompute_effect(link)
         elif link:
-            self.may_learn(link)
+            self.may_learn(link)  # This also precomputes the effect.
         if self._applying:
             self._leave_fast_path()
 
@@ -377,7 +382,7 @@ class Express(
             return {}
         now = self.time_unless_expired()
         if now is None:
-            return {}  # A link must remove that key first.
+            return {}  # A key has expired, and a link must remove it first.
         if self.early_votes:
             awaited_link = self.last_link_ahead_of
             reads = {key: read for key, read in reads.items() if awaited_link(read) < self.instance}
@@ -405,13 +410,12 @@ class Express(
     # -- the steps ---------------------------------------------------------------------------------
 
     def _propose_if_due(self) -> None:
-        """Do what ``propose_next`` does at a steady master, unless that takes the strategies."""
+        """Do what ``propose_next`` does at a steady master, or else leave the fast path."""
         proposal_id = self._fast_path_id
-        is_ordinary = (
-            not self.has_open_window
-            if self.is_proposing
-            else _are_ordinary_updates(self.queue.values())
-        )
+        if self.is_proposing:
+            is_ordinary = not self.has_open_window
+        else:
+            is_ordinary = _are_ordinary_updates(self.queue.values())
         if proposal_id is None or not is_ordinary:
             self._leave_fast_path()
             self.propose_next()
@@ -419,7 +423,7 @@ class Express(
             self._propose(proposal_id)
 
     def _propose(self, proposal_id: ProposalID) -> None:
-        """Ask all to accept a link with the updates that wait, and accept it."""
+        """Send an Accept for a batch of the queued updates, and accept it locally."""
         assert self.is_untouched, "OneValuePerNumber: the master's number is used once"
         elapsed = self.record_proposal_time(after=())
         updates = self.next_batch(self.queue.values())
@@ -439,7 +443,7 @@ class Express(
             self.send_vote_to_learners(accepted)
 
     def _vote(self, message: Accept) -> None:
-        """Accept the master's link, and tell the master."""
+        """Accept the master's link, and send the vote to the master."""
         self._accept(message)
         self._is_own_vote_uncounted = True
         if self._cached_vote is None:
@@ -455,12 +459,14 @@ class Express(
         assert isinstance(accepted, Accepted), "PromiseKept: nothing was promised here"
         if self.is_watched and not self.events_are_only_counted:
             self._trace_vote(accept, accepted)
-        self._finish_outbox, self._may_stay_on_fast_path = self._save_vote, False
+        self._finish_outbox = self._save_vote
+        self._may_stay_on_fast_path = False
         return accepted
 
     def _count_follower_vote(self, message: Accepted) -> None:
-        """Count a vote; if it decides the link, apply that, and propose the next one."""
-        proposal_id, link = message.proposal_id, self.paxos.wish
+        """Count a vote. If it decides the link, apply the link and propose the next batch."""
+        proposal_id = message.proposal_id
+        link = self.paxos.wish
         vote = Accepted(acceptor=message.acceptor, proposal_id=proposal_id, value=link)
         if self.paxos.receive_accepted(vote) is None:
             return
@@ -468,7 +474,8 @@ class Express(
             self.tag_decided(link.tag)
         self.cancel_timer(Timer.RETRANSMIT)
         self._learn(proposal_id)
-        self._finish_outbox, self.is_proposing = self.save_later, False
+        self._finish_outbox = self.save_later
+        self.is_proposing = False
         self.end_update_priority()
         waiting = self.pop_waiting_peers(link)
         if self.pending_reads:
@@ -481,7 +488,8 @@ class Express(
 
     def _count_masters_vote(self, message: Accepted) -> None:
         """Count the master's vote beside this follower's own, and apply the link if they decide."""
-        proposal_id, link = message.proposal_id, self.paxos.state.accepted_value
+        proposal_id = message.proposal_id
+        link = self.paxos.state.accepted_value
         self._is_own_vote_uncounted = False
         for uid in (self.uid, message.acceptor):
             self.paxos.receive_accepted(Accepted(acceptor=uid, proposal_id=proposal_id, value=link))
@@ -489,7 +497,7 @@ class Express(
             self._learn_as_follower()
 
     def _learn_as_follower(self) -> None:
-        """Apply the accepted link; if this very event accepted it, all must wait for the save."""
+        """Apply the accepted link. If this event accepted it, all effects wait for the save."""
         self.cancel_timer(Timer.TAKEOVER)
         self._learn(self.paxos.state.accepted_id)
         self.has_unsaved_vote = not self._may_stay_on_fast_path
@@ -513,16 +521,19 @@ class Express(
 
     def _save_decision(self) -> None:
         """Complete the outbox with the save of a deciding vote, which nothing overtakes."""
-        self.outbox.save, self.save_decides = ChainPosition.take_save(self), True
+        self.outbox.save = ChainPosition.take_save(self)
+        self.save_decides = True
         self.has_unsaved_vote = False
 
     def _save_vote(self) -> None:
         """Complete the outbox with the save of a vote, which answers need not wait for."""
         outbox = self.outbox
-        outbox.save, self.save_decides = ChainPosition.take_save(self), False
+        outbox.save = ChainPosition.take_save(self)
+        self.save_decides = False
         if outbox.answers:
             outbox.before_save = outbox.before_save or Outbox()
-            outbox.before_save.answers, outbox.answers = outbox.answers, ()
+            outbox.before_save.answers = outbox.answers
+            outbox.answers = ()
 
 
 _REPLACED_STRATEGIES = tuple(vars(base)["strategy"].name for base in Express.__bases__)
@@ -530,12 +541,12 @@ Express.strategy = replace(Express.strategy, needs=_REPLACED_STRATEGIES)
 
 
 def _is_ordinary_link(link: Link | None) -> bool:
-    """Return whether *link* holds updates that leave the members and rules as they are."""
+    """Return whether *link* holds updates, none of which reconfigures the cluster."""
     return type(link) is Updates and has_no_reconfiguration(link.updates)
 
 
 def _are_ordinary_updates(queued: Iterable[Update]) -> bool:
-    """Return whether the *queued* updates can be proposed as they are, in a routine link."""
+    """Return whether the *queued* updates can be proposed as they are, in an ordinary link."""
     return has_no_reconfiguration(queued) and not needs_evaluation(queued)
 
 

@@ -1,17 +1,17 @@
 """
-Group commit: a server saves when it votes, and little else has to wait for that.
+A strategy (a mixin of the replica) that writes to disk only for votes, and lets little wait for it.
 
 The full argument is in docs/explanation/memory.md; in short:
 
 - What a server knows of decided links is true whether it is saved or not: a quorum has saved the
   acceptances that decided them. A server that goes back to its last vote has forgotten nothing that
   it promised; it learns the links again. So a decided link is saved with the next vote.
-- An Accept tells others what its proposer wants, not what it has accepted. Its number must never
-  stand for another value, also in a later life: an ordinary number was promised, durably, before
-  the Prepare left; number 1 is used only behind a bid of the present life. So an Accept need not
-  wait for its proposer's own save; the Accepted does, and counts as everybody else's.
-- Both hold only where the links before are decided by what is on disks. If this server's own vote,
-  cast in the same event, was the one that decided, everything waits until that is saved.
+- An Accept states what its proposer wants, not what it has accepted. Its number must never stand
+  for another value, even after a restart. An ordinary number was promised, durably, before the
+  Prepare left. The master's number, 1, is used only after an election won since the last restart.
+  So an Accept need not wait for its proposer's own save. The Accepted waits, like any other vote.
+- Both hold only if saved votes have decided the earlier links. If this server cast the deciding
+  vote in the same event, everything waits until that vote is saved.
 """
 
 from typing import Any, ClassVar
@@ -34,8 +34,8 @@ class GroupCommit(SpeedHooks):
     """
     Saves decided links with the next vote, and lets an Accept overtake its proposer's save.
 
-    When no vote follows, what was decided is saved after *settle_seconds*, or DECIDED_LINKS_MAX
-    links, so that a server that restarts has little to ask for.
+    When no vote follows, decided links are saved after *settle_seconds*, or after DECIDED_LINKS_MAX
+    links, so that a restarted server has little to catch up on.
 
     Invariant (SavedBeforeSent): a Promise or an Accepted leaves after the save of the vote.
     """
@@ -45,7 +45,6 @@ class GroupCommit(SpeedHooks):
     decided_links_max: ClassVar = DECIDED_LINKS_MAX
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with everything saved."""
         super().__init__(**arguments)
         self.has_unsaved_vote = False
         """True if this server has left a link without saving its vote on it."""
@@ -56,7 +55,7 @@ class GroupCommit(SpeedHooks):
 
     @override
     def is_steady(self) -> bool:
-        """Also require that all votes are saved, and that a decided link need not be."""
+        """Allow the fast path only if all votes are saved, and decided links may stay unsaved."""
         must_save = self.has_unsaved_vote or self._is_save_overdue or not self.decided_links_max
         return not must_save and super().is_steady()
 
@@ -76,7 +75,7 @@ class GroupCommit(SpeedHooks):
         return True
 
     def save_later(self) -> None:
-        """See to it that the decided links are saved even if no vote follows."""
+        """Ensure that the decided links are saved even if no vote follows."""
         if not self._is_save_timer_running:
             self._is_save_timer_running = True
             self.set_timer(Timer.SETTLE, self.settings.settle_seconds)
@@ -101,8 +100,10 @@ class GroupCommit(SpeedHooks):
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
-        # A vote that was cast in this very event leaves memory here, and has not been saved.
-        saved, old_instance = self.saved, self.instance
+        # Advancing discards the votes on this link, including early (pipelined) votes. A vote that
+        # was cast in this very event has not been saved yet.
+        saved = self.saved
+        old_instance = self.instance
         if (
             saved is None
             or self.paxos.state != _acceptor_at(saved, old_instance, self.snapshot)
@@ -119,8 +120,10 @@ class GroupCommit(SpeedHooks):
         self._is_save_overdue = self.durable is not self.saved
 
     def _is_promised(self, proposal_id: ProposalID) -> bool:
-        """Return whether no later life of this server can use *proposal_id* in this instance."""
-        return proposal_id.number == MASTERS_NUMBER or (
+        """Return whether a restart cannot make this server reuse *proposal_id* in this instance."""
+        if proposal_id.number == MASTERS_NUMBER:
+            return True
+        return (
             self.saved is not None
             and proposal_id <= _acceptor_at(self.saved, self.instance, self.snapshot).promised_id
         )
@@ -132,9 +135,9 @@ def _have_same_votes(saved: DurableState, state: DurableState) -> bool:
         state.acceptor == _acceptor_at(saved, state.instance, state.snapshot)
         and not new_votes(saved.early_votes, state.early_votes)
         and state.votes_from == saved.votes_from
-        and state.founding == saved.founding
-        and state.founders == saved.founders
-        and state.birth == saved.birth
+        and state.founding == saved.founding  # Link 0.
+        and state.founders == saved.founders  # The initial members.
+        and state.birth == saved.birth  # The incarnation id.
     )
 
 

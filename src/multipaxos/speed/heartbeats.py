@@ -1,20 +1,23 @@
 """
-Heartbeats: a master renews its lease without a link, so a cluster at rest decides nothing.
+A strategy (a mixin of the replica) that renews the master's lease by heartbeats instead of links.
 
-The master asks its peers. One that has promised nothing from the master's link on starts its wait
-for the lease again, and says so. With a quorum of such grants the lease counts from the request.
+Without it, each renewal is a *bid*: a proposal of a NewMaster link. With it, an idle cluster
+decides nothing. The master sends its peers a renewal request. A peer that has promised nothing from
+the master's current link on restarts its lease timer, and replies with a grant. With a quorum of
+grants, the new lease counts from the time of the request.
 
-Any rival needs a promise from that quorum, and gets none in time: the master refuses while it
-trusts the lease, and the others while they wait. They save nothing, because a restarted server
-waits out a whole lease anyway, and one that has lost its disk is no member. Other members make
-other quorums, so the master gives up such a lease before it proposes to change them.
+A competing proposer needs a promise from that quorum, and gets none in time: the master refuses
+while it trusts the lease, and the peers while their timers run. They save nothing, because a
+restarted server waits out a whole lease anyway, and a server that has lost its disk is not a
+member. A membership change alters the quorums, so the master first gives up such a lease.
 
-A request counts once, so that copies of a dead master's requests hold up no election. A restarted
-server cannot tell which it has seen, and grants none until the master has made a new bid.
+A request counts once, so that duplicates of a dead master's requests delay no election. A restarted
+server cannot know which requests it has seen, and grants none until the master has made a new bid.
 
-Whenever this does not work, the master bids with a link. No bid can pass a long link, so while it
-applies one, it goes on asking even if its lease has run out. It then counts only the grants for a
-request of this instance, in which it has promised nothing. The rules are proved in ``spec/``.
+Whenever heartbeats fail, the master falls back to a bid. No bid can overtake a link that is slow to
+apply, so meanwhile the master keeps sending requests, even if its lease has expired. It then counts
+only the grants for a request of this instance, in which it has promised nothing. ``spec/`` has the
+proof.
 """
 
 from dataclasses import dataclass, replace
@@ -44,7 +47,8 @@ class RenewLease:
     """
     Master to its peers: respect the lease of my *bid* anew.
 
-    *count* numbers its requests from 1. *members_since* is the link that made the present members.
+    *count* numbers the master's requests from 1. *members_since* is the link of the last change to
+    the charter (the members and replicated settings).
     """
 
     bid: str
@@ -69,24 +73,11 @@ class Heartbeats(SpeedHooks):
     """
     Renews the master's lease with a round of messages, and without a link.
 
-    The master asks only peers that have granted its last request, or offered to. It asks the others
-    where they are. One that replies without an offer needs links, so the next renewal is a link.
+    The master sends requests only to peers that have granted its last request, or offered to. It
+    polls the other peers with ``WhereAreYou``. A peer that replies without an offer can only renew
+    through a link, so the next renewal is a bid.
 
-    State of a master:
-
-    - *_willing*, *_present*: the peers that granted or offered since the last renewal was due, and
-      those that said where they are.
-    - *_request*: the newest of its *_requests*, unless a bid has followed; it was *_asked_in* some
-      instance. *_grants* answer it. *_next_lease* measures their lease, until there are enough.
-    - *_is_unlinked*: true from its first request until a bid wins.
-    - *_busy_at*: the link that was in flight when the last renewal was due.
-
-    State of any server: the bid that it knows to be *_renewed* this way, and the *_rivals* that it
-    has refused since, each with its link; the newest request that it has *_granted*; the bid that
-    it found on its disk, *_bid_at_start*; and *_free_since*, the link from which on it has left no
-    instance with a promise.
-
-    Invariant (OneReader, I10): while a master trusts its lease, no quorum promises a rival.
+    Invariant (OneReader, I10): while a master trusts its lease, no quorum promises another server.
     """
 
     strategy = Strategy(
@@ -95,21 +86,37 @@ class Heartbeats(SpeedHooks):
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
+        # The state of a master.
         self._granting_peers: set[PeerID] = set()
+        """The peers that have granted or offered a renewal since the last renewal was due."""
         self._responding_peers: set[PeerID] = set()
-        self._renewal_count = self._renewal_instance = 0
+        """The peers that have replied to a poll since the last renewal was due."""
+        self._renewal_count = 0
+        self._renewal_instance = 0
+        """The instance in which the newest request was sent."""
         self._renewal_request: RenewLease | None = None
+        """The newest request, unless a bid has followed it."""
         self._grants: set[PeerID] = set()
+        """The servers that have granted the newest request."""
         self._next_lease_timer: Timer | None = None
+        """The timer of the requested lease, until a quorum has granted it."""
         self._is_heartbeat_lease = False
+        """True from the first request until a bid wins."""
         self._in_flight_at_renewal: int | None = None
+        """The link that was in flight when the last renewal was due."""
+
+        # The state of any server.
         self._renewed_bid: NewMaster | None = None
+        """The bid whose lease was last renewed by a heartbeat."""
         self._refused_proposers: dict[PeerID, int] = {}
+        """The competing proposers that were refused since, each with its link."""
         self._last_granted_renewal: RenewLease | None = None
         self._bid_at_start = self.snapshot.master
+        """The bid that this server loaded from its disk."""
         self._no_promise_since = self.instance
+        """This server has made no promise in any finished instance from this link on."""
 
-    # -- asking ------------------------------------------------------------------------------------
+    # -- requesting a renewal ----------------------------------------------------------------------
 
     @override
     def timeout(self, timer: Timer) -> None:
@@ -124,23 +131,23 @@ class Heartbeats(SpeedHooks):
                 self.set_timer(Timer.RENEWAL, self.settings.renewal_head_start_seconds)
                 self.ask_around()
         if timer is Timer.RENEWAL:
-            self._granting_peers, self._responding_peers = set(), set()
+            self._granting_peers = set()
+            self._responding_peers = set()
             self._in_flight_at_renewal = self.instance if self.links_in_flight() else None
 
     def _may_renew_by_heartbeat(self) -> bool:
+        granting_voters = [self.uid, *self._granting_peers.intersection(self.peers)]
         return (
             self._may_renew()
             and self._next_lease_timer is None
-            # A master that gets no link decided must not keep the others from trying.
+            # A master that gets no link decided must let others try, unless the link is just slow.
             and (self._in_flight_at_renewal != self.instance or self.is_patient_at(self.now))
             and self._responding_peers.intersection(self.peers) <= self._granting_peers
-            and self.quorums.have_accepted(
-                [self.uid, *self._granting_peers.intersection(self.peers)]
-            )
+            and self.quorums.have_accepted(granting_voters)
         )
 
     def _may_renew(self) -> bool:
-        """Tell whether this server is the master, and proposes nothing that would end that."""
+        """Return whether this server is the master, and proposes nothing that would end that."""
         return (
             (self.lease is not None or self.awaits_own_link)
             and self._may_grant_renewal()
@@ -149,7 +156,7 @@ class Heartbeats(SpeedHooks):
         )
 
     def _may_grant_renewal(self) -> bool:
-        """Tell whether members are named, the bid is new to this run, and nothing is promised."""
+        """Require no promise in this instance, a bid since the last restart, and known members."""
         has_no_promise = self.paxos.state.promised_id.number < LOWEST_ORDINARY_NUMBER
         is_new_bid = self.snapshot.master != self._bid_at_start
         return has_no_promise and is_new_bid and self.snapshot.charter is not None
@@ -162,7 +169,9 @@ class Heartbeats(SpeedHooks):
             count=self._renewal_count,
             members_since=self._members_since(),
         )
-        self._is_heartbeat_lease, self._grants, self._renewal_instance = True, set(), self.instance
+        self._is_heartbeat_lease = True
+        self._grants = set()
+        self._renewal_instance = self.instance
         self._next_lease_timer = self._start_next_lease_timer()
         for uid in self.peers:
             if uid in self._granting_peers:
@@ -172,14 +181,13 @@ class Heartbeats(SpeedHooks):
         self._count_grant(self.uid)
 
     def receive_lease_renewed(self, envelope: Envelope, message: LeaseRenewed) -> None:
-        """Count a grant. A peer that refuses is behind, or has a rival: a link settles both."""
+        """Count a grant. A peer refuses if it lags or sees another proposer; a bid fixes both."""
         if message.is_granted:
             self._granting_peers.add(envelope.sender)
         if self._renewal_request is None or message.bid != self._renewal_request.bid:
             return
-        if self.lease is None and not (
-            self._renewal_instance == self.instance and self._may_renew()
-        ):
+        is_current_request = self._renewal_instance == self.instance
+        if self.lease is None and not (is_current_request and self._may_renew()):
             return
         if not message.is_granted:
             super().timeout(Timer.RENEWAL)
@@ -190,13 +198,14 @@ class Heartbeats(SpeedHooks):
         """Count the grant of *uid*, and trust the next lease if it completes a quorum."""
         self._grants.add(uid)
         if self._next_lease_timer is not None and self.quorums.have_accepted(self._grants):
-            lease, self._next_lease_timer = self._next_lease_timer, None
+            lease = self._next_lease_timer
+            self._next_lease_timer = None
             self._trust_lease(lease)
             self.outbox.reads = tuple(replace(read, lease=lease) for read in self.outbox.reads)
             self.lease_renewed()
 
     def must_respect_lease(self, uid: PeerID) -> bool:
-        """Tell whether *uid* must respect the lease: that of a link binds all who know of it."""
+        """Return whether *uid* must respect the lease. A bid's lease binds all who learn of it."""
         return not self._is_heartbeat_lease or uid in self._grants
 
     @override
@@ -209,7 +218,7 @@ class Heartbeats(SpeedHooks):
         else:
             self.may_learn_first.discard(envelope.sender)
 
-    # -- what ends such a lease, or must wait for its end ------------------------------------------
+    # -- protecting and ending a heartbeat lease ---------------------------------------------------
 
     @override
     def vote_refusal(self, proposal_id: ProposalID) -> Refusal | None:
@@ -242,7 +251,8 @@ class Heartbeats(SpeedHooks):
             if self.snapshot.charter is not None:
                 self.ask_around()
         if self._refused_proposers and isinstance(learned, NewMaster):
-            refused, self._refused_proposers = self._refused_proposers, {}
+            refused = self._refused_proposers
+            self._refused_proposers = {}
             for uid in sorted(refused.keys() - {self.master}):
                 self.help_peer(uid, refused[uid])
 
@@ -255,7 +265,7 @@ class Heartbeats(SpeedHooks):
 
     @override
     def leave_unanswered(self, message: Prepare | Accept, refusal: Refusal) -> None:
-        """Ask the master for a link: only that can show a rival, by any route, that it lives."""
+        """Ask the master for a bid: a link can be relayed to show the proposer that it is alive."""
         super().leave_unanswered(message, refusal)
         bid = self.snapshot.master
         if refusal.reason is Reason.LEASE and bid is not None and bid == self._renewed_bid:
@@ -280,7 +290,7 @@ class Heartbeats(SpeedHooks):
             self._is_following()
             and master is not None
             and (message.bid, message.members_since) == (master.bid, self._members_since())
-            # A learner is beyond the master's link. It must have helped no rival on the way.
+            # This server may be ahead of the master. It must have promised nothing in between.
             and self._no_promise_since <= envelope.instance
         )
         if is_granted:
@@ -302,6 +312,6 @@ class Heartbeats(SpeedHooks):
         return last is not None and request.bid == last.bid and request.count <= last.count
 
     def _is_following(self) -> bool:
-        """Tell whether this server votes, respects the master's lease, and has promised nothing."""
+        """Return whether this server votes, respects the master's lease, and made no promise."""
         refusal = self.vote_refusal(ProposalID(LOWEST_ORDINARY_NUMBER, self.uid))
         return refusal is not None and refusal.reason is Reason.LEASE and self._may_grant_renewal()

@@ -1,7 +1,8 @@
 """
-The hooks that only the optimizing strategies need, beyond textbook Paxos.
+The base class of the strategies (mixins of the replica) that optimize textbook multi-Paxos.
 
-It may propose a link *early*, before the previous one is decided.
+It has their shared state and hooks. With pipelining, a master may propose a link *early*, before
+the previous link is decided.
 """
 
 from collections.abc import Sequence
@@ -42,27 +43,19 @@ class SpeedHooks(BaseReplicatedValue):
         )
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin without a transfer."""
         super().__init__(**arguments)
         self.outgoing_snapshot: OutgoingSnapshot | None = None
-        """The snapshot that is being sent to another server in parts; None if there is none."""
+        """The snapshot that is being sent to another server in chunks; None if there is none."""
         self.has_open_window = False
         """Whether this server, as master, may have several undecided links in flight."""
         self.round_trip_seconds = 0.0
-        """
-        The round trip to the nearest quorum of servers that vote on early proposals; 0 if there is
-        none.
-        """
+        """The round trip to the nearest quorum that supports pipelining; 0 if there is none."""
         self.window: list[EarlyVote] = []
         """This master's early proposals that are in flight, from the link in progress on."""
         self.may_learn_first: set[PeerID] = set()
-        """
-        The peers that still renew this master's lease if they learn a link before the master does.
-        """
+        """The peers that still renew the lease if they learn a link before this master does."""
         self.learners: dict[PeerID, int] = {}
-        """
-        The peers that get this server's votes, each with the last link that its clients wait for.
-        """
+        """The peers that get this server's votes, each with the last link that it waits for."""
 
     def draw_tag(self) -> str:
         """Return a unique id for a link that is proposed while several links may be in flight."""
@@ -72,6 +65,7 @@ class SpeedHooks(BaseReplicatedValue):
         """Handle the decision of the link with *tag*. Does nothing by default."""
 
     def _members_since(self) -> int:
+        """Return the link of the last change to the charter (members and replicated settings)."""
         return 0 if self.snapshot.charter is None else self.snapshot.charter.since
 
     # -- saving ------------------------------------------------------------------------------------
@@ -84,7 +78,7 @@ class SpeedHooks(BaseReplicatedValue):
         """
         return False
 
-    def may_overtake_save(self, message: Message | ChainMessage) -> bool:  # noqa: ARG002 - the same
+    def may_overtake_save(self, message: Message | ChainMessage) -> bool:  # noqa: ARG002 - for strategies
         """Return whether *message* may leave before its event's save. False by default."""
         return False
 
@@ -94,19 +88,21 @@ class SpeedHooks(BaseReplicatedValue):
 
     @override
     def take_save(self) -> Save | None:
-        saved, state = self.saved, self.durable
+        saved = self.saved
+        state = self.durable
         if state is saved:
             return None
         if not self._reorders_saves:
             return super().take_save()
-        # The hooks are asked before the save is taken, because taking it changes what they return.
+        # Call the hooks first, because super().take_save() changes what they return.
         outbox = self.outbox
         before_save: list[Envelope] = []
         after_save: list[Envelope] = []
         for envelope in outbox.send:
-            (before_save if self.may_overtake_save(envelope.message) else after_save).append(
-                envelope
-            )
+            if self.may_overtake_save(envelope.message):
+                before_save.append(envelope)
+            else:
+                after_save.append(envelope)
         answers = outbox.answers if self.answers_may_overtake_save() else ()
         if saved is not None and self.save_may_wait(saved, state):
             return None
@@ -121,9 +117,9 @@ class SpeedHooks(BaseReplicatedValue):
 
     def seconds_to_tell(self, decided: Link) -> float:  # noqa: ARG002 - for strategies
         """
-        Return how long the news that the link *decided* is decided may wait.
+        Return how long the announcement of the link *decided* may be delayed.
 
-        Meanwhile it can travel with another message, instead of needing its own.
+        Meanwhile it can be piggybacked on another message.
         """
         return self.settings.tell_seconds
 
@@ -152,14 +148,14 @@ class SpeedHooks(BaseReplicatedValue):
 
     def is_read_unaffected(self, read: Command, changed_keys: ChangedKeys) -> bool:
         """
-        Return whether *read* touches none of the *changed_keys* keys.
+        Return whether *read* touches none of the *changed_keys*.
 
         A read that names no keys counts as reading all of them.
         """
         keys = keys_read_by(self.machine, read)
         return changed_keys is not None and keys is not None and changed_keys.isdisjoint(keys)
 
-    # -- helping -----------------------------------------------------------------------------------
+    # -- catching up a peer ------------------------------------------------------------------------
 
     def resend_accept(self, uid: PeerID) -> None:
         """Resend the Accept in flight, if there is one, to *uid* alone."""

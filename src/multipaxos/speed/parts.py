@@ -1,4 +1,4 @@
-"""Parts: a large state is fetched part by part."""
+"""A strategy (a mixin of the replica) that transfers a large snapshot in chunks ("parts")."""
 
 from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar
@@ -21,15 +21,15 @@ from multipaxos.speed.transfer import (
 )
 
 TRIES_MAX = 5
-"""How often a receiver asks for a part before it gives up on its helper."""
+"""How many times a receiver requests a part before it gives up on the sender."""
 OFFERS_MAX = 3
 """A server that ignores this many offers of part 0 probably runs without this strategy."""
 PIN_RETRANSMIT_INTERVALS = 3 * TRIES_MAX
-"""How long a helper holds a snapshot after the last progress, in *retransmit_seconds*."""
+"""How long a sender holds a snapshot after the last progress, in *retransmit_seconds*."""
 TIMEOUT_FACTOR_MAX = 16
-"""The largest factor by which a slow transfer stretches TRIES_MAX and PINNED_TRIES."""
+"""The largest factor by which a slow transfer extends TRIES_MAX and PIN_RETRANSMIT_INTERVALS."""
 PAUSE_SECONDS = 0.001
-"""The pause between two steps of cutting a snapshot, in which the server does its other work."""
+"""The pause between two steps of splitting a snapshot, in which the server does other work."""
 
 CHUNKING_TIMER = Timer("cut")
 OFFER_TIMER = Timer("offer")
@@ -40,11 +40,11 @@ class SnapshotPart:
     """
     Helper to a server that is far behind: part *number* of the *snapshot* at link *at*.
 
-    Part 0 holds all but the state's entries, and each other part some of these. *is_last*: true if
-    there is no further part to ask for.
+    Part 0 holds everything but the state's entries, which the other parts hold. *is_last* is true
+    for the final part. *founding* is link 0, which identifies the chain.
     """
 
-    is_for_newcomers: ClassVar[bool] = True
+    is_for_newcomers: ClassVar[bool] = True  # Even a server without state handles it.
 
     founding: Founding
     at: Natural
@@ -65,13 +65,13 @@ class ChunkedSnapshots(SpeedHooks):
     """
     Sends a large state in parts, each when it is asked for, and fetches one that way.
 
-    The helper offers part 0, and the receiver asks for each further part when it has the previous
-    one. So the receiver sets the pace, no message is long, and a lost part is simply requested
-    again. Together the parts are what one CatchUp would have brought, and are handled as one.
+    The sender offers part 0, and the receiver requests each further part when it has the previous
+    part. So the receiver sets the pace, no message is large, and a lost part is simply requested
+    again. The assembled parts are handled like a single CatchUp message.
 
-    The helper holds the snapshot and the links decided since. It releases them when no receiver
-    makes progress, and a later request starts a new transfer. Repeating a request is no progress: a
-    part may be too long for any message, and a newer state may have no such part.
+    The sender holds the snapshot and the links decided since. It releases them when no receiver
+    makes progress, and a later request starts a new transfer. A repeated request is not progress: a
+    part may be too large for any message, and a newer state may have no such part.
 
     Either side gives up when the other is silent. If the message it waited for arrives after all,
     the other side was only slow, and this server waits twice as long until a transfer succeeds.
@@ -89,9 +89,9 @@ class ChunkedSnapshots(SpeedHooks):
         self.incoming: IncomingSnapshot | None = None
         """The snapshot that is being fetched; None if there is none."""
         self._offers: dict[PeerID, tuple[int, int]] = {}
-        """For each server, the link of the snapshot offered to it, and how often it was in vain."""
+        """For each peer, the link that it was at, and how many offers it has ignored there."""
         self._requested_chunks: dict[PeerID, int] = {}
-        """The part that each server has asked for, if it is not cut yet."""
+        """The part that each peer has requested, if it is not built yet."""
         self._timed_out_chunks: set[tuple[PeerID, int, int]] = set()
         """The parts that this server stopped waiting for, as peer, link and number."""
         self._transfer_timeout_factor = 1
@@ -101,11 +101,10 @@ class ChunkedSnapshots(SpeedHooks):
         """Double the timeouts if this server gave up waiting for *message*."""
         if (uid, message.at, message.number) in self._timed_out_chunks:
             self._timed_out_chunks.clear()
-            self._transfer_timeout_factor = min(
-                2 * self._transfer_timeout_factor, TIMEOUT_FACTOR_MAX
-            )
+            doubled = 2 * self._transfer_timeout_factor
+            self._transfer_timeout_factor = min(doubled, TIMEOUT_FACTOR_MAX)
 
-    # -- helping -----------------------------------------------------------------------------------
+    # -- sending -----------------------------------------------------------------------------------
 
     @override
     def help_peer(self, uid: PeerID, instance: int) -> None:
@@ -135,7 +134,7 @@ class ChunkedSnapshots(SpeedHooks):
         """
         Remind the servers that ignored an offer that they are behind.
 
-        In an idle cluster nothing else does. One that fetches from another helper stays silent.
+        In an idle cluster nothing else does. A server that fetches from another peer ignores this.
         """
         for uid in sorted(self._offers):
             self.send(uid, Sync(votes_from=self.votes_from))
@@ -179,11 +178,9 @@ class ChunkedSnapshots(SpeedHooks):
 
     def timeout_cut(self) -> None:
         """Continue with the requested parts, or cut the next one while the receiver is busy."""
-        outgoing, requested, self._requested_chunks = (
-            self.outgoing_snapshot,
-            self._requested_chunks,
-            {},
-        )
+        outgoing = self.outgoing_snapshot
+        requested = self._requested_chunks
+        self._requested_chunks = {}
         if outgoing is None:
             return
         for uid, number in requested.items():
@@ -197,7 +194,8 @@ class ChunkedSnapshots(SpeedHooks):
 
     def timeout_pinned_snapshot(self) -> None:
         """Release the snapshot: no receiver made progress."""
-        outgoing, self.outgoing_snapshot = self.outgoing_snapshot, None
+        outgoing = self.outgoing_snapshot
+        self.outgoing_snapshot = None
         assert outgoing is not None, "the timer runs only while a snapshot is held"
         self._timed_out_chunks = {
             (uid, outgoing.at_link, sent + 1) for uid, sent in outgoing.highest_sent.items()
@@ -205,16 +203,16 @@ class ChunkedSnapshots(SpeedHooks):
 
     @override
     def go_on_alone(self) -> None:
-        # The snapshot names the members of the old chain.
+        # An operator forces a new cluster, and the snapshot still lists the old members.
         self.outgoing_snapshot = None
         self.cancel_timer(Timer.PINNED)
         super().go_on_alone()
 
-    # -- being helped ------------------------------------------------------------------------------
+    # -- receiving ---------------------------------------------------------------------------------
 
     @override
     def ask_for_help(self, uid: PeerID) -> None:
-        """Ask, unless a transfer is under way."""
+        """Request a catch-up from *uid*, unless a transfer is in progress."""
         if self._active_incoming_snapshot() is None:
             super().ask_for_help(uid)
 
@@ -247,7 +245,7 @@ class ChunkedSnapshots(SpeedHooks):
             self._request_next_chunk(self.incoming)
 
     def _active_incoming_snapshot(self) -> IncomingSnapshot | None:
-        """Return the transfer that is under way, unless it has been overtaken."""
+        """Return the transfer in progress, or end it if this server has caught up otherwise."""
         if self.incoming is not None and self.incoming.at_link <= self.instance:
             self._end_transfer()
         return self.incoming
@@ -273,9 +271,8 @@ class ChunkedSnapshots(SpeedHooks):
         self._end_transfer()
         self._transfer_timeout_factor = 1
         catch_up = CatchUp(founding=incoming.founding, snapshot=incoming.finish())
-        self.receive_catch_up(
-            replace(envelope, instance=incoming.at_link, message=catch_up), catch_up
-        )
+        catch_up_envelope = replace(envelope, instance=incoming.at_link, message=catch_up)
+        self.receive_catch_up(catch_up_envelope, catch_up)
         # A refused snapshot would be refused again, so ask for the rest only after a success.
         if incoming.at_link <= self.instance:
             self.outbox.is_save_large = True

@@ -1,17 +1,17 @@
 """
-Pipelining: a distant master keeps several links in flight (Paxos Made Simple, 3).
+A strategy (a mixin of the replica) that keeps several links in flight (Paxos Made Simple, 3).
 
-Who votes on a link, and who is its master, follows from the links below it. A server may not know
-these yet. So its vote on a later link is cast *early, on a condition*, and takes effect only when
-it gets there. The condition names the tag of the link that the master proposed just before.
+A link's voters and master follow from the links below it, which a server may not know yet. So its
+vote on a later link is cast *early, on a condition*, and takes effect only when it reaches that
+link. The condition is the tag (unique id) of the link that the master proposed just before.
 
 1. An early vote counts only once the link before it is decided as the condition says.
 2. On entering the link, by learning or by a catch-up, the voter makes the vote its acceptance if
    the condition holds, and drops it otherwise. Only servers at a link answer a Prepare for it, so
    every later proposer hears of the vote. The base class does this: see ``promote_early_vote``.
 3. At a server that has reached the link, the request is an ordinary Accept, if its condition holds.
-4. Nothing is proposed behind a change of members or of the master. So a true condition implies the
-   same voters, and the same owner of number 1.
+4. Nothing is pipelined after a change of members or of the master. So a true condition implies the
+   same voters, and the same owner of the master's proposal number, 1.
 
 docs/explanation/pipelining.md has the whole argument.
 """
@@ -49,7 +49,7 @@ from multipaxos.speed.hooks import ChangedKeys, SpeedHooks
 ROUND_TRIP_SECONDS_MIN = 0.001
 """A shorter round trip takes no longer than the work for a link, so larger batches pay more."""
 LINKS_PER_ROUND_TRIP = 30
-"""A write waits for at most this fraction of a round trip before its link leaves."""
+"""Links are paced at this rate, so a write waits at most 1/30 of a round trip for its link."""
 SLOW_LINKS_MAX = 3
 """
 After this many links in a row that took over two round trips, updates wait for the links in flight.
@@ -63,12 +63,12 @@ WINDOW_CHARACTERS_MAX = 2 * 2**20
 PROBES_KEPT = 16
 """
 A peer's round trip is the shortest one measured, until this many probes in a row have taken longer
-by at least BUSY_SECONDS.
+by at least LOAD_JITTER_SECONDS.
 """
 LOAD_JITTER_SECONDS = 0.01
-"""A probe's delay below this is put down to load, because a busy server answers late."""
+"""A smaller extra delay of a probe is attributed to load, because a busy server replies late."""
 FIRST_PROBES = 5
-"""In doubt, a new master sends this many in a row: the first one waits behind its election."""
+"""How many probes a new master sends in a row if load, such as its election, may delay them."""
 
 PACING_TIMER = Timer("pace")
 
@@ -80,7 +80,7 @@ class AcceptEarly:
     """
     Master to acceptors: accept *value* for a later *link*, if the link before has the tag *after*.
 
-    *members_since* is the link that made the present members.
+    *members_since* is the link of the last change to the charter (members and replicated settings).
     """
 
     link: Natural
@@ -99,7 +99,8 @@ class AcceptedEarly:
     """
     Acceptor to the master: I have saved an early vote for the value with *tag* on *link*.
 
-    The master sends its own to its learners. When its lease has run out, votes go to all peers.
+    The master sends its own vote to its learners: the followers whose clients wait for the link.
+    When the master's lease has expired, votes go to all peers.
     """
 
     link: Natural
@@ -124,17 +125,9 @@ class Pipelining(SpeedHooks):
     """
     Keeps several links in flight if the other servers are far away.
 
-    With each renewal the master probes its peers. The window opens if those that answer make a
-    quorum, and are distant. Any other peer gets an ordinary Accept when the master reaches a link.
-
-    State of a master, beside its *window*:
-
-    - *_early_voters*: by tag, the peers that were asked and whether they have voted early. A
-      follower too collects such votes: the master's if it is a learner, its peers' in a failover.
-    - *_round_trips*, *_probed_at*: each peer's recent round trips, and when it last answered.
-    - *_tagged_at*: when each link in flight left. *_slow_links*: how many in a row were slow.
-    - *_is_pausing*: true while updates wait for the timer, or for all links in flight.
-    - *_keys_by_link*: the keys that each link in flight may change.
+    With each lease renewal the master probes its peers. Its ``window`` of early proposals opens if
+    the peers that reply make a quorum, and are distant. Any other peer gets an ordinary Accept when
+    the master reaches a link.
     """
 
     strategy = Strategy(
@@ -146,23 +139,33 @@ class Pipelining(SpeedHooks):
     )
 
     sends_probes: ClassVar = True
-    """If false, the window is always open. The explorer has no clock to time a probe with."""
+    """If false, the window is always open. The model checker has no clock to time a probe with."""
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self.has_open_window = not self.sends_probes
         self._early_voters: dict[str, dict[PeerID, bool]] = {}
+        """
+        By tag, the peers that were sent the early request, and whether they have voted.
+
+        A follower also collects votes here: the master's as a learner, its peers' in a failover.
+        """
         self._round_trips: dict[PeerID, tuple[float, ...]] = {}
+        """Each peer's recent round-trip times."""
         self._probed_at: dict[PeerID, float] = {}
+        """When each peer last replied to a probe."""
         self._sent_at_by_tag: dict[str, float] = {}
         self._consecutive_slow_links = 0
         self._is_pausing = False
+        """True while updates (client requests) wait for the pacing timer or an empty window."""
         self._keys_by_link: dict[int, ChangedKeys] = {}
+        """The keys that each link in flight may change."""
 
     # -- proposing early ---------------------------------------------------------------------------
 
     @override
     def propose_next(self) -> None:
+        # An early proposal becomes this server's own value (``wish``) when its instance begins.
         if self.window and self.paxos.wish is None and not self.is_replaying:
             self.paxos.propose_value(self.window[0].value)
         super().propose_next()
@@ -173,7 +176,7 @@ class Pipelining(SpeedHooks):
             self._propose_early(link)
 
     def may_propose_early(self) -> bool:
-        """Tell whether a link may follow those in flight: there is room, and the last has a tag."""
+        """Return whether the window has space, and the last link in flight has a tag."""
         if not self.has_open_window or self.is_handing_over or not self._is_in_masters_round():
             return False
         links = self.links_in_flight()
@@ -187,7 +190,8 @@ class Pipelining(SpeedHooks):
     @override
     def waiting_updates(self) -> Iterable[Update]:
         """Leave out the updates in flight. A change of members waits until the window is empty."""
-        waiting, links = super().waiting_updates(), self.links_in_flight()
+        waiting = super().waiting_updates()
+        links = self.links_in_flight()
         if not links:
             return waiting
         if self._is_pausing:
@@ -209,10 +213,11 @@ class Pipelining(SpeedHooks):
 
     @override
     def draw_tag(self) -> str:
-        """Also start the pause before the next link."""
+        """Return a new tag, and start the pause before the next link."""
         tag = super().draw_tag()
         if self.sends_probes:
-            self._sent_at_by_tag[tag], self._is_pausing = self.now, True
+            self._sent_at_by_tag[tag] = self.now
+            self._is_pausing = True
             if self._consecutive_slow_links < SLOW_LINKS_MAX:
                 pause_seconds = self.round_trip_seconds / LINKS_PER_ROUND_TRIP
                 self.set_timer(PACING_TIMER, max(pause_seconds, ROUND_TRIP_SECONDS_MIN))
@@ -241,14 +246,13 @@ class Pipelining(SpeedHooks):
     @override
     def may_overtake_save(self, message: Message | ChainMessage) -> bool:
         """
-        Treat an early request, and the news of a decision, like an Accept.
+        Treat an early request, and the announcement of a decision, like an Accept.
 
-        So they leave in order. A follower would refuse an Accept that came before that news.
+        They then leave in order. A follower would refuse an Accept that overtook the announcement.
         """
         own_id = ProposalID(MASTERS_NUMBER, self.uid)
-        if isinstance(message, AcceptEarly) or (
-            type(message) is Sync and self.decided_by == own_id
-        ):
+        is_announcement = type(message) is Sync and self.decided_by == own_id
+        if isinstance(message, AcceptEarly) or is_announcement:
             message = Accept(proposal_id=own_id, value=None)
         return super().may_overtake_save(message)
 
@@ -268,7 +272,7 @@ class Pipelining(SpeedHooks):
         self._send_early_votes_to_learners(vote)
 
     def _send_early_votes_to_learners(self, newest: EarlyVote) -> None:
-        """Send each learner of the *newest* link the votes that it lacks: it counts in turn."""
+        """Send each learner of the *newest* link all votes that it lacks: it learns in order."""
         old_learners = dict(self.learners)
         self.add_learners(newest.link, newest.value)
         for uid in self._early_voters[tag_of(newest.value)]:
@@ -277,9 +281,8 @@ class Pipelining(SpeedHooks):
                 continue
             # A vote that this event has yet to cast goes to the learners when it is cast.
             if sent_until < self.instance and self.paxos.state.accepted_id == newest.proposal_id:
-                self.send(
-                    uid, Accepted(acceptor=self.uid, proposal_id=newest.proposal_id, value=None)
-                )
+                accepted = Accepted(acceptor=self.uid, proposal_id=newest.proposal_id, value=None)
+                self.send(uid, accepted)
             for vote in self.window:
                 if vote.link > max(sent_until, self.instance):
                     self.send(uid, AcceptedEarly(link=vote.link, tag=tag_of(vote.value)))
@@ -293,12 +296,12 @@ class Pipelining(SpeedHooks):
                 self.send(uid, request)
 
     def _is_in_masters_round(self) -> bool:
-        """Tell whether this server proposes under number 1 here, and has promised nothing above."""
+        """Return whether this server proposes as the master, and has promised nothing higher."""
         own_id = (MASTERS_NUMBER, self.uid)
         return self.paxos.proposal_id == own_id and self.paxos.state.promised_id <= own_id
 
     def _is_early_link(self) -> bool:
-        """Tell whether this server proposed the link in progress early."""
+        """Return whether this server proposed the link in progress early."""
         return bool(self.window) and self.window[0].link == self.instance
 
     # -- voting early ------------------------------------------------------------------------------
@@ -312,11 +315,11 @@ class Pipelining(SpeedHooks):
         elif message.link == self.instance:
             self.receive_late(Accept(proposal_id=proposal_id, value=message.value))
         else:
-            link, after, value = message.link, message.after, message.value
-            self._vote_early(
-                EarlyVote(link=link, after=after, proposal_id=proposal_id, value=value)
+            vote = EarlyVote(
+                link=message.link, after=message.after, proposal_id=proposal_id, value=message.value
             )
-            self.send(envelope.sender, AcceptedEarly(link=link, tag=tag_of(value)))
+            self._vote_early(vote)
+            self.send(envelope.sender, AcceptedEarly(link=vote.link, tag=tag_of(vote.value)))
         if envelope.instance > self.instance:
             self.ask_for_help(envelope.sender)
 
@@ -327,7 +330,7 @@ class Pipelining(SpeedHooks):
             return Refusal(Reason.BEHIND, f"link {link} is closed here", {"asked": link})
         if link == self.instance and not self.snapshot.follows(message.after):
             return Refusal(Reason.CONDITION, f"link {link - 1} is not the one that it names")
-        # A server that has missed a change of members cannot know whether it still is one.
+        # A server that has missed a membership change cannot know whether it is still a member.
         is_far = link > self.instance + 2 * WINDOW_LINKS_MAX
         if is_far or message.members_since != self._members_since():
             return Refusal(Reason.AHEAD, f"link {link} is too far ahead here", {"asked": link})
@@ -353,7 +356,7 @@ class Pipelining(SpeedHooks):
     # -- counting early votes ----------------------------------------------------------------------
 
     def receive_accepted_early(self, envelope: Envelope, message: AcceptedEarly) -> None:
-        """Keep a vote that equals one of this server's until its link is reached, as learner."""
+        """Count an early vote that matches this server's own, or keep it until its link begins."""
         if message.link == self.instance:
             self._count_early_votes([envelope.sender], message.tag)
         elif any(tag_of(vote.value) == message.tag for vote in self.early_votes):
@@ -361,7 +364,7 @@ class Pipelining(SpeedHooks):
 
     @override
     def foreign_lease_ended(self) -> None:
-        """Also tell the peers of the early votes, so that they need no round for each link."""
+        """Broadcast the early votes in a failover, so that peers need no round for each link."""
         number = self.paxos.state.accepted_id
         if self.early_votes and number != LOWEST:
             self.broadcast(Accepted(acceptor=self.uid, proposal_id=number, value=None))
@@ -372,7 +375,7 @@ class Pipelining(SpeedHooks):
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         self.tag_decided(snapshot.tag)
-        # The updates of a void window are still queued, and are proposed again.
+        # The updates of an invalidated window are still queued, and are proposed again.
         window = [vote for vote in self.window if vote.link >= instance]
         self.window = window if window and self.is_window_valid(window[0], snapshot) else []
         tags = {tag_of(vote.value) for vote in self.early_votes if vote.link >= instance}
@@ -390,12 +393,12 @@ class Pipelining(SpeedHooks):
             self._count_early_votes([uid for uid in voters if voters[uid]], tag)
 
     def is_window_valid(self, first: EarlyVote, snapshot: Snapshot) -> bool:
-        """Tell whether the *first* proposal's condition is true. If not, all behind it are void."""
+        """Return whether the *first* proposal's condition holds. All later proposals rely on it."""
         return snapshot.follows(first.after)
 
     @override
     def start_round(self) -> None:
-        """Go on with the round that began early, if there is one; otherwise call super()."""
+        """Continue the round that began early, if there is one; otherwise call super()."""
         if not self._is_early_link() or self.paxos.proposal_id != LOWEST:
             super().start_round()
             return
@@ -403,8 +406,8 @@ class Pipelining(SpeedHooks):
         voters = self._early_voters[tag_of(vote.value)]
         accept = self.paxos.skip_prepare(vote.proposal_id, vote.value)
         for uid in self.peers:
-            # Those that have the value need only learn that the link before it is decided. The vote
-            # below tells a learner: it is usually ahead, and would take a Sync as a call for help.
+            # Peers that have the value need only learn that the previous link is decided. A learner
+            # gets the vote below instead: it is usually ahead, and a Sync would request a catch-up.
             if uid not in voters:
                 self.send(uid, accept)
             elif uid not in self.learners:
@@ -417,7 +420,8 @@ class Pipelining(SpeedHooks):
 
     def _count_early_votes(self, voters: Sequence[PeerID], tag: str) -> None:
         """Count early votes for *tag* if this server has accepted it, so their condition holds."""
-        number, value = self.paxos.state.accepted_id, self.paxos.state.accepted_value
+        number = self.paxos.state.accepted_id
+        value = self.paxos.state.accepted_value
         if voters and number.number == MASTERS_NUMBER and tag_of(value) == tag:
             for uid in (self.uid, *voters):
                 self.take_later(Accepted(acceptor=uid, proposal_id=number, value=value))
@@ -430,7 +434,7 @@ class Pipelining(SpeedHooks):
         Return the last link in flight, unless none of them can change the result of *read*.
 
         A follower may have learned any of them already. A link changes the keys that it names, and
-        also those with an expiry: its time shortens their lives, or ends them.
+        also all keys with a TTL, because it advances the replicated clock.
         """
         links = self.links_in_flight()
         last = self.instance + len(links) - 1
@@ -441,14 +445,12 @@ class Pipelining(SpeedHooks):
             for number, link in enumerate(links, self.instance)
             if isinstance(link, Updates)
         )
-        return (
-            self.instance - 1
-            if is_unaffected and not self.is_read_time_stale(read, links)
-            else last
-        )
+        if is_unaffected and not self.is_read_time_stale(read, links):
+            return self.instance - 1
+        return last
 
     def is_read_time_stale(self, read: Command, links: Sequence[Link]) -> bool:
-        """Tell whether *read* would see expiring keys at an earlier time than *links* record."""
+        """Return whether *read* would see expiring keys at an earlier time than *links* record."""
         # That happens because the time of a read stops short of an expiry until a link applies it.
         time = self.snapshot.time + sum(link.passed for link in links if isinstance(link, Updates))
         return self.time_to_read_at() < time and bool(
@@ -476,19 +478,20 @@ class Pipelining(SpeedHooks):
     def _probe_peers(self) -> None:
         if self.sends_probes:
             self._forget_silent_peers()
-            # Only servers that know of tags and early votes can follow a chain with a quota.
+            # A storage quota shows that all servers run a release that understands early votes.
             is_supported = quota_mib_of(self.snapshot.charter) > 0
             if self.master == self.uid and is_supported:
                 for uid in self.peers:
                     self.send(uid, Probe(sent_at=self.now))
 
     def receive_probe(self, envelope: Envelope, message: Probe) -> None:
-        """Answer at once."""
+        """Echo the probe's timestamp."""
         self.send(envelope.sender, Probed(sent_at=message.sent_at))
 
     def receive_probed(self, envelope: Envelope, message: Probed) -> None:
         """Note the peer's round trip, unless the probe is from before a reboot."""
-        uid, seconds = envelope.sender, self.now - message.sent_at
+        uid = envelope.sender
+        seconds = self.now - message.sent_at
         if seconds >= 0 and uid in self.peers and self.master == self.uid:
             recent = self._round_trips.get(uid, (seconds,))
             if seconds < min(recent) + LOAD_JITTER_SECONDS:
@@ -496,10 +499,8 @@ class Pipelining(SpeedHooks):
             self._round_trips[uid] = (*recent, seconds)[-PROBES_KEPT:]
             self._probed_at[uid] = self.now
             self._adjust_window()
-            if (
-                len(recent) < FIRST_PROBES
-                and ROUND_TRIP_SECONDS_MIN <= seconds < LOAD_JITTER_SECONDS
-            ):
+            may_be_load = ROUND_TRIP_SECONDS_MIN <= seconds < LOAD_JITTER_SECONDS
+            if len(recent) < FIRST_PROBES and may_be_load:
                 self.send(uid, Probe(sent_at=self.now))
 
     def _forget_silent_peers(self) -> None:

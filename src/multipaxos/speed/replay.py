@@ -1,4 +1,4 @@
-"""Replay: a server that missed a few links is sent those, instead of the whole state."""
+"""A strategy (a mixin of the replica) that catches a peer up with recent links, not a snapshot."""
 
 from collections import deque
 from collections.abc import Iterator
@@ -20,17 +20,19 @@ from multipaxos.speed.hooks import SpeedHooks
 KEPT_LINKS_MAX = 4096
 """How many links are kept: a few seconds' worth at full speed, under 2 MB if they are small."""
 KEPT_CHARACTERS_MAX = 8 * 2**20
-"""The limit on their size, unless the state is large: at least a second's worth at full speed."""
+"""The total size of the kept links, unless the state is large: at least a second at full speed."""
 ARGUMENT_CHARACTERS_MIN = 20
-"""The least that a kept word counts on average, because it takes 57 bytes beside its characters."""
+"""The minimum average size charged per argument, because each has 57 bytes of memory overhead."""
 KEPT_CHARACTERS_PER_ENTRY = 16
-"""The limit for a large state, whose snapshot costs more than replaying that many links."""
+"""Scales the size limit with a large state, whose snapshot costs more than replaying links."""
 TRANSFER_LINKS_MAX = 2**20
-"""How many links are kept while a snapshot is sent in parts."""
+"""How many links are kept while a snapshot is sent in chunks."""
 MESSAGE_CHARACTERS_MAX = 56_000
-"""The size of one message, which fits a datagram, unless its first link is longer."""
+"""The size of one message, which fits a datagram, unless its first link is larger."""
 LARGE_LINKS_PER_MESSAGE = 4
-"""How many longer links share a message. With only one, a server would never gain on a master."""
+"""How many large links share a message. With only one, a server would never gain on a master."""
+OVERHEAD_CHARACTERS = 160
+"""The estimated size of an update (client request) without its command, or of any other link."""
 
 
 class Replaying(SpeedHooks):
@@ -39,8 +41,6 @@ class Replaying(SpeedHooks):
 
     At full speed a single lost message puts a server behind, which it sees from the next message.
     One round trip later it has the missed links, however large the state is.
-
-    *kept*: the newest links, oldest first and without gaps. *kept_characters*: their size.
     """
 
     strategy = Strategy("replay", is_plain=False, is_explored=False)
@@ -51,7 +51,9 @@ class Replaying(SpeedHooks):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self.recent_links: deque[DecidedLink] = deque()
+        """The newest links, oldest first and without gaps."""
         self.kept_characters = 0
+        """The estimated size of ``recent_links``."""
         self._removal_links: dict[PeerID, int] = {}
         """The link that removed each former member, if this server has applied that link."""
 
@@ -59,7 +61,8 @@ class Replaying(SpeedHooks):
 
     @override
     def learn_link(self, link: Link) -> None:
-        number, voters = self.instance, self.voters
+        number = self.instance
+        voters = self.voters
         self.keep_link(DecidedLink(number, link))
         super().learn_link(link)
         if self.voters is not voters:
@@ -74,48 +77,46 @@ class Replaying(SpeedHooks):
             if self._may_keep_more():
                 return
             oldest = recent_links.popleft().link
-            size = (
-                link_characters(oldest, ARGUMENT_CHARACTERS_MIN)
-                if recent_links
-                else self.kept_characters
-            )
-            self.kept_characters -= size
+            if not recent_links:
+                self.kept_characters = 0
+            else:
+                self.kept_characters -= link_characters(oldest, ARGUMENT_CHARACTERS_MIN)
 
     def _may_keep_more(self) -> bool:
-        """Tell whether a large state, or a transfer of it, justifies the links that are kept."""
-        links_max, characters_max = self.kept_links_max, KEPT_CHARACTERS_MAX
-        if isinstance(state := self.snapshot.value, Map):
+        """Return whether a large state, or a transfer of it, justifies the links that are kept."""
+        links_max = self.kept_links_max
+        characters_max = KEPT_CHARACTERS_MAX
+        state = self.snapshot.value
+        if isinstance(state, Map):
             characters_max = max(characters_max, KEPT_CHARACTERS_PER_ENTRY * entry_count(state))
-        if (
-            self.outgoing_snapshot is not None
-            and self.recent_links[0].number >= self.outgoing_snapshot.at_link
-        ):
-            # The snapshot's receiver needs the links since. Once they are longer than the snapshot,
+        outgoing = self.outgoing_snapshot
+        if outgoing is not None and self.recent_links[0].number >= outgoing.at_link:
+            # The snapshot's receiver needs the later links. Once they are larger than the snapshot,
             # a new snapshot is cheaper.
             links_max = TRANSFER_LINKS_MAX
-            characters_max += self.outgoing_snapshot.characters
+            characters_max += outgoing.characters
         return len(self.recent_links) <= links_max and self.kept_characters <= characters_max
 
     @override
     def install(self, instance: int, founding: Founding, snapshot: Snapshot) -> None:
-        # The next link will not follow the kept ones.
+        # Installing a snapshot skips links, which would leave a gap after the kept links.
         self.recent_links.clear()
         self.kept_characters = 0
         super().install(instance, founding, snapshot)
 
-    # -- helping -----------------------------------------------------------------------------------
+    # -- catching up a peer ------------------------------------------------------------------------
 
     @override
     def help_peer(self, uid: PeerID, instance: int) -> None:
         """Send the links from *instance* on; if they are gone, super() sends the state."""
-        # Link 0 decides whether a server may take part at all, so it comes with a catch-up.
+        # Link 0 (the Founding) decides whether a server may join, so it comes with a snapshot.
         if instance == 0 or not self.recent_links or self.recent_links[0].number > instance:
             super().help_peer(uid, instance)
             return
         links = tuple(self._recent_links_from(instance))
         self.send(uid, Decided(links=links))
         if links[-1].number == self.instance - 1:
-            # It has missed the request of the link in progress as well, and its vote may be needed.
+            # The peer has also missed the Accept in flight, and its vote may be needed.
             self.resend_accept(uid)
 
     @override
@@ -124,19 +125,19 @@ class Replaying(SpeedHooks):
         super().help_outsider(uid, instance)
         removal_link = self._removal_links.get(uid, 0)
         if self.recent_links and max(1, self.recent_links[0].number) <= instance <= removal_link:
-            links = takewhile(
-                lambda decided: decided.number <= removal_link, self._recent_links_from(instance)
-            )
+            missed = self._recent_links_from(instance)
+            links = takewhile(lambda decided: decided.number <= removal_link, missed)
             self.send(uid, Decided(links=tuple(links)))
 
     def _recent_links_from(self, instance: int) -> Iterator[DecidedLink]:
         """Yield the links from *instance* on, as many as fit one message, but at least one."""
         first = self.recent_links[0].number
-        characters, characters_max = 0, self.message_characters_max
-        if (size := link_characters(self.recent_links[instance - first].link)) > characters_max:
-            characters_max = min(
-                LARGE_LINKS_PER_MESSAGE * size, self.link_bytes_max // ESCAPE_BYTES_MAX
-            )
+        characters = 0
+        characters_max = self.message_characters_max
+        first_size = link_characters(self.recent_links[instance - first].link)
+        if first_size > characters_max:
+            hard_limit = self.link_bytes_max // ESCAPE_BYTES_MAX
+            characters_max = min(LARGE_LINKS_PER_MESSAGE * first_size, hard_limit)
         for index in range(instance - first, len(self.recent_links)):
             decided = self.recent_links[index]
             characters += link_characters(decided.link)
@@ -146,12 +147,12 @@ class Replaying(SpeedHooks):
 
 
 def link_characters(link: Link, per_argument: int = 0) -> int:
-    """Estimate how many characters *link* takes in a message, but at least *per_argument*."""
+    """Estimate the length of *link* in a message, with at least *per_argument* per argument."""
     if not isinstance(link, Updates):
-        return 160
+        return OVERHEAD_CHARACTERS
     characters = 0
     for update in link.updates:
-        characters += 160 + max(
-            count_characters(update.command), per_argument * len(update.command)
-        )
+        command = update.command
+        size = max(count_characters(command), per_argument * len(command))
+        characters += OVERHEAD_CHARACTERS + size
     return characters

@@ -1,4 +1,4 @@
-"""A snapshot that is sent in parts: what its sender and its receiver keep of it."""
+"""Splits a large snapshot into chunks for a lagging server, and reassembles it at the receiver."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
@@ -17,15 +17,16 @@ from multipaxos.machines.keyspace.flat_view import StateBuilder, entry_count, fl
 from multipaxos.machines.state_machine import State
 
 PART_CHARACTERS = 2**19
-"""The approximate size of a part: worth a round trip, and handled in a few milliseconds."""
+"""The approximate size of a chunk: worth a round trip, and handled in a few milliseconds."""
 SINGLE_MESSAGE_CHARACTERS_MAX = 64 * 2**20
 """A longer state fits no message, and trying to encode it takes seconds."""
 SAMPLE_ENTRIES = 1000
 ENTRIES_PER_STEP = 2**14
 """About how many entries the sender handles in one event."""
 ENTRY_OVERHEAD_CHARACTERS = 8
-"""The overhead of an entry, beside its key and its texts."""
+"""The overhead of an entry, in addition to its key and its strings."""
 SUFFIX_LENGTH = 2
+"""How many trailing characters of a key decide its group in the sort order."""
 
 _Entry: TypeAlias = tuple[str, State]
 _FlatEntries: TypeAlias = list[Any]
@@ -40,10 +41,8 @@ def characters_of_state(state: State, *, limit: int | None = None) -> int:
         case str():
             return len(state) + ENTRY_OVERHEAD_CHARACTERS
         case Map():
-            sizes = (
-                len(key) + characters_of_state(item)
-                for key, item in flatten_databases(state).items()
-            )
+            entries = flatten_databases(state).items()
+            sizes = (len(key) + characters_of_state(item) for key, item in entries)
         case tuple():
             sizes = (characters_of_state(item) for item in state)
         case _:
@@ -66,25 +65,23 @@ def needs_chunking(snapshot: Snapshot, chunk_characters: int = PART_CHARACTERS) 
 
 class OutgoingSnapshot:
     """
-    The *snapshot* at link *instance*, cut into parts as they are requested.
+    The immutable *snapshot* at link *instance*, split into chunks as they are requested.
 
-    Part 0 has everything but the state. The others have its entries, sorted by the last characters
+    Chunk 0 has only the metadata. The other chunks have the entries, sorted by the last characters
     of their keys and then by key. That order must never change: a sender that was restarted, or
-    upgraded, continues a transfer with the next part. (A Map's own order differs between runs.)
+    upgraded, continues a transfer with the next chunk. (A Map's own order differs between runs.)
 
-    Sorting a million entries takes longer than a lease lasts, so the work is done in steps.
-
-    *characters*: the size of the parts cut so far. *furthest*: the highest part sent to each
-    receiver.
+    Sorting a million entries takes longer than the master's lease, so the work is done in steps.
     """
 
     def __init__(
         self, instance: int, snapshot: Snapshot, chunk_characters: int = PART_CHARACTERS
     ) -> None:
-        """Hold *snapshot*, which is immutable and needs no copy."""
         self.at_link = instance
         self.characters = 0
+        """The size of the chunks built so far."""
         self.highest_sent: dict[PeerID, int] = {}
+        """The highest chunk number sent to each receiver."""
         self.is_large = entry_count(snapshot.value) > ENTRIES_PER_STEP
         self._snapshot = snapshot
         self._chunk_characters = chunk_characters
@@ -96,19 +93,18 @@ class OutgoingSnapshot:
         """Estimate from a sample of its entries whether the state could be sent at once."""
         state = flatten_databases(self._snapshot.value)
         sample = Map(islice(state.items(), SAMPLE_ENTRIES))
-        return characters_of_state(sample) * len(state) <= SINGLE_MESSAGE_CHARACTERS_MAX * len(
-            sample
-        )
+        sample_characters = characters_of_state(sample)
+        return sample_characters * len(state) <= SINGLE_MESSAGE_CHARACTERS_MAX * len(sample)
 
     def record_sent(self, uid: PeerID, number: int) -> bool:
-        """Record that part *number* is sent to *uid*; return whether that is progress."""
+        """Record that chunk *number* is sent to *uid*; return whether that is progress."""
         is_further = number > self.highest_sent.get(uid, -1)
         if is_further:
             self.highest_sent[uid] = number
         return is_further
 
     def prepare(self, number: int) -> bool:
-        """Do one step of the work that part *number* needs; return whether it is finished."""
+        """Do one step of the work that chunk *number* needs; return whether it is finished."""
         stop_at = self._entries_left - ENTRIES_PER_STEP
         while len(self._chunks) <= number and self._entries_left:
             entries = next(self._sorting)
@@ -118,7 +114,7 @@ class OutgoingSnapshot:
         return True
 
     def chunk(self, number: int) -> tuple[Snapshot, bool] | None:
-        """Return the prepared part *number* and whether it is the last; None if there is none."""
+        """Return the prepared chunk *number* and whether it is the last; None if there is none."""
         if number >= len(self._chunks):
             return None
         is_last = number == len(self._chunks) - 1 and not self._entries_left
@@ -133,11 +129,10 @@ class OutgoingSnapshot:
         for entry in entries:
             chunk += entry
             key, item = entry
-            size = (
-                len(item) + ENTRY_OVERHEAD_CHARACTERS
-                if type(item) is str
-                else characters_of_state(item)
-            )
+            if type(item) is str:  # The common case, inlined for speed.
+                size = len(item) + ENTRY_OVERHEAD_CHARACTERS
+            else:
+                size = characters_of_state(item)
             characters += len(key) + size
             if characters >= self._chunk_characters:
                 break
@@ -148,14 +143,15 @@ class OutgoingSnapshot:
 
 def _sort_in_steps(state: Mapping[str, State]) -> Iterator[Iterator[_Entry] | None]:
     """
-    Yield None after each step but the last; then, for ever, the entries not taken yet, in order.
+    Yield None after each step but the last. Then keep yielding one iterator of the sorted entries.
 
     They are grouped by suffix first, and a group is sorted by key when that is needed. A group that
     grows too large for one step (all keys may end alike) is sorted in runs, which are merged.
     """
     groups: defaultdict[str, _FlatEntries] = defaultdict(list)
     runs: defaultdict[str, list[_FlatEntries]] = defaultdict(list)
-    ungrouped, group_length_max = iter(state.items()), 2 * ENTRIES_PER_STEP
+    ungrouped = iter(state.items())
+    group_length_max = 2 * ENTRIES_PER_STEP  # Each entry takes two list items.
     for remaining in range(len(state), 0, -ENTRIES_PER_STEP):
         for entry in islice(ungrouped, ENTRIES_PER_STEP):
             suffix = entry[0][-SUFFIX_LENGTH:]
@@ -184,7 +180,7 @@ def _sorted_by_key(items: _FlatEntries) -> list[_Entry]:
 
 class IncomingSnapshot:
     """
-    The parts that *sender* has sent so far of the snapshot at link *instance*.
+    The chunks that *sender* has sent so far of the snapshot at link *instance*.
 
     They are applied as changes to the receiver's own, older state. The two states then share the
     entries that did not change, so these take no memory twice.
@@ -198,25 +194,27 @@ class IncomingSnapshot:
         metadata: Snapshot,
         old: State = None,
     ) -> None:
-        """Begin with part 0, the *metadata*. The receiver's *old* state is not changed."""
+        """Begin with chunk 0, the *metadata*. The receiver's *old* state is not changed."""
         self.at_link = instance
         self.sender = sender
         self.founding = founding
+        """Link 0, which identifies the chain."""
         self.next_chunk = 1
-        """The number of the next part."""
         self.retries = 0
-        """How often that part was requested in vain."""
+        """How many requests for the next chunk have timed out."""
         self._metadata = metadata
         entries: Map[str, State] = old if isinstance(old, Map) else Map()
         self._entries = StateBuilder(entries)
         """The entries of the state so far."""
         self._unseen_old_entries = dict(flatten_databases(entries).items())
-        """The entries of the old state that no part has named yet."""
+        """The entries of the old state whose keys have not been in any chunk yet."""
 
     def add(self, entries: Map[str, State]) -> bool:
-        """Add the next part's *entries*; refuse, and return False, if none or any came before."""
-        builder, unseen = self._entries, self._unseen_old_entries
-        if not entries or any(map(builder.__contains__, filterfalse(unseen.__contains__, entries))):
+        """Add the next chunk's *entries*. Return False instead if it is empty or repeats a key."""
+        builder = self._entries
+        unseen = self._unseen_old_entries
+        new_or_repeated_keys = filterfalse(unseen.__contains__, entries)
+        if not entries or any(map(builder.__contains__, new_or_repeated_keys)):
             return False
         builder.update(dict(self._changes(entries)) if unseen else entries)
         self.next_chunk += 1

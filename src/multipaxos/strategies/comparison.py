@@ -1,4 +1,4 @@
-"""Comparison: servers detect that their states differ after the same links."""
+"""A strategy (a mixin of the replica) that detects diverging states by comparing checksums."""
 
 from collections import deque
 from typing import Any, ClassVar
@@ -46,7 +46,7 @@ class Comparison(BaseReplicatedValue):
 
     def timeout_compare(self) -> None:
         """Send a digest if links were decided since the last one, or if there is a master."""
-        # A master's cluster may rest for days, in which a server can come back with another state.
+        # With a master, no link may be decided for days, while a server restarts with a bad state.
         if self._last_digest_link < self.instance or self.master is not None:
             self._broadcast_digest(self.instance)
         self.set_timer(Timer.COMPARE, self.settings.compare_seconds)
@@ -60,6 +60,7 @@ class Comparison(BaseReplicatedValue):
 
     @override
     def charter_changed(self) -> None:
+        # The membership may have changed, so forget the servers that were removed.
         self.mismatches = {
             uid: reported for uid, reported in self.mismatches.items() if uid in self.voters
         }
@@ -89,9 +90,10 @@ class Comparison(BaseReplicatedValue):
         self.note(EventKind.DIFFERS, escape_template(explanation), others=tuple(alike))
         if self.quorums.can_decide(alike):
             self.halt(
-                f"{explanation[0].upper()}{explanation[1:]}, though all applied the same links. This server's "
-                "program, its state machine or its memory differs from theirs: fix that, move the "
-                "state file away, and start the server again, to take the state from the others"
+                f"{explanation[0].upper()}{explanation[1:]}, though all applied the same links. "
+                "This server's program, its state machine or its memory differs from theirs: fix "
+                "that, move the state file away, and start the server again, to take the state "
+                "from the others"
             )
         elif not was_broadcast:
             self._broadcast_digest(instance)
@@ -112,5 +114,5 @@ class Comparison(BaseReplicatedValue):
 
 
 def differing_peers(server: BaseReplicatedValue) -> tuple[PeerID, ...]:
-    """Return the peers whose state differs from that of *server*; none unless it compares."""
+    """Return the peers whose state differs from that of *server*; empty without this strategy."""
     return tuple(server.mismatches) if isinstance(server, Comparison) else ()

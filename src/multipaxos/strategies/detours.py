@@ -1,4 +1,4 @@
-"""Detours: updates reach the leader through other servers when the direct route is cut."""
+"""A strategy (a mixin of the replica) that relays requests to an unreachable leader via peers."""
 
 from typing import Any
 
@@ -14,12 +14,11 @@ class Detouring(BaseReplicatedValue):
     """
     Forwards updates to all other servers while the leader does not seem to get them.
 
-    The peers relay the updates and report their outcome. Each time, the leader is also asked for a
-    reply, and the first one ends the detour. Other messages from the leader do not, because the
-    route may be cut in one direction only. However many routes an update takes, its request id
-    keeps it from being applied twice (AppliedOnce); repeating a read is harmless.
-
-    *takes_detour*: true while updates go to all peers.
+    The peers relay the updates (client requests) and report their outcome. Each time, this server
+    also probes the leader with ``ask_where``, and the first ``IAmAt`` reply ends the detour. Other
+    messages from the leader do not, because the route may be cut in one direction only. However
+    many routes an update takes, its request id keeps it from being applied twice (invariant
+    AppliedOnce). Repeating a read is harmless.
     """
 
     strategy = Strategy("detours", needs=("forwarding",), is_plain=False)
@@ -27,6 +26,7 @@ class Detouring(BaseReplicatedValue):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self.takes_detour = False
+        """True while updates go to all peers."""
 
     @override
     def leader_is_late(self, uid: PeerID) -> None:
@@ -35,7 +35,7 @@ class Detouring(BaseReplicatedValue):
 
     @override
     def ways_to(self, uid: PeerID) -> tuple[PeerID, ...]:
-        """Return all peers during a detour, without super(), which returns *uid*."""
+        """Return the next hops to *uid*. During a detour these are all peers, without super()."""
         if not self.takes_detour:
             return super().ways_to(uid)
         self.ask_where(uid)

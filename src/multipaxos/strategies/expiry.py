@@ -1,4 +1,9 @@
-"""Expiry: links record elapsed time, so that a key expires at the same link on all servers."""
+"""
+A strategy (a mixin of the replica) that expires keys at the same link on all servers.
+
+Each link of updates (client requests) records the elapsed time. The sum is a replicated clock, the
+chain's time.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -22,7 +27,7 @@ from multipaxos.machines.state_machine import EXPIRED
 REMOVALS_PER_LINK_MAX = 500
 """The most keys that one link removes, so that it does not delay other updates."""
 INLINE_INDEX_KEYS_MAX = 8192
-"""If a long link may change the expiry of more keys, they are tracked in the background."""
+"""If a slow link may change the expiry of more keys, they are indexed in the background."""
 IDLE_TICK_SECONDS = 10.0
 """
 How often an idle chain records the time while it has expiring keys.
@@ -43,13 +48,13 @@ class Expiring(BaseReplicatedValue):
     A proposer advances the time by what has elapsed since it first saw the previous updates
     proposed. It uses its own clock, and subtracts that clock's possible error. So between two links
     the chain's time never outruns true time, whoever proposes, and no key expires early
-    (NeverEarly). The chain loses time when a proposer saw the previous link late, and while no
+    (invariant NeverEarly). The clock lags when a proposer saw the previous link late, and while no
     server runs.
 
     The leader proposes the removal of expired keys; if it is late, any server does. A key exists
-    until a link says otherwise, because another server could still find it. So a master removes the
-    keys that are due before it answers a read. Removals also go on while a deleted collection has
-    pages left, because each write frees only some.
+    until a link removes it, because another server could still find it. So a master removes the
+    keys that are due before it answers a read. Removals also continue while a deleted collection
+    has tree pages left (garbage), because each write frees only some pages.
     """
 
     strategy = Strategy("expiry", is_explored=False)
@@ -62,23 +67,21 @@ class Expiring(BaseReplicatedValue):
         """When this server first saw the link that it has accepted."""
         self._proposed_at: dict[int, float] = {}
         """When this server made each link that it proposes, by number."""
-        self._last_updates_at = (
-            inf  # Scripts may read the time before the start; none has passed then.
-        )
+        # Scripts may read the time before start(). Infinity makes the elapsed time 0 until then.
+        self._last_updates_at = inf
         """When this server first saw the updates that were decided last."""
         self._expiries = ExpiryIndex()
         """The expiry time of each key."""
         self._prebuilt_expiries: tuple[Snapshot, ExpiryIndex] | None = None
-        """The snapshot that was loaded or follows a long link, with its expiry times."""
+        """The snapshot that was loaded or that follows a slow link, with its expiry index."""
         self._scheduled_expiry: int | None = None
         """The expiry time that the timer is set for."""
         self._removal_request_id: RequestID | None = None
         """The newest request to remove keys."""
-        if self.machine.keeps_time:  # This is part of loading: at the start, clients would wait.
-            self._prebuilt_expiries = (
-                self.snapshot,
-                ExpiryIndex.from_state(self.machine, self.snapshot.value),
-            )
+        # Build the index while the server loads. In start(), it would keep clients waiting.
+        if self.machine.keeps_time:
+            index = ExpiryIndex.from_state(self.machine, self.snapshot.value)
+            self._prebuilt_expiries = self.snapshot, index
 
     @override
     def start(self) -> None:
@@ -88,19 +91,19 @@ class Expiring(BaseReplicatedValue):
 
     @property
     def expiring_keys(self) -> Counter[int]:
-        """How many keys of each database have an expiry, or are tied to another."""
-        with_ttl = Counter(
-            {number: len(database.by_key) for number, database in self._expiries.databases.items()}
-        )
-        return with_ttl + Counter(split_qualified_key(key)[0] for key in self._expiries.attached_to)
+        """How many keys of each database have a TTL, or are attached to a lease key."""
+        databases = self._expiries.databases
+        with_ttl = Counter({number: len(database.by_key) for number, database in databases.items()})
+        attached = Counter(split_qualified_key(key)[0] for key in self._expiries.attached_to)
+        return with_ttl + attached
 
     # -- the chain's time --------------------------------------------------------------------------
 
     def _elapsed_microseconds(self, since: float | None = None) -> int:
-        """Return a lower bound for the microseconds since the last updates, or *since* then."""
-        seconds = (self.now - (self._last_updates_at if since is None else since)) / (
-            1 + self.settings.clock_rate_error
-        )
+        """Return a lower bound for the time elapsed *since*, by default since the last updates."""
+        if since is None:
+            since = self._last_updates_at
+        seconds = (self.now - since) / (1 + self.settings.clock_rate_error)
         return int(max(0.0, seconds) * SECOND)
 
     @override
@@ -109,7 +112,8 @@ class Expiring(BaseReplicatedValue):
         if not isinstance(link, Updates):
             return link
         elapsed = self.record_proposal_time(after=self.links_in_flight())
-        # Servers of the first release, which know no charter, know no time either.
+        # A chain without a charter (replicated cluster configuration) may have servers of the
+        # first release, which do not understand elapsed times.
         knows_time = self.machine.keeps_time and self.snapshot.charter is not None
         return Updates(updates=link.updates, passed=elapsed, tag=link.tag) if knows_time else link
 
@@ -142,7 +146,7 @@ class Expiring(BaseReplicatedValue):
         """Count time from the accepted updates, which were just applied, and track their keys."""
         proposed_at = self._proposed_at.pop(self.instance - 1, self.now)
         self._last_updates_at = proposed_at if are_own else self._accepted_at
-        if self.snapshot.retimed != ():
+        if self.snapshot.retimed != ():  # The keys whose expiry may have changed; None for any.
             self._update_expiry_index()
 
     @override
@@ -150,34 +154,35 @@ class Expiring(BaseReplicatedValue):
         # instance_began comes too late: new members may make this server propose before it.
         proposed_at = self._proposed_at.pop(self.instance, self.now)
         if learned is None:
-            self._last_updates_at, self._proposed_at = self.now, {}
+            self._last_updates_at = self.now
+            self._proposed_at = {}
         elif isinstance(learned, Updates):
             # Counting from a later instant is safe: it only loses time.
-            if learned == self.paxos.wish:
+            if learned == self.paxos.wish:  # This server's own proposal.
                 self._last_updates_at = proposed_at
             elif learned == self.paxos.state.accepted_value:
                 self._last_updates_at = self._accepted_at
             else:
                 self._last_updates_at = self.now
         if self.early_votes:
-            self._accepted_at = self.now  # One of them may become an acceptance.
+            self._accepted_at = self.now  # A pipelined vote may become an acceptance now.
         super().advance_instance(instance, snapshot, learned=learned)
 
     @override
     def time_to_read_at(self) -> int:
         """Return the current time, but stop short of any expiry that no link has applied."""
-        next_expiry, link_time = self._expiries.earliest_time, super().time_to_read_at()
+        next_expiry = self._expiries.earliest_time
+        link_time = super().time_to_read_at()
         now = link_time + self._elapsed_microseconds()
-        return now if next_expiry is None or now < next_expiry else max(link_time, next_expiry - 1)
+        if next_expiry is None or now < next_expiry:
+            return now
+        return max(link_time, next_expiry - 1)
 
     def time_unless_expired(self) -> int | None:
         """Return the current time; None if a key has expired that no link has removed yet."""
         now = self.snapshot.time + self._elapsed_microseconds()
-        return (
-            None
-            if self._expiries.earliest_time is not None and self._expiries.earliest_time <= now
-            else now
-        )
+        next_expiry = self._expiries.earliest_time
+        return now if next_expiry is None or now < next_expiry else None
 
     # -- removing keys -----------------------------------------------------------------------------
 
@@ -213,10 +218,8 @@ class Expiring(BaseReplicatedValue):
 
     def _idle_tick_seconds(self) -> float:
         """Return how long after the last updates this server records the time."""
-        return min(
-            IDLE_TICK_SECONDS,
-            max(FIRST_IDLE_TICK_SECONDS, self._last_updates_at - self._started_at),
-        )
+        uptime_seconds = self._last_updates_at - self._started_at
+        return min(IDLE_TICK_SECONDS, max(FIRST_IDLE_TICK_SECONDS, uptime_seconds))
 
     def _propose_key_removal(self, *, records_time: bool = False) -> None:
         if self._removal_request_id in self.queue:
@@ -227,17 +230,15 @@ class Expiring(BaseReplicatedValue):
             self._is_expiry_leader()
             and self._elapsed_microseconds() >= self._idle_tick_seconds() * SECOND
         )
-        if (
-            not expired_keys
-            and self._expiries.earliest_time is not None
-            and (records_time or is_due)
-        ):
+        has_expiring_keys = self._expiries.earliest_time is not None
+        if not expired_keys and has_expiring_keys and (records_time or is_due):
             # This removes nothing, but records the time, which a restart would lose.
             expired_keys = [self._expiries.earliest_key]
         if not expired_keys and has_garbage(self.snapshot.value):
             expired_keys = [""]  # Any key will do.
         if expired_keys:
-            self._removal_request_id = RequestID(f"{self.birth}.expiry", self.instance)
+            incarnation_id = self.birth
+            self._removal_request_id = RequestID(f"{incarnation_id}.expiry", self.instance)
             command = (EXPIRED, *expired_keys)
             update = Update(
                 request_id=self._removal_request_id, command=command, since=self.instance
@@ -246,11 +247,9 @@ class Expiring(BaseReplicatedValue):
             self.propose_next()
 
     def _rebuild_expiry_index(self) -> None:
-        prebuilt, self._expiries, self._prebuilt_expiries = (
-            self._prebuilt_expiries,
-            ExpiryIndex(),
-            None,
-        )
+        prebuilt = self._prebuilt_expiries
+        self._prebuilt_expiries = None
+        self._expiries = ExpiryIndex()
         if not self.machine.keeps_time:
             return
         if prebuilt and prebuilt[0] is self.snapshot:
@@ -261,11 +260,9 @@ class Expiring(BaseReplicatedValue):
 
     def _update_expiry_index(self) -> None:
         """Track the expiry of the newest link's keys."""
-        keys, prebuilt, self._prebuilt_expiries = (
-            self.snapshot.retimed,
-            self._prebuilt_expiries,
-            None,
-        )
+        keys = self.snapshot.retimed
+        prebuilt = self._prebuilt_expiries
+        self._prebuilt_expiries = None
         if keys == () or not self.machine.keeps_time:
             return
         if keys is None:
@@ -278,16 +275,17 @@ class Expiring(BaseReplicatedValue):
 
     @override
     def _with_index_updates(self, work: ComputeEffect) -> ComputeEffect:
-        """Follow many keys in a copy of the index, which no other link can change meanwhile."""
-        apply, expiries, machine = super()._with_index_updates(work), self._expiries, self.machine
+        """Reindex many keys in a copy of the index, which no other link can change meanwhile."""
+        apply = super()._with_index_updates(work)
+        expiries = self._expiries
+        machine = self.machine
 
         def apply_and_index() -> LinkEffect:
             effect = apply()
-            after, keys = effect.snapshot, effect.snapshot.retimed or ()
-            if (
-                len(keys.qualified_keys if isinstance(keys, FlushChanges) else keys)
-                > INLINE_INDEX_KEYS_MAX
-            ):
+            after = effect.snapshot
+            keys = after.retimed or ()
+            changed_keys = keys.qualified_keys if isinstance(keys, FlushChanges) else keys
+            if len(changed_keys) > INLINE_INDEX_KEYS_MAX:
                 prebuilt = expiries.copy()
                 prebuilt.update_keys(machine, after.value, keys)
                 self._prebuilt_expiries = after, prebuilt
@@ -296,22 +294,18 @@ class Expiring(BaseReplicatedValue):
         return apply_and_index
 
     def _adjust_timer(self) -> None:
-        if self._expiries.earliest_time != self._scheduled_expiry or has_garbage(
-            self.snapshot.value
-        ):
+        is_outdated = self._expiries.earliest_time != self._scheduled_expiry
+        if is_outdated or has_garbage(self.snapshot.value):
             self._schedule_next_expiry()
 
     def _schedule_next_expiry(self) -> None:
-        """Set the timer for the next expiry."""
-        self._scheduled_expiry = next_expiry = (
-            0 if has_garbage(self.snapshot.value) else self._expiries.earliest_time
-        )
+        next_expiry = 0 if has_garbage(self.snapshot.value) else self._expiries.earliest_time
+        self._scheduled_expiry = next_expiry
         if next_expiry is None:
             self.cancel_timer(Timer.EXPIRY)
             return
-        remaining_seconds = (
-            next_expiry - super().time_to_read_at() - self._elapsed_microseconds()
-        ) / SECOND
+        now = super().time_to_read_at() + self._elapsed_microseconds()
+        remaining_seconds = (next_expiry - now) / SECOND
         delay_seconds = max(0.0, remaining_seconds) * (1 + self.settings.clock_rate_error)
         if self._removal_request_id in self.queue:
             self._scheduled_expiry = None  # Its link may leave keys with the same expiry time.
@@ -321,5 +315,5 @@ class Expiring(BaseReplicatedValue):
         self.set_timer(Timer.EXPIRY, min(delay_seconds, tick_seconds) + REMOVAL_DELAY_SECONDS)
 
     def _is_expiry_leader(self) -> bool:
-        """Tell whether this server is responsible for removing keys."""
+        """Return whether this server is responsible for removing keys."""
         return (self.leader() or self.voters[0]) == self.uid

@@ -1,4 +1,4 @@
-"""A fixed order: the first live server proposes, without elections and without leases."""
+"""A strategy (a mixin of the replica) that picks the leader without elections or leases."""
 
 from typing import Any
 
@@ -16,10 +16,7 @@ class FixedOrder(BaseReplicatedValue):
 
     Proposers compete only while servers disagree on who is alive, and that does no harm: Paxos
     needs a single leader for progress, not for safety. (Paxos Made Simple, 2.4: a distinguished
-    proposer) If the chain names a master, the master leads.
-
-    *passed_over*: the servers that did nothing as leader. Each gets its turn again once it votes;
-    being alive is not enough.
+    proposer) If the chain has elected a master, the master leads.
     """
 
     strategy = Strategy("fixed-order", is_usual=False, needs=("forwarding",))
@@ -27,10 +24,11 @@ class FixedOrder(BaseReplicatedValue):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self.suspected: set[PeerID] = set()
+        """The servers that stalled as leader. Each is skipped until it votes, even if alive."""
 
     @override
     def whose_turn(self) -> PeerID | None:
-        """Return the first live server, without super(), which names none."""
+        """Return the first live server. It does not call super(), which returns None."""
         candidates = (
             uid for uid in self.voters if uid not in self.suspected and self.takes_part(uid)
         )

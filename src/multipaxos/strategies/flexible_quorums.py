@@ -1,4 +1,4 @@
-"""Flexible quorums: fewer servers decide a link, and more must agree to a new proposer."""
+"""A strategy (a mixin of the replica) that bootstraps a chain with Flexible Paxos quorums."""
 
 from dataclasses import replace
 
@@ -18,9 +18,9 @@ class FlexibleQuorums(BaseReplicatedValue):
 
     Every promise quorum must intersect every accept quorum; two accept quorums need not intersect.
     So links cost less, and a new proposer waits for more servers. (Howard, Malkhi and Spiegelman,
-    "Flexible Paxos", 2016) The sizes are rules of the chain: its first link sets them for all
-    servers, with or without this strategy, and ``multipaxos rules`` changes them. Clusters of up to
-    three servers use majorities.
+    "Flexible Paxos", 2016) The sizes are replicated settings (``Rules``): the first link sets them
+    for all servers, with or without this strategy, and ``multipaxos rules`` changes them. Clusters
+    of up to three servers use majorities.
     """
 
     strategy = Strategy("flexible-quorums", is_usual=False)
@@ -30,6 +30,5 @@ class FlexibleQuorums(BaseReplicatedValue):
         servers = len(self.voters)
         if servers <= COPIES_MIN + 1:
             return super().first_rules()
-        return replace(
-            super().first_rules(), promise_size=servers + 1 - COPIES_MIN, accept_size=COPIES_MIN
-        )
+        promise_size = servers + 1 - COPIES_MIN
+        return replace(super().first_rules(), promise_size=promise_size, accept_size=COPIES_MIN)

@@ -1,4 +1,4 @@
-"""Forwarding: a server that must not propose hands its clients' updates to the leader."""
+"""A strategy (a mixin of the replica) that forwards updates (client requests) to the leader."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -24,7 +24,7 @@ FORWARD_CHARACTERS_MAX = 48 * 1024
 RESENT_CHARACTERS_MAX = 2**20
 """The most characters that are sent again at once, unless the oldest update alone has more."""
 LOST_LINKS_PER_BROADCAST = 3
-"""Without a leader, a script goes to all peers each time that it has lost this many links."""
+"""Without a leader, a script is broadcast whenever this many of its proposals have lost."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,11 +39,11 @@ class Forwarding(BaseReplicatedValue):
     Sends queued updates to the leader, usually the master, while this server must wait.
 
     An update stays queued here until it is in the chain, and is sent again every
-    *retransmit_seconds*; its request id keeps it from being applied twice (AppliedOnce). A server
-    that does not lead passes updates on once, but not back to where they came from.
+    *retransmit_seconds*. Its request id keeps it from being applied twice (invariant AppliedOnce).
+    A server that does not lead relays updates once, but not back to where they came from.
 
-    Without a leader, a server that must first run a script is too late for every link that another
-    wants. So it shares the script with its peers, and whoever wins proposes it.
+    Without a leader, a server that must run a Lua script before proposing loses every contended
+    link. So it sends the script to its peers, and whichever server wins proposes it.
     """
 
     strategy = Strategy("forwarding")
@@ -61,10 +61,11 @@ class Forwarding(BaseReplicatedValue):
         self._is_master_new = False
         """True while this server enters the instance after a change of master."""
         self._lost_link_counts: dict[RequestID, int] = {}
-        """How many links each script of this server's clients has lost."""
+        """How often each script of this server's clients was proposed but not chosen."""
 
     @override
     def is_steady(self) -> bool:
+        # The fast path does not report outcomes to the servers whose updates were relayed.
         return not self._relayed_from and super().is_steady()
 
     @override
@@ -86,7 +87,7 @@ class Forwarding(BaseReplicatedValue):
         super().receive_forward(envelope, message)
         is_behind = envelope.instance < self.instance
         if is_behind and any(self._is_done(update) for update in message.updates):
-            self.help_peer(envelope.sender, envelope.instance)
+            self.help_peer(envelope.sender, envelope.instance)  # Send it the links that it missed.
         if self.held:
             repeated = [
                 update.request_id for update in message.updates if update.request_id in self.held
@@ -96,19 +97,19 @@ class Forwarding(BaseReplicatedValue):
     @override
     def updates_held(self, request_ids: Sequence[RequestID]) -> None:
         super().updates_held(request_ids)
-        self._report_held_updates(
-            self.peers,
-            [request_id for request_id in request_ids if request_id not in self._awaiting_answer],
-        )
+        from_peers = [
+            request_id for request_id in request_ids if request_id not in self._awaiting_answer
+        ]
+        self._report_held_updates(self.peers, from_peers)
 
-    def receive_held(self, envelope: Envelope, message: Held) -> None:  # noqa: ARG002 - as all do
-        """Make room for the updates that can pass those of *message*."""
+    def receive_held(self, envelope: Envelope, message: Held) -> None:  # noqa: ARG002 - fixed signature
+        """Free the queue slots of the blocked updates, so that other updates can overtake them."""
         self.mark_held(message.request_ids)
 
     def _report_held_updates(
         self, receivers: Sequence[PeerID], request_ids: Sequence[RequestID]
     ) -> None:
-        # Only the servers that know this version of the machine know the message.
+        # Held is understood only by releases whose state machine has the uniform cost limit.
         if request_ids and self.leader() == self.uid and has_uniform_cost_limit(self.machine):
             for uid in receivers:
                 self.send(uid, Held(request_ids=tuple(request_ids)))
@@ -117,7 +118,7 @@ class Forwarding(BaseReplicatedValue):
     def receive_answered(self, message: Answered) -> None:
         super().receive_answered(message)
         origin = self._relayed_from.pop(message.request_id, None)
-        if origin is not None and self.lists(origin):
+        if origin is not None and self.lists(origin):  # Only members may get data.
             self.send(origin, message)
 
     @override
@@ -180,12 +181,14 @@ class Forwarding(BaseReplicatedValue):
             self._forward_again()
 
     def _forward_again(self) -> None:
-        # To send a long update may take until the next renewal, so only the timer repeats it.
-        self._forward_oldest(int(self._oldest_waiting is None))
+        # Sending a large update may take until the next renewal, so only the timer resends it.
+        at_least = 1 if self._oldest_waiting is None else 0
+        self._forward_oldest(at_least)
 
     def timeout_forward(self) -> None:
         """Forward the waiting updates again."""
-        leader, is_late = self.leader(), self._oldest_waiting in self.queue
+        leader = self.leader()
+        is_late = self._oldest_waiting in self.queue
         self._oldest_waiting = None
         if is_late and leader not in (None, self.uid):
             self.leader_is_late(leader)
@@ -197,8 +200,9 @@ class Forwarding(BaseReplicatedValue):
             self._send_to_leader(leader, self._pop_unforwarded())
 
     def _pop_unforwarded(self) -> list[Update]:
-        new, self._to_be_forwarded = self._to_be_forwarded, []
-        return [update for update in new if update.request_id in self.queue]
+        updates = self._to_be_forwarded
+        self._to_be_forwarded = []
+        return [update for update in updates if update.request_id in self.queue]
 
     def _is_done(self, update: Update) -> bool:
         return update.request_id not in self.queue and not self.machine.is_read(update.command)
@@ -213,7 +217,7 @@ class Forwarding(BaseReplicatedValue):
         self._forward_undecided(oldest[: max(at_least, count)])
 
     def _forward_undecided(self, updates: Sequence[Update]) -> None:
-        # There is no need to ask the master for an outcome that is known here.
+        # settle() answers an update whose outcome is known here, so the master need not get it.
         self._forward([update for update in updates if not self.settle(update, self.snapshot)])
 
     def _forward(self, updates: Sequence[Update]) -> None:
@@ -223,8 +227,8 @@ class Forwarding(BaseReplicatedValue):
 
     def _send_to_leader(self, leader: PeerID, updates: Sequence[Update]) -> None:
         for update in updates:
-            text, request_id = "request {request_id} goes to {master}", update.request_id
-            self.note(EventKind.FORWARDED, text, request_id=request_id, master=leader)
+            text = "request {request_id} goes to {master}"
+            self.note(EventKind.FORWARDED, text, request_id=update.request_id, master=leader)
         if updates:
             self._send_updates(self.ways_to(leader), updates)
         if self.queue and self._oldest_waiting is None:
@@ -244,6 +248,7 @@ class Forwarding(BaseReplicatedValue):
             is_full = len(batch) >= self.forwards_at_once_max
             if batch and (is_full or characters > FORWARD_CHARACTERS_MAX):
                 yield tuple(batch)
-                batch, characters = [], update.characters
+                batch = []
+                characters = update.characters
             batch.append(update)
         yield tuple(batch)

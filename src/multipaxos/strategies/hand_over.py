@@ -1,4 +1,4 @@
-"""Hand-over: a master names its successor, so that nobody has to wait out its lease."""
+"""A strategy (a mixin of the replica) that transfers leadership without waiting out the lease."""
 
 from typing import Any
 
@@ -13,20 +13,22 @@ from multipaxos.chain.strategy import Strategy
 
 HAND_OVER = Timer("hand over")
 POLLS_MAX = 5
-"""How often a master asks for a successor, within half a lease, before it gives up."""
+"""How many times a master polls the candidates, within half a lease, before it gives up."""
 
 
 class HandingOver(BaseReplicatedValue):
     """
     Passes mastership to another server, on request and before an orderly stop.
 
-    The master first asks where the candidates are, because a successor that is down would cost a
-    whole lease. It then proposes a NewMaster link that names the first one to answer. It stops
-    trusting its own lease before that proposal leaves (OneReader; see ``MasterLease.send_accept``).
+    The master first polls the candidates for their positions (``IAmAt``), because a successor that
+    is down would cost a whole lease. It then proposes a NewMaster link for the first candidate to
+    reply. It gives up its own lease before that proposal is sent, so that at most one server serves
+    local reads (invariant OneReader; see ``MasterLease.send_accept``).
 
-    The other servers need nothing new, so they may be plain or of an older release. They respect
-    whichever master the chain names. The successor made no bid for that link, so it gains no lease
-    from it: it bids at once, as does any server that finds itself named, and has no rival.
+    The other servers do not need this strategy, and may be of an older release. They respect
+    whichever master the chain names. The successor did not propose that link, so it gains no lease
+    from it. Like any master without a lease, it at once makes a bid (a NewMaster proposal of its
+    own), and no server competes with it.
     """
 
     strategy = Strategy("hand-over", needs=("master", "rejoin"), for_masters=True, is_plain=False)
@@ -34,11 +36,10 @@ class HandingOver(BaseReplicatedValue):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self._candidates: tuple[PeerID, ...] = ()
-        """The servers that are being asked where they are."""
+        """The servers that are being polled."""
         self._polling_since_link = 0
-        """The link that was in progress when they were first asked."""
+        """The link that was in progress at the first poll."""
         self._candidate_polls_left = 0
-        """How many more times they will be asked."""
         self._successor: PeerID | None = None
         """The candidate that has answered first."""
         self._hand_over_link: NewMaster | None = None
@@ -59,7 +60,8 @@ class HandingOver(BaseReplicatedValue):
         super().hand_over(*candidates)
         if self.master == self.uid:
             self._candidates = tuple(uid for uid in candidates if uid in self.peers)
-            self._polling_since_link, self._candidate_polls_left = self.instance, POLLS_MAX
+            self._polling_since_link = self.instance
+            self._candidate_polls_left = POLLS_MAX
             self.timeout_hand_over()
 
     def timeout_hand_over(self) -> None:
@@ -82,7 +84,7 @@ class HandingOver(BaseReplicatedValue):
 
     @override
     def next_link(self) -> Link | None:
-        """Return the link that names the successor, if there is one; super() has all others."""
+        """Return the link that elects the successor. Without a successor, defer to super()."""
         if self._successor is None:
             return super().next_link()
         self._hand_over_link = NewMaster(
@@ -94,7 +96,8 @@ class HandingOver(BaseReplicatedValue):
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         # instance_began comes too late: new members may make this server propose before it.
-        master, charter = snapshot.master, snapshot.charter
+        master = snapshot.master
+        charter = snapshot.charter  # The cluster's members and replicated settings.
         if master != self._hand_over_link:
             self._hand_over_link = None
         # Only the master knows that no lease runs, and only a member can succeed it.
@@ -111,7 +114,7 @@ class HandingOver(BaseReplicatedValue):
             self.send(self._hand_over_link.uid, Sync(votes_from=self.votes_from))
 
     def _is_eligible_successor(self, envelope: Envelope, message: IAmAt) -> bool:
-        """Tell whether the sender votes in this chain, and was at most one link behind."""
+        """Return whether the sender's incarnation (``birth``) votes, and lags at most one link."""
         charter = self.snapshot.charter
         return (
             envelope.chain_id == self.chain_id
@@ -121,5 +124,7 @@ class HandingOver(BaseReplicatedValue):
 
     def _stop_polling_candidates(self) -> None:
         if self._polling_since_link:
-            self._candidates, self._polling_since_link, self._candidate_polls_left = (), 0, 0
+            self._candidates = ()
+            self._polling_since_link = 0
+            self._candidate_polls_left = 0
             self.cancel_timer(HAND_OVER)

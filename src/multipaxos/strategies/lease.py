@@ -1,4 +1,8 @@
-"""Respect for leases: no votes for rivals of the master that the chain names."""
+"""
+The follower's side of the master's lease, as a strategy (a mixin of the replica).
+
+A server obtains or renews the lease with a *bid*: a proposal of a NewMaster link for itself.
+"""
 
 from typing import Any
 
@@ -16,7 +20,7 @@ class LeaseRespect(BaseReplicatedValue):
     """
     Refuses all proposals but the master's, and makes none, for a full lease.
 
-    Without a master this does nothing. :mod:`multipaxos.strategies.master` is the other side of it.
+    Without a master this does nothing. The master's side is :mod:`multipaxos.strategies.master`.
 
     The time counts from when this server learned of the master, by any route, or agreed to a
     renewal; after a restart it begins again. That is never earlier than when the bid first left the
@@ -29,7 +33,7 @@ class LeaseRespect(BaseReplicatedValue):
     A lease ends at slightly different times on different servers, so a Prepare may arrive a few
     milliseconds before this server may answer. It is kept until then.
 
-    Invariant (OneReader, I10): while a master trusts its lease, no quorum helps another.
+    Invariant (OneReader, I10): while a master trusts its lease, no quorum votes for another server.
     """
 
     strategy = Strategy("lease", is_removable=False)
@@ -41,7 +45,7 @@ class LeaseRespect(BaseReplicatedValue):
         self.respected_bid: NewMaster | None = None
         """The bid that the timer was last started for."""
         self.deferred_prepares: dict[PeerID, Prepare] = {}
-        """The newest refused Prepare of each rival in this instance."""
+        """The newest refused Prepare of each competing proposer in this instance."""
 
     @override
     def joined(self) -> None:
@@ -50,6 +54,7 @@ class LeaseRespect(BaseReplicatedValue):
 
     @override
     def is_steady(self) -> bool:
+        # The fast path skips instance_began(), which must clear the deferred messages.
         return not self.deferred_prepares and super().is_steady()
 
     @override
@@ -60,7 +65,8 @@ class LeaseRespect(BaseReplicatedValue):
 
     @override
     def foreign_lease_ended(self) -> None:
-        deferred, self.deferred_prepares = self.deferred_prepares, {}
+        deferred = self.deferred_prepares
+        self.deferred_prepares = {}
         for prepare in deferred.values():
             self.send(self.uid, prepare)
         super().foreign_lease_ended()
@@ -81,7 +87,7 @@ class LeaseRespect(BaseReplicatedValue):
     def charter_changed(self) -> None:
         super().charter_changed()
         if self.respects_lease and self.master is None:
-            # It gave up its lease before it asked for the link that removed it.
+            # The membership change removed the master, which gave up its lease before proposing it.
             self._respect_current_master()
             self.foreign_lease_ended()
 
@@ -102,7 +108,7 @@ class LeaseRespect(BaseReplicatedValue):
             self._start_foreign_lease_timer(self.snapshot.master)
 
     def _extend_lease_on_vote(self, bid: Link | None) -> None:
-        """Respect the lease anew if this server has just voted for a renewal."""
+        """Restart the lease timer if this server has just voted for a renewal."""
         previous_bid = self.respected_bid
         if not (
             self.respects_lease
@@ -111,7 +117,7 @@ class LeaseRespect(BaseReplicatedValue):
             and bid.uid == self.master
         ):
             return
-        # A late bid of an earlier run, with other settings, must not shorten the wait.
+        # A delayed bid from before the master's restart, with other settings, must not shorten it.
         if bid != previous_bid and bid.lease_seconds >= previous_bid.lease_seconds:
             self._start_foreign_lease_timer(bid)
 

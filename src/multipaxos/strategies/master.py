@@ -1,4 +1,9 @@
-"""Master leases: one server, named by the chain, proposes in one round trip."""
+"""
+A strategy (a mixin of the replica) that elects a master, which decides links in one round trip.
+
+A server obtains or renews the master's lease with a *bid*: a proposal of a NewMaster link for
+itself. Names such as OneReader refer to the protocol's invariants.
+"""
 
 from typing import Any
 
@@ -16,10 +21,10 @@ class MasterLease(BaseReplicatedValue):
     """
     Seeks mastership, renews it, and as master skips phase 1.
 
-    The log is safe without any clock: number 1 of each instance has one owner, the master that the
-    links before it name (MastersNumber). The lease decides only who proposes, and who may answer
-    reads alone. Two timers take turns to measure it: one runs for the current lease, and the
-    other starts when a bid for the next lease is sent.
+    The log is safe without any clock: proposal number 1 of each instance has one owner, the master
+    that the earlier links have elected (MastersNumber). The lease decides only who proposes, and
+    who may serve reads locally. Two timers, the left and the right "hourglass", alternate: one
+    measures the current lease, and the other starts when a bid for the next lease is sent.
 
     An Accept under number 1 may leave before its own acceptance is saved (see
     :mod:`multipaxos.speed.group_commit`). So a server uses that number only after a link that holds
@@ -31,14 +36,13 @@ class MasterLease(BaseReplicatedValue):
     strategy = Strategy("master", for_masters=True)
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin as a follower."""
         super().__init__(**arguments)
         self.should_bid = False
         """True if the next link should be a bid."""
         self.bid: NewMaster | None = None
         """This server's pending bid."""
         self._winning_bid_id: str | None = None
-        """The name of the last bid that this server has made since its start and has seen win."""
+        """The id of the last bid that this server has made since its start and has seen win."""
         self._updates_have_priority = False
         """True right after a bid has won, so that updates go before the next bid."""
         self._bid_timer: Timer | None = None
@@ -46,7 +50,7 @@ class MasterLease(BaseReplicatedValue):
 
     @property
     def is_elected(self) -> bool:
-        """Whether the chain's master is a bid that this server has made since its last start."""
+        """Whether this server is master through a bid that it has made since its last start."""
         master = self.snapshot.master
         return master is not None and master.bid == self._winning_bid_id
 
@@ -66,12 +70,13 @@ class MasterLease(BaseReplicatedValue):
         # If a link takes longer than a renewal's head start, the next renewal is always due. A
         # master that only renewed would keep its lease and answer no client.
         is_due = self.should_bid and not self._has_bid_in_flight()
-        updates = super().next_link() if self._updates_have_priority or not is_due else None
-        if updates is not None or not is_due:
+        if not is_due:
+            return super().next_link()
+        updates = super().next_link() if self._updates_have_priority else None
+        if updates is not None:
             return updates
         self.should_bid = False
-        # The bid's name distinguishes this proposal from one made before a crash, whose timer
-        # is gone.
+        # The random id distinguishes this bid from a bid made before a crash, whose timer is gone.
         self.bid = NewMaster(
             uid=self.uid, lease_seconds=self.settings.lease_seconds, bid=self.draw_name()
         )
@@ -84,15 +89,17 @@ class MasterLease(BaseReplicatedValue):
 
     @override
     def start_round(self) -> None:
-        # If the instance is untouched, this life has not used number 1 in it.
+        # If this server has neither proposed nor promised in this instance, number 1 is unused.
         if self.is_elected and self.is_untouched:
             master_proposal_id = ProposalID(MASTERS_NUMBER, self.uid)
-            self.send_accept(self.paxos.skip_prepare(master_proposal_id, self.paxos.wish))
+            own_value = self.paxos.wish
+            self.send_accept(self.paxos.skip_prepare(master_proposal_id, own_value))
         else:
             super().start_round()
 
     @override
     def charter_changed(self) -> None:
+        """Step down or start an election if the new charter (the membership) requires it."""
         super().charter_changed()
         if not self.is_member:
             self.should_bid = False
@@ -100,7 +107,7 @@ class MasterLease(BaseReplicatedValue):
             for timer in (Timer.ELECTION, Timer.RENEWAL):
                 self.cancel_timer(timer)
         elif self.master == self.uid:
-            self.should_bid |= not self.is_elected  # The chain may name an earlier life.
+            self.should_bid |= not self.is_elected  # The master may be an earlier incarnation.
         elif self.master is None and self.instance > 1:
             # The master has left, or this server is new. The first voter skips the random wait.
             self._end_lease()
@@ -171,7 +178,7 @@ class MasterLease(BaseReplicatedValue):
             self._drop_bid()
 
     def _deposes_us(self, link: Link) -> bool:
-        """Tell whether *link* names another master, or removes this server from the members."""
+        """Return whether *link* names another master, or removes this server from the members."""
         if isinstance(link, NewMaster):
             return link.uid != self.uid
         charter = self.snapshot.charter
@@ -179,13 +186,12 @@ class MasterLease(BaseReplicatedValue):
             return False
         for update in updates_in(link):
             if update.command[0] == MULTIPAXOS:
-                charter = (
-                    apply_charter_command(charter, self.instance, update.command)[0] or charter
-                )
+                changed, _ = apply_charter_command(charter, self.instance, update.command)
+                charter = changed or charter
         return charter.member(self.uid) is None
 
     def _wait_for_election(self) -> None:
-        # The lease ends everywhere at about the same time; a random wait lets one go first.
+        # The lease ends everywhere at about the same time. A random wait lets one server go first.
         self.set_timer(Timer.ELECTION, self.rng.uniform(0, self.settings.election_seconds_max))
 
     def _seek_mastership(self) -> None:
@@ -199,7 +205,7 @@ class MasterLease(BaseReplicatedValue):
         self.cancel_timer(Timer.ELECTION)
 
     def _on_master_named(self) -> None:
-        # Being named by the chain is not enough: a master needs a bid of this life whose timer
+        # Being named by the chain is not enough: a master needs a bid of this process whose timer
         # still runs. A server named without a live bid bids again.
         self._winning_bid_id = None
         if self.master == self.uid:

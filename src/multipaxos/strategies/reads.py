@@ -1,4 +1,4 @@
-"""Local reads: a master whose lease runs answers a read without a round."""
+"""A strategy (a mixin of the replica) with which the master serves reads under its lease."""
 
 from typing import Any
 
@@ -20,48 +20,46 @@ class LocalReads(BaseReplicatedValue):
 
     A link in flight may be chosen already, and learned elsewhere; a read must not be older than
     what another client has seen, so it waits for that link. Without a lease a read goes through the
-    chain like an update; but not behind a long link, during which a renewal may come first.
+    chain like a write. The exception is a master that is applying a slow link
+    (``awaits_own_link``): it keeps the read, because it may renew its lease before that is done.
 
-    *reads*: the reads that wait, by request and by the server that each came from. Each has the
-    link that it waits for.
-
-    Invariant (Linearizable, I11): at some instant between the read's call and its answer, the value
-    was the newest chosen one. That instant is when the driver finds the lease running.
+    Invariant (Linearizable, I11): at some instant between the read's call and its reply, the value
+    was the newest chosen value. That instant is when the runtime finds the lease still running.
     """
 
     strategy = Strategy("reads", for_masters=True)
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with no read waiting."""
         super().__init__(**arguments)
         self.pending_reads: dict[tuple[RequestID, PeerID], tuple[Update, int]] = {}
+        """By request id and the client's server: each waiting read, and the link that it awaits."""
 
     @override
     def take_update(self, update: Update, *, origin: PeerID) -> None:
-        """Keep a read for a local answer; everything else goes to super()."""
-        command, may_read_locally = update.command, self.lease or self.awaits_own_link
+        """Handle the client request *update* if it can be a local read; otherwise call super()."""
+        command = update.command
+        may_read_locally = self.lease or self.awaits_own_link
         if not (may_read_locally and self.machine.is_read(command)) or self.takes_link(command):
             super().take_update(update, origin=origin)
         elif (update.request_id, origin) in self.pending_reads:
             return  # A Forward was retransmitted or duplicated.
         elif len(self.pending_reads) >= self.settings.queue_max:
-            self.answer(
-                update.request_id, busy_refusal(f"{len(self.pending_reads)} reads wait already")
-            )
-        elif (
-            awaited_link := self.last_link_ahead_of(update.command)
-        ) < self.instance and self.lease:
-            self._read(update, origin, for_quick_reads(self.machine, self.time_to_read_at()))
+            refusal = busy_refusal(f"{len(self.pending_reads)} reads wait already")
+            self.answer(update.request_id, refusal)
         else:
-            self.pending_reads[update.request_id, origin] = update, awaited_link
+            awaited_link = self.last_link_ahead_of(command)
+            if awaited_link < self.instance and self.lease:
+                self._read(update, origin, for_quick_reads(self.machine, self.time_to_read_at()))
+            else:
+                self.pending_reads[update.request_id, origin] = update, awaited_link
 
     @override
     def release_read(self, read: LocalRead) -> None:
-        """Send a result that fits a message. Otherwise each server finds it in a link."""
+        """Send the result. If it fits no message, propose the read, so that its origin runs it."""
         outcome = read.outcome
-        remote_result = (
-            outcome.result if read.origin != self.uid and isinstance(outcome, Chosen) else None
-        )
+        remote_result = None
+        if read.origin != self.uid and isinstance(outcome, Chosen):
+            remote_result = outcome.result
         if remote_result is not None and not fits_message(remote_result, self.link_bytes_max):
             super().take_update(read.update, origin=read.origin)
             self.propose_next()
@@ -70,10 +68,9 @@ class LocalReads(BaseReplicatedValue):
 
     @override
     def retry_read(self, read: LocalRead) -> None:
-        """Send *read* through the chain, instead of super(): it might outlast every lease."""
-        take_update = (
-            self.take_update if self.awaits_own_link and not self.lease else super().take_update
-        )
+        """Send *read* through the chain. A local retry, as in super(), may outlast every lease."""
+        awaits_renewal = self.awaits_own_link and not self.lease
+        take_update = self.take_update if awaits_renewal else super().take_update
         take_update(read.update, origin=read.origin)
         self.propose_next()
 
@@ -99,13 +96,11 @@ class LocalReads(BaseReplicatedValue):
             self._requeue_reads()
 
     def _redo_reads_of_old_lease(self) -> None:
-        """Read again what this event read under the last lease: its timer may soon time a bid."""
+        """Redo this event's reads under the previous lease, whose timer may soon be reused."""
         if self.outbox.reads and self.outbox.reads[0].lease is not self.lease:
             for read in self.outbox.reads:
-                self.pending_reads[read.update.request_id, read.origin] = (
-                    read.update,
-                    self.instance - 1,
-                )
+                key = read.update.request_id, read.origin
+                self.pending_reads[key] = read.update, self.instance - 1
             self.outbox.reads = ()
 
     def answer_due_reads(self) -> None:
@@ -117,17 +112,18 @@ class LocalReads(BaseReplicatedValue):
         ]
         machine = for_quick_reads(self.machine, self.time_to_read_at()) if due else self.machine
         for request_id, origin in due:
-            self._read(self.pending_reads.pop((request_id, origin))[0], origin, machine)
+            update, _ = self.pending_reads.pop((request_id, origin))
+            self._read(update, origin, machine)
 
     def _read(self, update: Update, origin: PeerID, machine: StateMachine) -> None:
         assert self.lease is not None, "only a master reads alone"
         _, result = apply_safely(machine, self.snapshot.value, update.command)
         outcome = Chosen(link=self.instance - 1, result=result)
-        self.read_locally(
-            LocalRead(update=update, origin=origin, outcome=outcome, lease=self.lease)
-        )
+        read = LocalRead(update=update, origin=origin, outcome=outcome, lease=self.lease)
+        self.read_locally(read)
 
     def _requeue_reads(self) -> None:
-        reads, self.pending_reads = self.pending_reads, {}
+        reads = self.pending_reads
+        self.pending_reads = {}
         for (_, origin), (update, _) in reads.items():
             self.take_update(update, origin=origin)

@@ -1,4 +1,10 @@
-"""Recovery: a chain continues when a majority of its members is gone for good."""
+"""
+A strategy (a mixin of the replica) for disaster recovery, like etcd's ``--force-new-cluster``.
+
+After the permanent loss of a majority, one server starts a successor chain. It writes a new link 0
+(``Founding``) and a new charter (the members and the replicated settings, or ``rules``), and takes
+a new incarnation id (``birth``).
+"""
 
 from dataclasses import replace
 from typing import Any
@@ -30,7 +36,7 @@ class Recovering(BaseReplicatedValue):
         self._is_checking_chain = False
         """True while this server asks its peers whether its own chain continues."""
         self._links_to_repropose: list[Link] = []
-        """The updates that it had voted for early, until it proposes them in the new chain."""
+        """The links of its early (pipelined) votes, until it proposes them in the new chain."""
 
     @override
     def go_on_alone(self) -> None:
@@ -43,10 +49,12 @@ class Recovering(BaseReplicatedValue):
         """
         super().go_on_alone()
         assert self.founding is not None, "recovery needs a chain"
-        old_charter, old_peers, votes = self.snapshot.charter, self.peers, self.paxos.state
+        old_charter = self.snapshot.charter
+        old_peers = self.peers
+        votes = self.paxos.state
         to_repropose = self._early_voted_updates()
         rules = self.first_rules() if old_charter is None else old_charter.rules
-        rules = replace(rules, promise_size=0, accept_size=0)
+        rules = replace(rules, promise_size=0, accept_size=0)  # 0 means a majority.
         first_link = first_link_after(self.instance, self.wall_microseconds)
         self._begin_incarnation(votes_from=first_link)
         old_member = None if old_charter is None else old_charter.member(self.uid)
@@ -65,6 +73,7 @@ class Recovering(BaseReplicatedValue):
         self.is_replaying = False
         if isinstance(votes.accepted_value, Updates):
             self._carry_over_votes(votes)
+            # Phase 1 replaces this no-op by the accepted value.
             self.paxos.propose_value(Nothing())
         self._links_to_repropose = to_repropose
         for uid in old_peers:
@@ -86,7 +95,8 @@ class Recovering(BaseReplicatedValue):
 
     @override
     def propose_next(self) -> None:
-        if self._links_to_repropose and self.paxos.wish is None:
+        has_own_value = self.paxos.wish is not None
+        if self._links_to_repropose and not has_own_value:
             self.paxos.propose_value(self._links_to_repropose.pop(0))
         super().propose_next()
 
@@ -105,14 +115,15 @@ class Recovering(BaseReplicatedValue):
         if envelope.chain_id == self.chain_id or self._is_checking_chain:
             super().receive_other_chain(envelope)
         else:
-            # The news may be stale, or the others may have begun anew. Ask all who are left.
+            # The message may be stale, or the peers may have begun a new chain. Request their
+            # positions (``whereabouts``) again, and evaluate them when the timer fires.
             self._is_checking_chain = True
             self.whereabouts.clear()
             self.ask_around()
             self.set_timer(Timer.DOUBT, self.settings.rejoin_seconds)
 
     def _halt_if_quorum_on_other_chain(self) -> None:
-        """Halt if a quorum has answered with one other chain, unless that is earlier, or a copy."""
+        """Halt if a quorum reports the same other chain, unless that chain is older or a copy."""
         own_chain = as_successor(self.founding, self.instance)
         chain_by_peer = {
             uid: position.founding.chain_id
@@ -128,7 +139,8 @@ class Recovering(BaseReplicatedValue):
             others = [peer for peer in self.peers if chain_by_peer.get(peer) == peer_chain_id]
             if is_rival and self.quorums.can_decide(others):
                 self.halt(
-                    f"The other servers keep chain {peer_chain_id}, at link {link}; this server's state "
+                    f"The other servers keep chain {peer_chain_id}, at link {link}; "
+                    "this server's state "
                     f"is of chain {self.chain_id}, at link {self.instance}. A majority must have "
                     "lost its state and begun a new chain: this server may hold the only copy of "
                     f"values that clients were told are chosen. {rejoin_instructions(self.uid)}."

@@ -1,4 +1,10 @@
-"""Rejoining: how a server becomes a member, of a new chain or of one that exists."""
+"""
+A strategy (a mixin of the replica) that bootstraps a cluster, or joins an existing cluster.
+
+Servers *found* (bootstrap) a chain by deciding its link 0, the ``Founding``. That link sets the
+charter: the members, and the replicated settings (``Rules``). ``whereabouts`` holds the position
+that each peer has reported. Names such as VotesNotForgotten refer to the protocol's invariants.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -42,26 +48,23 @@ class Rejoining(BaseReplicatedValue):
     Makes a server a member of a new chain, or of one that exists.
 
     A server without a state may have voted and forgotten it. So the members of a chain are not
-    servers but their lives; each has a name, its *birth*. A link that names a new life was proposed
-    after the earlier life had ended. So that one voted on no link behind it, not even early, and
-    the new one may vote from there on (VotesNotForgotten).
+    servers but incarnations, each with a random id, its ``birth``. A link that admits a new
+    incarnation was proposed after the old incarnation had ended. So the old incarnation voted on no
+    later link, even with pipelining, and the new one may vote from there on (VotesNotForgotten).
 
-    A non-member asks all peers where they are. If one of them knows a chain, it catches up and asks
-    to be named. If none does, and every configured server has answered, they found a chain. Link 0
-    needs all their votes: with a smaller quorum, one of its members could forget its vote and found
-    a second chain.
+    A non-member requests the positions of all peers. If a peer has a chain, the server catches up
+    and asks to be admitted. If no peer has, and all configured servers have replied, they found a
+    chain. Link 0 needs all their votes: with a smaller quorum, one of its members could forget its
+    vote and found a second chain.
 
     A server with a backup founds the chain itself: it announces that, and votes for no other
     founder. If two have backups, no chain is founded. Link 0 then names the backup's chain. A
     server that learns that link without having the backup stays at link 0, and fetches the state
-    from the founder like any newcomer.
+    from the founder like any empty server.
 
-    A server that the chain does not list gets no data, and its requests are dropped: it may have
-    been removed, and still admit users who were revoked since (NothingAfterRemoval). The answer to
-    its question where a member is names the voters, so that it can tell.
-
-    *may_found*: true if this server may propose link 0. The first founder does so at once, the
-    others if that takes too long.
+    A server that the charter does not list gets no data, and its requests are dropped: it may have
+    been removed, and still accept users who were revoked since (NothingAfterRemoval). Replies to
+    its position requests list the voters, so that it can detect its removal.
     """
 
     strategy = Strategy("rejoin", is_removable=False)
@@ -69,10 +72,11 @@ class Rejoining(BaseReplicatedValue):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self.may_propose_founding = False
+        """The first founder may propose link 0 at once, the others only if that takes too long."""
         self._is_ready_to_found = False
         self._last_wait_reason = ""
 
-    # -- finding a place ---------------------------------------------------------------------------
+    # -- becoming a member -------------------------------------------------------------------------
 
     @override
     def start(self) -> None:
@@ -103,7 +107,7 @@ class Rejoining(BaseReplicatedValue):
         elif (member := charter.member(self.uid)) is None:
             self._follow_as_non_member()
         elif charter.since + 1 < self.votes_from:
-            # These members are older than this life, so they belong to the chain before.
+            # This membership predates this incarnation, so it belongs to the previous chain.
             self.warn(
                 "an earlier version did not save the result of 'multipaxos recover' here. The data "
                 "is intact. If no members were added since, run 'multipaxos recover' again; "
@@ -145,43 +149,41 @@ class Rejoining(BaseReplicatedValue):
             self._last_wait_reason = text
             self.note(EventKind.WAITING, escape_template(text), waits_for=self.waits_for())
 
-    # -- telling where the servers are -------------------------------------------------------------
+    # -- position reports --------------------------------------------------------------------------
 
     @override
     def receive_where_are_you(self, envelope: Envelope, message: WhereAreYou) -> None:
         super().receive_where_are_you(envelope, message)
         if self.is_outsider and not envelope.chain_id:
-            return  # Its state may be stale: only members tell newcomers about their chain.
+            return  # A non-member's state may be stale, so it does not report to empty servers.
         is_on_other_chain = self.chain_id and envelope.chain_id not in ("", self.chain_id)
         release = self.release_for(self.chain_id or envelope.chain_id)
         is_unlisted = not self.lists(envelope.sender)
         names_voters = (is_on_other_chain or is_unlisted) and message.release >= VOTERS_RELEASE
         if is_unlisted and envelope.chain_id == self.chain_id:
             self.help_outsider(envelope.sender, envelope.instance)
-        self.send(
-            envelope.sender,
-            IAmAt(
-                asked_in=message.birth,
-                asked_at=message.asked_at,
-                birth=self.birth,
-                newborn=self.founding is None,
-                # A server that may have forgotten votes counts as having cast them.
-                may_have_voted_on=max(self.instance, self.votes_from - 1),
-                founders=(),
-                founding=self.founding,
-                # An older version would not understand the rest.
-                release=release if message.release else 0,
-                has_backup=self.backup is not None and message.release >= BACKUP_RELEASE,
-                clock=round(self.now, 6) if message.release >= CLOCK_RELEASE else None,
-                voters=self.voters if names_voters else (),
-            ),
+        position = IAmAt(
+            asked_in=message.birth,
+            asked_at=message.asked_at,
+            birth=self.birth,
+            newborn=self.founding is None,
+            # A server that may have forgotten votes counts as having cast them.
+            may_have_voted_on=max(self.instance, self.votes_from - 1),
+            founders=(),
+            founding=self.founding,
+            # An older release would not understand the remaining fields.
+            release=release if message.release else 0,
+            has_backup=self.backup is not None and message.release >= BACKUP_RELEASE,
+            clock=round(self.now, 6) if message.release >= CLOCK_RELEASE else None,
+            voters=self.voters if names_voters else (),
         )
+        self.send(envelope.sender, position)
 
     @override
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
         super().receive_i_am_at(envelope, message)
         if message.asked_in == self.birth:
-            # The newest answer goes last.
+            # Keep the replies in order of arrival, for _fetch_chain().
             self.whereabouts[envelope.sender] = self.whereabouts.pop(envelope.sender)
             self._consider_founding()
         is_ahead = envelope.chain_id == self.chain_id and envelope.instance > self.instance
@@ -191,17 +193,19 @@ class Rejoining(BaseReplicatedValue):
     # -- link 0 ------------------------------------------------------------------------------------
 
     def _consider_founding(self) -> None:
-        """Decide, after each reply, whether there is a chain to join or one to found."""
+        """Decide, after each reply, whether to join a chain, to found a chain, or to wait."""
         if self.founding is not None:
             return
         by_peer = self._foundings_by_peer()
         foundings = {founding.chain_id: founding for founding in by_peer.values()}
+        backup_holders = [uid for uid, position in self.whereabouts.items() if position.has_backup]
         if len(foundings) > 1:
             self._trace_wait_reason("hears of different chains: end the wrong servers")
         elif foundings:
             (founding,) = foundings.values()
             if self.backup is not None:
-                file = f"{self.uid}.{'copy' if self.backup.is_copy else 'backup'}"
+                extension = "copy" if self.backup.is_copy else "backup"
+                file = f"{self.uid}.{extension}"
                 self.halt(
                     "The cluster has a chain already, so it cannot begin with the backup that "
                     f"{self.uid} was given. Either remove {file} from its state "
@@ -211,27 +215,21 @@ class Rejoining(BaseReplicatedValue):
             elif not self._halt_if_other_machine(founding):
                 self._fetch_chain([*by_peer])
         elif self.waits_for():
-            self._trace_wait_reason(
-                f"knows no chain: waits for word of {', '.join(self.waits_for())}"
-            )
+            names = ", ".join(self.waits_for())
+            self._trace_wait_reason(f"knows no chain: waits for word of {names}")
         elif outdated_peers := self._peers_too_old_to_found():
-            self._trace_wait_reason(
-                f"founds no chain with servers of an older version: {', '.join(outdated_peers)}"
-            )
-        elif backup_holders := [
-            uid for uid, position in self.whereabouts.items() if position.has_backup
-        ]:
+            names = ", ".join(outdated_peers)
+            self._trace_wait_reason(f"founds no chain with servers of an older version: {names}")
+        elif backup_holders:
             names = ", ".join(backup_holders)
-            self._trace_wait_reason(
-                f"waits for {names} to begin a chain with its backup"
-                if self.backup is None
-                else f"founds no chain, for {names} was given a backup, too: leave one of them"
-            )
+            waiting = f"waits for {names} to begin a chain with its backup"
+            conflict = f"founds no chain, for {names} was given a backup, too: leave one of them"
+            self._trace_wait_reason(waiting if self.backup is None else conflict)
         elif self.may_found_yet():
             self._found_new_chain()
 
     def _fetch_chain(self, sources: Sequence[PeerID]) -> None:
-        # Of the furthest, the one that answered last: another may have died since.
+        # Among the most advanced peers, choose the last to reply: the others may have died since.
         links = {uid: self.whereabouts[uid].may_have_voted_on for uid in reversed(sources)}
         furthest = max(links, key=links.__getitem__)
         if self.whereabouts[furthest].excludes(self.uid):
@@ -240,11 +238,11 @@ class Rejoining(BaseReplicatedValue):
             self.ask_for_help(furthest)
 
     def _peers_too_old_to_found(self) -> Sequence[PeerID]:
-        """Return the servers that would not understand link 0 as this one would write it."""
-        # A backup's state is converted to the newest version of its machine, unless that is held.
-        release_min = (
-            CHARTER_RELEASE if self.backup is None else self.backup.pinned_version or RELEASE
-        )
+        """Return the peers that would not understand link 0 as this server would write it."""
+        release_min = CHARTER_RELEASE
+        if self.backup is not None:
+            # A backup is converted to the newest state machine version, unless a version is pinned.
+            release_min = self.backup.pinned_version or RELEASE
         return [uid for uid, position in self.whereabouts.items() if position.release < release_min]
 
     def _foundings_by_peer(self) -> dict[PeerID, Founding]:
@@ -261,25 +259,28 @@ class Rejoining(BaseReplicatedValue):
         }
 
     def _found_new_chain(self) -> None:
-        founders = self.newborn()
+        founders = self.newborn()  # The sorted pairs of server id and incarnation id.
         if not self._is_ready_to_found:
             self._is_ready_to_found = True
             # If all founders proposed at once, they would duel for link 0.
-            self.may_propose_founding = self.backup is not None or founders[0][0] == self.uid
+            first_founder, _ = founders[0]
+            self.may_propose_founding = self.backup is not None or first_founder == self.uid
             names = ", ".join(uid for uid, _ in founders)
             text = escape_template(f"founds a chain with {names}")
             self.note(EventKind.FOUNDED, text, founders=founders)
-        if self.may_propose_founding and self.paxos.wish is None:
-            name, succeeds = self.draw_name(), self.chain_to_succeed()
+        has_own_value = self.paxos.wish is not None
+        if self.may_propose_founding and not has_own_value:
+            random_id = self.draw_name()
+            succeeds = self.chain_to_succeed()
             link = Founding(
-                chain_id=successor_name(succeeds, name) if succeeds else name,
+                chain_id=successor_name(succeeds, random_id) if succeeds else random_id,
                 machine_kind=self.machine.kind,
                 founders=founders,
                 rules=self.first_rules(),
                 succeeds=succeeds,
             )
             self.paxos.propose_value(link)
-        self.begin_life()
+        self.begin_life()  # This server no longer counts as empty.
         self.propose_next()
 
     @override
@@ -288,9 +289,8 @@ class Rejoining(BaseReplicatedValue):
         if self.founding is None and self.backup is not None:
             quota_mib = self.backup.quota_mib or rules.quota_mib
             rules = replace(rules, sessions_max=self.backup.sessions_max, quota_mib=quota_mib)
-            return replace(
-                rules, machine_version=self.backup.pinned_version or rules.machine_version
-            )
+            machine_version = self.backup.pinned_version or rules.machine_version
+            return replace(rules, machine_version=machine_version)
         return rules
 
     @override
@@ -310,17 +310,17 @@ class Rejoining(BaseReplicatedValue):
                 "the chain begins with a backup: waits for the server that has it"
             )
         else:
-            backup, self.backup = self.backup, None
-            self.install(
-                backup.instance, link, replace(backup.snapshot, charter=initial_charter(link))
-            )
+            backup = self.backup
+            self.backup = None
+            snapshot = replace(backup.snapshot, charter=initial_charter(link))
+            self.install(backup.instance, link, snapshot)
 
     @override
     def start_round(self) -> None:
         if self.founding is None:
-            # This server may have asked for votes on link 0 before it lost its memory. It must not
-            # use one number for two values (OneValuePerNumber).
-            # (The number comes from a drawn name, because the explorer keeps count of these.)
+            # This server may have asked for votes on link 0 before it lost its disk. It must not
+            # use one number for two values (OneValuePerNumber). The randomness comes from
+            # draw_name(), because the model checker keeps count of those calls.
             skipped = crc32(self.draw_name().encode()) % SKIPPED_NUMBERS_MAX
             number = self.paxos.highest_seen.number + skipped
             self.paxos.note_proposal(ProposalID(number, self.uid))
@@ -339,18 +339,18 @@ class Rejoining(BaseReplicatedValue):
             )
 
     def _founders_match_voters(self, founding: Founding) -> bool:
-        """Tell whether its founders are this server's voters, whose votes it would count."""
+        """Return whether its founders are this server's voters, whose votes it would count."""
         return {uid for uid, _ in founding.founders} == {*self.voters}
 
     @override
     def receive_accepted(self, message: Accepted) -> None:
-        accepted_id, own_id = message.proposal_id, self.paxos.proposal_id
+        accepted_id = message.proposal_id
+        own_id = self.paxos.proposal_id
         if self.founding is None and accepted_id > own_id:
-            # The learner will ignore this acceptor's lower numbers. If the vote is of an earlier
-            # life, the present one would accept our round in vain, and never refuse it.
-            self.receive_nack(
-                Nack(acceptor=message.acceptor, proposal_id=own_id, promised_id=accepted_id)
-            )
+            # The learner will ignore this acceptor's lower numbers. If an earlier incarnation cast
+            # the vote, the current incarnation would accept our round in vain, and never refuse it.
+            nack = Nack(acceptor=message.acceptor, proposal_id=own_id, promised_id=accepted_id)
+            self.receive_nack(nack)
         super().receive_accepted(message)
 
     @override
@@ -359,17 +359,17 @@ class Rejoining(BaseReplicatedValue):
             if self._halt_if_other_machine(message.founding):
                 return
             if not self._knows_founding(message.founding):
-                # It may be meant for an earlier life, and be of a chain that has ended since.
+                # It may be meant for an earlier incarnation, and its chain may have ended since.
                 self.ask_where(envelope.sender)
                 return
             if self.is_untouched:
                 # Link 0 needs every founder's vote. If ours is not on disk, the disk is out of
-                # date, and this is another life.
+                # date, so this server must become a new incarnation.
                 self._begin_incarnation(votes_from=0)
         super().receive_catch_up(envelope, message)
 
     def _knows_founding(self, founding: Founding) -> bool:
-        """Tell whether this life has voted for *founding*, or a peer has answered it with that."""
+        """Return whether this incarnation has voted for *founding*, or a peer has reported it."""
         reported = (position.founding for position in self.whereabouts.values())
         return founding in (self.paxos.state.accepted_value, *reported)
 
@@ -387,7 +387,7 @@ class Rejoining(BaseReplicatedValue):
 
     @override
     def receive_forward(self, envelope: Envelope, message: Forward) -> None:
-        """Accept updates, but none of an outsider, and no request to join from far behind."""
+        """Queue forwarded requests, except from non-members, and join requests from far behind."""
         is_far_behind = envelope.instance < self.instance - JOIN_LAG_LINKS_MAX
         # A sender that is ahead may be a member that this server does not know of yet.
         if envelope.instance <= self.instance and not self.lists(envelope.sender):
@@ -399,7 +399,7 @@ class Rejoining(BaseReplicatedValue):
 
     @override
     def help_peer(self, uid: PeerID, instance: int) -> None:
-        """Let super() help only a server that the chain lists."""
+        """Let super() catch up only a server that the charter lists."""
         if self.lists(uid):
             super().help_peer(uid, instance)
         else:
@@ -412,7 +412,8 @@ class Rejoining(BaseReplicatedValue):
 
         Until then new members may not know of the change, so a removed server must stay and help.
         """
-        link, charter = super().next_link(), self.snapshot.charter
+        link = super().next_link()
+        charter = self.snapshot.charter
         if link is None and charter is not None and 0 < charter.since == self.instance - 1:
             proposer = self.master if self.master in self.voters else self.voters[0]
             return Nothing() if self.uid == proposer else None

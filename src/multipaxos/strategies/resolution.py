@@ -1,4 +1,8 @@
-"""Resolution: drives a link to a decision."""
+"""
+A strategy (a mixin of the replica) that runs Paxos rounds until the current link is decided.
+
+Rounds begin once this server has a value to propose, ``paxos.wish``.
+"""
 
 from typing import Any
 
@@ -64,10 +68,10 @@ class Resolving(BaseReplicatedValue):
         self.is_proposing = False
         self.backoff_seconds = self.settings.backoff_seconds_min
         super().advance_instance(instance, snapshot, learned=learned)
-        self._arm_takeover_timer()  # An early vote may have become an acceptance.
+        self._arm_takeover_timer()  # A pipelined vote may have become an acceptance.
 
     def _begin_round(self) -> None:
-        # It may have lost the right to propose since the last round.
+        # This server may have lost the right to propose since the last round.
         self.is_proposing = self.may_propose()
         if self.is_proposing:
             self.cancel_timer(Timer.TAKEOVER)
@@ -93,8 +97,8 @@ class Resolving(BaseReplicatedValue):
             self.set_timer(Timer.RETRANSMIT, self.settings.retransmit_seconds)
 
     def _arm_takeover_timer(self) -> None:
-        # A value accepted here may be chosen and its proposer dead, so the acceptor finds out.
-        # Without an acceptance there is nothing to rescue.
+        # A value accepted here may be chosen while its proposer is dead, so the acceptor must
+        # finish the instance. Without an acceptance there is nothing to finish.
         if not self.is_proposing and self.paxos.state.accepted_id > LOWEST:
             self.set_timer(Timer.TAKEOVER, self.settings.takeover_seconds)
 
@@ -109,5 +113,6 @@ class Resolving(BaseReplicatedValue):
             accepted_id=self.paxos.state.accepted_id,
         )
         if self.paxos.wish is None:
-            self.paxos.propose_value(self.evaluated(self.next_link()) or Nothing())
+            link = self.evaluated(self.next_link())  # This runs any Lua scripts in the link.
+            self.paxos.propose_value(link or Nothing())
         self._begin_round()

@@ -1,4 +1,9 @@
-"""Strangers: a server listens to members that its configuration and its state do not name."""
+"""
+A strategy (a mixin of the replica) that discovers members unknown to this server ("strangers").
+
+They are in neither its configuration file nor its charter (the replicated membership). Knowing
+them keeps the server from *founding* (bootstrapping) a second chain by mistake.
+"""
 
 from typing import Any
 
@@ -12,7 +17,7 @@ from multipaxos.chain.strategy import Strategy
 from multipaxos.chain.successor_chains import is_copy, is_superseded, predecessor_of
 
 GREETINGS_PER_GRACE_PERIOD = 2
-"""How often a member greets the others within *founding_grace_seconds*."""
+"""How many greetings (position requests) a member sends within *founding_grace_seconds*."""
 GREETING_SECONDS_MIN = 0.1
 
 
@@ -21,20 +26,17 @@ class MeetingStrangers(BaseReplicatedValue):
     Learns of members that were added since the configuration or the state was written.
 
     Founding takes all configured servers, but after the cluster has grown, these may be a minority.
-    If they lose their disks, only the later members know that there is a chain. So these greet all
-    others regularly, and no server founds a chain before it has listened for a while. It joins a
-    stranger's chain as it would a peer's. If it hears of one too late, it gives up its vote
-    and halts.
+    If they lose their disks, only the later members know that there is a chain. So later members
+    greet all others regularly, and a server listens for a grace period before it founds a chain. It
+    joins an unknown peer's chain like a configured peer's. If it learns of that chain too late, it
+    gives up its vote and halts.
 
-    A server that was away learns the new members from a stranger that is ahead in its own chain.
-    If none of the members that it knows answers, it asks the others in its configuration. So does
-    a former member, which may have been added again after all those have moved.
+    A server that was offline learns the new members from an unknown peer that is ahead in the same
+    chain. If no known member replies, it polls the other servers in its configuration. So does a
+    former member, which may have been added again after all the members that it knew have moved.
 
-    Two recoveries of one chain may have no member in common. So the members of a successor keep
-    asking the configured servers that are no members, and the earlier chain yields (OneChain).
-
-    *listens*: true until the grace period before founding is over.
-    *_alone_at*: the instance that this server started in, until it hears from a voter.
+    Two disaster recoveries of one chain may have no member in common. So the members of a recovered
+    chain keep polling the configured non-members, and the earlier chain halts (invariant OneChain).
     """
 
     strategy = Strategy("strangers", is_explored=False)
@@ -43,8 +45,9 @@ class MeetingStrangers(BaseReplicatedValue):
         super().__init__(**arguments)
         self.is_in_grace_period = self.founding is None and self.settings.founding_grace_seconds > 0
         self._isolated_at_link: int | None = self.instance
+        """The link at which this server started; None once a voter has sent it a message."""
 
-    # -- being heard -------------------------------------------------------------------------------
+    # -- greeting ----------------------------------------------------------------------------------
 
     @override
     def start(self) -> None:
@@ -65,7 +68,7 @@ class MeetingStrangers(BaseReplicatedValue):
             self.ask_where(uid)
 
     def _members_to_greet(self) -> list[PeerID]:
-        """Return the other members, also expected ones, if their files may not list this server."""
+        """Return all other members, even pending ones, if this server was added after bootstrap."""
         charter = self.snapshot.charter
         if charter is None or not self.is_member or not self.settings.founding_grace_seconds:
             return []
@@ -75,9 +78,8 @@ class MeetingStrangers(BaseReplicatedValue):
 
     def _non_voters_to_poll(self) -> list[PeerID]:
         """Return the configured servers that may know of newer members, or of a rival chain."""
-        may_be_left_behind = self.peers and (
-            not self.is_member or self._isolated_at_link == self.instance
-        )
+        is_cut_off = not self.is_member or self._isolated_at_link == self.instance
+        may_be_left_behind = self.peers and is_cut_off
         if not (may_be_left_behind or predecessor_of(self.founding)):
             return []
         return [uid for uid in self.membership.servers if uid not in (self.uid, *self.voters)]
@@ -110,39 +112,40 @@ class MeetingStrangers(BaseReplicatedValue):
         super().receive(envelope)
 
     def _handle_unknown_peer(self, envelope: Envelope) -> None:
-        """Handle any message from a server that keeps a chain, and is not a voter here."""
-        unknown_peer, message = envelope.sender, envelope.message
+        """Handle any message from a server that has a chain, and is not a voter here."""
+        unknown_peer = envelope.sender
+        message = envelope.message
         if envelope.chain_id == self.chain_id:
             if envelope.instance > self.instance and isinstance(message, WhereAreYou | IAmAt):
                 self.ask_for_help(unknown_peer)
         elif isinstance(message, IAmAt) and message.asked_in == self.birth:
+            # It is a reply to this incarnation (``birth``), so it is not stale.
             if self._founded_by_mistake(envelope, message):
                 self._abandon_duplicate_chain(envelope)
         elif self.founding is None or not self._has_answered(envelope):
             self.ask_where(unknown_peer)
 
     def _abandon_duplicate_chain(self, envelope: Envelope) -> None:
-        """Give up the vote and halt, so that not even a restart lets the second chain go on."""
+        """Give up the vote and halt, so that the second chain cannot continue after a restart."""
         unknown_peer = envelope.sender
         self.become_stranger()
         self.halt(
-            f"Server {unknown_peer} keeps chain {envelope.chain_id}, at link {envelope.instance}, and "
-            f"counts {self.uid} as a member. This server has lost that state and founded chain "
+            f"Server {unknown_peer} keeps chain {envelope.chain_id}, at link {envelope.instance}, "
+            f"and counts {self.uid} as a member. This server has lost that state and founded chain "
             f"{self.chain_id}, because its configuration does not list all members. To let it "
             "rejoin, move its state file to a safe place, keep it for any writes that it "
-            f"acknowledged, and start the server again. If instead {unknown_peer} is left over from an "
-            f"earlier cluster, stop {unknown_peer} and start this server; if it then lacks a majority, "
-            "run 'multipaxos recover'"
+            f"acknowledged, and start the server again. If instead {unknown_peer} is left over "
+            f"from an earlier cluster, stop {unknown_peer} and start this server; if it then lacks "
+            "a majority, run 'multipaxos recover'"
         )
 
     def _has_answered(self, envelope: Envelope) -> bool:
         position = self.whereabouts.get(envelope.sender)
-        return bool(
-            position and position.founding and position.founding.chain_id == envelope.chain_id
-        )
+        founding = position.founding if position else None
+        return founding is not None and founding.chain_id == envelope.chain_id
 
     def _founded_by_mistake(self, envelope: Envelope, position: IAmAt) -> bool:
-        """Tell whether this server's chain began empty, with a minority of the stranger's."""
+        """Return whether this chain began empty, with a minority of the sender's chain's voters."""
         if self.founding is None or self.founding.succeeds or is_copy(envelope.chain_id):
             return False
         if is_superseded(self.chain_id, self.instance, by=position):
@@ -150,5 +153,5 @@ class MeetingStrangers(BaseReplicatedValue):
         # An older version does not name its voters.
         peer_voters = position.voters or (envelope.sender, self.uid)
         are_both_voters = envelope.sender in peer_voters and self.uid in peer_voters
-        # If a majority has started over, it is the stranger that halts.
+        # If a majority has started over, the unknown peer halts instead.
         return are_both_voters and not Quorums.majority(peer_voters).can_decide(self.voters)

@@ -1,4 +1,4 @@
-"""Synchronization: a server that missed links catches up."""
+"""A strategy (a mixin of the replica) with which a server that missed links catches up."""
 
 from typing import Any
 
@@ -17,13 +17,12 @@ class Synchronization(BaseReplicatedValue):
     """
     Tells others where this server is, helps those behind, asks those ahead.
 
-    Every *sync_seconds* it tells one random server its link; a server that joins tells all.
+    Every *sync_seconds*, a server sends its position to a random peer. A server that joins sends it
+    to all peers.
 
-    A helper sends its state, or the missed links. It sends only decided links, so the receiver
-    applies them as if it had counted the votes itself.
-
-    *asked*: true while a request for help is pending. This server asks again after
-    *catch_up_seconds*, or after the next link.
+    A server that is ahead replies with the missed links, or with a snapshot and the chain's link 0
+    (``founding``). It sends only decided links, so the receiver applies them as if it had counted
+    the votes itself.
     """
 
     strategy = Strategy("sync")
@@ -31,12 +30,14 @@ class Synchronization(BaseReplicatedValue):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self.is_catch_up_pending = False
+        """Suppresses further catch-up requests for *catch_up_seconds*, or until the next link."""
 
     @override
     def is_steady(self) -> bool:
+        # The fast path skips instance_began(), which must end the pending request.
         return not self.is_catch_up_pending and super().is_steady()
 
-    # -- telling where we are ----------------------------------------------------------------------
+    # -- reporting our position --------------------------------------------------------------------
 
     @override
     def joined(self) -> None:
@@ -58,7 +59,7 @@ class Synchronization(BaseReplicatedValue):
     @override
     def charter_changed(self) -> None:
         super().charter_changed()
-        # A server that was alone may have peers now.
+        # The membership may have changed, and a server that was alone may have peers now.
         self._schedule_next_sync()
 
     def _send_sync_to(self, uid: PeerID) -> None:
@@ -68,7 +69,7 @@ class Synchronization(BaseReplicatedValue):
         if self.peers:
             self.set_timer(Timer.SYNC, self.settings.sync_seconds)
 
-    # -- who is behind, and who is ahead -----------------------------------------------------------
+    # -- sending and requesting a catch-up ---------------------------------------------------------
 
     @override
     def help_peer(self, uid: PeerID, instance: int) -> None:
@@ -91,7 +92,7 @@ class Synchronization(BaseReplicatedValue):
             self.is_catch_up_pending = False
             self.cancel_timer(Timer.CATCH_UP)
 
-    # -- being helped ------------------------------------------------------------------------------
+    # -- catching up -------------------------------------------------------------------------------
 
     @override
     def receive_catch_up(self, envelope: Envelope, message: CatchUp) -> None:
@@ -100,7 +101,7 @@ class Synchronization(BaseReplicatedValue):
         if self.founding not in (None, message.founding):
             self._refuse_other_chain(envelope, message, message.founding.chain_id)
         elif self.founding is not None and links_ahead > self.settings.instance_jump_max:
-            # (A server that is new to the chain cannot tell how far it should be.)
+            # Only a server that already has the chain can judge the distance.
             explanation = f"{links_ahead} links ahead is not plausible"
             refusal = Refusal(Reason.TOO_FAR, explanation, {"links": links_ahead})
             self.note_refusal(message, refusal, sender=envelope.sender)
@@ -111,15 +112,16 @@ class Synchronization(BaseReplicatedValue):
     def receive_decided(self, envelope: Envelope, message: Decided) -> None:
         super().receive_decided(envelope, message)
         if self.founding is None or self.instance == 0:
-            return  # A stale message for an earlier life: this server is in no chain yet.
+            return  # A stale message for an earlier incarnation: this server has no chain yet.
         if any(isinstance(decided.link, Founding) for decided in message.links):
             self._refuse_other_chain(envelope, message, envelope.chain_id)
             return
         self.is_replaying = True
         for decided in message.links:
-            number, link = decided.number, decided.link
+            number = decided.number
+            link = decided.link
             if number == self.instance:
-                if not self.may_learn(link):
+                if not self.may_learn(link):  # A slow link is being applied in the background.
                     self.keep_for_later(envelope)
                     break
                 text = f"link {number} is decided, says {envelope.sender}"

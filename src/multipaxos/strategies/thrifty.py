@@ -1,4 +1,4 @@
-"""Thrifty: a proposer sends its Accept to no more servers than necessary."""
+"""A strategy (a mixin of the replica) that sends an Accept to no more servers than necessary."""
 
 from typing_extensions import override
 
@@ -21,7 +21,7 @@ class Thrifty(BaseReplicatedValue):
 
     @override
     def send_accept(self, accept: Accept) -> None:
-        """Ask this server and just enough others, without super(), which asks all."""
+        """Send *accept* to this server and just enough peers. super() would send it to all."""
         promisers = sorted(self.paxos.promised_by, key=lambda uid: (uid != self.uid, uid))
         quorum = promisers[: self.quorums.accept_size]
         if not self.quorums.have_accepted(quorum):

@@ -1,4 +1,4 @@
-"""Upgrade: a chain that an older version began adopts what this version adds."""
+"""A strategy (a mixin of the replica) that enables new features after a rolling upgrade."""
 
 from typing import Any
 
@@ -31,13 +31,11 @@ class Upgrading(BaseReplicatedValue):
     """
     Brings an old chain up to date, once all its servers run this version.
 
-    Each step takes one link. A chain of the first release records its members and rules, which
-    each server took from its own configuration. A built-in state machine switches to the newest
-    version that all have, and the chain gets a quota. Older servers would not understand these
-    links, so each waits until the last of them is upgraded, and while any server holds the version.
-
-    *_releases*: the release that each peer has reported since it was last asked. An earlier report
-    does not count, because that server may have been downgraded since.
+    Each step takes one link. A chain of the first release gets a charter: the replicated members
+    and settings (``rules``), which until then each server took from its own configuration. A
+    built-in state machine switches to the newest version that all servers have, and the chain gets
+    a storage quota. Older servers would not understand these links, so each step waits until all
+    servers are upgraded, and while any server's operator has pinned the version.
     """
 
     strategy = Strategy("upgrade", is_plain=False, is_explored=False)
@@ -45,6 +43,7 @@ class Upgrading(BaseReplicatedValue):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self._peer_releases: dict[PeerID, int] = {}
+        """The releases reported since the last poll. An older report may predate a downgrade."""
 
     @override
     def start(self) -> None:
@@ -64,6 +63,7 @@ class Upgrading(BaseReplicatedValue):
     @override
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
         super().receive_i_am_at(envelope, message)
+        # The reply must be for this incarnation (``birth``), and not have a different link 0.
         if message.asked_in == self.birth and message.founding in (None, self.founding):
             self._peer_releases[envelope.sender] = message.release
             self._propose_upgrade_step()
@@ -72,17 +72,17 @@ class Upgrading(BaseReplicatedValue):
     def _is_outdated(self) -> bool:
         charter = self.snapshot.charter
         is_behind = self.newest_machine.is_built_in and self.machine is not self.newest_machine
-        return self.founding is not None and (
-            charter is None or not charter.rules.quota_mib or is_behind
-        )
+        lacks_feature = charter is None or not charter.rules.quota_mib or is_behind
+        return self.founding is not None and lacks_feature
 
     def _warn_of_base64_conversion(self) -> None:
-        """Warn if the switch from a version that packs nothing could do harm."""
+        """Warn if converting binary values to base64 could stall servers or exceed the quota."""
         if not predates_base64(self.machine):
             return
         entries = as_entries(self.snapshot.value)
         seconds, growth = base64_conversion_cost(entries)
-        size, quota_mib = self.snapshot.tally().bytes, quota_mib_of(self.snapshot.charter)
+        size = self.snapshot.tally().bytes
+        quota_mib = quota_mib_of(self.snapshot.charter)
         risks = []
         if seconds > self.settings.lease_seconds / 2:
             risks.append(f"stop all servers for about {seconds:.1f} s, so that locks are lost")
@@ -128,16 +128,16 @@ class Upgrading(BaseReplicatedValue):
         releases = [self._peer_releases.get(uid, 0) for uid in self.peers]
         release = min([self.release_for(self.chain_id), *releases])
         if charter is None:
-            is_supported = release >= CHARTER_RELEASE
-            return (
-                first_charter_command(self.newborn(), self.first_rules()) if is_supported else None
-            )
-        # An expected member applies links too, but is not asked.
+            if release < CHARTER_RELEASE:
+                return None
+            incarnations = self.newborn()
+            return first_charter_command(incarnations, self.first_rules())
+        # A member that has yet to join also applies links, but its release is not polled.
         if len(charter.voters) < len(charter.members) or release < QUOTA_RELEASE:
             return None
         version = self.version_known_in(release)
         if version == SinceVersion.BASE64_VALUES:
-            version -= 1  # It packs all binary values at once; a later one does not.
+            version -= 1  # That version converts all binary values at once; later versions do not.
         if self.newest_machine.is_built_in and charter.rules.machine_version < version:
             return version_command(charter, version)
         return None if charter.rules.quota_mib else first_quota_command(charter)

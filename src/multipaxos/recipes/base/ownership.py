@@ -1,8 +1,9 @@
 """
-What locks, elections and semaphores share: a hold belongs to the thread or task that acquired it.
+The base classes of locks, elections and semaphores, which track the owner of each held lease.
 
-Callers that share an object wait in the same line as other programs do. But a loop that
-polls may make each call in a new thread or task, so a poll continues the hold of an ended one.
+A lease belongs to the caller (thread or task) that acquired it. Callers that share a recipe object
+wait in the same queue as other programs. But a loop that polls with a timeout may make each call in
+a new thread or task, so such a call takes over the lease of the previous call if its caller exited.
 """
 
 import threading
@@ -26,9 +27,9 @@ M = TypeVar("M")
 
 class AcquirableRecipe(KeyedRecipe, ABC):
     """
-    Something that callers acquire and release.
+    A recipe that callers acquire and release.
 
-    A hold that *is kept* is inside a ``with`` block, and stays listed until the block ends.
+    A lease with ``auto_renews`` belongs to a ``with`` block, and keeps its owner until that ends.
     """
 
     shares_leases = True
@@ -36,22 +37,21 @@ class AcquirableRecipe(KeyedRecipe, ABC):
     def __init__(
         self, session: StoreOrSession, *, key: str, **options: Unpack[RecipeOptions]
     ) -> None:
-        """Hold nothing yet."""
         super().__init__(session, key=key, **options)
         self.after_fork()
         reset_after_fork(self)
 
     def after_fork(self) -> None:
-        """Forget all holds: they belong to the parent."""
+        """Forget all leases: they belong to the parent process."""
         self._owners: dict[HeldLease, ref[object]] = {}
-        """The owner of each hold, oldest first."""
+        """The owner of each lease, oldest first."""
         self._lock = threading.Lock()
 
     @abstractmethod
     async def _attempt(
         self, call: RecipeCall, queue_entry: HeldLease | None
     ) -> HeldLease | Blocked:
-        """Try once to take a hold, in exchange for the *queue_entry*."""
+        """Try once to acquire a lease. On success, remove *queue_entry* from the wait queue."""
 
     def _wait_in_queue(self, call: RecipeCall) -> Awaitable[HeldLease | None]:
         return QueuedWaiter(self.leases, self.key, self._attempt, call).wait()
@@ -59,6 +59,7 @@ class AcquirableRecipe(KeyedRecipe, ABC):
     def _assign_to_caller(self, lease: HeldLease | None, *, auto_renews: bool) -> HeldLease | None:
         """Make the caller the owner of *lease*, if there is one, and return it."""
         if lease is not None:
+            # Drop the lost leases whose owners no longer exist.
             for other, owner in self._owners.copy().items():
                 if owner() is None and not (other.auto_renews or self.leases.is_held(other)):
                     self._owners.pop(other, None)
@@ -72,14 +73,14 @@ class AcquirableRecipe(KeyedRecipe, ABC):
         self.leases.start_renewal_job()
 
     def _callers_lease(self) -> HeldLease | None:
-        """Return the caller's newest hold, even if it is lost."""
+        """Return the caller's newest lease, even if it is lost."""
         check_for_fork()
         caller = self.runner.current_caller()
         owners = reversed(self._owners.copy().items())
         return next((lease for lease, owner in owners if owner() is caller), None)
 
     def _current_lease(self) -> HeldLease | None:
-        """Return the caller's hold, or else the newest: one thread may act for another."""
+        """Return the caller's lease, or else the newest lease: one thread may act for another."""
         return self._callers_lease() or next(reversed(self._owners.copy()), None)
 
     async def _disown_and_release(
@@ -98,23 +99,25 @@ class AcquirableRecipe(KeyedRecipe, ABC):
 
 class FencedRecipe(AcquirableRecipe, ABC):
     """
-    Something that a caller holds at most once, with a fencing token.
+    A recipe that a caller holds at most once, with a fencing token.
 
-    The token is the number of the link that granted the hold, unless the recipe's keys show that a
-    higher one was given before.
+    The token is the number of the link that granted the lease, unless the recipe's keys show that a
+    higher token was issued before.
     """
 
     _last_acquisition: tuple[HeldLease, ref[object], bool] | None = None
-    """The last hold that a call returned, who asked for it, and whether that was a poll."""
+    """The last lease that a call returned, its requester, and whether the call had a timeout."""
 
     async def _acquire_or_renew(
         self, call: RecipeCall, *, auto_renews: bool = False, requester: object = None
     ) -> HeldLease | None:
-        """Return the caller's hold, with a whole new lease; None after the deadline."""
-        requester, has_timeout = requester or self.runner.current_caller(), call.deadline.at < inf
-        lease = previous_lease = self._callers_lease() or self._take_over_orphaned_lease(
-            requester, has_timeout=has_timeout
-        )
+        """Return the caller's lease, newly acquired or renewed; None after the deadline."""
+        requester = requester or self.runner.current_caller()
+        has_timeout = call.deadline.at < inf
+        previous_lease = self._callers_lease()
+        if not previous_lease:
+            previous_lease = self._take_over_orphaned_lease(requester, has_timeout=has_timeout)
+        lease = previous_lease
         if previous_lease is not None:
             await call.retry_on_outage(partial(self._renew_lease, previous_lease, call))
             auto_renews = auto_renews or previous_lease.auto_renews
@@ -131,7 +134,7 @@ class FencedRecipe(AcquirableRecipe, ABC):
     def _take_over_orphaned_lease(
         self, requester: object, *, has_timeout: bool
     ) -> HeldLease | None:
-        """Take over the last hold if its owner has ended, and this call continues that one."""
+        """Take over the last lease if its owner has exited, for its requester or the next poll."""
         with self._lock:
             if self._last_acquisition is None or self._last_acquisition[0] not in self._owners:
                 return None
@@ -145,7 +148,8 @@ class FencedRecipe(AcquirableRecipe, ABC):
             return lease
 
     def _has_ended(self, caller: ref[object]) -> bool:
-        return (thread_or_task := caller()) is None or self.runner.has_ended(thread_or_task)
+        thread_or_task = caller()
+        return thread_or_task is None or self.runner.has_ended(thread_or_task)
 
     async def _renew_lease(self, lease: HeldLease, call: RecipeCall) -> None:
         await self.leases.renew([lease], call)
@@ -164,18 +168,18 @@ class FencedRecipe(AcquirableRecipe, ABC):
 
 def with_requester(method: M) -> M:
     """
-    Tell the coroutine *method* which task asks for it, as its argument *_requester*.
+    Pass the calling task to the coroutine *method*, as its argument *_requester*.
 
-    ``asyncio.wait_for`` may run it in a task of its own, which ends while the asker uses the hold.
+    ``asyncio.wait_for`` may run the method in a separate task, which ends while the requester still
+    uses the lease.
     """
 
     class RequesterBinder:
         def __get__(self, recipe: FencedRecipe | None, _: type) -> Any:
+            if not recipe:
+                return method
             function = cast("Callable[..., Any]", method)
-            return (
-                NonAtomicMethod(function, recipe, _requester=recipe.runner.current_caller())
-                if recipe
-                else method
-            )
+            # The wrapper also refuses a call from inside a transaction (an atomic function).
+            return NonAtomicMethod(function, recipe, _requester=recipe.runner.current_caller())
 
     return cast("M", RequesterBinder())

@@ -1,4 +1,9 @@
-"""What all recipes have in common: each takes a store or a session, and the same options."""
+"""
+The base class and the common options of the coordination recipes, such as locks and queues.
+
+A recipe is built on a store (a connected client), or on a session, which renews the leases of
+several recipes together.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -26,10 +31,11 @@ class RecipeOptions(TypedDict, total=False):
     """
     The options of a session, and of a recipe that is given a store instead.
 
-    *name* is what others see (default: host and process id). *lease_seconds* is how long holds
-    outlast their holder (default: 10). *clock_rate_error* is the tolerated error of *clock*'s rate
-    (default: 0.01). *on_lost* is called with a key that is no longer held (default: a warning).
-    *on_doubt* is called with True when a renewal goes unanswered, and with False when one succeeds.
+    *name* identifies the holder to others (default: host and process id). *lease_seconds* is how
+    long a key outlives its holder (default: 10). *clock_rate_error* is the tolerated error of
+    *clock*'s rate (default: 0.01). *on_lost* is called with a key that is no longer held (default:
+    a warning). *on_doubt* is called with True when a renewal goes unanswered, and with False when a
+    renewal succeeds.
     """
 
     name: str | None
@@ -42,7 +48,7 @@ class RecipeOptions(TypedDict, total=False):
 
 @dataclass
 class _NonAtomicDescriptor:
-    """A public coroutine *method*, which an atomic function would call but could not await."""
+    """Refuses calls of *method* in an atomic function (a transaction), which could not await it."""
 
     method: Callable[..., Any]
 
@@ -54,14 +60,14 @@ class Recipe:
     """
     The base class of recipes and sessions.
 
-    *value* is the store. *leases* holds the keys: it is the session's, or the recipe's own. Recipes
-    that *share leases* have one among them for equal options, and so one renewal. The calls of
-    one that *is paced* take turns; see :mod:`multipaxos.recipes.execution.limiter`.
+    *value* is the store. *leases* is the session's set of leases, or the recipe's own set.
     """
 
     is_async: ClassVar = False
     is_paced: ClassVar = True
+    """Whether its calls count against the store's limit on concurrent calls."""
     shares_leases: ClassVar = False
+    """Whether recipes with equal options share one lease set, and so one renewal request."""
     leases_type: ClassVar[type[LeaseSet]] = LeaseSet
 
     @override
@@ -97,13 +103,15 @@ class Recipe:
         self.session = value if isinstance(value, Recipe) else None
         if self.session is not None and explicit_options:
             raise TypeError(f"{min(explicit_options)} belongs to the session: pass it there")
-        self.leases: LeaseSet = (
-            self.session.leases
-            if self.session
-            else self.leases_type(_get_runner(value), **explicit_options)
-        )
-        warn = _warn_of_async_loss if self.is_async else _warn_of_loss
-        self.on_lost: OnLost = on_lost or (self.session.on_lost if self.session else warn)
+        self.leases: LeaseSet
+        default_on_lost: OnLost
+        if self.session:
+            self.leases = self.session.leases
+            default_on_lost = self.session.on_lost
+        else:
+            self.leases = self.leases_type(_get_runner(value), **explicit_options)
+            default_on_lost = _warn_of_async_loss if self.is_async else _warn_of_loss
+        self.on_lost: OnLost = on_lost or default_on_lost
         self.runner: Any = self.leases.runner
         if self.shares_leases and not (self.session or on_doubt or clock):
             sharing_key = (name, lease_seconds, clock_rate_error)
@@ -111,10 +119,12 @@ class Recipe:
         self.value = self.runner.store
         if self.runner.is_async != self.is_async:
             class_name = type(self).__name__
-            counterpart_name = (
-                class_name.removeprefix("Async") if self.is_async else f"Async{class_name}"
-            )
-            store_description = "blocks" if self.is_async else "is for asyncio"
+            if self.is_async:
+                counterpart_name = class_name.removeprefix("Async")
+                store_description = "blocks"
+            else:
+                counterpart_name = f"Async{class_name}"
+                store_description = "is for asyncio"
             raise TypeError(
                 f"this store {store_description}: use {counterpart_name} instead of {class_name}"
             )
@@ -131,17 +141,17 @@ class Recipe:
 
     def _new_call(self, timeout_seconds: float | None = None) -> RecipeCall:
         check_for_fork()
-        limiter = (
-            self.runner.call_limiter
-            if self.is_paced
-            else ConcurrencyLimiter(1, self.runner.new_event)
-        )
+        if self.is_paced:
+            limiter = self.runner.call_limiter
+        else:
+            # A private limiter never makes the call wait.
+            limiter = ConcurrencyLimiter(1, self.runner.new_event)
         return RecipeCall(self.runner, limiter, timeout_seconds)
 
     async def _acquire_or_renew_key(
         self, key: str, *, auto_renews: bool, on_lost: OnLost | None, call: RecipeCall
     ) -> HeldLease | None:
-        """Take *key* if it is free, or renew it if it is held; return the hold, if any."""
+        """Acquire *key* if it is free, or renew it if we hold it. Return the lease, if any."""
         lease = self.leases.find(key)
         if lease is not None and not (lease.auto_renews or self.leases.auto_renews_all):
             await self.leases.renew([lease], call)
@@ -172,17 +182,17 @@ class KeyedRecipe(Recipe):
             raise TypeError(f"key must be a text, not {key!r}")
 
     def _outage_tolerant_call(self, seconds: float | None) -> "_OutageTolerantCall":
-        return _OutageTolerantCall(
-            self._new_call(seconds), self.key, has_timeout=(seconds or 0) > 0
-        )
+        call = self._new_call(seconds)
+        has_timeout = (seconds or 0) > 0
+        return _OutageTolerantCall(call, self.key, has_timeout=has_timeout)
 
 
 @dataclass
 class _OutageTolerantCall:
     """
-    The block of a *call* for *key*. If the call *has_timeout*, an outage ends the block without an error.
+    A context manager for a *call* on *key*, which suppresses outage errors if it *has_timeout*.
 
-    A loop of such calls thus outlasts the outage. A single attempt raises instead.
+    A loop of such calls thus survives an outage. A single attempt (timeout 0) raises instead.
     """
 
     call: RecipeCall

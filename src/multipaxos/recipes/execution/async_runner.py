@@ -1,4 +1,4 @@
-"""The runner for asyncio."""
+"""Provides waiting and background jobs under asyncio, for recipes such as locks and queues."""
 
 import asyncio
 from collections.abc import Awaitable
@@ -55,11 +55,13 @@ class AsyncRunner(RecipeRunner):
 
     async def run_until_event(self, event: Any, work: Awaitable[object]) -> None:
         """Await *work*, but cancel it once *event* is set."""
-        work_task, event_task = asyncio.ensure_future(work), asyncio.ensure_future(event.wait())
+        work_task = asyncio.ensure_future(work)
+        event_task = asyncio.ensure_future(event.wait())
         event_task.add_done_callback(lambda _: work_task.cancel())
         try:
             await work_task
         except asyncio.CancelledError:
+            # Suppress only the cancellation that the event has caused.
             if not event.is_set() or cast("asyncio.Task[Any]", self.current_caller()).cancelling():
                 raise
         finally:
@@ -72,7 +74,8 @@ _running_tasks: set[asyncio.Task[None]] = set()
 
 class _AsyncJob:
     def __init__(self, runner: AsyncRunner, work: JobFunction) -> None:
-        self._runner, self._work = runner, work
+        self._runner = runner
+        self._work = work
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:

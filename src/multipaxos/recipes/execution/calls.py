@@ -1,9 +1,9 @@
 """
-A recipe does all its waiting through a :class:`RecipeCall`: for answers, changes, signals and time.
+The I/O of recipes such as locks: all their requests and waits go through a :class:`RecipeCall`.
 
-Recipes are written once, as coroutines, like the client (see :mod:`multipaxos.client.transport.backend`). With
-a blocking store they never suspend. So the same code runs in threads, under asyncio and in the
-simulator.
+Recipes are written once, as coroutines, like the client (see
+:mod:`multipaxos.client.transport.backend`). With a blocking store (a connected client) they never
+suspend. So the same code runs in threads, under asyncio and in the simulator.
 """
 
 import logging
@@ -42,7 +42,7 @@ from multipaxos.system.forking import reset_after_fork
 A = TypeVar("A")
 
 GRACE_SECONDS = 1.0
-"""How long requests may go on after a deadline. A single attempt has the store's timeout."""
+"""How long requests may continue after a deadline. With timeout 0, the store's timeout applies."""
 RETRY_SECONDS = 0.1
 """The pause before a failed request is repeated."""
 CONFLICTS_MAX = 10
@@ -51,8 +51,8 @@ CONCURRENT_CALLS_MAX = 64
 """
 The maximum number of calls that send requests to one store at a time.
 
-The store batches most of their requests. Even if each needs a connection, the store has more, so
-none of the jobs' renewals waits for one.
+The store batches most of their requests. Even if each call needs its own connection, the store's
+pool is larger, so a lease renewal in the background never waits for a connection.
 """
 CONCURRENT_JOBS_MAX = 4
 """The maximum number of background jobs that send requests to one store at a time."""
@@ -69,44 +69,40 @@ class BackgroundJob(Protocol):
         """Begin to run."""
 
     def stop(self) -> None:
-        """End the work where it waits next; do not wait for that."""
+        """Make the job end at its next wait, and return at once."""
 
 
 class RecipeRunner(ABC):
     """
-    What the recipes of one *store* need from their surroundings.
+    Provides clocks, events and background jobs to the recipes of one *store*.
 
-    Calls and background jobs pass separate gates, so that no crowd of calls delays a renewal.
+    Calls and background jobs have separate concurrency limits, so calls never delay a renewal.
     """
 
     is_async: ClassVar[bool]
 
     def __init__(self, store: Any) -> None:
-        """Send requests to *store*."""
         self.store = store
         self.after_fork()
         reset_after_fork(self)
 
     def after_fork(self) -> None:
-        """Forget the parent's callers."""
+        """Reset the state that must not be shared with the parent process."""
         self.id = self.new_id()
         self.name = f"{socket.gethostname()}:{os.getpid()}"
         """The name of this process, as others see it."""
-        self.call_limiter, self.job_limiter = (
-            ConcurrencyLimiter(CONCURRENT_CALLS_MAX, self.new_event),
-            ConcurrencyLimiter(CONCURRENT_JOBS_MAX, self.new_event),
-        )
+        self.call_limiter = ConcurrencyLimiter(CONCURRENT_CALLS_MAX, self.new_event)
+        self.job_limiter = ConcurrencyLimiter(CONCURRENT_JOBS_MAX, self.new_event)
         self._shared_objects: WeakValueDictionary[object, Any] = WeakValueDictionary()
         """The objects that the store's recipes share, by name."""
 
     def shared_object(self, name: object, make: Callable[[], A]) -> A:
-        """Return what the store's recipes share under *name*; *make* it if nobody has it."""
-        return cast(
-            "A", self._shared_objects.get(name) or self._shared_objects.setdefault(name, make())
-        )
+        """Return the object that the store's recipes share under *name*; *make* it if missing."""
+        shared = self._shared_objects.get(name) or self._shared_objects.setdefault(name, make())
+        return cast("A", shared)
 
     def now(self) -> float:
-        """Return the boot time, so that a holder sees its lease end while its machine sleeps."""
+        """Return the seconds since boot. They include suspend, during which a lease can expire."""
         return boot_seconds()
 
     def time_of_day(self) -> float:
@@ -118,7 +114,7 @@ class RecipeRunner(ABC):
         clock = getattr(self.store, "_servers_clock", None)
         if clock is None:
             return self.time_of_day()
-        # Asking takes new connections. So one caller asks, and the others find its answer cached.
+        # Reading the clock opens connections. So one caller reads it, and the others hit the cache.
         limiter = self.shared_object(clock, lambda: ConcurrencyLimiter(1, self.new_event))
         permit = limiter.request_permit()
         try:
@@ -129,11 +125,11 @@ class RecipeRunner(ABC):
             limiter.release_permit(permit)
 
     def new_id(self) -> str:
-        """Return a text that nobody else will ever draw."""
+        """Return a unique random id."""
         return secrets.token_hex(8)
 
     def start_cleanup_job(self, work: JobFunction) -> None:
-        """Start a job that gives up what a call has left behind."""
+        """Start a job that releases the keys that a call has left behind."""
         with suppress(RuntimeError):  # The program or its event loop is ending.
             self.new_job(work).start()
 
@@ -143,11 +139,11 @@ class RecipeRunner(ABC):
 
     @abstractmethod
     def has_ended(self, caller: Any) -> bool:
-        """Tell whether the thread or task *caller* has ended."""
+        """Return whether the thread or task *caller* has ended."""
 
     @abstractmethod
     def new_event(self) -> EventLike:
-        """Return a signal that is not set."""
+        """Return an event that is not set."""
 
     @abstractmethod
     def new_job(self, work: JobFunction) -> BackgroundJob:
@@ -164,7 +160,7 @@ class RecipeRunner(ABC):
 
 @dataclass(frozen=True, slots=True)
 class Deadline:
-    """The reading *at* which a call gives up on *clock*; requests get *grace_seconds* more."""
+    """The time *at* which a call gives up, on *clock*. Requests get *grace_seconds* more."""
 
     clock: Callable[[], float]
     at: float
@@ -176,7 +172,8 @@ class Deadline:
         if timeout_seconds is not None and isnan(timeout_seconds):
             raise ValueError("timeout_seconds must be a number of seconds or None, not nan")
         seconds = inf if timeout_seconds is None else max(0.0, timeout_seconds)
-        return cls(clock, clock() + seconds, GRACE_SECONDS if seconds else inf)
+        grace_seconds = GRACE_SECONDS if seconds else inf
+        return cls(clock, clock() + seconds, grace_seconds)
 
     def capped_at(self, seconds: float) -> "Deadline":
         """Return the earlier of this deadline and the one *seconds* from now."""
@@ -209,15 +206,12 @@ class RecipeCall:
         limiter: ConcurrencyLimiter,
         timeout_seconds: float | None = None,
     ) -> None:
-        """Begin now."""
         self.deadline = Deadline.after(runner.now, timeout_seconds)
-        """
-        When the call gives up. Without one, each request still ends after the store's timeout.
-        """
+        """When the call gives up. Each request is also limited by the store's timeout."""
         self._runner = runner
         self._limiter = limiter
         self._permit: EventLike | None = None
-        """The call's place at the gate, which it keeps from each request until its next wait."""
+        """The limiter's permit, which the call keeps from a request until its next wait."""
         self._watch: Any = None
         self._watch_from_link = 0
         self.is_cancelled = False
@@ -234,27 +228,31 @@ class RecipeCall:
 
     async def execute(self, *command: str) -> Reply:
         """Return the reply to *command*, or raise as the store's methods do."""
-        seconds, store = await self._acquire_permit(), self._runner.store
+        seconds = await self._acquire_permit()
+        store = self._runner.store
         timeout_option = {"timeout_seconds": seconds} if seconds < store.timeout_seconds else {}
         outcome = store.execute(*command, **timeout_option)
         if self._runner.is_async:
             outcome = await outcome
-        if isinstance(outcome, Chosen):
+        if isinstance(outcome, Chosen):  # The cluster has executed the command.
             self._limiter.last_reply_at = self._runner.now()
         result: Any = result_or_raise(outcome)
         if command[0] == TRANSACTION and RESULT_TOO_LARGE in (result or ()):
-            # The request was repeated, and the chain remembers only its short results.
+            # The request was retried, and the servers keep only short results for duplicates.
             raise UnknownOutcomeError(RESULT_LOST)
         return Reply(outcome.link, result)
 
     async def transact(self, watched: Mapping[str, str | None], *commands: Command) -> Reply:
-        """Run *commands* atomically if the *watched* keys have these values; else give None."""
+        """Run *commands* atomically if the *watched* keys match. Otherwise the result is None."""
         reply = await self.execute(*pack_transaction(watched, commands))
-        self._conflict_count += reply.result is None
-        if reply.result is None and self._conflict_count >= CONFLICTS_MAX:
-            # MGET shows a collection as missing, so the caller would try for ever. GET raises.
-            for key in (key for key, expected_value in watched.items() if expected_value is None):
-                await self.execute("GET", key)
+        if reply.result is not None:
+            return reply
+        self._conflict_count += 1
+        if self._conflict_count >= CONFLICTS_MAX:
+            # MGET shows a collection as missing, so the caller would retry forever. GET raises.
+            for key, expected_value in watched.items():
+                if expected_value is None:
+                    await self.execute("GET", key)
             self._conflict_count = 0
         return reply
 
@@ -266,10 +264,11 @@ class RecipeCall:
     def watch(self, from_link: int, *, key: str | None = None, prefix: str | None = None) -> None:
         """Watch *key*, or all keys with *prefix*, instead of whatever this call watched before."""
         self._release_permit()
-        old_watch, self._watch, self._watch_from_link = self._watch, None, from_link
+        old_watch, self._watch = self._watch, None
+        self._watch_from_link = from_link
         with suppress(NotReachableError):  # An embedded server is restarting.
             self._watch = self._runner.store.watch(key, prefix=prefix, from_link=from_link)
-        self._close_watch(old_watch)  # Only now, so that the new one gets its connection.
+        self._close_watch(old_watch)  # Only now, so that the new watch reuses its connection.
 
     async def next_change(self, deadline: Deadline) -> Change | None:
         """Return the watch's next change, or None at the *deadline*. May raise ClosedError."""
@@ -285,7 +284,7 @@ class RecipeCall:
                 return None  # It was cancelled meanwhile.
             if not getattr(self._runner.store, "_restarts_after_halt", False):
                 raise
-        # The watches of an embedded server end when it halts, so its caller must look again.
+        # An embedded server's watches end when it halts. Report a gap, so that the caller rereads.
         await self.sleep(min(RETRY_SECONDS, seconds))
         return Change(link=self._watch_from_link - 1, index=0, key=None, value=None, missed=True)
 
@@ -313,29 +312,30 @@ class RecipeCall:
                 await self.back_off_or_raise(error)
 
     async def back_off_or_raise(self, error: MultipaxosError) -> None:
-        """Pause for the next attempt; raise *error* if it is no outage, or if time is up."""
+        """Pause before a retry. Raise *error* if it is not an outage, or if time is up."""
         if not is_outage(error) or self.deadline.has_passed:
             raise error
         await self.sleep(min(RETRY_SECONDS, self.deadline.seconds_left))
 
     async def _acquire_permit(self) -> float:
         """
-        Wait for a place at the gate; return the seconds that are left for a request.
+        Wait for a permit from the limiter; return the seconds that are left for a request.
 
-        The wait also ends when nobody has had an answer for the store's timeout. So overload only
-        delays a request.
+        The wait fails at the deadline, or when no call has had a reply within the store's timeout.
+        So overload only delays a request.
         """
-        runner, limiter = self._runner, self._limiter
-        started_at, seconds = runner.now(), self.deadline.seconds_left + self.deadline.grace_seconds
+        runner = self._runner
+        limiter = self._limiter
+        started_at = runner.now()
+        seconds = self.deadline.seconds_left + self.deadline.grace_seconds
         if seconds <= 0:
             raise NotReachableError("there was no time left to ask a server")
         permit = self._permit = self._permit or limiter.request_permit()
         while (seconds_left := seconds - (runner.now() - started_at)) > 0:
             if permit.is_set():
                 return seconds_left
-            seconds_until_timeout = (
-                max(started_at, limiter.last_reply_at) + runner.store.timeout_seconds - runner.now()
-            )
+            last_progress_at = max(started_at, limiter.last_reply_at)
+            seconds_until_timeout = last_progress_at + runner.store.timeout_seconds - runner.now()
             if seconds_until_timeout <= 0:
                 break
             await runner.wait_for(permit, min(seconds_left, seconds_until_timeout))
@@ -347,19 +347,22 @@ class RecipeCall:
             self._limiter.release_permit(permit)
 
     def _close_watch(self, watch: Any) -> None:
-        if watch is not None and (closing := watch.close()):
+        if watch is None:
+            return
+        closing = watch.close()
+        if closing:
             run_blocking(closing)  # Under asyncio, too, a watch closes at once.
 
 
 def is_outage(error: MultipaxosError) -> bool:
-    """Tell whether *error* means only that the cluster did not serve in time."""
+    """Return whether *error* means only that the cluster did not serve in time."""
     if isinstance(error, RefusedError):
         return error.code in RETRYABLE_CODES
     return isinstance(error, NotReachableError | UnknownOutcomeError)
 
 
 def is_refusal(error: BaseException) -> bool:
-    """Tell whether *error* says that nothing was done, as when the chain is too old or full."""
+    """Return whether *error* means that nothing was done, as in an outdated or full cluster."""
     return isinstance(error, CommandError | RefusedError) and not is_outage(error)
 
 
