@@ -1,4 +1,4 @@
-"""Check that the clients' calls in a finished run are linearizable."""
+"""Check that the clients' calls in a finished simulation are linearizable."""
 
 import math
 from contextlib import suppress
@@ -23,9 +23,9 @@ CALLS_MAX = 60
 
 
 def check_finished_run(cluster: SimulatedCluster) -> list[str]:
-    """Check the calls to *cluster* if possible; return all invariants that its run was held to."""
+    """Check linearizability if feasible. Return the names of all invariants checked in the run."""
     unchecked = {PROGRESS, LINEARIZABLE}  # A finite run cannot show liveness.
-    if cluster.audit is None:
+    if cluster.audit is None:  # The steps were not checked against the formal specification.
         unchecked.add(STEPS_ALLOWED)
     if len(cluster.calls) <= CALLS_MAX:
         with suppress(UndecidedError):
@@ -39,7 +39,8 @@ def _history_in_trace_order(cluster: SimulatedCluster) -> list[Operation]:
     """
     Return the clients' history, with trace indexes as times.
 
-    With manual delivery no virtual time passes, so all calls would seem to overlap.
+    If a script delivers each message itself, no virtual time passes, so all calls would seem to
+    overlap.
     """
     call_indexes: dict[object, float] = {}
     return_indexes: dict[object, float] = {}

@@ -1,4 +1,8 @@
-"""Variations of a script: fork it at an instant, or run it with other strategies."""
+"""
+Vary a simulation script: fork it at an event, or change its strategies (protocol mixins).
+
+A run's ``stage`` is the simulated cluster that executes the script.
+"""
 
 from collections.abc import Sequence
 from itertools import takewhile
@@ -15,11 +19,11 @@ from multipaxos.instruments.simulation.stage.truncation import truncate_script
 
 COMMANDS_MAX = 100
 MICROSECONDS_PER_SECOND = 1_000_000
-"""Times in a script that the lab writes are whole microseconds."""
+"""Times in a generated script are whole microseconds."""
 
 
 class Fork(NamedTuple):
-    """A *script_run* run that diverges from another after *shared_event_count* events."""
+    """A run that diverges from the original after *shared_event_count* events."""
 
     script_run: ScriptRun
     shared_event_count: int
@@ -27,7 +31,7 @@ class Fork(NamedTuple):
 
 def fork(script: str, *, event_count: int, commands: Sequence[str], keep_duration: bool) -> Fork:
     """
-    Play *script* up to the step with *event_count* events, then perform *commands*.
+    Run *script* up to the step with *event_count* events, then execute *commands*.
 
     With *keep_duration*, a run with automatic delivery lasts as long as the original. Raises
     ScriptError.
@@ -81,9 +85,9 @@ def _advance_to_original_end(forked: ScriptRun, original: ScriptRun) -> ScriptRu
 
 def with_strategies(script: str, *, extra: Sequence[str] = (), without: Sequence[str] = ()) -> str:
     """
-    Return *script* with the strategies *extra*, and *without* others.
+    Return *script* with the strategies in *extra* added, and those in *without* removed.
 
-    Its expectations are dropped, because they assume the original strategies.
+    Its ``expect`` commands are dropped, because they assume the original strategies.
     """
     settings = [f"with {name}" for name in extra] + [f"without {name}" for name in without]
     if not settings:

@@ -1,4 +1,4 @@
-"""The gallery: the scenarios of the package, each a story with captions and a question."""
+"""Load the web UI's example scenarios: simulation scripts with captions and a quiz question."""
 
 import re
 from dataclasses import asdict, dataclass
@@ -10,7 +10,7 @@ from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.simulation.scenario import extract_script
 
 FIELD_BY_HEADING = {"Why": "why", "Look at": "look", "Question": "question", "Answer": "answer"}
-"""The word that begins each part of a scenario's comment, and its field in a story."""
+"""Maps each heading in a scenario's opening comment to a field of :class:`GalleryScenario`."""
 NUMBER_PREFIX = re.compile(r"0*(\d+\w?)_")
 QUOTED_NAME_LENGTH_MAX = 60
 
@@ -38,13 +38,13 @@ class GalleryScenario:
     script: str
 
     def to_json(self) -> dict[str, str]:
-        """Return the story as JSON data, without its script."""
+        """Return the scenario as JSON data, without its script."""
         return {name: text for name, text in asdict(self).items() if name != "script"}
 
 
 @cache
 def scenarios() -> tuple[GalleryScenario, ...]:
-    """Return all stories, in the order of their numbers."""
+    """Return all scenarios, in the order of their numbers."""
     folder = files("multipaxos.instruments").joinpath("scenarios")
     paths = sorted(
         (path for path in folder.iterdir() if path.name.endswith(".txt")),
@@ -57,7 +57,7 @@ def scenarios() -> tuple[GalleryScenario, ...]:
 
 
 def find_scenario(name: str) -> GalleryScenario:
-    """Return the story called *name*. Raises UnknownScenarioError."""
+    """Return the scenario called *name*. Raises UnknownScenarioError."""
     for scenario in scenarios():
         if scenario.name == name:
             return scenario
@@ -68,16 +68,19 @@ def find_scenario(name: str) -> GalleryScenario:
 
 
 def parse_scenario(name: str, text: str) -> GalleryScenario:
-    """Return the story in the *text* of a scenario file, called *name*."""
+    """Parse the *text* of the scenario file *name*."""
     script = extract_script(text)
     header_lines = takewhile(lambda line: line.startswith("#"), script.splitlines())
-    sections, section = dict.fromkeys(("title", *FIELD_BY_HEADING.values()), ""), "title"
+    sections = dict.fromkeys(("title", *FIELD_BY_HEADING.values()), "")
+    section = "title"
     for line in header_lines:
         content = line.lstrip("#").strip()
         heading, colon, rest = content.partition(":")
         if colon and heading in FIELD_BY_HEADING:
-            section, content = FIELD_BY_HEADING[heading], rest.strip()
+            section = FIELD_BY_HEADING[heading]
+            content = rest.strip()
         sections[section] = f"{sections[section]} {content}".strip()
     sections["title"] = sections["title"].rstrip(".")
-    number = NUMBER_PREFIX.match(name)
-    return GalleryScenario(name=name, number=number[1] if number else "", script=script, **sections)
+    prefix = NUMBER_PREFIX.match(name)
+    number = prefix[1] if prefix else ""
+    return GalleryScenario(name=name, number=number, script=script, **sections)

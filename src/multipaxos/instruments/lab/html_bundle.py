@@ -1,5 +1,5 @@
 """
-Make each page one HTML file: to be served, or exported with a run in it that needs no server.
+Bundle a page of the web UI into one HTML file, to serve it or to export it with embedded data.
 
 The page's modules are concatenated in dependency order. That relies on rules which the tests
 check: imports come first, list their names and rename nothing, and top-level names are unique
@@ -29,7 +29,7 @@ CSP_FOR_PYODIDE = f" 'self' 'wasm-unsafe-eval'{CSP_FOR_SERVER}"
 
 
 class PageTemplate(NamedTuple):
-    """The HTML *before* and *after* the run's JSON."""
+    """The HTML *before* and *after* the embedded JSON."""
 
     before: str
     after: str
@@ -38,31 +38,32 @@ class PageTemplate(NamedTuple):
 def render_page(
     payload: object, name: str = "index.html", *, element_id: str = "run", site_meta_tags: str = ""
 ) -> str:
-    """Return the page in :func:`page_template` as one HTML file, with the data *payload* in it."""
+    """Return the page *name* as one HTML file, with *payload* embedded as JSON."""
     before, after = page_template(name, element_id=element_id, site_meta_tags=site_meta_tags)
     # "</" could end the element and "<!--" could hide its end, so escape every "<".
-    return before + json.dumps(payload, separators=(",", ":")).replace("<", "\\u003c") + after
+    payload_json = json.dumps(payload, separators=(",", ":")).replace("<", "\\u003c")
+    return before + payload_json + after
 
 
 def page_template(
     name: str = "index.html", *, element_id: str = "run", site_meta_tags: str = ""
 ) -> PageTemplate:
     """
-    Return the page *name* as one file, with room for the data it *element_id*.
+    Return the bundled page *name*, split inside the element *element_id*, where the JSON belongs.
 
-    In an exported site, *site_meta_tags* holds the elements that point to its root and its Python worker.
+    In an exported site, *site_meta_tags* point to the site's root and its Python web worker.
     """
     opening_tag = f'<script type="application/json" id="{element_id}">'
     extra_csp = CSP_FOR_PYODIDE if 'name="worker"' in site_meta_tags else ""
-    before, _, after = _inline_assets(
-        name, extra_csp, head=site_meta_tags, payload_element=f"{opening_tag}</script>\n"
-    ).partition(opening_tag)
+    payload_element = f"{opening_tag}</script>\n"
+    page = _inline_assets(name, extra_csp, head=site_meta_tags, payload_element=payload_element)
+    before, _, after = page.partition(opening_tag)
     return PageTemplate(before=before + opening_tag, after=after)
 
 
 @cache
 def render_served_page(name: str) -> str:
-    """Return the page *name* as one file that asks the lab's server."""
+    """Return the page *name* as one HTML file that fetches its data from the web server."""
     return _inline_assets(name, CSP_FOR_SERVER)
 
 

@@ -1,7 +1,7 @@
 """
-The service's JSON interface.
+Decode API requests of the lab (the simulator's web UI), and encode the responses as JSON.
 
-The lab's server and Python in the browser both use it, so the same request gets the same bytes.
+The web server and the in-browser backend both use this module, so they return the same bytes.
 """
 
 import json
@@ -24,7 +24,7 @@ class HttpResponse(NamedTuple):
 
 
 def handle_request(service: LabService, name: str, body: bytes) -> HttpResponse:
-    """Answer the page's request *name*. Never raises."""
+    """Call the endpoint *name* with the JSON in *body*. Never raises."""
     try:
         request = json.loads(body or b"{}")
     except (ValueError, RecursionError):
@@ -37,7 +37,7 @@ def handle_request(service: LabService, name: str, body: bytes) -> HttpResponse:
         return error_response(HTTPStatus.NOT_FOUND, str(error))
     except ValueError as error:
         return error_response(HTTPStatus.BAD_REQUEST, str(error))
-    except Exception as error:  # noqa: BLE001 - the lab goes on, whatever one run meets
+    except Exception as error:  # noqa: BLE001 - one failed request must not stop the server
         message = f"This met a fault in the program, please report it: {error!r}"
         return error_response(HTTPStatus.INTERNAL_SERVER_ERROR, message)
     return HttpResponse(json.dumps(result, separators=(",", ":")).encode("ascii"))

@@ -1,4 +1,4 @@
-"""Explore every order of events for the page, as ``multipaxos explore`` does by default."""
+"""Run the model checker for the web UI, with the default bounds of ``multipaxos explore``."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -14,7 +14,7 @@ from multipaxos.instruments.lab.trace_files import add_choices_and_violation
 from multipaxos.trace.descriptions.values import pluralize
 
 STATES_MAX = 200_000
-"""More than correct servers have. A count, unlike a time limit, gives one result everywhere."""
+"""Exceeds the state space of correct servers. Unlike a time limit, a count is reproducible."""
 
 
 def explore_bug(bug_name: str, *, states_max: int = STATES_MAX) -> Mapping[str, Any]:
@@ -25,14 +25,15 @@ def explore_bug(bug_name: str, *, states_max: int = STATES_MAX) -> Mapping[str, 
     breaks an invariant, or None. Raises ValueError for a bug that is unknown or cannot be explored.
     """
     bug = _find_explorable_bug(bug_name) if bug_name else None
-    case = chain_case({}, bug) if bug and bug.model is Model.CHAIN else role_case({}, bug)
+    # Model either a whole chain, or only the roles of single-decree Paxos.
+    needs_chain = bug is not None and bug.model is Model.CHAIN
+    case = chain_case({}, bug) if needs_chain else role_case({}, bug)
     result = explore(case.model, states_max=states_max)
     run = None
     if result.violation is not None:
         events = add_choices_and_violation(case.build_trace(result), result.violation)
-        run = trace_to_json(
-            events, title=f"The shortest failure of {bug_name or 'correct servers'}"
-        )
+        title = f"The shortest failure of {bug_name or 'correct servers'}"
+        run = trace_to_json(events, title=title)
     return {"bounds": dict(case.bounds), "said": _describe_result(result), "run": run}
 
 
@@ -46,8 +47,9 @@ def _find_explorable_bug(bug_name: str) -> Bug:
 def _describe_result(result: Exploration[Any, Any]) -> str:
     if result.violation is not None:
         steps = pluralize(len(result.path), "step")
+        _, _, invariant = result.violation.name.partition(" ")
         return (
-            f"{result.violation.name.partition(' ')[2]} breaks after {steps}, and in no shorter "
+            f"{invariant} breaks after {steps}, and in no shorter "
             f"run. The search visited {result.states:,} states."
         )
     if result.complete:

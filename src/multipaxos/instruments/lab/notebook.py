@@ -1,4 +1,4 @@
-"""Run a simulation in a notebook, and display it like the lab's page."""
+"""Run a simulation in a Jupyter notebook, and display it in the lab, the simulator's web UI."""
 
 import html
 from collections.abc import Callable, Mapping, Sequence
@@ -51,7 +51,8 @@ class Simulation:
     def __post_init__(self) -> None:
         """Check the types now, so that an error points to the caller."""
         for name, (is_valid, expected) in _TYPE_CHECKS.items():
-            if not is_valid(value := getattr(self, name)):
+            value = getattr(self, name)
+            if not is_valid(value):
                 raise ScriptError(f"{name} must be {expected}, not {value!r}")
 
     @property
@@ -64,27 +65,31 @@ class Simulation:
         duration = f"{_format_number(self.seconds)}s"
         lines = [f"# {self._title()}"]
         lines += [f"servers {' '.join(SERVER_NAMES[: self.servers])}", f"seed {self.seed}"]
-        lines += ["master"] * self.master
+        if self.master:
+            lines.append("master")
         lines += [f"with {name}" for name in self.extra]
         lines += [f"without {name}" for name in self.without]
-        lines += [] if self.bug is None else [f"bug {self.bug}"]
-        lines += [
-            f"set {name} {_format_number(value)}" for name, value in (self.settings or {}).items()
-        ]
-        lines += [f"faults {self.faults} {duration}"]
-        lines += [f"clients {self.clients} {_format_number(self.rate)} {duration}"] * (
-            self.clients > 0
-        )
+        if self.bug is not None:
+            lines.append(f"bug {self.bug}")
+        settings = self.settings or {}
+        lines += [f"set {name} {_format_number(value)}" for name, value in settings.items()]
+        lines.append(f"faults {self.faults} {duration}")
+        clients_line = f"clients {self.clients} {_format_number(self.rate)} {duration}"
+        if self.clients > 0:
+            lines.append(clients_line)
         lines += [f"advance {duration}", *self.commands]
         return "\n".join([*lines, ""])
 
     def _title(self) -> str:
         parts = [f"{self.servers} servers", f"seed {self.seed}"]
-        parts += ["with a master"] * self.master
-        parts += [f"{self.faults} faults"] if self.faults != NO_FAULTS else []
+        if self.master:
+            parts.append("with a master")
+        if self.faults != NO_FAULTS:
+            parts.append(f"{self.faults} faults")
         parts += [f"with {name}" for name in self.extra]
         parts += [f"without {name}" for name in self.without]
-        parts += [f"bug {self.bug}"] if self.bug is not None else []
+        if self.bug is not None:
+            parts.append(f"bug {self.bug}")
         return f"A simulation: {', '.join(parts)}"
 
     def run(self) -> "SimulationRun":
@@ -96,7 +101,6 @@ class SimulationRun:
     """The result of a simulation. A notebook displays it as the lab's page."""
 
     def __init__(self, played: ScriptRun) -> None:
-        """Wrap the *played* run."""
         self._script_run = played
 
     @property

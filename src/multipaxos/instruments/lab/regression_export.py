@@ -1,4 +1,9 @@
-"""Turns a run into a scenario file, or into a regression test that asserts what happened."""
+"""
+Export a simulation script as a golden scenario file, or as a pytest that asserts what happened.
+
+A ``Stage`` executes a script on a simulated cluster. If ``tolerant``, it records invariant
+violations instead of raising them.
+"""
 
 import re
 from collections.abc import Iterable
@@ -17,7 +22,7 @@ def generate_scenario_file(script: str) -> str:
 TITLE_LENGTH_MAX = 80
 NAME_LENGTH_MAX = 60
 ASSERTED_LINE_PATTERN = "[*]{3}| refuses |!!!"
-"""Finds the lines of a run that say what was chosen, refused or broken."""
+"""Matches the trace lines that report a chosen value, a refusal or a violation."""
 TEST_TEMPLATE = '''\
 """Holds a run that was played in the lab."""
 
@@ -34,25 +39,25 @@ def test_{name}() -> None:
     for command in SCRIPT:
         stage.perform(command)
 
-    assert [line.strip() for line in stage.lines if re.search({notable!r}, line)] == [{told}]
+    assert [line.strip() for line in stage.lines if re.search({pattern!r}, line)] == [{expected}]
     assert len(stage.events) == {count}
 '''
 
 
 def generate_test_source(script: str) -> str:
-    """Return the source of a pytest that passes: it plays *script*. Raises ScriptError."""
-    # The lab checks linearizability at the end of a run; a bare stage does not.
-    script_run, title = run_script_unchecked(script), script_title(script)
+    """Return the source of a passing test that runs *script*. Raises ScriptError."""
+    # The generated test uses a bare Stage, which does not check linearizability at the end.
+    script_run = run_script_unchecked(script)
+    title = script_title(script)
+    asserted_lines = [
+        line.strip() for line in script_run.stage.lines if re.search(ASSERTED_LINE_PATTERN, line)
+    ]
     return TEST_TEMPLATE.format(
         title=_safe_docstring(title),
         name=_to_identifier(title),
         script=_format_list_items(line.command for line in script_run.lines),
-        notable=ASSERTED_LINE_PATTERN,
-        told=_format_list_items(
-            line.strip()
-            for line in script_run.stage.lines
-            if re.search(ASSERTED_LINE_PATTERN, line)
-        ),
+        pattern=ASSERTED_LINE_PATTERN,
+        expected=_format_list_items(asserted_lines),
         count=len(script_run.stage.events),
     )
 

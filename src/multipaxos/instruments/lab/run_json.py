@@ -1,10 +1,10 @@
 """
-A run as plain data: all that a page needs to draw, explain and change it.
+Convert a simulation or trace to the JSON that the web UI needs to draw, explain and change it.
 
-The page gets it, and a saved HTML file holds it, as one JSON object with these fields. A place is
-an index into ``events``; ``null`` stands where there is none.
+The result is one object with these fields. Indexes refer to ``events``, and are ``null`` if there
+is no such event.
 
-- ``version``: the version of this form
+- ``version``: the format's version
 - ``title``: what the run is called
 - ``script``: the script; empty if none gives this run
 - ``source``: ``script``, ``trace``, or ``live`` for a stretch of a running cluster
@@ -18,22 +18,22 @@ an index into ``events``; ``null`` stands where there is none.
 - ``rules``: the rules that are named, each with ``title``, ``text``, ``invariant``, ``paper``,
   ``file``, ``line`` and ``source``
 - ``messages``: each copy of a message: ``id``, ``sender``, ``receiver``, ``kind``, ``proposal``,
-  ``link`` and ``text``; the places ``sent`` and ``ended``; its ``fate`` (``delivered``, ``dropped``
-  or ``unknown``); whether it was ``refused``, the ``reason``, and whether it came ``again``;
-  in a script's run, whether it was lost ``offstage``, by a command that only tidies up
-- ``marks``: after each command of the script that is no setting, how many ``events`` there were,
+  ``link`` and ``text``; the indexes ``sent`` and ``ended``; its ``fate`` (``delivered``,
+  ``dropped`` or ``unknown``); whether it was ``refused``, the ``reason``, and whether it came
+  ``again``; in a script's run, whether a cleanup command dropped it (``offstage``)
+- ``marks``: for each script command other than a setting, the number of ``events`` after it,
   the ``command``, and its ``caption``
-- ``decisions``: what was chosen: the place ``event``, ``link``, ``proposal``, ``value``,
+- ``decisions``: what was chosen: the index ``event``, ``link``, ``proposal``, ``value``,
   ``acceptors``, and the ``voters`` of that link
-- ``proposals``: each Accept that was asked for: the place ``event``, ``link``, ``proposal``,
-  ``proposer`` and ``value``; who ``promised_by`` then, and the ``reports`` in these promises; the
-  ``choice`` (``free``, ``bound``, ``number one`` or ``unknown``; ``broken`` if it is against the
-  rules); the highest lower proposal that anybody had accepted, which it ``meets``; the ``witness``
-  that accepted that one and promised this; and a ``text``
-- ``violations``: what broke: the place ``event``, ``name``, ``link``, ``text``, and the ``servers``
+- ``proposals``: each proposal's first Accept: the index ``event``, ``link``, ``proposal``,
+  ``proposer`` and ``value``; who had promised (``promised_by``), and their ``reports``; the
+  ``choice`` of value (``free``, ``bound`` or ``unknown``; ``number one`` if the master skipped
+  phase 1; ``broken`` if Paxos forbids it); the highest lower proposal that was accepted
+  (``meets``); the acceptors that both proposals share (``witness``); and a ``text``
+- ``violations``: what broke: the index ``event``, ``name``, ``link``, ``text``, and the ``servers``
   and ``proposals`` in conflict
 - ``invariants``: all of them, each with its ``name``, its ``rule``, and the ``harm`` of breaking it
-- ``judged``: the names of those that were checked
+- ``judged``: the names of the invariants that were checked
 - ``remarks``: what limits that check: which trace is missing, which last line was cut off
 - ``end``: the ``time`` at the end, and the ``timers`` that run then
 - ``totals``: ``messages``, ``lost``, ``rounds``, ``wasted_rounds``, ``decisions``, ``seconds``
@@ -67,7 +67,7 @@ RunJson: TypeAlias = dict[str, Any]
 
 
 def script_run_to_json(script_run: ScriptRun) -> RunJson:
-    """Return the run of the script in *script_run*."""
+    """Return *script_run* as JSON data, with the final state of its stage (simulated cluster)."""
     stage = script_run.stage
     title = script_title(script_run.script)
     run = trace_to_json(
@@ -102,7 +102,7 @@ def trace_to_json(
     """
     Return a trace as a read-only run.
 
-    *checked_invariants* names the invariants that were checked, and *remarks* the limits of that check.
+    *remarks* describe any limits on how *checked_invariants* were checked.
     """
     events = order_votes_first(events)
     header = next(event for event in events if event.kind == "trace")
@@ -136,11 +136,9 @@ def trace_to_json(
 def script_title(script: str) -> str:
     """Return the first line of the comment at the top of *script*."""
     first_line = script.lstrip().partition("\n")[0]
-    return (
-        first_line.lstrip("#").strip().rstrip(".")
-        if first_line.startswith("#")
-        else "A run of your own"
-    )
+    if first_line.startswith("#"):
+        return first_line.lstrip("#").strip().rstrip(".")
+    return "A run of your own"
 
 
 def _describe_event_value(event: TraceEvent) -> str | None:
@@ -151,7 +149,9 @@ def _describe_event_value(event: TraceEvent) -> str | None:
         return describe_result(fields.get("result"))
     if event.kind == "caught up":
         return brief_state(fields["value"])
-    match fields["link"] if event.kind in ("resolved", "learned") else _carried_value(fields):
+    is_decision = event.kind in ("resolved", "learned")
+    value = fields["link"] if is_decision else _carried_value(fields)
+    match value:
         case None:
             return None
         case {"type": "Founding"}:
@@ -176,18 +176,18 @@ def _command_boundaries(script_run: ScriptRun) -> list[Mapping[str, object]]:
 
 
 def _cleanup_event_indexes(script_run: ScriptRun) -> set[int]:
-    """Return the places of the events of the commands that only tidy up."""
+    """Return the indexes of the events that cleanup commands caused."""
     source_lines = script_run.script.splitlines()
-    return {
-        event_index
-        for previous, step in pairwise(script_run.stage.steps_taken)
-        if source_lines[script_run.lines[step.line].number - 1].endswith(CLEANUP_MARKER)
-        for event_index in range(previous.events, step.events)
-    }
+    indexes: set[int] = set()
+    for previous, step in pairwise(script_run.stage.steps_taken):
+        line_number = script_run.lines[step.line].number
+        if source_lines[line_number - 1].endswith(CLEANUP_MARKER):
+            indexes.update(range(previous.events, step.events))
+    return indexes
 
 
 def _running_timers(cluster: SimulatedCluster) -> dict[str, list[str]]:
-    """Return the timers that run, by server: those that may be fired."""
+    """Return each server's running timers, which the user may fire."""
     return {
         server.uid: [
             timer.value

@@ -1,4 +1,4 @@
-"""Read a script of the lab into its commands and their captions."""
+"""Parse a simulation script into its commands and their captions."""
 
 from dataclasses import dataclass
 
@@ -8,11 +8,11 @@ from multipaxos.instruments.simulation.scenario import extract_script, strip_com
 LINES_MAX = 2_000
 LINE_LENGTH_MAX = 2_000
 CLEANUP_MARKER = "  # offstage"
-"""Ends a command that only tidies up: the diagram treats the messages it loses as routine."""
+"""Marks a command that drops irrelevant messages. The diagram treats them as background traffic."""
 
 
 class ScriptError(MultipaxosError, ValueError):
-    """A script cannot be played; the message names the line."""
+    """A script cannot be run; the message names the line."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,7 +40,6 @@ def parse_script(script: str) -> tuple[ScriptLine, ...]:
             raise ScriptError(f"line {number}: a line has at most {LINE_LENGTH_MAX:,} characters")
         command = strip_comment(text)
         if command:
-            # The comment at the top describes the whole script.
             lines.append(ScriptLine(number=number, command=command, caption=" ".join(comments)))
             comments = []
         elif text.startswith("#") and (lines or not _is_in_header_comment(source_lines, number)):
@@ -49,5 +48,5 @@ def parse_script(script: str) -> tuple[ScriptLine, ...]:
 
 
 def _is_in_header_comment(source_lines: list[str], number: int) -> bool:
-    """Tell whether line *number* belongs to the comment that the script begins with."""
+    """Return whether line *number* is in the opening comment, which describes the whole script."""
     return all(text.startswith("#") for text in source_lines[:number])

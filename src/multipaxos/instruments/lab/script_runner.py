@@ -1,4 +1,4 @@
-"""Play a script, within limits on its events and running time."""
+"""Run a simulation script for the lab (the web UI), within limits on events and running time."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -22,29 +22,26 @@ TOO_LONG_ADVICE = "Let less time pass, or less happen; `multipaxos simulate` pla
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScriptRun:
-    """
-    A script that was played on *stage*.
-
-    *lines* holds the commands that the stage performed, and *checked_invariants* the invariants checked.
-    """
+    """An executed script, with its commands in *lines*."""
 
     script: str
     lines: tuple[ScriptLine, ...]
     stage: Stage
+    """The simulated cluster that executed the commands."""
     checked_invariants: Sequence[str] = ()
 
 
 def run_script(script: str, *, clock: Callable[[], float] = time.monotonic) -> ScriptRun:
     """
-    Play *script* and check linearizability.
+    Run *script* and check linearizability.
 
-    Raises ScriptError if it is invalid, too long, or takes more than PLAY_SECONDS_MAX by *clock*.
+    Raises ScriptError if it is invalid, too long, or takes more than RUN_SECONDS_MAX by *clock*.
     """
     return run_final_checks(run_script_unchecked(script, clock=clock))
 
 
 def run_script_unchecked(script: str, *, clock: Callable[[], float] = time.monotonic) -> ScriptRun:
-    """Play *script* so that it can be continued. Raises as :func:`run_script` does."""
+    """Like :func:`run_script`, but skip the final checks, so that the run can be continued."""
     lines = parse_script(script)
     deadline = clock() + RUN_SECONDS_MAX
     stage = Stage(tolerant=True, on_step=lambda: _check_limits(stage, clock, deadline))
@@ -60,10 +57,9 @@ def run_script_unchecked(script: str, *, clock: Callable[[], float] = time.monot
 
 def append_command(script_run: ScriptRun, command: str) -> ScriptRun:
     """
-    Append *command* to the *script_run* run, changing its stage in place.
+    Append *command* to *script_run*, changing its stage in place.
 
-    The run must be unchecked: linearizability is checked once, at the end. Raises as :func:`run_script`
-    does.
+    The run must be unchecked: linearizability is checked once, at the end. Raises ScriptError.
     """
     script = f"{script_run.script.rstrip()}\n{command}\n"
     line = ScriptLine(number=len(script.splitlines()), command=command)
@@ -72,17 +68,16 @@ def append_command(script_run: ScriptRun, command: str) -> ScriptRun:
 
 
 def execute_line(stage: Stage, line: ScriptLine) -> None:
-    """Carry out *line* on a tolerant *stage*. Raises ScriptError."""
+    """Execute *line*. *stage* must be tolerant (only record violations). Raises ScriptError."""
     try:
         stage.perform(line.command)
     except (BadCommandError, NoSuchMessageError) as error:
         raise _script_error(line, error) from error
     except TooManyStepsError as error:
-        raise _script_error(
-            line, f"the run is too long for the lab: {error}. {TOO_LONG_ADVICE}"
-        ) from error
+        reason = f"the run is too long for the lab: {error}. {TOO_LONG_ADVICE}"
+        raise _script_error(line, reason) from error
     except InvariantViolation as violation:
-        # A violation outside any server's event, such as a disk that lies.
+        # A violation outside any server's event, such as a disk that loses synced writes.
         stage.cluster.invariants.on_violation(violation)
     if stage.begun:
         stage.cluster.time.steps_max = STEPS_MAX
@@ -101,5 +96,5 @@ def _script_error(line: ScriptLine, reason: object) -> ScriptError:
 
 
 def run_final_checks(script_run: ScriptRun) -> ScriptRun:
-    """Check the finished run *script_run* for linearizability (I11) if possible, and return it."""
+    """Check the finished *script_run* for linearizability if feasible, and return it."""
     return replace(script_run, checked_invariants=check_finished_run(script_run.stage.cluster))

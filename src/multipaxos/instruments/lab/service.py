@@ -1,4 +1,4 @@
-"""The page's requests and their answers, as plain data, independent of HTTP."""
+"""The API endpoints of the lab, the simulator's web UI. They are independent of HTTP."""
 
 from collections.abc import Callable, Mapping
 from functools import cache
@@ -32,12 +32,12 @@ class BadRequestError(MultipaxosError, ValueError):
 
 
 class UnknownEndpointError(MultipaxosError, LookupError):
-    """No request has that name."""
+    """No endpoint has that name."""
 
 
 class LabService:
     """
-    The lab behind the page.
+    Dispatches the web page's API requests.
 
     Its methods may take seconds, and may be called from one thread at a time.
     """
@@ -50,18 +50,16 @@ class LabService:
         check_solution: Callable[[str, str], Mapping[str, Any]] | None = None,
     ) -> None:
         """
-        Start with the run *initial_run*, or else the gallery's first scenario.
+        Start with *initial_run*, or else with the first example scenario.
 
         *check_solution* enables the exercises: it checks the code that the page sends.
         """
         self._initial_run = initial_run
-        """The run that the lab was opened with, if any."""
         self.first_page = "story.html" if initial_run is None and live is None else "index.html"
-        """The page to open: the story, unless there is a run or a cluster to show."""
+        """The page to open: the tutorial ("story"), unless there is a run or a cluster to show."""
         features = {"live": live is not None, "practises": check_solution is not None}
-        cached_template = cache(
-            page_template
-        )  # Python in a browser cannot read the page's files again.
+        # Python in a browser cannot read the page's files again.
+        cached_template = cache(page_template)
         self._endpoints: dict[str, Callable[[RequestBody], object]] = {
             "play": lambda body: script_run_to_json(run_script(_get_string(body, "script"))),
             "fork": self._fork,
@@ -98,9 +96,9 @@ class LabService:
 
     def call(self, name: str, body: RequestBody) -> object:
         """
-        Answer the request *name* with *body*.
+        Call the endpoint *name* with *body*.
 
-        Raises NoSuchPageError, or ValueError for an invalid request.
+        Raises UnknownEndpointError, or ValueError for an invalid request.
         """
         endpoint = self._endpoints.get(name)
         if endpoint is None:

@@ -1,5 +1,5 @@
 """
-Corrects a trace for display: the order of votes and their consequences, and the length of leases.
+Correct a trace for display: the order of votes and their consequences, and the length of leases.
 
 A server reports the start of a lease before it changes its timers. A buggy server may then restart
 the timer, and trust the lease for longer than it reported.
@@ -17,24 +17,23 @@ VOTE_EVENT_KINDS = ("promised", "accepted")
 
 def order_votes_first(events: Sequence[TraceEvent]) -> list[TraceEvent]:
     """
-    Move each verdict after the vote that causes it.
+    Move each event of the invariant checker after the vote that causes it.
 
-    An engine inspects a disk as soon as it is written, so it reports a choice before the server
-    reports its acceptance.
+    The checker inspects a disk as soon as it is written, so it reports a chosen value before the
+    server reports its acceptance.
     """
     ordered: list[TraceEvent] = []
     checker_events: list[TraceEvent] = []
     for event in events:
-        if event.kind in CHECKER_EVENT_KINDS and (
-            checker_events or (ordered and ordered[-1].kind == "saved")
-        ):
+        follows_save = bool(ordered) and ordered[-1].kind == "saved"
+        if event.kind in CHECKER_EVENT_KINDS and (checker_events or follows_save):
             checker_events.append(event)
             continue
-        if checker_events and not (
-            event.kind in VOTE_EVENT_KINDS and event.server == ordered[-1].server
-        ):
-            ordered += checker_events
-            checker_events = []
+        if checker_events:
+            is_saved_vote = event.kind in VOTE_EVENT_KINDS and event.server == ordered[-1].server
+            if not is_saved_vote:
+                ordered += checker_events
+                checker_events = []
         ordered.append(event)
     return ordered + checker_events
 
@@ -48,16 +47,16 @@ def extend_restarted_leases(events: Sequence[TraceEvent]) -> list[TraceEvent]:
         fields = event.fields
         if event.kind == "clock rate":
             clock_rates[event.server] = fields["rate"]
-        elif event.kind in TRIGGER_KINDS:
+        elif event.kind in TRIGGER_KINDS:  # The server begins to handle its next input.
             lease_start_indexes.pop(event.server, None)
         elif event.kind == "lease began":
             lease_start_indexes[event.server] = event_index
         elif event.kind == "timer set" and event.server in lease_start_indexes:
-            lease = corrected[lease_start_indexes[event.server]]
+            lease_index = lease_start_indexes[event.server]
+            lease = corrected[lease_index]
             if lease.fields["lease"] == fields["timer"]:
-                until = event.seconds + fields["after"] / (clock_rates.get(event.server) or 1.0)
+                clock_rate = clock_rates.get(event.server) or 1.0
+                until = event.seconds + fields["after"] / clock_rate
                 new_times = {"from": event.seconds, "until": until, "seconds": fields["after"]}
-                corrected[lease_start_indexes[event.server]] = replace(
-                    lease, fields={**lease.fields, **new_times}
-                )
+                corrected[lease_index] = replace(lease, fields={**lease.fields, **new_times})
     return corrected

@@ -1,4 +1,9 @@
-"""Read, merge and check trace files, including those of real servers."""
+"""
+Read, merge and check trace files for display in the web UI.
+
+A header's ``engine`` says what wrote the trace, such as a real server or the model checker
+(``exploration``). A choice is a ``chosen`` event: a quorum has accepted a value.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -37,8 +42,7 @@ class CheckedTrace(NamedTuple):
     """
     The events of one run, with a title.
 
-    *checked_invariants* names the invariants that were checked, and *remarks* describes the limits of the
-    check.
+    *remarks* describe any limits on how *checked_invariants* were checked.
     """
 
     events: list[TraceEvent]
@@ -68,14 +72,11 @@ def read_and_check(paths: Sequence[Path]) -> CheckedTrace:
             raise TraceError(f"{paths[0]} is cut off: the last state of the exploration is missing")
         # Its states were checked while they were explored.
         invariant = header["about"].get("broken")
-        violation = (
-            InvariantViolation(invariant, None, LAST_STEP_EXPLANATION)
-            if invariant in INVARIANT_NAMES
-            else None
-        )
-        return CheckedTrace(
-            add_choices_and_violation(events, violation), _title(paths, header), (), ()
-        )
+        violation = None
+        if invariant in INVARIANT_NAMES:
+            violation = InvariantViolation(invariant, None, LAST_STEP_EXPLANATION)
+        events = add_choices_and_violation(events, violation)
+        return CheckedTrace(events, _title(paths, header), checked_invariants=(), remarks=())
     verdict = check_parsed_traces(validate_traces(sources))
     if verdict.undecided is not None:
         verdict.remarks.append(f"{LINEARIZABLE}: {verdict.undecided}.")

@@ -1,1 +1,1 @@
-"""Exercises: parts of the protocol that a reader writes and the checker attacks."""
+"""Exercises in which a student writes a part of Paxos, and a checker tests it under faults."""

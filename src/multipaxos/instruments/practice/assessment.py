@@ -1,4 +1,4 @@
-"""The result of a check."""
+"""The result of checking a student's solution to an exercise."""
 
 from dataclasses import dataclass
 from enum import StrEnum
@@ -10,35 +10,37 @@ class Outcome(StrEnum):
     RIGHT = "right"
     WRONG = "wrong"
     FAILED = "failed"
-    """It could not be used, or raised an error."""
+    """The solution could not be loaded, or raised an error."""
     UNWRITTEN = "unwritten"
+    """The solution still raises NotImplementedError."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Assessment:
-    """
-    The result of checking a solution, in strings and numbers only.
-
-    *cases* counts the cases, and *passed* those that passed. *said* is one sentence: what is wrong,
-    or what was tried. *situation* describes the first failed case, *right* is its answer, and
-    *yours* the solution's. *code* holds the lines that gave that answer or an error, each as
-    ``number: text``. For the run that shows the mistake, *harm* says what went wrong, *story* lists
-    its steps, *script* plays it in the lab, and *trace* holds its events unless they are too many.
-    *hint* suggests where to look.
-    """
+    """The result of checking a solution, in strings and numbers only."""
 
     outcome: Outcome
     said: str
+    """A one-sentence summary of what is wrong, or of what was tested."""
     passed: int = 0
+    """The number of test cases that passed, out of :attr:`cases`."""
     cases: int = 0
     situation: str = ""
+    """The description of the first failed case."""
     right: str = ""
+    """The expected answer in that case."""
     yours: str = ""
+    """The solution's answer in that case."""
     code: str = ""
+    """The source lines that gave the wrong answer or an error, each as ``number: text``."""
     harm: str = ""
+    """What went wrong in the simulation that exposes the mistake."""
     story: str = ""
+    """The steps of that simulation, in prose."""
     script: str = ""
+    """The script that reproduces the simulation."""
     trace: str = ""
+    """The simulation's events, unless there are too many."""
     hint: str = ""
 
     @property

@@ -1,4 +1,9 @@
-"""Check a solution: the cases first, then their variations, then the attacks."""
+"""
+Check a student's solution to an exercise.
+
+The hand-written test cases run first, and then their generated variations. Last come the attacks:
+fault scripts (``Run``), and searches of all interleavings (``Orders``).
+"""
 
 import sys
 from collections.abc import Iterable, Mapping, Sequence
@@ -54,7 +59,7 @@ class _NullOutput(TextIOBase):
 
 @dataclass(frozen=True, slots=True)
 class _CaseResult:
-    """The answer to *case*: *value* may be a SolutionError, and *output* is the output."""
+    """What a solution returned or raised (*value*) and printed (*output*) in a test *case*."""
 
     case: Case
     value: object
@@ -69,8 +74,8 @@ def check_solution(name: str, *, with_trace: bool = True) -> Assessment:
     """
     Check the solution of the exercise *name* in the current folder.
 
-    If *with_trace* is true, the run that goes wrong has a trace. Standard output gets what the solution
-    printed in the first case that it failed, or else in all cases.
+    If *with_trace* is true, include the trace of a failing run. Standard output gets what the
+    solution printed in the first case that it failed, or else in all cases.
 
     Raises ExerciseError if there is no such exercise.
     """
@@ -91,18 +96,19 @@ def _assess(name: str, exercise: Exercise, solution: Solution, *, with_trace: bo
     answers = _run_cases(exercise.cases, solution)
     variations = list(exercise.variations())
     wrong = _first_wrong(answers) or _first_wrong(_run_case(case, solution) for case in variations)
-    sys.stdout.write("".join(result.output for result in ([wrong] if wrong else answers)))
+    shown_results = [wrong] if wrong else answers
+    sys.stdout.write("".join(result.output for result in shown_results))
     if wrong and isinstance(wrong.value, SolutionError):
-        return replace(
-            _error_assessment(name, exercise, wrong.value), situation=wrong.case.situation
-        )
+        assessment = _error_assessment(name, exercise, wrong.value)
+        return replace(assessment, situation=wrong.case.situation)
     try:
         with redirect_stdout(_NullOutput()):
             failing_run, attack_summaries = _run_attacks(name, exercise, solution)
     except SolutionError:
         if not wrong:
             raise
-        failing_run, attack_summaries = None, []
+        failing_run = None
+        attack_summaries = []
     assessment = Assessment(
         outcome=Outcome.WRONG if wrong or failing_run else Outcome.RIGHT,
         said=join_with_and([pluralize(len(answers) + len(variations), "case"), *attack_summaries]),
@@ -111,11 +117,10 @@ def _assess(name: str, exercise: Exercise, solution: Solution, *, with_trace: bo
     )
     if failing_run is not None:
         is_single_decree = exercise.mixin is None
-        story = (
-            narrate_votes(failing_run.events)
-            if is_single_decree
-            else narrate_script(failing_run.commands)
-        )
+        if is_single_decree:
+            story = narrate_votes(failing_run.events)
+        else:
+            story = narrate_script(failing_run.commands)
         assessment = replace(
             assessment,
             said=failing_run.description,
@@ -147,7 +152,8 @@ def _run_cases(cases: Sequence[Case], solution: Solution) -> Sequence[_CaseResul
     """Return the answers of *solution*; they end early if its first mistake is an error."""
     answers: list[_CaseResult] = []
     for case in cases:
-        answers.append(answer := _run_case(case, solution))
+        answer = _run_case(case, solution)
+        answers.append(answer)
         if isinstance(answer.value, SolutionError) and _first_wrong(answers) is answer:
             break
     return answers
@@ -160,9 +166,11 @@ def _first_wrong(answers: Iterable[_CaseResult]) -> _CaseResult | None:
 def _add_wrong_answer(assessment: Assessment, wrong: _CaseResult, solution: Solution) -> Assessment:
     """Add the *wrong* answer, the lines that gave it, and the right answer to *assessment*."""
     case = wrong.case
-    expected, actual = in_words(case.answer), in_words(wrong.value)
+    expected = in_words(case.answer)
+    actual = in_words(wrong.value)
     if expected == actual:
-        expected, actual = in_words(repr(case.answer)), in_words(repr(wrong.value))
+        expected = in_words(repr(case.answer))
+        actual = in_words(repr(wrong.value))
     return replace(
         assessment,
         said=f"{case.situation} Right: {expected}. This one: {actual}.",
@@ -175,11 +183,11 @@ def _add_wrong_answer(assessment: Assessment, wrong: _CaseResult, solution: Solu
 
 
 def _error_assessment(name: str, exercise: Exercise, error: SolutionError) -> Assessment:
-    """Return the verdict on a solution that ran into *error*."""
     lines: dict[int, str] = {}
     if error.line is not None:
         with suppress(OSError, TextFileError, IndexError):
-            lines[error.line] = read_text(Path(f"{name}.py")).split("\n")[error.line - 1]
+            source_lines = read_text(Path(f"{name}.py")).split("\n")
+            lines[error.line] = source_lines[error.line - 1]
     return Assessment(
         outcome=Outcome.UNWRITTEN if isinstance(error, UnwrittenError) else Outcome.FAILED,
         said=_error_sentence(error),
@@ -195,7 +203,8 @@ def _format_numbered_lines(lines: Mapping[int, str]) -> str:
 def _run_attacks(
     name: str, exercise: Exercise, solution: Solution
 ) -> tuple[FailingRun | None, Sequence[str]]:
-    """Return the first harm that *solution* does, and what was tried, in words."""
+    """Return the first failing run, if any, and descriptions of the attacks that were tried."""
+    # Turn off the protocol's optimizations, and load the solution through the module "yours".
     setup_lines = ["without shortcuts", *exercise.settings, f"with {__package__}.yours:{name}"]
     attack_summaries: list[str] = []
     runs = 0
@@ -210,7 +219,9 @@ def _run_attacks(
             runs += attack.seeds
         if failing_run is not None:
             return failing_run, attack_summaries
-    return None, [*attack_summaries, *[pluralize(runs, "other run")] * (runs > 0)]
+    if runs > 0:
+        attack_summaries.append(pluralize(runs, "other run"))
+    return None, attack_summaries
 
 
 def _format_trace(failing_run: FailingRun) -> str:
@@ -220,7 +231,7 @@ def _format_trace(failing_run: FailingRun) -> str:
 
 
 def _format_script(name: str, failing_run: FailingRun) -> str:
-    """Return *failing_run* as a script of the lab, which shows a run's end first."""
+    """Return *failing_run* as a script for the web UI, which shows a run's end first."""
     if not failing_run.commands:
         return ""
     comment = [f"# What {name}.py does", f"# Here {printable(failing_run.description)}."]
@@ -229,5 +240,5 @@ def _format_script(name: str, failing_run: FailingRun) -> str:
 
 def _error_sentence(error: SolutionError) -> str:
     text = str(error)
-    # A file's name stays as it is.
+    # Other messages begin with a file name, which must not be capitalized.
     return f"{capitalized(text)}." if text.startswith(("in ", "the ")) else f"{text}."

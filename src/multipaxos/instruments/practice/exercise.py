@@ -1,7 +1,8 @@
 """
-The parts of an exercise: a file that defines an :class:`Exercise` called ``EXERCISE``.
+The classes that define an exercise, in which a student writes a part of Paxos.
 
-The file's name is also the name of the exercise and of the reader's file.
+Each exercise is a file with an :class:`Exercise` called ``EXERCISE``. The file's name is also the
+name of the exercise and of the student's file. An attack tests a solution in a simulated cluster.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -16,10 +17,10 @@ from multipaxos.instruments.practice.solution import Solution
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Case:
     """
-    A unit case: *ask* calls the solution's functions, and must return *answer*.
+    A test case: *ask* calls the solution's functions, and must return *answer*.
 
     *situation* describes the case, and *hint* is shown if it fails. If several answers are right,
-    *accepts* tells which, and *answer* describes them.
+    *accepts* recognizes them, and *answer* describes them.
     """
 
     situation: str
@@ -34,7 +35,7 @@ class Case:
 
 
 FALSY_VALUES = ("", 0)
-"""Values like any other, which ``if value`` and ``value or other`` take for none."""
+"""Valid values that ``if value`` and ``value or other`` mistake for None."""
 
 
 STATES_MAX = 6_000
@@ -59,7 +60,7 @@ class Orders:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Run:
     """
-    An attack: a lab *script*, played once or with a number of *seeds*.
+    An attack: a simulation *script*, run once or with a number of *seeds*.
 
     The solution is wrong if an invariant breaks or an expectation fails; *otherwise* explains such
     a failure. If the script delivers a message that the solution never sent, the attack does not
@@ -73,7 +74,7 @@ class Run:
 
 
 def runs_by_chance(*, hint: str, patience_seconds: int = 10) -> Run:
-    """Return random runs: faults strike while clients ask, and then the cluster must recover."""
+    """Return an attack with random faults. Then a request has *patience_seconds* to finish."""
     return Run(
         script=f"""
 # Clients ask. For four seconds messages are lost, servers crash and the network splits.
@@ -97,9 +98,9 @@ Attack: TypeAlias = Orders | Run
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Exercise:
     """
-    A part of the protocol for a reader to write.
+    A part of the protocol for a student to write.
 
-    *level* orders the exercises, easiest first. *skeleton* is the reader's starting file: it states
+    *level* orders the exercises, easiest first. *skeleton* is the student's starter file: it states
     the rule and leaves *functions* unwritten. The *cases* run first. Then come the
     *variations*, which are more cases, generated to vary what a solution might hard-code; and then
     the *attacks*.

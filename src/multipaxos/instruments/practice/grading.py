@@ -1,4 +1,4 @@
-"""Checks a folder of solutions: each student's are in a folder, or in one file."""
+"""Grade a folder of exercise solutions, which has one subfolder or one file per student."""
 
 import csv
 import io
@@ -36,7 +36,7 @@ class Grade:
 
     @property
     def cells(self) -> tuple[str, ...]:
-        """The grade as printable strings, in the order of HEAD."""
+        """The grade as printable strings, in the order of COLUMN_NAMES."""
         assessment = self.assessment
         if assessment is None:
             return (printable(self.student), self.exercise, MISSING, "", "")
@@ -66,9 +66,11 @@ def grade(folder: Path, exercises: Exercises, names: Sequence[str]) -> Iterator[
     def grade_one(task: tuple[str, str]) -> Grade:
         student, name = task
         solution = submissions[student].get(name)
-        assessment = (
-            check_in_subprocess(name, solution)[0] if isinstance(solution, str) else solution
-        )
+        assessment: Assessment | None
+        if isinstance(solution, str):
+            assessment = check_in_subprocess(name, solution)[0]
+        else:
+            assessment = solution  # The file is missing or unreadable.
         return Grade(student=student, exercise=name, assessment=assessment)
 
     tasks = [(student, name) for student in submissions for name in required]
@@ -89,20 +91,14 @@ def as_csv(grades: Iterable[Grade]) -> str:
 
 
 def _find_student_files(folder: Path) -> Iterator[tuple[str, Sequence[Path]]]:
-    """Yield each student's name and files, ignoring links that lead out of *folder*."""
+    """Yield each student's name and files, ignoring symlinks, which may lead out of *folder*."""
     for entry in sorted(folder.iterdir()):
         if entry.name.startswith(".") or entry.is_symlink():
             continue
         if entry.is_dir():
-            python_files = entry.rglob("*.py")
-            yield (
-                entry.name,
-                [
-                    path
-                    for path in islice(python_files, FILES_MAX)
-                    if _is_visible_regular_file(path, entry)
-                ],
-            )
+            python_files = islice(entry.rglob("*.py"), FILES_MAX)
+            paths = [path for path in python_files if _is_visible_regular_file(path, entry)]
+            yield entry.name, paths
         elif entry.suffix == ".py":
             yield entry.stem, [entry]
 

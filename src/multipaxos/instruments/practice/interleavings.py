@@ -1,4 +1,8 @@
-"""Every order of events: what the explorer finds, played on real servers."""
+"""
+Model-check a student's solution in every order of events, within the bounds of an ``Orders``.
+
+A counterexample is replayed on a ``Stage``, a scripted cluster that runs the real server code.
+"""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -31,7 +35,7 @@ def explore_interleavings(
     setup_lines: Sequence[str], attack: Orders, exercise: Exercise, solution: Solution
 ) -> tuple[FailingRun | None, int]:
     """
-    Return the shortest run in which *solution* does harm, and its length.
+    Return the shortest run in which *solution* violates an invariant, and its length.
 
     If there is none, return None and the number of events that were tried in every order. Two
     chosen values teach more than a rule broken on the way, so the search goes on for those.
@@ -42,14 +46,16 @@ def explore_interleavings(
     result = explore(model(), states_max=attack.states_max)
     if result.violation is None:
         # The deepest level is incomplete.
-        return None, result.depth - (1 if result.complete else 2)
+        incomplete_levels = 1 if result.complete else 2
+        return None, result.depth - incomplete_levels
     worst = result
     with suppress(SolutionError):  # On the way there, the solution itself may fail.
         two_values = explore(model(checked=(AGREEMENT,)), states_max=attack.states_max)
-        worst = result if two_values.violation is None else two_values
-    failing_run = _replay_on_servers(setup_lines, attack, worst.path) or _failing_run_from_model(
-        attack, model(), worst
-    )
+        if two_values.violation is not None:
+            worst = two_values
+    failing_run = _replay_on_servers(setup_lines, attack, worst.path)
+    if failing_run is None:
+        failing_run = _failing_run_from_model(attack, model(), worst)
     return failing_run, len(worst.path)
 
 
@@ -57,7 +63,7 @@ def _failing_run_from_model(
     attack: Orders, model: RolesModel, result: Exploration[int, Event]
 ) -> FailingRun:
     """
-    Return the run as the explorer saw it, without a script.
+    Return the model checker's own run, without a script.
 
     Real servers agree on links instead of letters, so a solution that inspects values may behave
     differently there.
@@ -89,7 +95,7 @@ def _replay_on_servers(
                 stage.perform(command)
                 commands.append(command)
     except (NoSuchMessageError, BadCommandError):
-        return None  # The solution behaves differently on real servers than in the explorer.
+        return None  # The solution behaves differently on real servers than in the model.
     description = describe_last_violation(stage)
     failing_run = FailingRun(
         description=description, hint=attack.hint, commands=commands, events=stage.events
@@ -98,7 +104,7 @@ def _replay_on_servers(
 
 
 def _event_to_commands(stage: Stage, event: Event, later_events: Sequence[Event]) -> list[str]:
-    """Return the commands that perform *event* on *stage*; it may recur *later_events*."""
+    """Return the script commands for *event*. Duplicate a message that *later_events* redeliver."""
     match event:
         case Propose(server=uid, value=value):
             return [f"propose {uid} {value}"]

@@ -1,4 +1,4 @@
-"""Tells a run that goes wrong in a few sentences, with only the words that the exercises teach."""
+"""Describe a failing run of a student's solution in a few sentences, in the exercises' terms."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -28,7 +28,7 @@ class _Step:
 
 
 def narrate_votes(events: Sequence[TraceEvent]) -> list[str]:
-    """Return who promised and accepted what in *events*; the same vote of several is one step."""
+    """Return who promised and accepted what in *events*, merging consecutive equal votes."""
     steps: list[_Step] = []
     chosen: list[str] = []
     narrated_choices = 0
@@ -56,13 +56,17 @@ def _event_to_step(event: TraceEvent, chosen: Sequence[str]) -> _Step | None:
     fields = event.fields
     match event.kind:
         case "promised":
-            verb, rest = "promise", fields["proposal_id"]
+            verb = "promise"
+            rest = fields["proposal_id"]
         case "accepted":
-            verb, rest = "accept", f"{_format_value(fields['value'])} under {fields['proposal_id']}"
+            verb = "accept"
+            rest = f"{_format_value(fields['value'])} under {fields['proposal_id']}"
         case "resolved" if _format_value(fields["link"]) not in chosen:
-            verb, rest = "declare", f"{_format_value(fields['link'])} chosen"
+            verb = "declare"
+            rest = f"{_format_value(fields['link'])} chosen"
         case "crashed":
-            verb, rest = "restart", "after a power cut"
+            verb = "restart"
+            rest = "after a power cut"
         case _:
             return None
     return _Step([event.server], verb, rest)
@@ -82,5 +86,5 @@ def _format_value(value: object) -> str:
 
 
 def _keep_last_steps(steps: list[str]) -> list[str]:
-    """Leave out the beginning of a long story: the end matters most."""
+    """Omit the first steps of a long run: the end matters most."""
     return steps if len(steps) <= STEPS_MAX else ["...", *steps[1 - STEPS_MAX :]]

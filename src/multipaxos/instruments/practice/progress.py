@@ -1,4 +1,4 @@
-"""The reader's progress, stored beside the solutions."""
+"""A student's progress through the exercises, stored in a file beside the solutions."""
 
 import json
 from collections.abc import Mapping
@@ -18,7 +18,7 @@ def record_progress(folder: Path, name: str, source: str, outcome: Outcome) -> N
 
 
 def describe_progress(folder: Path, name: str) -> str:
-    """Return how far the reader is with the exercise *name*, in a word or two."""
+    """Return the status of the exercise *name*, in a few words."""
     path = folder / f"{name}.py"
     if not path.is_file():
         return ""
@@ -38,11 +38,9 @@ def _load_progress(folder: Path) -> Mapping[str, str]:
             entries = json.loads(file.read(LENGTH_MAX))
     except (OSError, ValueError):
         return {}
-    return (
-        {str(name): str(entry) for name, entry in entries.items()}
-        if isinstance(entries, dict)
-        else {}
-    )
+    if isinstance(entries, dict):
+        return {str(name): str(entry) for name, entry in entries.items()}
+    return {}
 
 
 def _digest(source: str) -> str:

@@ -1,5 +1,5 @@
 """
-The confined process in which a solution is checked.
+The sandboxed subprocess in which a student's solution to an exercise is checked.
 
 The limits come from the operating system and Python's audit hooks. They stop a careless solution,
 not one that is written to escape.
@@ -90,7 +90,7 @@ def _set_resource_limits() -> None:
         resource_id = getattr(resource, name)
         # Some systems lack some limits, and a hard limit cannot be raised.
         with suppress(ValueError, OSError):
-            hard = resource.getrlimit(resource_id)[1]
+            _, hard = resource.getrlimit(resource_id)
             effective = limit if hard == resource.RLIM_INFINITY else min(limit, hard)
             resource.setrlimit(resource_id, (effective, effective))
 

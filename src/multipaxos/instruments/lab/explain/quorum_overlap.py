@@ -1,4 +1,8 @@
-"""What the page's quorum lens shows: each decision, and where a proposal's quorums meet."""
+"""
+Describe the decisions and proposals in a trace, for the web UI's view of overlapping quorums.
+
+For each proposal, the view shows which acceptors promised it after accepting a lower proposal.
+"""
 
 from dataclasses import asdict, dataclass
 from typing import Any
@@ -18,7 +22,7 @@ from multipaxos.trace.descriptions.values import (
 )
 
 ILLEGAL_CHOICE = "broken"
-"""The proposer has asked for what the rules forbid."""
+"""The proposer chose a value that Paxos forbids."""
 JSON_FIELD_NAMES = {"place": "event", "proposal_id": "proposal", "promised": "promised_by"}
 """The fields that have another name in JSON."""
 
@@ -35,7 +39,7 @@ def fields_to_json(record: Any) -> dict[str, object]:
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The instant of a *choice*, on a link on which the *voters* vote."""
+    """A chosen value, and all servers that may vote on its link."""
 
     choice: ChosenValue
     voters: tuple[str, ...]
@@ -54,7 +58,7 @@ class Decision:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PriorProposal:
-    """The highest lower proposal that anybody had accepted: by whom, and whether it was chosen."""
+    """The highest accepted proposal below a given proposal."""
 
     proposal_id: str
     acceptors: tuple[str, ...]
@@ -64,25 +68,24 @@ class PriorProposal:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Proposal:
-    """
-    The first Accept of a proposal: what its proposer knew, and what it chose.
-
-    *place* is its position in the trace. *promised* lists the acceptors that promised, *reports*
-    their acceptances, and *choice* the freedom that this left. *meets* is the highest lower
-    proposal that anybody accepted, and *witness* the acceptor that accepted that one and promised
-    this one.
-    """
+    """What a proposer knew when it sent a proposal's first Accept, and the value that it chose."""
 
     place: int
+    """The index of that Accept in the trace."""
     link: int
     proposal_id: str
     proposer: str
     value: str
     promised: tuple[str, ...]
+    """The acceptors that promised this proposal."""
     reports: tuple[tuple[str, ReportedAcceptance], ...]
+    """The earlier acceptances that the promises reported, by acceptor."""
     choice: str
+    """Whether the proposer was free to choose a value; see :func:`classify_choice`."""
     meets: PriorProposal | None
+    """The highest lower proposal that any server accepted."""
     witness: tuple[str, ...]
+    """The overlap: the acceptors that accepted the lower proposal and promised this proposal."""
     text: str
 
     def plain(self) -> dict[str, object]:
@@ -100,7 +103,11 @@ def explain_proposal(cluster: ClusterState, ballot: Ballot) -> Proposal:
     prior = _find_prior_proposal(cluster, ballot)
     prior_acceptors = () if prior is None else prior.acceptors
     common_acceptors = tuple(uid for uid in sorted(ballot.promises) if uid in prior_acceptors)
-    paragraph = f"{explain_choice(cluster, ballot)} {_describe_overlap(ballot, prior, common_acceptors)}".strip()
+    choice_text = explain_choice(cluster, ballot)
+    overlap_text = _describe_overlap(ballot, prior, common_acceptors)
+    paragraph = f"{choice_text} {overlap_text}".strip()
+    choice = ILLEGAL_CHOICE if RULE_BROKEN_MARKER in paragraph else classify_choice(cluster, ballot)
+    _, text = add_bug_notice(cluster.bug, "", paragraph)
     return Proposal(
         place=ballot.first_accept_index,
         link=ballot.link,
@@ -109,12 +116,10 @@ def explain_proposal(cluster: ClusterState, ballot: Ballot) -> Proposal:
         value=describe_value(ballot.value),
         promised=tuple(sorted(ballot.promises)),
         reports=tuple(sorted(ballot.reports)),
-        choice=ILLEGAL_CHOICE
-        if RULE_BROKEN_MARKER in paragraph
-        else classify_choice(cluster, ballot),
+        choice=choice,
         meets=prior,
         witness=common_acceptors,
-        text=truncate(add_bug_notice(cluster.bug, "", paragraph)[1], PARAGRAPH_LENGTH_MAX),
+        text=truncate(text, PARAGRAPH_LENGTH_MAX),
     )
 
 
@@ -136,16 +141,21 @@ def _describe_overlap(
 ) -> str:
     if prior is None:
         return ""
-    proposal, prior_id = format_proposal(ballot.proposal_id), format_proposal(prior.proposal_id)
-    outcome = (
-        "a quorum, so it was chosen" if prior.chosen else "no quorum, so it was not chosen yet"
-    )
+    proposal = format_proposal(ballot.proposal_id)
+    prior_id = format_proposal(prior.proposal_id)
+    if prior.chosen:
+        outcome = "a quorum, so it was chosen"
+    else:
+        outcome = "no quorum, so it was not chosen yet"
     paragraph = (
         f"{names_with_have(prior.acceptors)} accepted {prior_id} with {prior.value}: {outcome}."
     )
     if common_acceptors:
         verb = "is" if len(common_acceptors) == 1 else "are"
-        return f"{paragraph} {join_names(common_acceptors)} {verb} in that group and also promised {proposal}."
+        return (
+            f"{paragraph} {join_names(common_acceptors)} {verb} in that group and also promised "
+            f"{proposal}."
+        )
     if prior.chosen:
         return (
             f"{paragraph} Nobody among them promised {proposal} first: the two quorums do not meet."

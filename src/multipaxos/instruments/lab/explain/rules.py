@@ -1,4 +1,4 @@
-"""A rule of the protocol: its text, its paper, and the code that implements it."""
+"""A protocol rule as the web UI shows it: its text, its paper, and the code that implements it."""
 
 from dataclasses import asdict, dataclass
 from functools import cache
@@ -59,10 +59,13 @@ def _load_excerpt(function: str, marker: str) -> CodeExcerpt:
     except OSError:
         # The package was installed without sources: show the rule without code.
         return CodeExcerpt(file, 0, "")
-    # The declaration above a bug's class says how to find it, not what it does.
+    # An injected bug's class decorator says how to detect the bug, not what it does: skip it.
     class_start = next((index for index, line in enumerate(lines) if line.startswith("class ")), 0)
-    lines, first_line = lines[class_start:], first_line + class_start
+    lines = lines[class_start:]
+    first_line += class_start
     marked_index = next((index for index, line in enumerate(lines) if marker in line), 0)
-    start = 0 if len(lines) <= EXCERPT_LINES_MAX else max(0, marked_index - EXCERPT_LINES_MAX // 2)
+    start = 0
+    if len(lines) > EXCERPT_LINES_MAX:
+        start = max(0, marked_index - EXCERPT_LINES_MAX // 2)
     excerpt = lines[start : start + EXCERPT_LINES_MAX]
     return CodeExcerpt(file, first_line + start, dedent("".join(excerpt)).rstrip())

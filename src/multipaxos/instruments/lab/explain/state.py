@@ -1,4 +1,4 @@
-"""The state of each server and of the cluster, as far as the trace has shown it."""
+"""The state of each server and of the cluster, reconstructed from a trace to explain its events."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -13,7 +13,7 @@ from multipaxos.trace.plain import master_in
 from multipaxos.trace.quorums import QuorumsByLink
 
 LINKS_KEPT = 4
-"""The number of recent links for which a server's votes and counts are kept."""
+"""The number of recent links for which a server's votes are kept."""
 
 
 @dataclass(slots=True)
@@ -27,41 +27,41 @@ class Vote:
 
 @dataclass(slots=True)
 class ServerState:
-    """
-    What the trace has shown of one server.
-
-    *link* is its current link, or None if unknown. *last_save* holds the fields of its latest save, or
-    None. *acceptances* holds the acceptors whose acceptances it received, by link and proposal. Within
-    the current link, *highest_seen* is the highest number it has seen, *own_proposal_id* its own round, and *lost_rounds*
-    the number of rounds it gave up. *pending_requests* are its open client requests, and *master* the
-    latest master it learned of. *lease* is its own lease, and *respected_lease* the one that it respects.
-    *members* are the voters it knows of, or None before it knows a chain.
-    """
+    """What the trace has shown of one server."""
 
     uid: str
     is_fully_traced: bool
     link: int | None = None
+    """The current link, or None if unknown."""
     first_link: int | None = None
     votes: dict[int, Vote] = field(default_factory=dict)
     last_save: Mapping[str, Any] | None = None
+    """The fields of the latest ``saved`` event, in which ``instance`` is the link's number."""
     votes_from: int = 0
+    """The first link on which the server may vote."""
     acceptances: dict[tuple[int, str], dict[str, None]] = field(default_factory=dict)
+    """The acceptors whose acceptances have arrived, by link and proposal."""
     highest_seen: str = NO_PROPOSAL
+    """The highest proposal id seen in the current link."""
     own_proposal_id: str | None = None
     lost_rounds: int = 0
+    """The number of rounds abandoned in the current link."""
     pending_requests: dict[str, Mapping[str, Any]] = field(default_factory=dict)
     master: str | None = None
+    """The latest master that the server learned of."""
     lease: Mapping[str, Any] | None = None
+    """The server's own lease as master."""
     respected_lease: Mapping[str, Any] | None = None
+    """Another server's lease, during which this server votes for no other proposer."""
     members: tuple[str, ...] | None = None
+    """The known voters, or None before the server knows a chain."""
 
     def vote(self, link: int) -> Vote:
         """Return this server's vote on *link*."""
         vote = self.votes.get(link)
         if vote is None:
-            is_new = self.is_fully_traced or (
-                self.first_link is not None and link > self.first_link
-            )
+            is_later_link = self.first_link is not None and link > self.first_link
+            is_new = self.is_fully_traced or is_later_link
             initial_id = NO_PROPOSAL if is_new else None
             vote = self.votes[link] = Vote(initial_id, initial_id)
         return vote
@@ -72,9 +72,9 @@ class ServerState:
 
     def observe_proposal(self, link: int, proposal_id: str) -> None:
         """Record that this server has seen *proposal_id* in *link*."""
-        if link == self.link and parse_proposal_id(proposal_id) > parse_proposal_id(
-            self.highest_seen
-        ):
+        if link != self.link:
+            return
+        if parse_proposal_id(proposal_id) > parse_proposal_id(self.highest_seen):
             self.highest_seen = proposal_id
 
     def advance_to(self, link: int) -> None:
@@ -84,30 +84,41 @@ class ServerState:
         if self.first_link is None:
             self.first_link = link
         self.link = link
-        self.highest_seen, self.own_proposal_id, self.lost_rounds = NO_PROPOSAL, None, 0
+        self.highest_seen = NO_PROPOSAL
+        self.own_proposal_id = None
+        self.lost_rounds = 0
         self.votes = {
             vote_link: vote
             for vote_link, vote in self.votes.items()
             if vote_link > link - LINKS_KEPT
         }
         self.acceptances = {
-            key: uids for key, uids in self.acceptances.items() if key[0] > link - 2
+            (vote_link, proposal_id): uids
+            for (vote_link, proposal_id), uids in self.acceptances.items()
+            if vote_link > link - 2
         }
 
     def stop(self) -> None:
         """Discard the state in memory, and keep the disk."""
-        self.votes, self.acceptances, self.pending_requests = {}, {}, {}
-        self.own_proposal_id, self.lost_rounds, self.highest_seen = None, 0, NO_PROPOSAL
+        self.votes = {}
+        self.acceptances = {}
+        self.pending_requests = {}
+        self.own_proposal_id = None
+        self.lost_rounds = 0
+        self.highest_seen = NO_PROPOSAL
         self.lease = self.respected_lease = self.members = None
 
     def start(self, *, has_saved_state: bool) -> None:
-        """Restart from the disk, or without *has_saved_state*."""
+        """Restart from the last save, or with an empty disk if *has_saved_state* is false."""
         self.stop()
         if not has_saved_state:
-            self.last_save, self.link, self.votes_from = None, None, 0
+            self.last_save = None
+            self.link = None
+            self.votes_from = 0
         elif self.last_save is not None:
             link = self.link = self.last_save["instance"]
-            self.first_link = link if self.first_link is None else self.first_link
+            if self.first_link is None:
+                self.first_link = link
             self.votes[link] = Vote(
                 self.last_save["promised"], self.last_save["accepted"], self.last_save["value"]
             )
@@ -125,7 +136,7 @@ MASTERS_KEPT = 64
 
 @dataclass(frozen=True, slots=True)
 class ChosenValue:
-    """A choice at a *place* of the trace: its link, proposal, acceptors and value."""
+    """A value that a quorum has accepted. *place* is the index of that event in the trace."""
 
     place: int
     link: int
@@ -144,15 +155,15 @@ class ClusterState:
         self.has_complete_trace = bool(headers) and all(
             header["engine"] != "server" for header in headers
         )
-        # An exploration of the bare roles has no chain, and reserves no number for a master.
+        # The model checker's "roles" model is single-decree Paxos. Unlike a chain, it does not
+        # reserve proposal number 1 for a master.
         self.reserves_master_number = all(
             header["about"].get("model") != "roles" for header in headers
         )
-        self.bug = next(
-            (bug for header in headers if (bug := active_bug(header)) is not None), None
-        )
+        self.bug = next((bug for bug in map(active_bug, headers) if bug is not None), None)
+        """The bug that was injected into the servers, if any."""
         self.uids = tuple(header_uids) or list_servers((), events)[:SERVERS_MAX]
-        # A part of a trace that names nobody has no votes to count either.
+        # A partial trace that lists no servers has no votes to count either.
         self.quorums = QuorumsByLink(events, self.uids or ("nobody",))
         strategy_lists = [header["about"].get("strategies") for header in headers]
         self.strategies = next(
@@ -166,27 +177,25 @@ class ClusterState:
         self.servers: dict[str, ServerState] = {}
         self.ballots = Ballots()
         self.last_proposed_ballot: Ballot | None = None
-        """The newest ballot to have got its first Accept."""
+        """The ballot whose first Accept is the most recent."""
         self.choices: list[ChosenValue] = []
-        """All choices, in order."""
         self.choices_by_link: dict[int, list[ChosenValue]] = {}
-        """The choices, by link."""
         self.masters_by_link: dict[int, str] = {}
-        """The elected masters, by the link that named each."""
+        """The masters, by the link that elected them."""
         self.sent_message_keys: set[tuple[Any, ...]] = set()
         """The requests that were sent, to detect retransmissions."""
         self.newest_acknowledged_link = 0
         """The newest link that was reported to a client."""
         self.acknowledged_link_at_call: dict[str, int] = {}
-        """The value of *told* at the start of each open request, since no answer may be older."""
+        """The newest acknowledged link when each pending request began. No reply may be older."""
 
     def uses_strategy(self, strategy: str) -> bool:
-        """Return whether the servers use *strategy*, according to their headers."""
+        """Return whether the trace headers list *strategy*, an optional part of the protocol."""
         return self.strategies is None or strategy in self.strategies
 
     @property
     def has_leases(self) -> bool:
-        """Whether leases decide who proposes, as far as the trace shows; else a strategy does."""
+        """Whether master leases decide who proposes, as far as the trace shows."""
         return bool(self.masters_by_link) or self.uses_strategy("master")
 
     @property
@@ -218,13 +227,13 @@ class ClusterState:
 
     def master_in(self, link: int) -> str | None:
         """Return the master elected before *link*, if known."""
-        last_election = max(
-            (election for election in self.masters_by_link if election < link), default=None
-        )
-        return None if last_election is None else self.masters_by_link[last_election]
+        elections = [election for election in self.masters_by_link if election < link]
+        if not elections:
+            return None
+        return self.masters_by_link[max(elections)]
 
     def record_election(self, link: int, value: Any) -> None:
-        """Note that *link* holds *value*, which may name a master."""
+        """Record the new master, if the *value* decided in *link* is an election."""
         if master := master_in(value):
             self.masters_by_link[link] = master
             if len(self.masters_by_link) > MASTERS_KEPT:
@@ -238,5 +247,6 @@ class ClusterState:
 def message_key(fields: Mapping[str, Any]) -> tuple[Any, ...]:
     """Return the identity of a request: its link, sender, receiver and content."""
     message = fields["message"]
-    message_type, proposal_id = message["type"], message.get("proposal_id")
+    message_type = message["type"]
+    proposal_id = message.get("proposal_id")
     return fields["instance"], fields["sender"], fields["receiver"], message_type, proposal_id

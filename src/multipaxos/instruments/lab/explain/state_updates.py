@@ -1,4 +1,8 @@
-"""Update the known state of the cluster, event by event."""
+"""
+Reconstruct a cluster's state from its trace, event by event, so that each can be explained.
+
+In an event's fields, ``instance`` is a link's number, and ``charter`` is the cluster's membership.
+"""
 
 from typing import Any
 
@@ -18,7 +22,8 @@ from multipaxos.trace.plain import master_in, voters_in
 
 
 def apply_event(cluster: ClusterState, event: TraceEvent, event_index: int) -> None:
-    """Apply *event*, at index *event_index*, to *cluster*."""
+    """Update *cluster* with the next *event* of the trace."""
+    # Headers, partitions ("wires") and invariant violations change no server's state.
     if event.kind in ("trace", "wires", "violated"):
         return
     server = cluster.server(event.server)
@@ -46,9 +51,9 @@ def _apply_round_event(
             _on_accepted(cluster, server, fields, event_index)
         # A refusal by the proposer's own acceptor never crosses the network.
         case "refused" if fields["reason"] == "promised" and fields["sender"] == server.uid:
-            cluster.ballots.get_or_create(
-                fields["instance"], fields["message"]["proposal_id"]
-            ).record_refusal(server.uid)
+            proposal_id = fields["message"]["proposal_id"]
+            ballot = cluster.ballots.get_or_create(fields["instance"], proposal_id)
+            ballot.record_refusal(server.uid)
         case "round lost":
             server.lost_rounds += 1
         case "chosen":
@@ -65,7 +70,8 @@ def _apply_progress_event(cluster: ClusterState, server: ServerState, event: Tra
         case "caught up":
             server.advance_to(fields["instance"])
         case "saved":
-            server.last_save, server.votes_from = fields, fields["votes_from"]
+            server.last_save = fields
+            server.votes_from = fields["votes_from"]
             if server.link is None:
                 server.advance_to(fields["instance"])
         case "rejoined":
@@ -78,14 +84,16 @@ def _apply_lease_event(server: ServerState, event: TraceEvent) -> None:
     fields = event.fields
     match event.kind:
         case "lease began":
-            server.lease, server.master = fields, server.uid
-        # A correct master never restarts the timer of the lease that it trusts.
+            server.lease = fields
+            server.master = server.uid
+        # Only a buggy master restarts the timer of its current lease.
         case "timer set" if server.lease is not None and server.lease["lease"] == fields["timer"]:
             server.lease = {**server.lease, "until": event.seconds + fields["after"]}
         case "lease ended":
             server.lease = None
-        case "foreign lease":
-            server.respected_lease, server.master = fields, fields["master"]
+        case "foreign lease":  # Another server is master.
+            server.respected_lease = fields
+            server.master = fields["master"]
         case "timer fired" if fields["timer"] == "foreign lease":
             server.respected_lease = None
 
@@ -118,12 +126,14 @@ def _apply_process_event(server: ServerState, event: TraceEvent) -> None:
         case "wiped":
             server.last_save = None
         case "disk" if event.fields["fault"] in ("lost writes", "torn write"):
-            # After a restart it will not find what it saved.
-            server.last_save, server.is_fully_traced = None, False
+            # After a restart, the server will not find what it saved.
+            server.last_save = None
+            server.is_fully_traced = False
 
 
 def _on_sent(cluster: ClusterState, server: ServerState, fields: Fields, event_index: int) -> None:
-    message, link = fields["message"], fields["instance"]
+    message = fields["message"]
+    link = fields["instance"]
     server.advance_to(link)
     if "proposal_id" in message:
         cluster.sent_message_keys.add(message_key(fields))
@@ -137,14 +147,16 @@ def _on_sent(cluster: ClusterState, server: ServerState, fields: Fields, event_i
 def _record_first_accept(cluster: ClusterState, link: int, message: Any, event_index: int) -> None:
     ballot = cluster.ballots.get_or_create(link, message["proposal_id"])
     if ballot.first_accept_index is None:
-        ballot.first_accept_index, ballot.value = event_index, message["value"]
+        ballot.first_accept_index = event_index
+        ballot.value = message["value"]
         cluster.last_proposed_ballot = cluster.ballots.in_link(link).get(ballot.proposal_id)
 
 
 def _on_delivered(
     cluster: ClusterState, server: ServerState, fields: Fields, event_index: int
 ) -> None:
-    message, link = fields["message"], fields["instance"]
+    message = fields["message"]
+    link = fields["instance"]
     for field in ("proposal_id", "accepted_id", "promised_id"):
         if field in message:
             server.observe_proposal(link, message[field])
@@ -158,15 +170,15 @@ def _on_delivered(
             ballot.record_acceptance(message["acceptor"], event_index)
             server.acceptors_seen(link, message["proposal_id"])[message["acceptor"]] = None
         case "Nack" if link == server.link:
-            cluster.ballots.get_or_create(link, message["proposal_id"]).record_refusal(
-                message["acceptor"]
-            )
+            ballot = cluster.ballots.get_or_create(link, message["proposal_id"])
+            ballot.record_refusal(message["acceptor"])
 
 
 def _on_promise_delivered(
     cluster: ClusterState, server: ServerState, message: Any, link: int, event_index: int
 ) -> None:
-    acceptor, accepted_id = message["acceptor"], message["accepted_id"]
+    acceptor = message["acceptor"]
+    accepted_id = message["accepted_id"]
     if accepted_id != NO_PROPOSAL:
         reported_ballot = cluster.ballots.get_or_create(link, accepted_id)
         reported_ballot.record_acceptance(acceptor, event_index)
@@ -182,7 +194,8 @@ def _on_promise_delivered(
 
 
 def _on_promised(cluster: ClusterState, server: ServerState, fields: Fields) -> None:
-    link, proposal_id = fields["instance"], fields["proposal_id"]
+    link = fields["instance"]
+    proposal_id = fields["proposal_id"]
     server.advance_to(link)
     vote = server.vote(link)
     vote.promised = proposal_id
@@ -197,7 +210,8 @@ def _on_promised(cluster: ClusterState, server: ServerState, fields: Fields) -> 
 def _on_accepted(
     cluster: ClusterState, server: ServerState, fields: Fields, event_index: int
 ) -> None:
-    link, proposal_id = fields["instance"], fields["proposal_id"]
+    link = fields["instance"]
+    proposal_id = fields["proposal_id"]
     server.advance_to(link)
     server.votes[link] = Vote(proposal_id, proposal_id, fields["value"])
     server.observe_proposal(link, proposal_id)
@@ -207,7 +221,8 @@ def _on_accepted(
 
 
 def _on_chosen(cluster: ClusterState, fields: Fields, event_index: int) -> None:
-    link, proposal_id = fields["instance"], fields["proposal_id"]
+    link = fields["instance"]
+    proposal_id = fields["proposal_id"]
     acceptors = tuple(fields["acceptors"])
     choice = ChosenValue(event_index, link, proposal_id, fields["value"], acceptors)
     cluster.choices.append(choice)

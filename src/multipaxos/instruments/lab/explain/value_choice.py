@@ -1,8 +1,8 @@
 """
-Explain a proposer's choice of value: rule P2c, applied to one round.
+Explain a proposer's choice of value for the web UI: rule P2c of Paxos Made Simple, in one round.
 
-The quorum of any chosen lower number shares a server with the quorum that promised a higher one.
-That server is the witness: it reports what it accepted.
+If a lower proposal was chosen, its quorum shares a server with the quorum that promised the higher
+proposal. That server reports the value, and the proposer is bound to adopt it.
 """
 
 from typing import Any
@@ -20,12 +20,10 @@ from multipaxos.trace.descriptions.values import (
     names_with_have,
 )
 
-FREE_CHOICE, BOUND_CHOICE, PHASE_1_SKIPPED, UNKNOWN_CHOICE = (
-    "free",
-    "bound",
-    "number one",
-    "unknown",
-)
+FREE_CHOICE = "free"
+BOUND_CHOICE = "bound"
+PHASE_1_SKIPPED = "number one"
+UNKNOWN_CHOICE = "unknown"
 REPORTS_MAX = 5
 """Maximum reports listed; the rest are only counted."""
 
@@ -34,71 +32,76 @@ def classify_choice(cluster: ClusterState, ballot: Ballot) -> str:
     """Return what the proposer of *ballot* may propose, given the promises it received."""
     if ballot.has_master_number and cluster.reserves_master_number:
         return PHASE_1_SKIPPED
-    if not (
-        cluster.has_complete_trace
-        or cluster.quorums.for_link(ballot.link).have_promised(ballot.promises)
-    ):
+    quorums = cluster.quorums.for_link(ballot.link)
+    if not cluster.has_complete_trace and not quorums.have_promised(ballot.promises):
         return UNKNOWN_CHOICE
     return FREE_CHOICE if ballot.highest_report is None else BOUND_CHOICE
 
 
 def explain_choice(cluster: ClusterState, ballot: Ballot) -> str:
     """Return a paragraph on how the proposer of *ballot* picked its value."""
-    return {
+    explainers = {
         FREE_CHOICE: _explain_free_choice,
         BOUND_CHOICE: _explain_bound_choice,
         PHASE_1_SKIPPED: _explain_skipped_phase_1,
         UNKNOWN_CHOICE: _explain_unknown_choice,
-    }[classify_choice(cluster, ballot)](cluster, ballot)
+    }
+    explain = explainers[classify_choice(cluster, ballot)]
+    return explain(cluster, ballot)
 
 
 def _explain_skipped_phase_1(cluster: ClusterState, ballot: Ballot) -> str:
-    proposer, proposal = format_name(ballot.proposer), format_proposal(ballot.proposal_id)
+    proposer = format_name(ballot.proposer)
+    proposal = format_proposal(ballot.proposal_id)
     master = cluster.master_in(ballot.link)
     if cluster.has_complete_trace and master != ballot.proposer:
-        master_clause = (
-            "name no master" if master is None else f"name {format_name(master)} as master"
-        )
+        if master is None:
+            master_clause = "name no master"
+        else:
+            master_clause = f"name {format_name(master)} as master"
         return (
-            f"{proposer} uses {proposal} in link {ballot.link} and asks for {describe_value(ballot.value)} without "
-            f"a promise, though the earlier links {master_clause}. {RULE_BROKEN_MARKER}"
+            f"{proposer} uses {proposal} in link {ballot.link} and asks for "
+            f"{describe_value(ballot.value)} without a promise, though the earlier links "
+            f"{master_clause}. {RULE_BROKEN_MARKER}"
         )
     return (
-        f"{proposer} is the master named by the earlier links, so it alone owns {proposal}, and nothing "
-        f"can have been accepted below it in link {ballot.link}. Promises could report nothing: "
-        f"{proposer} skips phase 1 and asks for {describe_value(ballot.value)} at once, in one round "
-        "trip."
+        f"{proposer} is the master named by the earlier links, so it alone owns {proposal}, and "
+        f"nothing can have been accepted below it in link {ballot.link}. Promises could report "
+        f"nothing: {proposer} skips phase 1 and asks for {describe_value(ballot.value)} at once, "
+        "in one round trip."
     )
 
 
 def _explain_free_choice(cluster: ClusterState, ballot: Ballot) -> str:
-    proposer, proposal = format_name(ballot.proposer), format_proposal(ballot.proposal_id)
+    proposer = format_name(ballot.proposer)
+    proposal = format_proposal(ballot.proposal_id)
     request_clause = f"asks for {describe_value(ballot.value)}"
     if not cluster.quorums.for_link(ballot.link).have_promised(ballot.promises):
         return (
-            f"{_describe_promises(cluster, ballot)} {proposer} does not know what the others have accepted, "
-            f"and {request_clause}."
+            f"{_describe_promises(cluster, ballot)} {proposer} does not know what the others have "
+            f"accepted, and {request_clause}."
         )
-    for lower_ballot in (
-        cluster.ballots.below(ballot.link, ballot.proposal_id) if cluster.has_complete_trace else ()
-    ):
-        if silent_acceptors := lower_ballot.accepted_by.keys() & ballot.promises.keys():
-            return (
-                f"{_describe_promises(cluster, ballot)} None of them reports an acceptance, so {proposer} "
-                f"believes it is free, and {request_clause}. In fact {names_with_have(silent_acceptors)} accepted "
-                f"{describe_acceptance(lower_ballot.proposal_id, lower_ballot.value)}."
-            )
+    if cluster.has_complete_trace:
+        for lower_ballot in cluster.ballots.below(ballot.link, ballot.proposal_id):
+            if silent_acceptors := lower_ballot.accepted_by.keys() & ballot.promises.keys():
+                return (
+                    f"{_describe_promises(cluster, ballot)} None of them reports an acceptance, so "
+                    f"{proposer} believes it is free, and {request_clause}. In fact "
+                    f"{names_with_have(silent_acceptors)} accepted "
+                    f"{describe_acceptance(lower_ballot.proposal_id, lower_ballot.value)}."
+                )
     return (
-        f"{_describe_promises(cluster, ballot)} None of them has accepted anything, so nothing below {proposal} is "
-        f"chosen for link {ballot.link}, nor ever can be: every quorum includes one of them, and "
-        f"that one now refuses anything lower. {proposer} is free to choose, and {request_clause}."
+        f"{_describe_promises(cluster, ballot)} None of them has accepted anything, so nothing "
+        f"below {proposal} is chosen for link {ballot.link}, nor ever can be: every quorum "
+        f"includes one of them, and that one now refuses anything lower. {proposer} is free to "
+        f"choose, and {request_clause}."
     )
 
 
 def _explain_bound_choice(cluster: ClusterState, ballot: Ballot) -> str:
     assert ballot.highest_report is not None
     proposer = format_name(ballot.proposer)
-    highest = ballot.highest_report[1]
+    _, highest = ballot.highest_report
     adopted_value = describe_value(highest.value)
     paragraph = f"{_describe_promises(cluster, ballot)} {_describe_reports(ballot)} "
     if len(ballot.reports) > 1:
@@ -109,35 +112,36 @@ def _explain_bound_choice(cluster: ClusterState, ballot: Ballot) -> str:
         paragraph += f"That binds {proposer}: "
     paragraph += f"{adopted_value} may be chosen already, and no other value can be. "
     if highest.value not in (None, ballot.value):
-        return (
-            paragraph
-            + f"Yet {proposer} asks for {describe_value(ballot.value)}. {RULE_BROKEN_MARKER}"
-        )
-    return (
-        paragraph
-        + f"So {proposer} asks for {adopted_value}{_describe_displaced_request(cluster, ballot)}."
-    )
+        proposed_value = describe_value(ballot.value)
+        return f"{paragraph}Yet {proposer} asks for {proposed_value}. {RULE_BROKEN_MARKER}"
+    displaced_clause = _describe_displaced_request(cluster, ballot)
+    return f"{paragraph}So {proposer} asks for {adopted_value}{displaced_clause}."
 
 
 def _explain_unknown_choice(cluster: ClusterState, ballot: Ballot) -> str:
-    proposer, proposal = format_name(ballot.proposer), format_proposal(ballot.proposal_id)
-    seen_promises = (
-        f"only those of {join_names(ballot.promises)}" if ballot.promises else "none of them"
-    )
+    proposer = format_name(ballot.proposer)
+    proposal = format_proposal(ballot.proposal_id)
+    if ballot.promises:
+        seen_promises = f"only those of {join_names(ballot.promises)}"
+    else:
+        seen_promises = "none of them"
     return (
-        f"{proposer} asks for {describe_value(ballot.value)} under {proposal} in link {ballot.link}. It needs the "
-        f"promises of {cluster.quorums.for_link(ballot.link).promise_size} servers for that, and this trace "
+        f"{proposer} asks for {describe_value(ballot.value)} under {proposal} in link "
+        f"{ballot.link}. It needs the promises of "
+        f"{cluster.quorums.for_link(ballot.link).promise_size} servers for that, and this trace "
         f"shows {seen_promises}: what bound it is unknown."
     )
 
 
 def _describe_promises(cluster: ClusterState, ballot: Ballot) -> str:
-    proposer, proposal = format_name(ballot.proposer), format_proposal(ballot.proposal_id)
-    count, voter_count = len(ballot.promises), len(cluster.quorums.for_link(ballot.link).acceptors)
+    proposer = format_name(ballot.proposer)
+    proposal = format_proposal(ballot.proposal_id)
+    count = len(ballot.promises)
+    voter_count = len(cluster.quorums.for_link(ballot.link).acceptors)
     subject = names_with_have(ballot.promises) if count else "Nobody has"
-    self_clause = (
-        f" ({proposer} itself is one of them)" if ballot.proposer in ballot.promises else ""
-    )
+    self_clause = ""
+    if ballot.proposer in ballot.promises:
+        self_clause = f" ({proposer} itself is one of them)"
     paragraph = f"{subject} promised {proposal}{self_clause}"
     if not cluster.quorums.for_link(ballot.link).have_promised(ballot.promises):
         return f"{paragraph}: that is not a quorum of {voter_count}. {RULE_BROKEN_MARKER}"
@@ -149,9 +153,10 @@ def _describe_reports(ballot: Ballot) -> str:
         f"{format_name(uid)} reports {describe_acceptance(report.accepted, report.value)}"
         for uid, report in sorted(ballot.reports)
     ]
-    shown = reports[:REPORTS_MAX]
-    omitted_note = [f"{len(reports) - len(shown)} more report others"] * (len(reports) > len(shown))
-    return "; ".join([*shown, *omitted_note]) + "."
+    clauses = reports[:REPORTS_MAX]
+    if len(reports) > REPORTS_MAX:
+        clauses.append(f"{len(reports) - REPORTS_MAX} more report others")
+    return "; ".join(clauses) + "."
 
 
 def _describe_displaced_request(cluster: ClusterState, ballot: Ballot) -> str:

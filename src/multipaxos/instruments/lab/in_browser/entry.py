@@ -1,7 +1,8 @@
 """
-The entry point in the browser: it answers the page as the lab's server does.
+The entry point under Pyodide: handles the web UI's API requests inside the browser.
 
-The package's files are not available there, so the export reads them into the memory snapshot.
+The package's files are not available there. The site's build therefore calls :func:`warm_caches`
+before it takes the snapshot of Python's memory that the browser loads.
 """
 
 import signal
@@ -28,7 +29,7 @@ SERVICE = LabService(check_solution=_check_with_watchdog)
 
 
 def answer(name: str, body: str) -> tuple[str, int]:
-    """Return the answer to the request *name*, and its HTTP status."""
+    """Call the endpoint *name*, and return the response's body and HTTP status."""
     reply = handle_request(SERVICE, name, body.encode())
     return reply.body.decode("ascii"), int(reply.status)
 
@@ -36,10 +37,10 @@ def answer(name: str, body: str) -> tuple[str, int]:
 def warm_caches() -> None:
     """Cache what comes from files: the rules' code, the scenarios, the exercises, the page."""
     for rule in (*RULES.values(), *map(bug_as_rule, BUGS.values())):
-        rule.plain()
+        rule.plain()  # Converting a rule to JSON loads its source code.
     for name in ("opened", "catalogue", "exercises", "export"):
         SERVICE.call(name, {})
     chapters()
     for name, exercise in exercises().items():
-        # Loading a skeleton imports the modules that its solutions need.
+        # Loading an exercise's starter code imports the modules that its solutions need.
         Solution(f"{name}.py", exercise.skeleton, exercise.functions)

@@ -73,9 +73,8 @@ def run_command(command: list[str | Path], directory: Path) -> None:
         raise PyodideError(f"{name} took more than {COMMAND_SECONDS_MAX} s") from error
     if result.returncode != 0:
         error_lines = [line for line in result.stderr.splitlines() if line.strip()]
-        reason = (
-            printable(error_lines[0].strip(), length_max=ERROR_LENGTH_MAX)
-            if error_lines
-            else "it says nothing"
-        )
+        if error_lines:
+            reason = printable(error_lines[0].strip(), length_max=ERROR_LENGTH_MAX)
+        else:
+            reason = "it says nothing"
         raise PyodideError(f"{name} failed: {reason}")

@@ -1,4 +1,4 @@
-"""Writes the Python worker of a site: Pyodide, and its memory after it has imported the lab."""
+"""Build the static site's web worker: Pyodide, and a memory snapshot with our code imported."""
 
 import shutil
 import tempfile
@@ -51,7 +51,7 @@ def write_worker(site: Path) -> str:
 
 
 def _copy_sources(folder: Path) -> None:
-    """Copy the packages that the lab needs: ours, and two pure-Python dependencies."""
+    """Copy the packages that the worker imports: ours, and two pure-Python dependencies."""
     for package in (composable_paxos, multipaxos, immutables):
         root = Path(package.__path__[0])
         shutil.copytree(

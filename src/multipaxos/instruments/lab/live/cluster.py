@@ -1,4 +1,4 @@
-"""The running cluster behind the page: what happens in it, and what is done to it."""
+"""The web UI's view of a cluster of real processes: reports its events, and injects faults."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -20,22 +20,18 @@ TOLD_MAX = 2_000
 """Maximum events per response; the page asks again for the rest."""
 
 VALUE_LENGTH_MAX = 1_000
-STOP_EVENT_KINDS, START_EVENT_KINDS = (
-    ("crashed", "halted", "stopped", "paused"),
-    ("started", "resumed"),
-)
+STOP_EVENT_KINDS = ("crashed", "halted", "stopped", "paused")
+START_EVENT_KINDS = ("started", "resumed")
 
 
 class ProcessAction(NamedTuple):
-    """
-    An action on a process. *allowed_states* are those that allow it, and *past_participle* is its confirmation.
-
-    *event_kind* is the kind of event to record if the server cannot report it itself.
-    """
+    """An action on a server process, such as killing it."""
 
     allowed_states: tuple[str, ...]
     past_participle: str
+    """The verb in the confirmation message."""
     event_kind: str | None
+    """The kind of trace event to record, if the server cannot report the action itself."""
 
 
 ACTIONS: Mapping[str, ProcessAction] = {
@@ -47,7 +43,7 @@ ACTIONS: Mapping[str, ProcessAction] = {
 
 
 class RequestError(MultipaxosError, ValueError):
-    """That cannot be done; the message says why."""
+    """The request is invalid or impossible; the message says why."""
 
 
 class Processes(Protocol):
@@ -74,7 +70,6 @@ class LiveCluster:
     """
 
     def __init__(self, uids: Sequence[str], stream: EventStream, processes: Processes) -> None:
-        """Watch the cluster, starting without network faults."""
         self.uids = tuple(uids)
         self.faults = NetworkFaults()
         """The network faults that are being injected."""
@@ -87,7 +82,7 @@ class LiveCluster:
         with self._lock:
             stream = self._stream
             stream.poll()
-            # A page that has seen none is shown the newest ones.
+            # A newly opened page starts with the newest events.
             requested = number or max(0, stream.total_count - TOLD_MAX)
             first = min(max(requested, stream.oldest_index), stream.total_count)
             events = stream.between(first, first + TOLD_MAX)
@@ -119,15 +114,17 @@ class LiveCluster:
         )
 
     def freeze(self, since: int, until: int) -> RunJson:
-        """Return the events from *since* to *until* as a read-only run. Raises ValueError."""
+        """Return the events from *since* to *until* as an explained trace. Raises ValueError."""
         with self._lock:
             self._stream.poll()
             events = self._stream.between(since, until)
             earlier_events = self._stream.between(0, since)
-            header, members = self._stream.header, self._stream.membership_event
+            header = self._stream.header
+            members = self._stream.membership_event
         if header is None or not events:
             raise RequestError("nothing has happened there that is still known")
-        first, last = events[0].seconds, events[-1].seconds
+        first = events[0].seconds
+        last = events[-1].seconds
         title = f"{last - first:.1f} s of the running cluster"
         excerpt = [event for event in events if event.kind != "trace"]
         # The excerpt starts with the header, no matter when the server wrote it.
@@ -167,6 +164,7 @@ class LiveCluster:
         if faults.blocked != self.faults.blocked:
             with self._lock:
                 blocked = [list(pair) for pair in sorted(faults.blocked)]
+                # A "wires" event records the current partition.
                 self._stream.add_event("wires", "", {"blocked": blocked})
         self.faults = faults
         for uid in self.uids:
@@ -182,16 +180,19 @@ class LiveCluster:
 def _events_still_in_effect(
     earlier_events: Sequence[TraceEvent], members: TraceEvent | None
 ) -> list[TraceEvent]:
-    """Return the events *earlier_events* an excerpt that are still in effect at its start."""
+    """Return the membership, outages and partition that are in effect after *earlier_events*."""
     process_events = {
         event.server: event
         for event in earlier_events
         if event.kind in STOP_EVENT_KINDS + START_EVENT_KINDS
     }
     newest = {event.kind: event for event in earlier_events}
-    members, partition = newest.get("members", members), newest.get("wires")
-    return [
-        *([members] if members else []),
-        *(event for event in process_events.values() if event.kind in STOP_EVENT_KINDS),
-        *([partition] if partition and partition.fields["blocked"] else []),
-    ]
+    members = newest.get("members", members)
+    partition = newest.get("wires")
+    in_effect = []
+    if members:
+        in_effect.append(members)
+    in_effect += [event for event in process_events.values() if event.kind in STOP_EVENT_KINDS]
+    if partition and partition.fields["blocked"]:
+        in_effect.append(partition)
+    return in_effect

@@ -1,4 +1,4 @@
-"""The recent events of all servers of a running cluster, merged in order."""
+"""Follow the trace files of a running cluster, and merge their recent events for the web UI."""
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -10,6 +10,7 @@ from pathlib import Path
 from multipaxos.trace import TraceError, TraceEvent, check_event, parse_line
 
 KEPT_MAX = 20_000
+"""Maximum events retained."""
 REORDER_WINDOW_SECONDS = 0.15
 """How late an event may reach its file. Newer events are held back to be sorted."""
 BLOCK_BYTES_MAX = 4 * 2**20
@@ -41,7 +42,7 @@ class TraceTail:
             return []
         *lines, partial_line = block.split(b"\n")
         self.offset += len(block) - len(partial_line)
-        return [event for line in lines if (event := _parse_event(line)) is not None]
+        return [event for event in map(_parse_event, lines) if event is not None]
 
 
 def _parse_event(line: bytes) -> TraceEvent | None:
@@ -49,7 +50,6 @@ def _parse_event(line: bytes) -> TraceEvent | None:
         event = parse_line(line.decode("ascii"))
         check_event(event)
     except (TraceError, UnicodeDecodeError):
-        # Whatever else stands in the file cannot be shown.
         return None
     return event
 
@@ -58,9 +58,9 @@ class EventStream:
     """Merges the traces of one machine's servers by time, and numbers the events."""
 
     def __init__(self, tails: Sequence[TraceTail], *, clock: Callable[[], float]) -> None:
-        """Read *tails*, whose timestamps come from the clock *clock*."""
+        """*clock* must be the source of the timestamps in *tails*."""
         self.header: TraceEvent | None = None
-        """The latest header."""
+        """The latest trace header."""
         self.membership_event: TraceEvent | None = None
         """The event that names the members before the oldest event that is kept."""
         self.total_count = 0
@@ -72,7 +72,7 @@ class EventStream:
         """The events that are held back because an older one may still arrive."""
 
     def add_event(self, kind: str, server: str, fields: Mapping[str, object]) -> None:
-        """Add an event that no server can report, such as its own death, at the current time."""
+        """Add an event that a server cannot report, such as its own crash, at the current time."""
         event = TraceEvent(seconds=self._clock(), server=server, kind=kind, fields=fields)
         self._reorder_buffer.append(event)
 
@@ -80,7 +80,7 @@ class EventStream:
         """Read new events from the files."""
         for tail in self._tails:
             self._reorder_buffer += tail.new_events()
-        # Stable: what one server wrote at one instant stays in its order.
+        # The sort is stable, so a server's events with equal timestamps keep their order.
         self._reorder_buffer.sort(key=attrgetter("seconds"))
         cutoff = self._clock() - REORDER_WINDOW_SECONDS
         count = sum(event.seconds <= cutoff for event in self._reorder_buffer)

@@ -1,7 +1,8 @@
 """
-The secret life of Paxos: a story in chapters, each of them played on the real protocol.
+The story: an interactive Paxos tutorial whose animations come from running the real protocol.
 
-A chapter is a text in the folder *chapters*: what is said, and below it the lines of the script
-that make it true. Read it in this order: chapter, reading, words, scene, playing; then
-moves, outcome and playground for what the reader does by hand; sliders, excerpts, road and telling.
+A chapter is a Markdown file in the folder *chapters*. Each paragraph is followed by the simulation
+commands that illustrate it. Reading order: chapter, chapter_parser, labels, scene, story_run; then
+moves, narration and playground for the reader's own actions; then sliders, code_excerpts,
+navigation, chapter_json and static_site.
 """

@@ -1,4 +1,4 @@
-"""What a chapter is made of."""
+"""The data model of a chapter of the story, the interactive Paxos tutorial."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -14,7 +14,7 @@ class StoryError(MultipaxosError, ValueError):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Answer:
     """
-    An answer to a question: its *text*, and the *frames* that play it out.
+    An answer to a question: its *text*, and the *frames* that show its consequences.
 
     An answer without frames shares those of the next answer. The last answer is the right one, and
     the story continues below it.
@@ -26,7 +26,7 @@ class Answer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Question:
-    """What the reader is asked before the story goes on, and the *answers* as written."""
+    """A multiple-choice question, with its *answers* in the order of the chapter's file."""
 
     text: str
     answers: list[Answer] = field(default_factory=list)
@@ -35,10 +35,10 @@ class Question:
 @dataclass(slots=True, kw_only=True)
 class Frame:
     """
-    One picture of the story.
+    One slide of the story.
 
-    *text* is its text, *commands* lead to it, and *directives* names what it highlights. *note* gives
-    optional detail.
+    The simulation *commands* produce its picture, *directives* control how it is displayed, and
+    *note* gives optional detail.
     """
 
     text: str
@@ -49,27 +49,24 @@ class Frame:
 
     @property
     def view(self) -> str:
-        """What the cards show. The frame's own point comes after the chapter's, and wins."""
-        return ["votes", *self.directive_arguments("show")][-1]
+        """Which server state to show. The frame's directive overrides the chapter's."""
+        views = self.directive_arguments("show")
+        return views[-1] if views else "votes"
 
     @property
     def side_trip_title(self) -> str:
-        """The title of the side trip that begins here, if one does."""
+        """The title of the side trip (optional section) that begins here, or an empty string."""
         return "".join(self.directive_arguments("side")).removeprefix("trip ")
 
     def directive_arguments(self, keyword: str) -> list[str]:
-        """Return what follows *keyword* in each point that begins with it."""
+        """Return what follows *keyword* in each directive that begins with it."""
         parts = (directive.partition(" ") for directive in self.directives)
         return [rest for first, _, rest in parts if first == keyword]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class Chapter:
-    """
-    A chapter: its *number*, its *title*, and its *runs*, each a sequence of frames.
-
-    *name* is that of its file.
-    """
+    """The chapter in the file *name*. Each of its *runs* holds the frames of one simulation."""
 
     name: str
     number: int
@@ -78,6 +75,6 @@ class Chapter:
 
     @property
     def frames(self) -> Iterator[Frame]:
-        """The frames of the story itself, without those that play out a wrong answer."""
+        """The chapter's frames, except those of wrong answers."""
         for run in self.runs:
             yield from run

@@ -1,8 +1,9 @@
 """
-Play a chapter on the real protocol; each frame is an instant of the run.
+Simulate a chapter of the story (the interactive tutorial), and convert it to JSON for its page.
 
-The page gets plain data. ``3.4`` names a frame of chapter 3, and ``3.4a1`` the first that plays out
-the first answer to its question.
+A frame is one slide, and shows an instant of a simulation run. ``3.4`` names a frame of chapter 3,
+and ``3.4a1`` the first frame of the first answer to its question. The directive ``dare`` sets the
+reader a challenge, and ``drag`` adds a slider.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -28,18 +29,12 @@ from multipaxos.instruments.lab.story.story_run import StoryRun, Transition, set
 
 ANSWER_LETTERS = "abcdefgh"
 MULTI_SLOT_DIRECTIVES = {"show list", "show members"}
-"""A run with one of these points has more than one ticket."""
+"""A run with one of these directives shows more than one slot of the log."""
+RELEVANCE_WINDOW_FRAMES = 2
 
 
 class ExecutedFrame:
-    """
-    A frame that was played, with its run.
-
-    *past*, *events* and *offers* are the run's frames, events and moves at that point. *previous* is
-    the shot whose last scene it starts from. *branch_suffix* is its position within a wrong answer, and
-    empty in the main story. *futures* are the runs that continue from here; they determine which
-    messages in flight are shown.
-    """
+    """Executes *frame* in *run*, and records the run's state at that point."""
 
     def __init__(
         self,
@@ -49,21 +44,23 @@ class ExecutedFrame:
         *,
         branch_suffix: str = "",
     ) -> None:
-        """Play *frame* in *run*."""
         self.frame = frame
         self.run = run
         self.previous = previous
+        """The frame whose last scene this frame starts from."""
         self.branch_suffix = branch_suffix
+        """The position within a wrong answer, such as ``a1``; empty in the main story."""
         self.transitions = run.run_frame(frame)
         self.frames_so_far = tuple(run.frames)
         self.event_count = run.event_count
         self.menus = move_menus(run, self.transitions[-1].scene)
         self.continuations = [run]
+        """The runs that continue from here. They determine which messages in flight are shown."""
 
 
 @cache
 def load_chapter_json(number: int) -> Mapping[str, Any]:
-    """Return the chapter with this *number* as plain data. Raises StoryError."""
+    """Return the chapter with this *number* as JSON data. Raises StoryError."""
     return chapter_to_json(_find_chapter(str(number)), chapters())
 
 
@@ -71,11 +68,12 @@ def apply_reader_moves(
     name: str, moves: Sequence[str], *, slider_position: int | None = None
 ) -> Mapping[str, Any]:
     """
-    Make the reader's *moves* in the frame *name*, with its slider at *slider_position*. Raises StoryError.
+    Apply the reader's *moves*, such as ``crash B``, to the frame *name*.
 
-    Return what the last of them leads to, as plain data.
+    Return the result of the last move as JSON data. Raises StoryError.
     """
-    executed = _execute_chapter(_find_chapter(name.partition(".")[0])).get(name)
+    chapter_number, _, _ = name.partition(".")
+    executed = _execute_chapter(_find_chapter(chapter_number)).get(name)
     if executed is None:
         raise StoryError("the story has no frame of that name")
     slider = SLIDERS.get("".join(executed.frame.directive_arguments("drag")))
@@ -97,17 +95,20 @@ def _find_chapter(number: str) -> Chapter:
 
 
 def chapter_to_json(chapter: Chapter, story: Sequence[Chapter]) -> Mapping[str, Any]:
-    """Play *chapter* of the *story*, and return it as plain data. Raises StoryError."""
-    executed_frames, navigation = _execute_chapter(chapter), build_navigation(story)
+    """Execute *chapter* of the *story*, and return it as JSON data. Raises StoryError."""
+    executed_frames = _execute_chapter(chapter)
+    navigation = build_navigation(story)
     names = {executed: name for name, executed in executed_frames.items()}
     runs = list(dict.fromkeys(executed.run for executed in names))
-    frames = [
-        _frame_to_json(executed)
-        | _navigation_entry(navigation, executed, name, [*executed_frames])
-        | {"run": runs.index(executed.run), "since": executed.previous and names[executed.previous]}
-        | ({"rules": list(rule_index(story))} if executed.frame.view == "rules" else {})
-        for name, executed in executed_frames.items()
-    ]
+    frames = []
+    for name, executed in executed_frames.items():
+        frame_json = _frame_to_json(executed)
+        frame_json |= _navigation_entry(navigation, executed, name, [*executed_frames])
+        frame_json["run"] = runs.index(executed.run)
+        frame_json["since"] = names[executed.previous] if executed.previous else None
+        if executed.frame.view == "rules":
+            frame_json["rules"] = list(rule_index(story))
+        frames.append(frame_json)
     return {
         "number": chapter.number,
         "title": chapter.title,
@@ -122,18 +123,19 @@ def chapter_to_json(chapter: Chapter, story: Sequence[Chapter]) -> Mapping[str, 
 
 @cache
 def _execute_chapter(chapter: Chapter) -> dict[str, ExecutedFrame]:
-    executed_frames, names, name = {}, frame_names(chapter), ""
-    for executed in (
-        executed for frames in chapter.runs for executed in _execute_run(chapter, frames)
-    ):
-        if not executed.branch_suffix:
-            name = next(names)[0]
-        executed_frames[name + executed.branch_suffix] = executed
+    executed_frames = {}
+    names = frame_names(chapter)
+    name = ""
+    for frames in chapter.runs:
+        for executed in _execute_run(chapter, frames):
+            if not executed.branch_suffix:
+                name, *_former_names = next(names)
+            executed_frames[name + executed.branch_suffix] = executed
     return executed_frames
 
 
 def _execute_run(chapter: Chapter, frames: Sequence[Frame]) -> Iterator[ExecutedFrame]:
-    """Play one run of *chapter*, including its wrong answers."""
+    """Execute one run of *chapter*, including its wrong answers."""
     directives = {directive for frame in frames for directive in frame.directives}
     run = StoryRun(
         chapter.name,
@@ -150,36 +152,39 @@ def _execute_run(chapter: Chapter, frames: Sequence[Frame]) -> Iterator[Executed
 
 
 def _execute_wrong_answers(run: StoryRun, question_frame: ExecutedFrame) -> Iterator[ExecutedFrame]:
-    """Play out the wrong answers to the question at the frame *question_frame*."""
-    answers = question_frame.frame.question.answers if question_frame.frame.question else ()
+    question = question_frame.frame.question
+    answers = question.answers if question else ()
     for letter, answer in zip(ANSWER_LETTERS, answers, strict=False):
         # An answer without commands needs no run of its own.
         has_commands = any(frame.commands for frame in answer.frames)
-        branch_run = (
-            run.replay(run.frames, setting_lines(answer.frames[0])) if has_commands else run
-        )
+        if has_commands:
+            branch_run = run.replay(run.frames, setting_lines(answer.frames[0]))
+        else:
+            branch_run = run
         newest = question_frame
         for number, frame in enumerate(answer.frames, start=1):
             newest = ExecutedFrame(frame, branch_run, newest, branch_suffix=f"{letter}{number}")
             yield newest
 
 
-# -- plain data ------------------------------------------------------------------------------------
+# -- JSON ------------------------------------------------------------------------------------------
 
 
 def _navigation_entry(
     navigation: Mapping[str, Any], executed: ExecutedFrame, name: str, names: Sequence[str]
 ) -> dict[str, Any]:
-    """Return the name of *executed*, and its links: next, previous, and by answer."""
+    """Return the name of *executed*, and its navigation targets: next, previous, and by answer."""
     main_name = name.removesuffix(executed.branch_suffix)
     entry = dict(navigation[main_name])
     if executed.branch_suffix:
-        back, forward = (
-            f"{main_name}{executed.branch_suffix[0]}{int(executed.branch_suffix[1:]) + step}"
-            for step in (-1, 1)
-        )
-        back, forward = (target if target in names else main_name for target in (back, forward))
-        entry |= {"name": name, "formerly": [], "back": back, "next": forward}
+        letter = executed.branch_suffix[0]
+        position = int(executed.branch_suffix[1:])
+        back = f"{main_name}{letter}{position - 1}"
+        forward = f"{main_name}{letter}{position + 1}"
+        entry |= {"name": name, "formerly": []}
+        # Both ends of a wrong answer lead back to the question.
+        entry["back"] = back if back in names else main_name
+        entry["next"] = forward if forward in names else main_name
     elif executed.frame.question is not None:
         entry["question"] = _question_to_json(executed.frame.question, name, entry["next"])
     return entry
@@ -190,7 +195,8 @@ def _question_to_json(question: Question, name: str, next_name: str) -> dict[str
     answers: list[dict[str, Any]] = []
     leads_to = next_name
     for letter, answer in reversed([*zip(ANSWER_LETTERS, question.answers, strict=False)]):
-        leads_to = f"{name}{letter}1" if answer.frames else leads_to
+        if answer.frames:
+            leads_to = f"{name}{letter}1"
         is_right = answer is question.answers[-1]
         answers.append({"words": answer.text, "to": leads_to, "right": is_right})
     answers.sort(key=lambda answer: (len(answer["words"]), answer["words"]))
@@ -242,7 +248,8 @@ def _display_options(frame: Frame) -> dict[str, Any]:
 
 
 def _slider_to_json(executed: ExecutedFrame, name: str) -> dict[str, Any]:
-    slider, positions = SLIDERS[name], []
+    slider = SLIDERS[name]
+    positions = []
     for value in slider.values:
         run = slider.replay(executed.run, executed.frame, value)
         scene = run.observer.current_scene()
@@ -264,12 +271,12 @@ def _format_script(run: StoryRun, title: str) -> str:
 
 
 def _cleanup_command(run: StoryRun) -> str:
-    """Return the command that keeps the lab from drawing messages that the story never drew."""
+    """Return a command that hides the messages the story never drew from the run's full diagram."""
     return "" if run.frames[-1].directive_arguments("dare") else f"drop all{CLEANUP_MARKER}\n"
 
 
 def _keep_relevant_messages(transition: Transition, executed: ExecutedFrame) -> Transition:
-    """Leave only the messages in flight that the story is about; in a dare, that is any of them."""
+    """Keep only the messages in flight that matter to the story. In a challenge, all may matter."""
     is_challenge = executed.frame.directive_arguments("dare")
     drawn = filter(is_drawn, transition.scene["under_way"])
     in_flight = [
@@ -281,9 +288,10 @@ def _keep_relevant_messages(transition: Transition, executed: ExecutedFrame) -> 
 
 
 def _is_relevant(message_id: int, continuations: Sequence[StoryRun]) -> bool:
-    """Tell whether *message_id* arrives, or is lost by name, soon after it was sent."""
+    """Return whether a message is delivered or explicitly dropped soon after it was sent."""
     return any(
         message_id in run.ended_in_frame
-        and run.ended_in_frame[message_id] <= run.sent_in_frame[message_id] + 2
+        and run.ended_in_frame[message_id]
+        <= run.sent_in_frame[message_id] + RELEVANCE_WINDOW_FRAMES
         for run in continuations
     )

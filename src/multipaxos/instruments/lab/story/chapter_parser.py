@@ -1,22 +1,22 @@
 """
-A chapter as it is written: a Markdown page that can be read as it is.
+Parse a chapter of the story, the interactive Paxos tutorial, from Markdown.
 
 ::
 
     # The proposer dies
 
-    A and B have accepted x.                a paragraph is a frame: 25 words at most
+    A and B have accepted x.                a paragraph is a frame (a slide): 25 words at most
 
-        propose A x                         what is indented leads to it: a script of the lab
+        propose A x                         indented: the simulation commands that lead to it
         repeat 2 frames                     the commands of the chapter's first two frames
 
-    > around A B                            a line around these servers; the others step back
+    > around A B                            outline these servers, and dim the others
     > around B C: promised 3.C              the same, with a label
-    > look at B                             the same for one
-    > show list                             what the cards show; above all frames, for the chapter
-    > customer z at C                       a customer who has not ordered yet
-    > plain words                           messages do not have their names yet
-    > without clocks                        leases are not drawn; or without stars
+    > look at B                             highlight a server
+    > show list                             the server state to show; at the top, for all frames
+    > customer z at C                       a client that has not sent its request yet
+    > plain words                           label messages without Paxos terms
+    > without clocks                        hide leases; "without stars" hides the chosen marks
     > in short                              only its last change is shown
     > code Class.method                     on request, show these lines of the example
     > drag clock                            something to drag: majorities, clock or backoff
@@ -24,15 +24,15 @@ A chapter as it is written: a Markdown page that can be read as it is.
     > solution crash A; run                 commands that reach it
     > bite I3 It had to refuse.             what to say when the missing rule breaks this invariant
     > rule Save, then answer.               a rule that this frame shows; "show rules" lists all
-    > side trip A duel                      a side trip, up to the chapter's end or "main road"
-    > frame 15 14                           its number, if not the next; then former ones
-    (More about that.)                      a note, for who wants to know
+    > side trip A duel                      an optional section, up to the end or "main road"
+    > frame 15 14                           its number, if not the next; then its former numbers
+    (More about that.)                      a note with optional detail
 
     ## What may C propose?                  a question at this frame
-    ### z                                   a wrong answer, and the frames that play it out
+    ### z                                   a wrong answer, and the frames that show its result
     ### x                                   the last answer is right: the story goes on below it
 
-    ---                                     another run begins
+    ---                                     a new simulation run begins
 """
 
 import re
@@ -97,7 +97,6 @@ class _ChapterParser:
         }
 
     def parse_line(self, line: str) -> None:
-        """Read the next *line*."""
         self._line_number += 1
         text = line.strip()
         prefix = next(
@@ -118,7 +117,6 @@ class _ChapterParser:
             self._end_paragraph()
 
     def finish(self, number: int) -> Chapter:
-        """Return what was read."""
         self._end_paragraph()
         self._end_question()
         runs = tuple(tuple(run) for run in self._runs if run)
@@ -134,11 +132,9 @@ class _ChapterParser:
         """Where the next frame belongs: below an answer, as long as a question is open."""
         if self._open_question is not None and not self._open_question.answers:
             raise self._error("a question comes with its answers: ### ANSWER")
-        return (
-            self._runs[-1]
-            if self._open_question is None
-            else self._open_question.answers[-1].frames
-        )
+        if self._open_question is None:
+            return self._runs[-1]
+        return self._open_question.answers[-1].frames
 
     @property
     def _current_frame(self) -> Frame:
@@ -148,11 +144,13 @@ class _ChapterParser:
 
     def _parse_commands(self, text: str) -> list[ScriptLine]:
         if repeat := re.fullmatch(r"repeat (\d+) frames?", text):
-            return [line for frame in self._runs[0][: int(repeat[1])] for line in frame.commands]
+            repeated_frames = self._runs[0][: int(repeat[1])]
+            return [line for frame in repeated_frames for line in frame.commands]
         return [ScriptLine(number=self._line_number, command=text)]
 
     def _end_paragraph(self) -> None:
-        text, self._paragraph = " ".join(self._paragraph), []
+        text = " ".join(self._paragraph)
+        self._paragraph = []
         if text.startswith("(") and text.endswith(")"):
             self._current_frame.note = text[1:-1]
         elif text:
@@ -169,9 +167,10 @@ class _ChapterParser:
                 f"{directive!r} points at nothing; {__name__} lists what may follow a >"
             )
         is_chapter_wide = self._runs == [[]] and self._open_question is None
-        (self._chapter_directives if is_chapter_wide else self._current_frame.directives).append(
-            directive
-        )
+        if is_chapter_wide:
+            self._chapter_directives.append(directive)
+        else:
+            self._current_frame.directives.append(directive)
 
     def _begin_question(self, text: str) -> None:
         self._end_question()
@@ -184,7 +183,8 @@ class _ChapterParser:
 
     def _end_question(self) -> None:
         """Close the question: the frames below its last answer continue the story."""
-        question, self._open_question = self._open_question, None
+        question = self._open_question
+        self._open_question = None
         if question is None:
             return
         if len(question.answers) <= 1 or not question.answers[-1].frames:

@@ -1,4 +1,4 @@
-"""The lines of the example that do what a frame shows, found by the name of their method."""
+"""Look up the source of a method of the example Paxos server, to show it in the tutorial."""
 
 import ast
 import textwrap
@@ -22,7 +22,7 @@ def method_excerpt(name: str) -> Mapping[str, object]:
 @cache
 def _excerpts_by_method() -> Mapping[str, Mapping[str, object]]:
     paths = {f"example/{name}": example_folder() / name for name in FILES if name.endswith(".py")}
-    # The example leaves the rules of a single decision to these roles.
+    # The example delegates single-decree Paxos to this module.
     paths["composable_paxos/paxos.py"] = Path(paxos.__file__)
     return {
         name: {"file": file, "line": line, "source": source}

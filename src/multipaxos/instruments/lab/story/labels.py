@@ -1,4 +1,4 @@
-"""Links and messages of a trace, in the word or two that a picture has room for."""
+"""Short labels for links and messages in the tutorial's pictures, where clients are customers."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -12,7 +12,7 @@ NAMED_CLIENT = "order"
 
 
 def link_label(link: Any) -> str:
-    """Return what the plain *link* decides."""
+    """Return the label of *link*, which is JSON data from a trace."""
     match link:
         case {"type": "Updates", "updates": [*updates]}:
             return ", ".join(
@@ -26,18 +26,20 @@ def link_label(link: Any) -> str:
 
 def command_label(command: Sequence[str], request_id: str) -> str:
     """
-    Return what a customer wants with *command*: in the story, that is its last word.
+    Return the label of *command*: for a write, its last argument.
 
     If the chapter has named the *request_id*, its number follows: ``w#17``.
     """
-    label = describe_reconfiguration(command) or ("read" if len(command) == 1 else command[-1])
+    label = describe_reconfiguration(command)
+    if not label:
+        label = "read" if len(command) == 1 else command[-1]
     label = re.sub(" is a member.*", " joins", label)
     client, _, number = request_id.partition("/")
     return f"{label}#{number}" if client == NAMED_CLIENT else label
 
 
 def message_labels(message: Mapping[str, Any]) -> dict[str, Any]:
-    """Return what the plain *message* says."""
+    """Return the fields to draw for *message*, which is JSON data from a trace."""
     labels: dict[str, Any] = {"kind": message["type"]}
     if "proposal_id" in message:
         labels["number"] = message["proposal_id"]

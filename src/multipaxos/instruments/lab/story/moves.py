@@ -1,4 +1,10 @@
-"""What a reader may do to a server or a message in a picture."""
+"""
+The moves that a reader of the interactive tutorial can make, such as crashing a server.
+
+The tutorial presents requests as customers' ticket orders. A scene is the JSON for one picture; it
+lists the messages in flight (``under_way``) and partitions (``walls``). ``run.stage`` holds the
+simulated cluster.
+"""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -14,7 +20,7 @@ TIMER_BUTTON_LABELS = {
     Timer.RETRANSMIT: "Try again",
     Timer.TAKEOVER: "Take over",
 }
-"""The timers that a reader may cut short, and the words on their buttons."""
+"""The timers that a reader may fire early, and their buttons' labels."""
 WIPE_SERVERS_MIN = 3
 
 MoveMenus: TypeAlias = dict[str, list[list[str]]]
@@ -53,16 +59,14 @@ def move_menus(run: StoryRun, scene: StoryScene) -> MoveMenus:
 
 
 def can_arrive(run: StoryRun, scene: StoryScene, message: Mapping[str, Any]) -> bool:
-    """Tell whether *message* can get through, to a server that is not asleep."""
+    """Return whether no partition blocks *message*, and its receiver is not paused."""
     is_connected = run.stage.cluster.network.wires.carry(message["from"], message["to"])
     return is_connected and scene["servers"][message["to"]]["status"] != "asleep"
 
 
 def _message_moves(run: StoryRun, scene: StoryScene, message: Mapping[str, Any]) -> Iterator[Move]:
-    selector, description = (
-        f"#{message['id']}",
-        f"the message from {message['from']} to {message['to']}",
-    )
+    selector = f"#{message['id']}"
+    description = f"the message from {message['from']} to {message['to']}"
     if can_arrive(run, scene, message):
         deliver = f"deliver {selector}"
         yield Move("deliver", "Deliver it", f"You delivered {description}.", (deliver,))
@@ -74,7 +78,8 @@ def _message_moves(run: StoryRun, scene: StoryScene, message: Mapping[str, Any])
 
 
 def _server_moves(run: StoryRun, scene: StoryScene, uid: str) -> Iterator[Move]:
-    status, restart = scene["servers"][uid]["status"], f"restart {uid}"
+    status = scene["servers"][uid]["status"]
+    restart = f"restart {uid}"
     if status == "down":
         yield Move("restart", "Restart it", f"You restarted {uid}.", (restart,))
         # No protocol survives the loss of most disks, so the reader may wipe one.
@@ -100,6 +105,7 @@ def _client_moves(run: StoryRun, scene: StoryScene, uid: str) -> Iterator[Move]:
     if value is not None:
         caption = f"Customer {value} orders from {uid}."
         yield Move("order", f"Order a ticket for {value}", caption, (f"propose {uid} {value}",))
+    # An order has "told" once it is answered, and "orphaned" if its server lost it in a crash.
     is_reading = any(order["value"] == "read" and "told" not in order for order in scene["orders"])
     if "has_slots" in scene and not is_reading:
         caption = f"You asked {uid} who bought last."
@@ -109,16 +115,14 @@ def _client_moves(run: StoryRun, scene: StoryScene, uid: str) -> Iterator[Move]:
         if order.get("orphaned") and value in CUSTOMER_NAMES:
             retry_commands = (f"propose {uid} {value} as {order['id']}",)
             caption = f"Customer {value} sends the same order to {uid}."
-            yield Move(
-                f"resend {value}", f"Send the order of {value} again", caption, retry_commands
-            )
+            label = f"Send the order of {value} again"
+            yield Move(f"resend {value}", label, caption, retry_commands)
 
 
 def _timer_moves(run: StoryRun, scene: StoryScene, uid: str) -> Iterator[Move]:
     server = run.stage.cluster.servers[uid]
-    timer = next(
-        (timer for timer in TIMER_BUTTON_LABELS if server.true_seconds_left(timer) > 0), None
-    )
+    running = (timer for timer in TIMER_BUTTON_LABELS if server.true_seconds_left(timer) > 0)
+    timer = next(running, None)
     if timer is not None and ("has_slots" in scene or scene["servers"][uid]["at"] == 1):
         fire = (f"fire {uid} {timer.value}",)
         yield Move("hurry", TIMER_BUTTON_LABELS[timer], f"{uid} has waited long enough.", fire)

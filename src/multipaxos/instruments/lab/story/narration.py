@@ -1,4 +1,9 @@
-"""Tell what the reader's move has led to: each step, the verdict, and whether a dare is won."""
+"""
+Describe the effects of a reader's move in the interactive tutorial, and check its challenges.
+
+The tutorial presents requests as customers' ticket orders, and links as slots. A scene is the JSON
+for one picture. An order has its reply in ``told``, and is ``orphaned`` if its server crashed.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -12,7 +17,7 @@ from multipaxos.trace import TraceEvent
 from multipaxos.trace.descriptions.values import join_with_and
 
 DUEL_PROPOSAL_NUMBER = 5
-"""A duel is won when a server tries this number, and nothing is chosen."""
+"""The duelling proposers challenge is won at this proposal number, if nothing is chosen."""
 SIMPLE_SEND_PHRASES = {
     "Accept": "asked the others to keep the ticket for {value}",
     "Prepare": "asked the others first",
@@ -68,7 +73,7 @@ class SceneChange:
     """
     The scenes *before* and *after* a move, the *events* between them, and the *history*.
 
-    While the story *uses_simple_words* talk, it has no numbers, promises or votes yet.
+    *uses_simple_words* is true until the tutorial has introduced numbers, promises and votes.
     """
 
     before: StoryScene
@@ -85,7 +90,7 @@ class SceneChange:
                 yield event.server, event.fields
 
 
-# -- goals -----------------------------------------------------------------------------------------
+# -- challenges ------------------------------------------------------------------------------------
 
 
 def _check_two_values_chosen(change: SceneChange) -> str | None:
@@ -111,8 +116,9 @@ def _check_order_applied_twice(change: SceneChange) -> str | None:
 
 
 def _check_duelling_proposers(change: SceneChange) -> str | None:
-    counts = (int(number.partition(".")[0]) for number in change.after.get("asked", ()))
-    if max(counts, default=0) < DUEL_PROPOSAL_NUMBER or change.history.choices:
+    proposal_ids = change.after.get("asked", ())
+    numbers = (int(proposal_id.partition(".")[0]) for proposal_id in proposal_ids)
+    if max(numbers, default=0) < DUEL_PROPOSAL_NUMBER or change.history.choices:
         return None
     return f"the servers have reached {change.after['asked'][-1]}, and nothing is chosen"
 
@@ -122,23 +128,25 @@ CHALLENGE_CHECKS: Mapping[str, Callable[[SceneChange], str | None]] = {
     "double": _check_order_applied_twice,
     "duel": _check_duelling_proposers,
 }
-"""For each dare, a function that says how it was won, or returns None."""
+"""For each challenge, a function that describes how it was won, or returns None."""
 
 
 # -- one step --------------------------------------------------------------------------------------
 
 
 def describe_step(change: SceneChange) -> str:
-    """Say what the servers did in *change*, and why; nothing, if they only took note."""
+    """Describe what the servers did in *change*, or return "" if it was uneventful."""
     actions: dict[str, str] = {}
     for uid, action in chain(
         _describe_learning(change), _describe_voting(change), _describe_other_events(change)
     ):
         actions.setdefault(uid, action)
-    sentences = [
-        f"{_format_servers(uid for uid in actions if actions[uid] == action)} {action}."
-        for action in dict.fromkeys(actions.values())
-    ][:2]
+    sentences = []
+    for action in dict.fromkeys(actions.values()):
+        uids = [uid for uid in actions if actions[uid] == action]
+        sentences.append(f"{_format_servers(uids)} {action}.")
+    # Keep it short: two actions at most, and then the latest chosen value.
+    del sentences[2:]
     for _, fields in change.events_of_kind("chosen"):
         slot = f" for slot {fields['instance']}" if "has_slots" in change.after else ""
         sentences[2:] = [
@@ -148,7 +156,7 @@ def describe_step(change: SceneChange) -> str:
 
 
 def describe_uneventful_step(change: SceneChange) -> str:
-    """Say what happened in a step that was not remarkable."""
+    """Describe a step for which :func:`describe_step` has no text."""
     for _, event_fields in change.events_of_kind("dropped"):
         return f"{event_fields['receiver']} never got it, and {event_fields['sender']} cannot tell."
     for uid, event_fields in change.events_of_kind("delivered"):
@@ -161,11 +169,9 @@ def describe_uneventful_step(change: SceneChange) -> str:
         return f"{uid} {action.format_map(event_fields)}."
     for _, event_fields in change.events_of_kind("duplicated"):
         return f"The message from {event_fields['sender']} will arrive twice."
-    return (
-        "The request waits its turn."
-        if any(change.events_of_kind("called"))
-        else "Nothing else changes."
-    )
+    if any(change.events_of_kind("called")):
+        return "The request waits its turn."
+    return "Nothing else changes."
 
 
 def _describe_learning(change: SceneChange) -> Iterator[tuple[str, str]]:
@@ -179,16 +185,20 @@ def _describe_voting(change: SceneChange) -> Iterator[tuple[str, str]]:
         uid: TIMER_PHRASES.get(firing["timer"], "")
         for uid, firing in change.events_of_kind("timer fired")
     }
+    send_phrases = SIMPLE_SEND_PHRASES if change.uses_simple_words else SEND_PHRASES
     for uid, fields in change.events_of_kind("sent"):
         message = fields["message"]
-        kind, accepted_value = message["type"], message.get("accepted_value")
-        template = (SIMPLE_SEND_PHRASES if change.uses_simple_words else SEND_PHRASES).get(kind, "")
+        kind = message["type"]
+        accepted_value = message.get("accepted_value")
+        template = send_phrases.get(kind, "")
         if kind == "Accept" and not change.uses_simple_words:
             template = "proposed {value} under {proposal_id}"
-            template = template if uid in causes else _add_proposal_reason(template, change, fields)
-        report = (
-            "no vote" if accepted_value is None else f"a vote for {_format_link(accepted_value)}"
-        )
+            if uid not in causes:
+                template = _add_proposal_reason(template, change, fields)
+        if accepted_value is None:
+            report = "no vote"
+        else:
+            report = f"a vote for {_format_link(accepted_value)}"
         if template:
             parts = {**message, "value": _format_link(message.get("value")), "report": report}
             yield uid, causes.get(uid, "") + template.format_map(parts)
@@ -199,7 +209,7 @@ def _describe_voting(change: SceneChange) -> Iterator[tuple[str, str]]:
 
 
 def _add_proposal_reason(proposed: str, change: SceneChange, sent: Mapping[str, Any]) -> str:
-    """Add why the value of the Accept in *sent* was *proposed*."""
+    """Extend the phrase *proposed* with the reason for the value of the Accept in *sent*."""
     ballot = change.history.cluster.ballots.get_or_create(
         sent["instance"], sent["message"]["proposal_id"]
     )
@@ -207,50 +217,59 @@ def _add_proposal_reason(proposed: str, change: SceneChange, sent: Mapping[str, 
         return f"{proposed}, without asking for promises"
     if ballot.highest_report is None:
         return f"had enough promises, none with a vote, and so {proposed}"
-    number, label = ballot.highest_report[1].accepted, link_label(ballot.highest_report[1].value)
+    _, highest = ballot.highest_report
+    number = highest.accepted
+    label = link_label(highest.value)
     conjunction = "so it" if label == link_label(ballot.value) else "but"
-    return f"saw that the highest vote was for {_format_label(label)}, under {number}, {conjunction} {proposed}"
+    return (
+        f"saw that the highest vote was for {_format_label(label)}, under {number}, {conjunction} "
+        f"{proposed}"
+    )
 
 
 def _describe_other_events(change: SceneChange) -> Iterator[tuple[str, str]]:
     for order in _newly_answered_reads(change):
         yield order["at"], f"answered {order['told']}"
     for uid, fields in change.events_of_kind("started"):
-        yield uid, "went on from its disk" if fields["memory"] else "came back, knowing nothing"
+        action = "went on from its disk" if fields["memory"] else "came back, knowing nothing"
+        yield uid, action
     phrases = SIMPLE_EVENT_PHRASES if change.uses_simple_words else EVENT_PHRASES
-    yield from (
-        (uid, action) for kind, action in phrases.items() for uid, _ in change.events_of_kind(kind)
-    )
+    for kind, action in phrases.items():
+        for uid, _ in change.events_of_kind(kind):
+            yield uid, action
 
 
-# -- the verdict -----------------------------------------------------------------------------------
+# -- the result ------------------------------------------------------------------------------------
 
 
 def describe_move_result(change: SceneChange, challenge: str, *, has_run: bool) -> str:
-    """Say how things stand and why, if the protocol *has_run* on, or else what one step did."""
+    """Describe the final state if the protocol *has_run* by itself, or else the single step."""
     for goal in ("twice", "double", challenge):
-        if goal and (success_text := CHALLENGE_CHECKS[goal](change)):
+        success_text = CHALLENGE_CHECKS[goal](change) if goal else None
+        if success_text:
             return _to_sentence(success_text)
-    return (
-        _to_sentence(next(_describe_status(change)))
-        if has_run
-        else describe_step(change) or describe_uneventful_step(change)
-    )
+    if has_run:
+        return _to_sentence(next(_describe_status(change)))
+    return describe_step(change) or describe_uneventful_step(change)
 
 
 def _describe_status(change: SceneChange) -> Iterator[str]:
-    """Yield how things stand now, the most important first; there is always something."""
+    """Yield at least one statement about the current state, the most important first."""
     servers = change.after["servers"]
     for order in _newly_answered_reads(change):
         freshness = "out of date: a later slot is filled" if order.get("stale") else "up to date"
         yield f"{order['at']} answers {order['told']}, which is {freshness}"
     new_slots = _learned_slots(change.after) - _learned_slots(change.before)
     for choice in reversed(change.history.choices):
-        prefix = (
-            f"slot {choice['slot']} holds" if "has_slots" in change.after else "the ticket goes to"
-        )
+        if "has_slots" in change.after:
+            prefix = f"slot {choice['slot']} holds"
+        else:
+            prefix = "the ticket goes to"
         if choice["slot"] in new_slots and choice["value"] != "nothing":
-            yield f"{prefix} {_format_label(choice['value'])}, because {_format_servers(choice['by'])} accepted it"
+            yield (
+                f"{prefix} {_format_label(choice['value'])}, because "
+                f"{_format_servers(choice['by'])} accepted it"
+            )
     for order in sorted(change.after["orders"], key=lambda order: "orphaned" in order):
         if "told" not in order:
             waiter = "the question" if order["value"] == "read" else _format_label(order["value"])
@@ -264,18 +283,22 @@ def _describe_status(change: SceneChange) -> Iterator[str]:
 
 
 def _why_unanswered(order: Mapping[str, Any], scene: StoryScene) -> str:
-    uid, servers = order["at"], scene["servers"]
-    if "orphaned" in order or servers[uid]["status"] != "up":
-        return f", because {uid} {'crashed' if 'orphaned' in order else 'is asleep'}"
+    uid = order["at"]
+    servers = scene["servers"]
+    if "orphaned" in order:
+        return f", because {uid} crashed"
+    if servers[uid]["status"] != "up":
+        return f", because {uid} is asleep"
+    partition_boundaries = scene.get("walls", ())
     partition_side = {
-        peer: sum(boundary <= index for boundary in scene.get("walls", ()))
+        peer: sum(boundary <= index for boundary in partition_boundaries)
         for index, peer in enumerate(servers)
     }
     members = servers[uid].get("members", servers)
     reachable = [servers[peer] for peer in members if partition_side[peer] == partition_side[uid]]
-    voters = [
-        peer for peer in reachable if peer["status"] == "up" and not {"voteless", "blank"} & {*peer}
-    ]
+    running = [peer for peer in reachable if peer["status"] == "up"]
+    # A "blank" server has an empty disk.
+    voters = [peer for peer in running if "voteless" not in peer and "blank" not in peer]
     if 2 * len(voters) <= len(members):
         return f", because {uid} cannot reach a majority that may vote"
     is_held = any("held" in message for message in scene["under_way"])
@@ -304,11 +327,16 @@ def _format_link(link: object) -> str:
 
 def _format_label(label: str) -> str:
     """Write a value for a sentence: without its order id, and in quotes if it is several words."""
+    if " " in label:
+        return f"“{label}”"
     names = {"nothing": "an empty entry", "read": "a read"}
-    return f"“{label}”" if " " in label else names.get(label, label.partition("#")[0])
+    value, _, _ = label.partition("#")
+    return names.get(label, value)
 
 
 def _to_sentence(text: str) -> str:
     # A value stays in lower case, or it would read as the name of a server.
-    is_value = text.partition(" ")[0] in CUSTOMER_NAMES
-    return f"{text if is_value else capitalized(text)}."
+    first_word, _, _ = text.partition(" ")
+    if first_word in CUSTOMER_NAMES:
+        return f"{text}."
+    return f"{capitalized(text)}."

@@ -1,4 +1,8 @@
-"""The way through the story: the main road, and the side trips that leave it and return."""
+"""
+Navigation between the frames (slides) of the interactive tutorial.
+
+A side trip is an optional section that branches off the main path and returns to it.
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -7,17 +11,17 @@ from multipaxos.instruments.lab.story.chapter import Chapter
 
 
 def frame_names(chapter: Chapter) -> Iterator[list[str]]:
-    """Yield the name of each frame, followed by its former names, which old links use."""
+    """Yield the name of each frame, followed by its former names, which old URLs use."""
     numbers = [0]
     for frame in chapter.frames:
-        numbers = [*map(int, "".join(frame.directive_arguments("frame")).split())] or [
-            max(numbers) + 1
-        ]
+        explicit_numbers = "".join(frame.directive_arguments("frame")).split()
+        next_number = max(numbers) + 1
+        numbers = [int(number) for number in explicit_numbers] or [next_number]
         yield [f"{chapter.number}.{number}" for number in numbers]
 
 
 def build_navigation(chapters: Sequence[Chapter]) -> dict[str, dict[str, Any]]:
-    """Return, by name, the *place* of each frame on its road, and where one can go from there."""
+    """Return, by frame name, its position on its path (``place``) and its navigation targets."""
     main_path: list[dict[str, Any]] = []
     paths = [main_path]
     for chapter in chapters:
@@ -26,7 +30,8 @@ def build_navigation(chapters: Sequence[Chapter]) -> dict[str, dict[str, Any]]:
             entry: dict[str, Any] = {"name": name, "formerly": former_names, "trips": []}
             if frame.side_trip_title:
                 main_path[-1]["trips"].append({"title": frame.side_trip_title, "to": name})
-                paths.append(path := [])
+                path = []
+                paths.append(path)
             elif "main road" in frame.directives:
                 path = main_path
             if path is not main_path:
@@ -36,7 +41,8 @@ def build_navigation(chapters: Sequence[Chapter]) -> dict[str, dict[str, Any]]:
                     "next": main_path[-1]["name"],
                 }
             if path:
-                entry["back"], path[-1]["next"] = path[-1]["name"], name
+                entry["back"] = path[-1]["name"]
+                path[-1]["next"] = name
             path.append(entry)
     return {
         entry["name"]: entry | {"place": [position, len(path)]}
@@ -48,18 +54,16 @@ def build_navigation(chapters: Sequence[Chapter]) -> dict[str, dict[str, Any]]:
 def table_of_contents(chapters: Sequence[Chapter]) -> Iterator[dict[str, Any]]:
     """Yield the *title* and the first frame of each chapter and each side trip."""
     for chapter in chapters:
-        for position, (frame, names) in enumerate(
-            zip(chapter.frames, frame_names(chapter), strict=True)
-        ):
+        named_frames = zip(chapter.frames, frame_names(chapter), strict=True)
+        for position, (frame, names) in enumerate(named_frames):
             if frame.side_trip_title or not position:
                 title = frame.side_trip_title if position else f"{chapter.number} · {chapter.title}"
                 yield {"title": title, "to": names[0], "is_trip": bool(frame.side_trip_title)}
 
 
 def rule_index(chapters: Sequence[Chapter]) -> Iterator[dict[str, str]]:
-    """Yield the *words* of each rule, and the frame that shows it."""
+    """Yield the text of each Paxos rule, and the frame that introduces it."""
     for chapter in chapters:
         for frame, names in zip(chapter.frames, frame_names(chapter), strict=True):
-            yield from (
-                {"words": text, "to": names[0]} for text in frame.directive_arguments("rule")
-            )
+            for text in frame.directive_arguments("rule"):
+                yield {"words": text, "to": names[0]}

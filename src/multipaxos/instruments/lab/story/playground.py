@@ -1,4 +1,9 @@
-"""The reader's hand in a picture: make a move, and let the real protocol go on from there."""
+"""
+Apply a reader's moves to a frame (slide) of the interactive tutorial, and simulate what follows.
+
+A scene is the JSON for one picture. It lists the messages in flight (``under_way``) and the
+customers' requests (``orders``). ``run.stage`` holds the simulated cluster.
+"""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -19,17 +24,18 @@ from multipaxos.instruments.lab.story.scene import StoryScene
 from multipaxos.instruments.lab.story.story_run import StoryRun, Transition, waiting_customers
 
 MOVES_MAX = 100
-RUN_MOVE, SOLVE_MOVE = "run", "solve"
+RUN_MOVE = "run"
+SOLVE_MOVE = "solve"
 AUTO_RUN_SUFFIX = ", run"
-"""Follows a move after which the protocol goes on by itself."""
+"""Marks a move after which the protocol continues by itself."""
 AUTO_RUN_SECONDS_MAX = 12.0
 """How long the protocol may run on: enough for a lease to end, and for a server to catch up."""
 TRANSITIONS_MAX = 50
-"""A run stops after this many changes to the picture, even if it has not come to rest."""
+"""A run stops after this many changes to the picture, even if the servers are not idle."""
 
 
 def is_drawn(message: Mapping[str, Any]) -> bool:
-    """Tell whether to draw *message*. Votes go to everybody, which would crowd the picture."""
+    """Return whether to draw *message*. Votes are broadcast, which would crowd the picture."""
     is_to_non_proposer = message["kind"] == "Accepted" and message["number"][-1] != message["to"]
     return not is_to_non_proposer or "held" in message
 
@@ -38,40 +44,37 @@ class Playground:
     """A run that the reader controls, from one frame on."""
 
     def __init__(self, run: StoryRun, frame: Frame) -> None:
-        """Take over *run*. Customers who stand in the picture place their orders."""
+        """Take over *run*, and submit the requests of the customers waiting in *frame*."""
         self._run = run
         self._frame = frame
         self._held_message_ids: set[int] = set()
-        """The numbers of the messages that are held back."""
         self._transitions: list[Transition] = []
         """The steps of the newest move."""
         for uid, value in waiting_customers(frame):
             run.execute(ScriptLine(command=f"propose {uid} {value}"))
 
     def apply_moves(self, names: Sequence[str]) -> dict[str, Any]:
-        """Make the moves of these *names*; return the last as plain data. Raises StoryError."""
+        """Apply the named moves; return the last move's result as JSON data. Raises StoryError."""
         if not 0 < len(names) <= MOVES_MAX:
             raise StoryError(f"A picture takes 1 to {MOVES_MAX} moves. Start over.")
         for name in names[:-1]:
             self._apply_move(name)
-        before, event_count = self._current_scene(), self._run.event_count
+        before = self._current_scene()
+        event_count = self._run.event_count
         caption = self._apply_move(names[-1])
-        change, challenge = (
-            self._change_since(before, event_count),
-            "".join(self._frame.directive_arguments("dare")),
-        )
+        change = self._change_since(before, event_count)
+        challenge = "".join(self._frame.directive_arguments("dare"))
         has_run = names[-1].endswith((RUN_MOVE, SOLVE_MOVE))
         is_won = bool(challenge and CHALLENGE_CHECKS[challenge](change))
         transitions = [Transition(scene=before), *self._transitions, Transition(scene=change.after)]
         if is_won:
-            # Messages that play no part in the win would only cover the stars.
+            # Messages that play no part in the win would hide the stars that mark chosen values.
             delivered_ids = {
                 message["id"] for transition in transitions for message in transition.moved
             }
-            for scene in (
-                transition.scene
-                for transition in (transitions if names[-1] == SOLVE_MOVE else transitions[-1:])
-            ):
+            to_clean = transitions if names[-1] == SOLVE_MOVE else transitions[-1:]
+            for transition in to_clean:
+                scene = transition.scene
                 scene["under_way"] = [
                     message for message in scene["under_way"] if message["id"] in delivered_ids
                 ]
@@ -92,10 +95,13 @@ class Playground:
         caption, commands = self._resolve_move(name.removesuffix(AUTO_RUN_SUFFIX))
         self._run.add_caption(caption)
         if name.startswith("hold "):
-            self._held_message_ids.add(int(name.removesuffix(AUTO_RUN_SUFFIX).partition("#")[2]))
+            _, _, message_id = name.removesuffix(AUTO_RUN_SUFFIX).partition("#")
+            self._held_message_ids.add(int(message_id))
         if name.startswith(("read ", "order ")) and not self._run.observer.is_single_decree:
             self._run.observer.forget_answers()
-        for command in (*commands, RUN_MOVE) if name.endswith(RUN_MOVE) else commands:
+        if name.endswith(RUN_MOVE):
+            commands = (*commands, RUN_MOVE)
+        for command in commands:
             if command == RUN_MOVE:
                 self._run_until_idle()
             else:
@@ -105,7 +111,8 @@ class Playground:
     def _resolve_move(self, name: str) -> tuple[str, Sequence[str]]:
         if name == RUN_MOVE:
             return "You let it run.", ()
-        if name == SOLVE_MOVE and (solution := self._frame.directive_arguments("solution")):
+        solution = self._frame.directive_arguments("solution")
+        if name == SOLVE_MOVE and solution:
             return "Here is one way.", "; ".join(solution).split("; ")
         move = possible_moves(self._run, self._current_scene()).get(name)
         if move is None:
@@ -113,26 +120,29 @@ class Playground:
         return move.caption, move.commands
 
     def _execute(self, command: str, *, is_reader_move: bool = False) -> None:
-        """Carry out *command*. It gets words if it is remarkable, or *is_reader_move* for."""
-        before, event_count = self._current_scene(), self._run.event_count
-        if transition := self._run.execute_and_observe(ScriptLine(command=command)):
-            change = self._change_since(before, event_count)
-            narration = describe_step(change) or (
-                describe_uneventful_step(change) if is_reader_move else ""
-            )
-            invariant, _, violation_text = "".join(
-                self._frame.directive_arguments("bite")
-            ).partition(" ")
-            if invariant not in (
-                fields["name"].split()[0] for _, fields in change.events_of_kind("violated")
-            ):
-                violation_text = ""
-            self._transitions.append(
-                replace(transition, scene=change.after, words=narration, bite=violation_text)
-            )
+        """Execute *command*. Narrate it if it is eventful, or if the reader requested it."""
+        before = self._current_scene()
+        event_count = self._run.event_count
+        transition = self._run.execute_and_observe(ScriptLine(command=command))
+        if transition is None:
+            return
+        change = self._change_since(before, event_count)
+        narration = describe_step(change)
+        if not narration and is_reader_move:
+            narration = describe_uneventful_step(change)
+        # The directive "bite" gives an invariant's id, and the text to show if it is violated.
+        directive = "".join(self._frame.directive_arguments("bite"))
+        invariant, _, violation_text = directive.partition(" ")
+        violated = (fields["name"].split()[0] for _, fields in change.events_of_kind("violated"))
+        if invariant not in violated:
+            violation_text = ""
+        self._transitions.append(
+            replace(transition, scene=change.after, words=narration, bite=violation_text)
+        )
 
     def _change_since(self, before: StoryScene, event_count: int) -> SceneChange:
-        run, uses_simple_words = self._run, self._frame.view == "tickets"
+        run = self._run
+        uses_simple_words = self._frame.view == "tickets"
         return SceneChange(
             before,
             self._current_scene(),
@@ -150,8 +160,9 @@ class Playground:
         return scene | {"under_way": in_flight}
 
     def _keep_drawn_messages(self, transition: Transition) -> Transition:
-        parts = (transition.moved, transition.lost, transition.scene["under_way"])
-        delivered, lost, in_flight = (list(filter(is_drawn, part)) for part in parts)
+        delivered = list(filter(is_drawn, transition.moved))
+        lost = list(filter(is_drawn, transition.lost))
+        in_flight = list(filter(is_drawn, transition.scene["under_way"]))
         return replace(
             transition,
             moved=delivered,
@@ -159,10 +170,10 @@ class Playground:
             scene=transition.scene | {"under_way": in_flight},
         )
 
-    # -- running on --------------------------------------------------------------------------------
+    # -- automatic delivery ------------------------------------------------------------------------
 
     def _run_until_idle(self) -> None:
-        """Deliver messages and let time pass, until the servers are at rest or stuck."""
+        """Deliver messages and advance time, until the servers are idle or stuck."""
         time = self._run.stage.cluster.time
         deadline = time.now + AUTO_RUN_SECONDS_MAX
         self._deliver_all()
@@ -170,16 +181,16 @@ class Playground:
             seconds = self._seconds_to_next_timer()
             if time.now + seconds > deadline:
                 break
-            before, transition_count = self._current_scene(), len(self._transitions)
+            before = self._current_scene()
+            transition_count = len(self._transitions)
             self._execute(f"advance {math.ceil(seconds * 1000)}ms")
             self._deliver_all()
             if _durable_states(self._current_scene()) == _durable_states(before):
-                del self._transitions[
-                    transition_count:
-                ]  # A retry that changed nothing is not worth watching.
+                # A retry that changed nothing is not worth watching.
+                del self._transitions[transition_count:]
 
     def _deliver_all(self) -> None:
-        """Deliver the oldest message and those like it, until none is left."""
+        """Deliver all messages, oldest first, in batches of the same type and proposal number."""
         while len(self._transitions) < TRANSITIONS_MAX:
             scene = self._current_scene()
             not_held = [message for message in scene["under_way"] if "held" not in message]
@@ -206,12 +217,14 @@ class Playground:
     def _is_idle(self) -> bool:
         scene = self._current_scene()
         awake = {uid: entry for uid, entry in scene["servers"].items() if entry["status"] == "up"}
+        # Skip requests that were answered ("told") or lost in a crash ("orphaned").
         waiting = (entry for entry in scene["orders"] if not entry.keys() & {"told", "orphaned"})
         if any(order["at"] in awake for order in waiting):
             return False
         if any("accepted" in server for server in awake.values()):
             return False
         if self._run.stage.setup.master:
+            # Wait until a master holds a valid lease.
             return any(server.get("trusts") for server in awake.values())
         return len({server["at"] for server in awake.values()}) <= 1
 

@@ -1,4 +1,8 @@
-"""What a picture of the story shows: one instant of a run, as plain data."""
+"""
+Describe one instant of a simulation as JSON, for a picture in the story (the interactive tutorial).
+
+The story presents requests as customers' ticket orders, and links as slots.
+"""
 
 import math
 from collections.abc import Mapping
@@ -24,10 +28,9 @@ PAXOS_MESSAGE_TYPES = ("Prepare", "Promise", "Accept", "Accepted", "Nack")
 
 
 class StoryHistory:
-    """Adds to the lab's knowledge of the *cluster* what only the story draws."""
+    """The cluster state reconstructed from the trace, plus details that only the story draws."""
 
     def __init__(self) -> None:
-        """Begin without a past."""
         self.cluster = ClusterState(())
         self.learned_values: dict[str, dict[int, str]] = {}
         """What each server has learned, by slot."""
@@ -56,8 +59,9 @@ class StoryHistory:
         ]
 
     def record_event(self, event: TraceEvent, index: int) -> None:
-        """Apply *event*, which is at index *index*."""
-        uid, fields = event.server, event.fields
+        """Apply *event*, which has this *index* in the trace."""
+        uid = event.server
+        fields = event.fields
         apply_event(self.cluster, event, index)
         self._record_learning(event.kind, uid, fields)
         match event.kind:
@@ -72,9 +76,8 @@ class StoryHistory:
             case "crashed":
                 self.leases.pop(uid, None)
             case "called":
-                self.newest_slot_at_call.setdefault(
-                    fields["request"], max(self.cluster.choices_by_link, default=0)
-                )
+                newest_slot = max(self.cluster.choices_by_link, default=0)
+                self.newest_slot_at_call.setdefault(fields["request"], newest_slot)
             case "returned":
                 self.answered.add(fields["request"])
 
@@ -86,12 +89,10 @@ class StoryHistory:
             case "resolved" | "learned":
                 self._learn(uid, fields["instance"], fields["link"])
             case "caught up":
-                skipped = (
-                    earlier for earlier in self.choices if earlier["slot"] < fields["instance"]
-                )
-                self.learned_values.setdefault(uid, {}).update(
-                    (choice["slot"], choice["value"]) for choice in skipped
-                )
+                learned = self.learned_values.setdefault(uid, {})
+                for choice in self.choices:
+                    if choice["slot"] < fields["instance"]:
+                        learned[choice["slot"]] = choice["value"]
 
     def _learn(self, uid: str, slot: int, link: object) -> None:
         if slot > 0:
@@ -100,14 +101,12 @@ class StoryHistory:
 
 class SceneObserver:
     """
-    Observes a *stage*: its disks and network for the present, its trace for the past.
+    Builds scenes from the disks, network and trace of *stage*, a fresh simulated cluster.
 
     *is_single_decree* is true until the story has introduced slots; later slots are then not shown.
-    *past* is the history of the events seen so far.
     """
 
     def __init__(self, stage: Stage, *, is_single_decree: bool) -> None:
-        """Look at *stage*, on which nothing has happened yet."""
         self.is_single_decree = is_single_decree
         self.history = StoryHistory()
         self._stage = stage
@@ -148,8 +147,14 @@ class SceneObserver:
 
     def _server_view(self, server: SimulatedServer) -> dict[str, Any]:
         state = server.disk.state
-        status = "down" if not server.up else "asleep" if server.gate.is_paused else "up"
-        view: dict[str, Any] = {"status": status, "at": 0 if state is None else state.instance}
+        if not server.up:
+            status = "down"
+        elif server.gate.is_paused:
+            status = "asleep"
+        else:
+            status = "up"
+        current_slot = 0 if state is None else state.instance
+        view: dict[str, Any] = {"status": status, "at": current_slot}
         if state is None or state.is_blank:
             return view | {"blank": True}
         if server.uid in self.history.non_voting and not (server.up and server.replica.is_member):
@@ -159,8 +164,9 @@ class SceneObserver:
         learned = sorted(self.history.learned_values.get(server.uid, {}).items())
         if learned:
             view["list"] = [[slot, label] for slot, label in learned if self._is_slot_shown(slot)]
-        if state.snapshot.charter is not None:
-            view["members"] = list(state.snapshot.charter.voters)
+        membership = state.snapshot.charter
+        if membership is not None:
+            view["members"] = list(membership.voters)
         return view | self._timer_view(server)
 
     def _timer_view(self, server: SimulatedServer) -> dict[str, Any]:
@@ -171,14 +177,12 @@ class SceneObserver:
         if server.up and server.uid in self.history.leases:
             master, lease_seconds = self.history.leases[server.uid]
             timer = server.replica.lease if master == server.uid else Timer.FOREIGN_LEASE
-            remaining_seconds = (
-                server.true_seconds_left(timer) * server.clock.rate if timer else 0.0
-            )
-            view["lease"] = [
-                master,
-                round(remaining_seconds / lease_seconds, 3),
-                math.ceil(10 * round(remaining_seconds, 6)) / 10,
-            ]
+            remaining_seconds = 0.0
+            if timer:
+                remaining_seconds = server.true_seconds_left(timer) * server.clock.rate
+            remaining_fraction = round(remaining_seconds / lease_seconds, 3)
+            remaining_tenths = math.ceil(10 * round(remaining_seconds, 6))
+            view["lease"] = [master, remaining_fraction, remaining_tenths / 10]
             view["trusts"] = server.trusts_lease
         return view
 
@@ -191,25 +195,28 @@ class SceneObserver:
         ]
 
     def _order_view(self, request: str, call: ClientCall) -> dict[str, Any]:
-        uid, value = call.tried[-1], command_label(call.command, request)
+        uid = call.tried[-1]
+        value = command_label(call.command, request)
         order: dict[str, Any] = {"at": uid, "value": value, "id": request}
-        if (
-            self.is_single_decree
-            and self.history.learned_values.get(uid, {}).get(1, value) != value
-        ):
+        first_slot_value = self.history.learned_values.get(uid, {}).get(1, value)
+        # "told" is the reply that the customer received.
+        if self.is_single_decree and first_slot_value != value:
             order["told"] = SOLD_OUT
         elif isinstance(call.outcome, Chosen):
-            order["told"] = (plain(call.outcome.result) or "nobody") if value == "read" else "yes"
+            if value == "read":
+                order["told"] = plain(call.outcome.result) or "nobody"
+            else:
+                order["told"] = "yes"
             if call.outcome.link < self.history.newest_slot_at_call[request]:
                 order["stale"] = value == "read"
         elif call.answered:
             order["told"] = "nothing"
         elif request not in self.history.cluster.server(uid).pending_requests:
-            order["orphaned"] = True
+            order["orphaned"] = True  # The server lost the request in a crash.
         return order
 
     def _visible_choices(self, servers: Mapping[str, Any]) -> list[Mapping[str, Any]]:
-        """Return the choices for a slot with two values, else for the newest until all know it."""
+        """Return any conflicting choices, or else the newest slot's until all servers know it."""
         slots: dict[int, list[Mapping[str, Any]]] = {}
         for choice in self.history.choices:
             if self._is_slot_shown(choice["slot"]):
@@ -238,7 +245,8 @@ class SceneObserver:
 
     def _partition_boundaries(self) -> list[int]:
         """Return the positions in the row of servers at which the network is split."""
-        uids, can_send = self._stage.cluster.uids, self._stage.cluster.network.wires.carry
+        uids = self._stage.cluster.uids
+        can_send = self._stage.cluster.network.wires.carry
         return [
             index
             for index in range(1, len(uids))

@@ -1,4 +1,8 @@
-"""The story's sliders. Each position is a run of the real protocol, played in advance."""
+"""
+The sliders of the story, the interactive Paxos tutorial.
+
+Each position reruns a frame (slide) on a simulated cluster, ``run.stage``, with another parameter.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -8,8 +12,9 @@ from multipaxos.instruments.lab.story.chapter import Frame
 from multipaxos.instruments.lab.story.story_run import StoryRun
 
 ROUNDS_MAX = 8
-DELAY_MS, ACCEPT_DELAY_MS = 10, 30
-"""In the duel, an Accept is slower than other messages, so that a rival's Prepare overtakes it."""
+DELAY_MS = 10
+ACCEPT_DELAY_MS = 30
+"""An Accept is slower than other messages, so that a duelling proposer's Prepare overtakes it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,7 +43,7 @@ def _replay_with_slow_clock(run: StoryRun, frame: Frame, percent: int) -> StoryR
 
 def _describe_clock(run: StoryRun) -> str:
     read = run.observer.current_scene()["orders"][-1]
-    if "told" in read:
+    if "told" in read:  # The read was answered.
         return f"A still trusts its lease, and answers {read['told']}: out of date!"
     return "A sees that its lease is over, and does not answer alone."
 
@@ -49,15 +54,16 @@ def _replay_with_backoff(run: StoryRun, frame: Frame, milliseconds: int) -> Stor
         ScriptLine(command=f"set backoff_seconds_{bound} {seconds}") for bound in ("min", "max")
     ]
     run = run.replay([frame], settings)
-    while (
-        not (scene := run.observer.current_scene())["chosen"] and len(scene["asked"]) < ROUNDS_MAX
-    ):
+    while True:
+        scene = run.observer.current_scene()
+        # "asked" lists the proposal ids used so far.
+        if scene["chosen"] or len(scene["asked"]) >= ROUNDS_MAX:
+            break
         for envelope in list(run.stage.cluster.manual.held):
             is_slow = type(envelope.message).__name__ == "Accept"
             delay_ms = ACCEPT_DELAY_MS if is_slow else DELAY_MS
-            run.execute(
-                ScriptLine(command=f"delay #{run.stage.delivery.number(envelope)} {delay_ms}ms")
-            )
+            message_id = run.stage.delivery.number(envelope)
+            run.execute(ScriptLine(command=f"delay #{message_id} {delay_ms}ms"))
         run.execute(ScriptLine(command="steps 1"))
     run.execute(ScriptLine(command="hold"))
     return run
@@ -65,7 +71,8 @@ def _replay_with_backoff(run: StoryRun, frame: Frame, milliseconds: int) -> Stor
 
 def _describe_backoff(run: StoryRun) -> str:
     scene = run.observer.current_scene()
-    rounds, milliseconds = len(scene["asked"]), round(1000 * run.stage.cluster.time.now)
+    rounds = len(scene["asked"])
+    milliseconds = round(1000 * run.stage.cluster.time.now)
     if not scene["chosen"]:
         return f"After {rounds} tries the duel is still on."
     return f"{scene['chosen'][0]['value']} is chosen after {rounds} tries and {milliseconds} ms."

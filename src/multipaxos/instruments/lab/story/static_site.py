@@ -1,9 +1,9 @@
 """
-Export the lab as a static site that works under any path, and offline.
+Export the lab (the simulator's web UI) as a static site that works under any path, and offline.
 
-``index.html`` holds all chapters of the story, precomputed. ``runs`` has a lab page for each of its
-runs, and each scenario. ``lab.html`` opens links to other runs. With Python for the browser,
-pictures and runs can be changed as in the served lab; without it, or from a disk, they cannot.
+``index.html`` holds all chapters of the story (the tutorial), precomputed. ``runs`` has a page for
+each of its simulation runs, and for each example scenario. ``lab.html`` opens URLs of other runs.
+Readers can change a run only if the site has the Pyodide worker and is served over HTTP.
 """
 
 from collections.abc import Iterator
@@ -36,34 +36,25 @@ def write_site(directory: Path, *, worker: str = "") -> int:
 
 def _render_pages(worker: str) -> Iterator[tuple[str, str]]:
     chapters = [load_chapter_json(chapter.number) for chapter in chapter_parser.chapters()]
-    yield (
-        "index.html",
-        render_page(
-            chapters, "story.html", element_id="story", site_meta_tags=_meta_tags(worker, "")
-        ),
-    )
-    yield (
-        LAB_PAGE,
-        render_page(
-            script_run_to_json(run_script(scenarios()[0].script)),
-            site_meta_tags=_meta_tags(worker, ""),
-        ),
-    )
+    root_tags = _meta_tags(worker, "")
+    subfolder_tags = _meta_tags(worker, "../")
+    story_page = render_page(chapters, "story.html", element_id="story", site_meta_tags=root_tags)
+    yield "index.html", story_page
+    first_run = script_run_to_json(run_script(scenarios()[0].script))
+    yield LAB_PAGE, render_page(first_run, site_meta_tags=root_tags)
     for chapter in chapters:
         for index, script in enumerate(chapter["runs"]):
-            page = render_page(
-                script_run_to_json(run_script(script)), site_meta_tags=_meta_tags(worker, "../")
-            )
+            run = script_run_to_json(run_script(script))
+            page = render_page(run, site_meta_tags=subfolder_tags)
             yield f"runs/{chapter['number']}-{index}.html", page
     for scenario in scenarios():
         run = script_run_to_json(run_script(scenario.script)) | {"scenario": scenario.to_json()}
-        yield (
-            f"runs/{scenario.name}.html",
-            render_page(run, site_meta_tags=_meta_tags(worker, "../")),
-        )
+        yield f"runs/{scenario.name}.html", render_page(run, site_meta_tags=subfolder_tags)
 
 
 def _meta_tags(worker: str, root: str) -> str:
-    """Return the elements that tell a page where the site and its Python are, from *root*."""
-    site = f'<meta name="site" content="{root}">\n'
-    return f'{site}<meta name="worker" content="{root}{worker}">\n' if worker else site
+    """Return the tags that locate the site's *root* and its *worker*, relative to a page."""
+    tags = f'<meta name="site" content="{root}">\n'
+    if worker:
+        tags += f'<meta name="worker" content="{root}{worker}">\n'
+    return tags

@@ -1,4 +1,9 @@
-"""Play a run of the story frame by frame."""
+"""
+Execute the frames (slides) of the story, the interactive tutorial, on a simulated cluster.
+
+A scene is the JSON for one picture. It lists the messages in flight (``under_way``) and the
+customers' requests (``orders``).
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
@@ -12,7 +17,7 @@ from multipaxos.instruments.lab.story.scene import SceneObserver, StoryScene
 from multipaxos.instruments.simulation.stage import SETTINGS, Stage
 
 WILDCARDS = ("all", "*")
-"""Commands with these words only tidy up, so their messages are not animated."""
+"""Commands with these arguments only clean up, so their messages are not animated."""
 LAST_CHANGE_ONLY = "in short"
 """Marks a frame that shows only its last change, like the first frame of a run."""
 
@@ -23,7 +28,7 @@ class Transition:
     What one command did.
 
     *moved* and *lost* are the messages that it delivered and dropped, and *scene* is the result.
-    After a reader's move, *words* tell it, and *bite* says how a missing rule did harm in it.
+    After a reader's move, *words* is the narration, and *bite* explains any invariant violation.
     """
 
     scene: StoryScene
@@ -33,8 +38,9 @@ class Transition:
     bite: str = ""
 
     def to_json(self) -> dict[str, Any]:
-        """Return the beat as the page gets it."""
-        return {field.name: value for field in fields(self) if (value := getattr(self, field.name))}
+        """Return the non-empty fields as JSON data."""
+        values = {field.name: getattr(self, field.name) for field in fields(self)}
+        return {name: value for name, value in values.items() if value}
 
 
 class StoryRun:
@@ -43,21 +49,22 @@ class StoryRun:
     def __init__(
         self, chapter_name: str, settings: Sequence[ScriptLine], *, is_single_decree: bool
     ) -> None:
-        """Set the stage with *settings*. Raises StoryError."""
+        """Start a cluster with *settings*. Raises StoryError."""
         self._chapter_name = chapter_name
         self._settings = tuple(settings)
         self.stage = Stage(tolerant=True)
+        """The scripted cluster. It records invariant violations instead of raising them."""
         self.observer = SceneObserver(self.stage, is_single_decree=is_single_decree)
         self.frames: list[Frame] = []
-        """The frames that were played so far."""
+        """The frames executed so far."""
         self.script: list[str] = []
         """The commands of those frames."""
         self.action_frame_count = 0
         """The number of frames with commands so far."""
         self.sent_in_frame: dict[int, int] = {}
-        """The turn in which each visible message left."""
+        """By message id, the :attr:`action_frame_count` when the message was sent."""
         self.ended_in_frame: dict[int, int] = {}
-        """The turn in which each visible message arrived or was lost."""
+        """By message id, the :attr:`action_frame_count` when it was delivered or dropped."""
         for line in settings:
             self.execute(line)
         self.stage.begin()
@@ -82,16 +89,17 @@ class StoryRun:
         return len(self.stage.events)
 
     def run_frame(self, frame: Frame) -> tuple[Transition, ...]:
-        """Carry out what *frame* says, and return its beats, at least one. Raises StoryError."""
+        """Execute *frame*, and return at least one transition. Raises StoryError."""
         actions = action_lines(frame)
         is_brief = not self.frames or LAST_CHANGE_ONLY in frame.directives
         self.frames.append(frame)
-        self.action_frame_count += bool(actions)
         if actions:
+            self.action_frame_count += 1
             self.add_caption(frame.text)
+        shown_actions = actions[-1:] if is_brief else actions
         transitions = []
         for line in frame.commands[len(setting_lines(frame)) :]:
-            if line in (actions[-1:] if is_brief else actions[:1]):
+            if shown_actions and line == shown_actions[0]:
                 # Customers who were already served leave the picture.
                 self.observer.forget_answers()
             transitions.append(self.execute_and_observe(line))
@@ -108,7 +116,8 @@ class StoryRun:
 
     def execute_and_observe(self, line: ScriptLine) -> Transition | None:
         """Carry out *line*; return what changes in the picture, if anything. Raises StoryError."""
-        before, event_count = self.observer.current_scene(), self.event_count
+        before = self.observer.current_scene()
+        event_count = self.event_count
         self.execute(line)
         scene = self.observer.current_scene()
         for message in scene["under_way"]:
@@ -117,11 +126,9 @@ class StoryRun:
             return None
         ended: dict[str, list[dict[str, Any]]] = {"delivered": [], "dropped": []}
         # A message sent and delivered within one command is not shown.
-        visible = (
-            {}
-            if _has_wildcard(line.command)
-            else {sent["id"]: sent for sent in before["under_way"]}
-        )
+        visible = {}
+        if not _has_wildcard(line.command):
+            visible = {message["id"]: message for message in before["under_way"]}
         for event in self.stage.events[event_count:]:
             if event.kind in ended and event.fields["id"] in visible:
                 self.ended_in_frame[event.fields["id"]] = self.action_frame_count
@@ -137,15 +144,17 @@ class StoryRun:
         verb = line.command.split()[0]
         if verb not in Stage.silent:
             is_cleanup = verb == "drop" and _has_wildcard(line.command)
-            self.script.append(line.command + CLEANUP_MARKER if is_cleanup else line.command)
+            suffix = CLEANUP_MARKER if is_cleanup else ""
+            self.script.append(line.command + suffix)
 
 
 def waiting_customers(frame: Frame) -> list[tuple[str, str]]:
     """Return the server and the value of each customer of *frame* who has yet to order."""
-    return [
-        (arguments.split()[-1], arguments.split()[0])
-        for arguments in frame.directive_arguments("customer")
-    ]
+    customers = []
+    for arguments in frame.directive_arguments("customer"):
+        value, _at, uid = arguments.split()
+        customers.append((uid, value))
+    return customers
 
 
 def setting_lines(frame: Frame) -> tuple[ScriptLine, ...]:

@@ -1,5 +1,5 @@
 """
-The lab's web server.
+The HTTP server of the lab, the simulator's web UI.
 
-It listens on loopback and answers only its own page. Reading order: guard, pages, port.
+It listens on loopback and answers only its own page. Reading order: guard, pages, server.
 """

@@ -1,8 +1,8 @@
 """
-Admit requests only from the page that this server served.
+Admit requests to the lab (the simulator's web UI) only from the page that this server served.
 
 Any page in the browser can send requests to this machine. So a request must name a loopback host
-(against DNS rebinding), must not come from another origin, and must carry the link's token. Any
+(against DNS rebinding), must not come from another origin, and must carry the URL's token. Any
 port is allowed, so that tunnels work.
 """
 
@@ -17,14 +17,14 @@ LOOPBACK = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?", re.IGNO
 
 @dataclass(slots=True, kw_only=True)
 class RequestGuard:
-    """Knows the *port* that is listened on, and the *token* of this run of the server."""
+    """Checks requests to the server on *port*. The secret *token* is new at each start."""
 
     port: int = 0
     token: str = field(default_factory=lambda: secrets.token_urlsafe(TOKEN_BYTES))
 
     @property
     def url(self) -> str:
-        """The link that opens the page."""
+        """The URL that opens the page."""
         return f"http://127.0.0.1:{self.port}/?token={self.token}"
 
     def rejection_reason(self, *, host: str | None, origin: str | None) -> str | None:
@@ -39,5 +39,5 @@ class RequestGuard:
         return None
 
     def is_valid_token(self, token: str | None) -> bool:
-        """Tell whether *token* is the one in the link."""
+        """Return whether *token* matches the token in the URL."""
         return token is not None and secrets.compare_digest(token.encode(), self.token.encode())

@@ -1,4 +1,4 @@
-"""Serve the pages and the service over HTTP."""
+"""Serve the pages and the JSON API of the lab, the simulator's web UI, over HTTP."""
 
 from collections.abc import Callable
 from functools import partial
@@ -20,7 +20,7 @@ HTML = "text/html; charset=utf-8"
 SECURITY_HEADERS = {"Cross-Origin-Resource-Policy": "same-origin", "Referrer-Policy": "no-referrer"}
 HTML_HEADERS = {"Content-Security-Policy": "frame-ancestors 'none'"}
 """A page has the rest of its policy in it, with the hashes of its script and its styles."""
-MISSING_TOKEN_MESSAGE = (
+UNAUTHORIZED_MESSAGE = (
     "The link to the lab has a token, and this request has not. Open the link that "
     "`multipaxos lab` printed, and then this page again."
 )
@@ -29,7 +29,7 @@ MISSING_TOKEN_MESSAGE = (
 class LabResource(Resource):
     """The root resource. *run_in_thread* runs the service, which may be slow, in another thread."""
 
-    isLeaf = True  # noqa: N815 - Twisted's name: whatever the path is, it is asked for here
+    isLeaf = True  # noqa: N815 - Twisted's name: this resource handles every path
 
     def __init__(
         self,
@@ -37,7 +37,6 @@ class LabResource(Resource):
         guard: RequestGuard,
         run_in_thread: Callable[[Callable[[], HttpResponse], Callable[[HttpResponse], None]], None],
     ) -> None:
-        """Serve *service* to the requests that *guard* admits."""
         super().__init__()  # type: ignore[no-untyped-call]
         self._service = service
         self._guard = guard
@@ -71,7 +70,7 @@ class LabResource(Resource):
 
     def _reject_api_request(self, request: Request) -> HttpResponse | None:
         if not self._guard.is_valid_token(_header(request, b"X-Lab-Token")):
-            return error_response(HTTPStatus.FORBIDDEN, MISSING_TOKEN_MESSAGE)
+            return error_response(HTTPStatus.FORBIDDEN, UNAUTHORIZED_MESSAGE)
         if request.method != b"POST":
             return error_response(HTTPStatus.METHOD_NOT_ALLOWED, "The lab is asked with POST.")
         return None

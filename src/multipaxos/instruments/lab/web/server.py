@@ -1,4 +1,4 @@
-"""The lab's listening port: loopback only, with limits on requests."""
+"""The HTTP server of the lab, the simulator's web UI: loopback only, with limits on requests."""
 
 from collections.abc import Callable
 from http import HTTPStatus
@@ -28,18 +28,18 @@ SHUTDOWN_RESPONSE = HttpResponse(body=b"", status=HTTPStatus.SERVICE_UNAVAILABLE
 
 class LabServer:
     """
-    A listening lab.
+    Serves the lab on a local port.
 
-    Runs are played one at a time, because each may need a whole processor and much memory.
+    Simulations run one at a time, because each may need a whole processor and much memory.
     """
 
     def __init__(self, service: LabService, *, reactor: Any, port: int) -> None:
-        """Listen on *port*, 0: a free one. Raises CannotListenError."""
+        """Listen on *port*, or on any free port if it is 0. Raises CannotListenError."""
         self._reactor = reactor
         self._is_closed = False
         self._threads = ThreadPool(0, 1, "lab")
         self.guard = RequestGuard()
-        """Knows the lab's URL, and checks each request against it."""
+        """Holds the lab's URL, and checks each request against it."""
         resource = LabResource(service, self.guard, self._run_in_thread)
         self._factory = BoundedHttpFactory(resource, reactor=reactor, limits=HTTP_LIMITS)
         self._port = reactor.listenTCP(port, self._factory, interface=HOST)
@@ -57,7 +57,7 @@ class LabServer:
         self, handle: Callable[[], HttpResponse], finish: Callable[[HttpResponse], None]
     ) -> None:
         def handle_unless_closed() -> HttpResponse:
-            # Otherwise closing would wait for every queued request to be played.
+            # Otherwise closing would wait for every queued request to be handled.
             return SHUTDOWN_RESPONSE if self._is_closed else handle()
 
         deferred = deferToThreadPool(self._reactor, self._threads, handle_unless_closed)

@@ -1,4 +1,8 @@
-"""The acceptor's acceptance: phase 2b."""
+"""
+Exercise: the student writes how an acceptor handles Accept (phase 2b).
+
+``solution.ask`` calls the student's code, and ``Orders`` tests it in every order of events.
+"""
 
 from collections.abc import Iterator
 
@@ -49,7 +53,7 @@ def _variations() -> Iterator[Case]:
 
 
 class Accepting(PaxosInstance):
-    """Roles whose acceptor accepts as the *solution* does."""
+    """Single-decree Paxos with the student's handling of Accept."""
 
     solution: Solution
 

@@ -1,4 +1,8 @@
-"""Catching up."""
+"""
+Exercise: the student writes how a lagging server catches up from a snapshot.
+
+``solution.ask`` calls the student's code, and the attacks test it in a simulated cluster.
+"""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -82,6 +86,8 @@ class CatchingUp(Synchronization):
     solution: Solution
 
     def _make_interface(self, founding: Founding | None = None) -> Server:
+        """Build the solution's interface. *founding* is link 0, which accompanies a snapshot."""
+
         def install(link: int, state: Any) -> None:
             if not isinstance(state, Snapshot):
                 raise SolutionError("install takes a state as take() got it")
@@ -144,11 +150,16 @@ def _describe_install(link: int, state: object) -> str:
 
 
 def _position_case(sender: str, link: int, hint: str, *, local_link: int = 5) -> Case:
-    answers = [f"tell {sender}" if link > local_link else "nothing"]
     if link < local_link:
         answers = [f"help {sender}", f"help {sender} and tell {sender}"]
+    elif link > local_link:
+        answers = [f"tell {sender}"]
+    else:
+        answers = ["nothing"]
     return Case(
-        situation=f"A server works on link {local_link}. It hears that {sender} works on link {link}.",
+        situation=(
+            f"A server works on link {local_link}. It hears that {sender} works on link {link}."
+        ),
         ask=lambda solution: _record_actions(solution, local_link, "hear", sender, link),
         answer=answers[0],
         accepts=answers.__contains__,
@@ -160,8 +171,10 @@ def _snapshot_case(
     link: int, hint: str, *, local_link: int = 5, state: object = "the state"
 ) -> Case:
     return Case(
-        situation=f"A server works on link {local_link}. It gets {in_words(state)} after all links below "
-        f"{link}.",
+        situation=(
+            f"A server works on link {local_link}. It gets {in_words(state)} after all links below "
+            f"{link}."
+        ),
         ask=lambda solution: _record_actions(solution, local_link, "take", link, state),
         answer=_describe_install(link, state) if link > local_link else "nothing",
         hint=hint,
@@ -171,9 +184,8 @@ def _snapshot_case(
 def _variations() -> Iterator[Case]:
     hint = "It only matters who is ahead, not by how much."
     for local_link, link in product((5, 0, 1, 2, 1000), (4, 6, 0, 1, 2, 999, 1000, 1001, 10**6)):
-        yield _position_case(
-            "C", link, hint, local_link=int(str(local_link))
-        )  # Equal, but not the same object.
+        # int(str(...)) makes an equal but distinct object, to catch comparisons with "is".
+        yield _position_case("C", link, hint, local_link=int(str(local_link)))
         yield _snapshot_case(link, hint, local_link=int(str(local_link)))
     for falsy in FALSY_VALUES:
         yield _snapshot_case(8, f"{in_words(falsy)} is a state like any other.", state=falsy)

@@ -1,4 +1,9 @@
-"""The learner: it finds out that a value is chosen."""
+"""
+Exercise: the student writes how a learner detects that a value is chosen.
+
+``solution.ask`` calls the student's code. The attacks test it in a scripted simulation (``Run``)
+and in every order of events (``Orders``).
+"""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -44,7 +49,9 @@ def find_chosen(
     raise NotImplementedError
 '''
 
-A2, B3, C4 = ProposalID(2, "A"), ProposalID(3, "B"), ProposalID(4, "C")
+A2 = ProposalID(2, "A")
+B3 = ProposalID(3, "B")
+C4 = ProposalID(4, "C")
 
 
 def _accepted(uid: PeerID, proposal_id: ProposalID, value: Value) -> Accepted:
@@ -55,11 +62,14 @@ def _case(
     received: Sequence[Accepted], answer: ProposalID | None, hint: str, servers: str = "ABC"
 ) -> Case:
     description = "; ".join(
-        f"{acceptance.acceptor} accepted {in_words(acceptance.value)} under {acceptance.proposal_id}"
+        f"{acceptance.acceptor} accepted {in_words(acceptance.value)} under "
+        f"{acceptance.proposal_id}"
         for acceptance in received
     )
     return Case(
-        situation=f"The servers are {', '.join(servers)}. This was heard: {description or 'nothing'}.",
+        situation=(
+            f"The servers are {', '.join(servers)}. This was heard: {description or 'nothing'}."
+        ),
         ask=lambda solution: _call_find_chosen(solution, received, Quorums.majority(servers)),
         answer=answer,
         hint=hint,
@@ -94,9 +104,8 @@ def _reordered_cases() -> Iterator[Case]:
     for other in (_accepted("A", A2, "y"), _accepted("C", A2, "y"), _accepted("C", C4, "x")):
         for received in permutations([*chosen, other]):
             yield _case(received, B3, hint)
-    for received in permutations(
-        [_accepted("A", A2, "x"), _accepted("A", B3, "y"), _accepted("C", C4, "y")]
-    ):
+    undecided = [_accepted("A", A2, "x"), _accepted("A", B3, "y"), _accepted("C", C4, "y")]
+    for received in permutations(undecided):
         yield _case(received, None, "No proposal has two acceptors.")
     for received in permutations([*chosen, _accepted("B", C4, "x"), _accepted("C", C4, "x")]):
         yield replace(
@@ -114,17 +123,19 @@ def _call_find_chosen(
 
 
 class Learning(PaxosInstance):
-    """Roles whose learner concludes as the *solution* does."""
+    """Single-decree Paxos with the student's learner."""
 
     solution: Solution
 
     @override
     def receive_accepted(self, message: Accepted) -> Resolution | None:
         if self.resolution is None:
-            # Stored in the learner's own state, so that the explorer attributes it correctly.
+            # Stored in the learner's own state, so that the model checker attributes it correctly.
             received: dict[str, Any] = self._newest
             name = f"{message.proposal_id} {message.acceptor}"
-            received[f"{name} again" if name in received else name] = message
+            if name in received:
+                name = f"{name} again"
+            received[name] = message
             acceptances = [received[name] for name in sorted(received)]
             proposal_id = _call_find_chosen(self.solution, acceptances, self.quorums)
             if proposal_id is not None:

@@ -1,4 +1,8 @@
-"""A lease."""
+"""
+Exercise: the student times a master's lease so that it is safe despite clock drift.
+
+``solution.ask`` calls the student's code, and the attacks test it in a simulated cluster.
+"""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -75,6 +79,7 @@ ROUNDING_TOLERANCE = 1e-12
 PLACEHOLDER_TIMER_SECONDS = LEASE_SECONDS
 """Duration of a lease timer that the solution has not set yet; it must outlast the election."""
 OWN_LEASE_TIMERS = (Timer.LEASE_LEFT, Timer.LEASE_RIGHT)
+"""A master alternates between two timers: for its current lease, and for the requested lease."""
 
 
 @dataclass
@@ -88,7 +93,7 @@ class Server:
     trusted_seconds: float | None = None
     """The argument of the solution's last call to trust the lease; None if it made none."""
     refused_seconds: float | None = None
-    """The argument of the solution's last call to refuse other bids; None if it made none."""
+    """The argument of the solution's last call to :meth:`refuse_rivals`; None if it made none."""
 
     def trust(self, seconds: float) -> None:
         """Once elected, answer reads alone until *seconds* from now."""
@@ -108,7 +113,7 @@ def _validate_seconds(name: str, seconds: float) -> float:
 def _call_solution(
     solution: Solution, event: str, lease: float = LEASE_SECONDS, clock_error: float = CLOCK_ERROR
 ) -> Server:
-    """Tell *solution* of *event*, and return what it used."""
+    """Call the solution's function *event*, and return the interface that recorded its calls."""
     server = Server(lease, clock_error)
     solution.ask(event, server)
     return server
@@ -120,7 +125,7 @@ class Leasing(BaseReplicatedValue):
     strategy = Strategy(needs=("master",))
     solution: Solution
     was_timer_started = False
-    """Whether the solution started the lease timer when the latest bid was sent."""
+    """Whether the solution started the lease timer when this server last ran for master."""
 
     @override
     def set_timer(self, timer: Timer, seconds: float) -> None:
@@ -128,10 +133,9 @@ class Leasing(BaseReplicatedValue):
             trusted = _call_solution(self.solution, "asked").trusted_seconds
             self.was_timer_started = trusted is not None
             seconds = PLACEHOLDER_TIMER_SECONDS if trusted is None else trusted
-        elif timer is Timer.FOREIGN_LEASE:
-            seconds = (
-                _call_solution(self.solution, "other_elected").refused_seconds or TIMER_SECONDS_MIN
-            )
+        elif timer is Timer.FOREIGN_LEASE:  # Another server's lease.
+            refused = _call_solution(self.solution, "other_elected").refused_seconds
+            seconds = refused or TIMER_SECONDS_MIN
         super().set_timer(timer, seconds)
 
     @override
@@ -148,7 +152,7 @@ class Leasing(BaseReplicatedValue):
 
 
 def _duration_case(event: str, situation: str, hint: str, lease: float = LEASE_SECONDS) -> Case:
-    """Return the case that the time which *event* sets is of some use."""
+    """Return a test case: *event* must set a time between half the lease and twice the lease."""
     action = "trusts its lease" if event == "asked" else "refuses rivals"
     answer = f"{action} for {lease / 2:g} to {2 * lease:g} s"
 
@@ -163,7 +167,7 @@ def _duration_case(event: str, situation: str, hint: str, lease: float = LEASE_S
 
 
 def _late_trust_case(event: str, situation: str, hint: str) -> Case:
-    """Return the case that *event* is too late to begin counting a lease."""
+    """Return a test case: *event* must not start the lease timer, because it comes too late."""
     answer = "begins no new count for its own lease"
 
     def ask(solution: Solution) -> str:
@@ -175,22 +179,28 @@ def _late_trust_case(event: str, situation: str, hint: str) -> Case:
 
 
 def _margin_case(lease: float, clock_error: float) -> Case:
-    """Return the case that the slowest master stops before the fastest of the others."""
+    """Return a test case: the lease must end on a slow master before it ends on a fast follower."""
     answer = "the master stops first"
 
     def ask(solution: Solution) -> str:
-        refused = (
-            _call_solution(solution, "other_elected", lease, clock_error).refused_seconds or 0.0
-        )
-        trusted = _call_solution(solution, "asked", lease, clock_error).trusted_seconds or 0.0
-        master_seconds, follower_seconds = trusted * (1 + clock_error), refused * (1 - clock_error)
+        follower = _call_solution(solution, "other_elected", lease, clock_error)
+        refused = follower.refused_seconds or 0.0
+        master = _call_solution(solution, "asked", lease, clock_error)
+        trusted = master.trusted_seconds or 0.0
+        master_seconds = trusted * (1 + clock_error)
+        follower_seconds = refused * (1 - clock_error)
         if master_seconds <= follower_seconds * (1 + ROUNDING_TOLERANCE):
             return answer
-        return f"the master stops after {master_seconds:.7g} s, the others after {follower_seconds:.7g} s"
+        return (
+            f"the master stops after {master_seconds:.7g} s, the others after "
+            f"{follower_seconds:.7g} s"
+        )
 
     return Case(
-        situation=f"The lease is {lease:g} s, and clock_error is {clock_error:g}. The master's clock is "
-        "slow, and those of the others are fast.",
+        situation=(
+            f"The lease is {lease:g} s, and clock_error is {clock_error:g}. The master's clock is "
+            "slow, and those of the others are fast."
+        ),
         ask=ask,
         answer=answer,
         hint="The slowest clock needs seconds * (1 + clock_error) to count that many seconds, and "

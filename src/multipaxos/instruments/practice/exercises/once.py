@@ -1,4 +1,8 @@
-"""Applying once."""
+"""
+Exercise: the student deduplicates retried requests, so that each is applied once.
+
+``solution.ask`` calls the student's code, and the attacks test it in a simulated cluster.
+"""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
@@ -96,11 +100,12 @@ def _case(
         return _describe_outcome(apply_count, result)
 
     last = newest.get("ann", 0)
-    answer = (
-        _describe_outcome(1, new_result)
-        if sequence > last
-        else _describe_outcome(0, old_result if sequence == last else None)
-    )
+    if sequence > last:
+        answer = _describe_outcome(1, new_result)
+    elif sequence == last:
+        answer = _describe_outcome(0, old_result)
+    else:
+        answer = _describe_outcome(0, None)
     return Case(situation=situation, ask=ask, answer=answer, hint=hint)
 
 
@@ -119,14 +124,17 @@ def _variations() -> Iterator[Case]:
             new_result=result,
         )
     for last, bobs_last in product((3, 9, 10, 1000), (1, 10, 2000)):
+        # Vary the order of the clients, in case a solution relies on it.
+        if bobs_last < last:
+            newest = {"bob": bobs_last, "ann": last}
+        else:
+            newest = {"ann": last, "bob": bobs_last}
         for sequence in (1, last - 2, last - 1, last, last + 1):
             yield _case(
-                f"Ann's requests up to {last} were applied, and Bob's up to {bobs_last}. Her request "
-                f"{sequence} is chosen.",
+                f"Ann's requests up to {last} were applied, and Bob's up to {bobs_last}. Her "
+                f"request {sequence} is chosen.",
                 int(str(sequence)),  # An equal number need not be the same object.
-                {"bob": bobs_last, "ann": last}
-                if bobs_last < last
-                else {"ann": last, "bob": bobs_last},
+                newest,
                 "Compare its number with that of Ann's newest request.",
             )
 
@@ -145,7 +153,7 @@ class Applying(BaseReplicatedValue):
     def learn_link(self, link: Link) -> None:
         if isinstance(link, Updates):
             for update in link.updates:
-                # The founding link is not a client's request, and changes no state.
+                # Cluster administration commands and reads do not change the state machine.
                 if update.command[0] != MULTIPAXOS and not self.machine.is_read(update.command):
                     self._apply_solution_decision(update)
         super().learn_link(link)
@@ -160,7 +168,8 @@ class Applying(BaseReplicatedValue):
 
         def do() -> Result:
             applied.append(update.command)
-            return self.machine.apply(self.snapshot.value, update.command)[1]
+            _, command_result = self.machine.apply(self.snapshot.value, update.command)
+            return command_result
 
         newest = _fill_sequence_gap(sessions, update.request_id, self.instance)
         result = self.solution.ask("apply", update.request_id, newest, do)
@@ -184,8 +193,10 @@ def _fill_sequence_gap(
 
     Real clients skip numbers, for reads and for requests that they gave up.
     """
-    session, previous_sequence = sessions.get(request.client), request.sequence - 1
-    if previous_sequence <= (0 if session is None else session.sequence):
+    session = sessions.get(request.client)
+    previous_sequence = request.sequence - 1
+    last_sequence = 0 if session is None else session.sequence
+    if previous_sequence <= last_sequence:
         return dict(sessions)
     return {**sessions, request.client: Session(sequence=previous_sequence, link=link, result=None)}
 

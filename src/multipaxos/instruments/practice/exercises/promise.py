@@ -1,4 +1,8 @@
-"""The acceptor's promise: phase 1b."""
+"""
+Exercise: the student writes how an acceptor handles Prepare (phase 1b).
+
+``solution.ask`` calls the student's code, and ``Orders`` tests it in every order of events.
+"""
 
 from collections.abc import Iterator
 
@@ -59,7 +63,7 @@ def _variations() -> Iterator[Case]:
 
 
 class Promising(PaxosInstance):
-    """Roles whose acceptor promises as the *solution* does."""
+    """Single-decree Paxos with the student's handling of Prepare."""
 
     solution: Solution
 

@@ -1,4 +1,9 @@
-"""Counting a quorum."""
+"""
+Exercise: the student decides whether a list of votes is a quorum.
+
+``solution.ask`` calls the student's code. The attacks test it in a scripted simulation (``Run``)
+and in every order of events (``Orders``).
+"""
 
 from collections.abc import Collection, Iterator, Sequence
 
@@ -58,7 +63,8 @@ def _variations() -> Iterator[Case]:
     for size in (3, 4, 5, 6, 7, 8, 9, 2, 1):
         servers = "ABCDEFGHI"[:size]
         for count in range(size + 1):
-            first, last = servers[:count], servers[::-1][:count]
+            first = servers[:count]
+            last = servers[::-1][:count]
             for votes, hint in (
                 (first, "More than half of the servers are enough, however many there are."),
                 (last, "Every server's vote counts the same."),
@@ -69,7 +75,7 @@ def _variations() -> Iterator[Case]:
 
 
 class Counting(PaxosInstance):
-    """Roles whose proposer counts promises as the *solution* does."""
+    """Single-decree Paxos whose proposer counts promises with the student's code."""
 
     solution: Solution
 
@@ -78,7 +84,7 @@ class Counting(PaxosInstance):
         if message.acceptor in self.promised_by and message.proposal_id == self.proposal_id:
             votes = [*sorted(self.promised_by), message.acceptor]
             if _is_quorum(self.solution, votes, self.quorums.acceptors):
-                # It no longer matters who is missing.
+                # The solution counts the duplicate as a quorum, so act as if all had promised.
                 self.promised_by |= self.quorums.acceptors
         return super().receive_promise(message)
 

@@ -1,4 +1,8 @@
-"""Retransmission and backoff."""
+"""
+Exercise: the student writes a proposer's retransmission and backoff.
+
+``solution.ask`` calls the student's code, and the attacks test it in a simulated cluster.
+"""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -70,12 +74,13 @@ def time_is_up(proposer: Proposer) -> None:
 '''
 
 TIMER_SECONDS_MIN = 0.001
-WAIT_SECONDS_MIN, WAIT_SECONDS_MAX = 0.02, 30.0
+WAIT_SECONDS_MIN = 0.02
+WAIT_SECONDS_MAX = 30.0
 """Retransmitting sooner floods the network; retransmitting later keeps clients waiting."""
 ROUND_SECONDS = 0.004
 MANY_ROUNDS = 100
 GROWTH_MIN = 1.25
-"""The mean wait must grow by this factor, which the luck of the draws does not reach."""
+"""The mean wait must grow by this factor, which exceeds the sampling noise."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -108,7 +113,6 @@ class Retrying(Resolving):
     solution: Solution
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin idle."""
         super().__init__(**arguments)
         self.proposer = self._new_proposer()
 
@@ -121,10 +125,12 @@ class Retrying(Resolving):
         )
 
     def _start_wait_timer(self, seconds: float) -> None:
-        timers = (Timer.RETRANSMIT, Timer.BACKOFF)
-        running, other = reversed(timers) if self.proposer.is_lost else timers
-        self.cancel_timer(other)
-        self.set_timer(running, seconds)
+        if self.proposer.is_lost:
+            self.cancel_timer(Timer.RETRANSMIT)
+            self.set_timer(Timer.BACKOFF, seconds)
+        else:
+            self.cancel_timer(Timer.BACKOFF)
+            self.set_timer(Timer.RETRANSMIT, seconds)
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
@@ -168,7 +174,7 @@ class _ProposerHarness:
     """
     One proposer without a network, which remembers whatever a solution stores on it.
 
-    *did* holds what the solution did in the latest call, and *seconds* its newest wait there.
+    *actions* holds what the solution did in the latest call, and *wait_seconds* its last wait.
     """
 
     def __init__(self, solution: Solution, seed: int, *, lost_rounds: int = 0) -> None:
@@ -189,7 +195,8 @@ class _ProposerHarness:
             self.call("round_began")
 
     def call(self, function: str) -> Self:
-        self.actions, self.wait_seconds = set(), 0.0
+        self.actions = set()
+        self.wait_seconds = 0.0
         self._solution.ask(function, self._proposer)
         return self
 
@@ -208,7 +215,7 @@ def _observe_actions(solution: Solution, *, lost_rounds: int = 0, timeouts: int 
     harnesses = [_ProposerHarness(solution, seed, lost_rounds=lost_rounds) for seed in range(9)]
     for harness, _ in product(harnesses, range(timeouts)):
         harness.call("time_is_up")
-    # A solution may draw its waits, or what it does.
+    # A solution may randomize its waits or its actions.
     actions = min((proposer.actions for proposer in harnesses), key=len)
     waits = [proposer.wait_seconds for proposer in harnesses]
     seconds = max(waits) if max(waits) > WAIT_SECONDS_MAX else median(waits)
@@ -222,12 +229,9 @@ def _format_actions(actions: set[str]) -> str:
 
 
 def _actions_after_backoff(solution: Solution, *, lost_rounds: int = 1) -> str:
-    actions = (
-        _ProposerHarness(solution, 0, lost_rounds=lost_rounds - 1)
-        .lose_round()
-        .call("time_is_up")
-        .actions
-    )
+    harness = _ProposerHarness(solution, 0, lost_rounds=lost_rounds - 1)
+    harness.lose_round()
+    actions = harness.call("time_is_up").actions
     # The new round sets a wait of its own.
     return _format_actions(actions - {"wait"} or actions)
 
@@ -246,10 +250,8 @@ def _describe_jitter(solution: Solution, *, lost_rounds: int = 3, seconds_min: f
 
 
 def _describe_growth(solution: Solution) -> str:
-    early, late = (
-        mean(_sample_waits(solution, lost_rounds=lost_rounds, proposers=200))
-        for lost_rounds in (1, 7)
-    )
+    early = mean(_sample_waits(solution, lost_rounds=1, proposers=200))
+    late = mean(_sample_waits(solution, lost_rounds=7, proposers=200))
     return "a wider range" if late > GROWTH_MIN * early else "the same range"
 
 
@@ -292,7 +294,9 @@ def _variations() -> Iterator[Case]:
             hint="Nobody has refused this round: look at proposer.is_lost.",
         )
         yield Case(
-            situation=f"A proposer has lost {lost_rounds} rounds, and the wait after the last is over.",
+            situation=(
+                f"A proposer has lost {lost_rounds} rounds, and the wait after the last is over."
+            ),
             ask=partial(_actions_after_backoff, lost_rounds=lost_rounds),
             answer="begin a round",
             hint="Never give up: a client is waiting.",

@@ -1,4 +1,9 @@
-"""Saving before sending."""
+"""
+Exercise: the student makes an acceptor save its state before it replies.
+
+``solution.ask`` calls the student's code. The attacks test it in scripted simulations (``Run``)
+and in every order of events (``Orders``).
+"""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -116,17 +121,16 @@ def _variations() -> Iterator[Case]:
 
 class Saving(PaxosInstance):
     """
-    Roles whose acceptor saves and sends as the *solution* does.
+    Single-decree Paxos whose acceptor saves and sends with the student's code.
 
-    Their *state* is the disk, which the rest of the server manages. They also keep the *memory*,
-    and a *late* save, made after a send. That reaches the disk when the next event starts, and is
-    lost in a crash before then.
+    *state* is the disk, which the rest of the server manages, and *memory* is the volatile state.
+    *pending_disk_state* includes any save made after a send. That save reaches the disk when the
+    next event starts, and is lost in a crash before then.
     """
 
     solution: Solution
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
-        """Remember what is on the disk."""
         super().__init__(*arguments, **options)
         self.memory = self.pending_disk_state = self.state
 
@@ -150,7 +154,8 @@ class Saving(PaxosInstance):
         self.solution.ask("answer", server, reply)
         if server.disk_when_sent is None:
             raise SolutionError("answer sends nothing")
-        self.state, self.pending_disk_state = server.disk_when_sent, server.disk
+        self.state = server.disk_when_sent
+        self.pending_disk_state = server.disk
 
 
 HINT = "What was sent must be on the disk by then."

@@ -1,4 +1,9 @@
-"""Choosing the value: P2c."""
+"""
+Exercise: the student writes how a proposer chooses its value (rule P2c).
+
+``solution.ask`` calls the student's code. The attacks test it in scripted simulations (``Run``)
+and in every order of events (``Orders``).
+"""
 
 from collections.abc import Iterator, Sequence
 from itertools import permutations
@@ -41,7 +46,10 @@ def choose_value(promises: Sequence[Promise], own: Value) -> Value:
     raise NotImplementedError
 '''
 
-A2, B2, C3, D3 = ProposalID(2, "A"), ProposalID(2, "B"), ProposalID(3, "C"), ProposalID(3, "D")
+A2 = ProposalID(2, "A")
+B2 = ProposalID(2, "B")
+C3 = ProposalID(3, "C")
+D3 = ProposalID(3, "D")
 NO_ACCEPTANCE = (LOWEST, None)
 
 
@@ -57,11 +65,11 @@ def _case(
         )
         for uid, (accepted_id, value) in zip("ABCDE", reports, strict=False)
     ]
-    description = "; ".join(
-        f"{promise.acceptor} has accepted "
-        + ("nothing" if number == LOWEST else f"{in_words(value)} under {number}")
-        for promise, (number, value) in zip(promises, reports, strict=True)
-    )
+    clauses = []
+    for promise, (number, value) in zip(promises, reports, strict=True):
+        acceptance = "nothing" if number == LOWEST else f"{in_words(value)} under {number}"
+        clauses.append(f"{promise.acceptor} has accepted {acceptance}")
+    description = "; ".join(clauses)
     return Case(
         situation=f"The proposer wants {in_words(own_value)}. {description}.",
         ask=lambda solution: solution.ask("choose_value", list(promises), own_value),
@@ -88,13 +96,14 @@ def _variations() -> Iterator[Case]:
         for ordering in permutations(reports, size):
             number, value = max(ordering, key=lambda report: report[0])
             hint = "The highest number counts, wherever it is among the promises."
-            yield _case(ordering, "z" if number == LOWEST else value, hint)
+            expected = "z" if number == LOWEST else value
+            yield _case(ordering, expected, hint)
     yield _case(((A2, "x"), (B2, "y"), (C3, "x")), "x", "One value can have several numbers.")
     yield _case(((A2, "x"), (B2, ["y"])), ["y"], "Pass the value on unchanged, whatever it is.")
 
 
 class Choosing(PaxosInstance):
-    """Roles whose proposer chooses its value as the *solution* does."""
+    """Single-decree Paxos whose proposer chooses its value with the student's code."""
 
     solution: Solution
     promises: tuple[Promise, ...] = ()
@@ -103,9 +112,10 @@ class Choosing(PaxosInstance):
     @property
     @override
     def value(self) -> Value:
-        if self.wish is None or not self.quorums.have_promised(self.promised_by):
-            return self.wish
-        return self.solution.ask("choose_value", list(self.promises), self.wish)
+        own_value = self.wish
+        if own_value is None or not self.quorums.have_promised(self.promised_by):
+            return own_value
+        return self.solution.ask("choose_value", list(self.promises), own_value)
 
     @override
     def receive_promise(self, message: Promise) -> Accept | None:
@@ -163,8 +173,10 @@ EXERCISE = Exercise(
     roles=Choosing,
     attacks=(
         Run(
-            script=f"{TWO_ACCEPTED_VALUES_SCRIPT}fire A retransmit\ndeliver A->C Prepare, C->A Promise\n"
-            "deliver A->C Accept",
+            script=(
+                f"{TWO_ACCEPTED_VALUES_SCRIPT}fire A retransmit\ndeliver A->C Prepare, C->A "
+                "Promise\ndeliver A->C Accept"
+            ),
             hint=HINT,
         ),
         Run(

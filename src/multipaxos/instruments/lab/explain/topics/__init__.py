@@ -1,1 +1,1 @@
-"""The rules of the protocol by topic, each beside the functions that explain its events."""
+"""The protocol's rules by topic, with the functions that explain trace events in the web UI."""

@@ -1,4 +1,8 @@
-"""The rules of learning: how a link is chosen, how servers learn it, and what clients are told."""
+"""
+Explain trace events in which a link is chosen or learned, or a client gets its reply.
+
+Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
+"""
 
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,
@@ -160,9 +164,11 @@ RULES = (
 
 
 def why_chosen(context: EventContext) -> RuleExplanation:
-    """Explain the instant of choice; a second one that differs is a violation."""
-    link, proposal_id = context.fields["instance"], context.fields["proposal_id"]
-    acceptors, proposal = context.fields["acceptors"], format_proposal(proposal_id)
+    """Explain that a value is chosen. A second, different value is a safety violation."""
+    link = context.fields["instance"]
+    proposal_id = context.fields["proposal_id"]
+    acceptors = context.fields["acceptors"]
+    proposal = format_proposal(proposal_id)
     paragraph = (
         f"{join_names(acceptors)} have {proposal} on their disks now: {len(acceptors)} of "
         f"{context.voter_count} servers. "
@@ -175,22 +181,24 @@ def why_chosen(context: EventContext) -> RuleExplanation:
     if conflicting:
         earlier_choice = conflicting[0]
         return "chosen", (
-            f"{paragraph}But {describe_value(earlier_choice.value)} was chosen for link {link} before, under "
-            f"{format_proposal(earlier_choice.proposal_id)} by {join_names(earlier_choice.acceptors)}: two values are chosen, "
-            "and that must never happen."
+            f"{paragraph}But {describe_value(earlier_choice.value)} was chosen for link {link} "
+            f"before, under {format_proposal(earlier_choice.proposal_id)} by "
+            f"{join_names(earlier_choice.acceptors)}: two values are chosen, and that must never "
+            "happen."
         )
     if not context.quorums.have_accepted(acceptors):
         return "chosen", (
-            f"{paragraph}The servers count that as a quorum, but a quorum is {context.format_accept_quorum()}: "
-            f"{describe_value(context.fields['value'])} passes for chosen, and another value may still be. "
-            f"{RULE_BROKEN_MARKER}"
+            f"{paragraph}The servers count that as a quorum, but a quorum is "
+            f"{context.format_accept_quorum()}: {describe_value(context.fields['value'])} passes "
+            f"for chosen, and another value may still be. {RULE_BROKEN_MARKER}"
         )
     guarantee = "No other value can be chosen for it any more"
     if context.cluster.bug is not None:
         guarantee = "If all rules were kept, no other value could be chosen for it any more"
     return "chosen", (
-        f"{paragraph}That is a quorum ({context.format_accept_quorum()}), so {describe_value(context.fields['value'])} is "
-        f"chosen for link {link}: {_describe_choice_time(context)}, whether anybody knows it or not. {guarantee}: every "
+        f"{paragraph}That is a quorum ({context.format_accept_quorum()}), so "
+        f"{describe_value(context.fields['value'])} is chosen for link {link}: "
+        f"{_describe_choice_time(context)}, whether anybody knows it or not. {guarantee}: every "
         "later round asks a quorum, which includes one of these servers, and that one reports what "
         "it accepted."
     )
@@ -198,38 +206,42 @@ def why_chosen(context: EventContext) -> RuleExplanation:
 
 def _describe_choice_time(context: EventContext) -> str:
     # With real servers, the votes may be older than their first mention in a trace.
-    return (
-        "at this instant" if context.cluster.has_complete_trace else "at this instant at the latest"
-    )
+    if context.cluster.has_complete_trace:
+        return "at this instant"
+    return "at this instant at the latest"
 
 
 def why_resolved(context: EventContext) -> RuleExplanation:
     """Explain how a learner came to know a link."""
-    link, proposal = context.fields["instance"], format_proposal(context.fields["proposal_id"])
+    link = context.fields["instance"]
+    proposal = format_proposal(context.fields["proposal_id"])
     acceptors = context.fields["acceptors"]
     link_value = describe_value(context.fields["link"])
     chosen = context.cluster.choices_by_link.get(link, [])
     if chosen and all(choice.value != context.fields["link"] for choice in chosen):
         return "resolved-by-being-told", (
-            f"{context.server_name} believes that link {link} decided {link_value}. But the chosen value is "
-            f"{describe_value(chosen[0].value)}, under {format_proposal(chosen[0].proposal_id)}. {RULE_BROKEN_MARKER}"
+            f"{context.server_name} believes that link {link} decided {link_value}. But the chosen "
+            f"value is {describe_value(chosen[0].value)}, under "
+            f"{format_proposal(chosen[0].proposal_id)}. {RULE_BROKEN_MARKER}"
         )
     if not acceptors:
         return "resolved-by-being-told", (
-            f"{context.server_name} has accepted {proposal} itself and hears now that {proposal} decided link {link}. A "
-            f"number stands for one value, so the link is what {context.server_name} accepted: {link_value}. It need "
-            "not count votes, and nobody had to resend the value."
+            f"{context.server_name} has accepted {proposal} itself and hears now that {proposal} "
+            f"decided link {link}. A number stands for one value, so the link is what "
+            f"{context.server_name} accepted: {link_value}. It need not count votes, and nobody "
+            "had to resend the value."
         )
     if not context.quorums.have_accepted(acceptors):
         return "resolved-by-counting", (
-            f"{context.server_name} considers {link_value} chosen, because {join_names(acceptors)} accepted {proposal}: a "
-            f"quorum is {context.format_accept_quorum()}. {RULE_BROKEN_MARKER}"
+            f"{context.server_name} considers {link_value} chosen, because {join_names(acceptors)} "
+            f"accepted {proposal}: a quorum is {context.format_accept_quorum()}. "
+            f"{RULE_BROKEN_MARKER}"
         )
     return "resolved-by-counting", (
-        f"{context.server_name} has the acceptances of {proposal} from {join_names(acceptors)}: that is "
-        f"{pluralize(len(acceptors), 'server')} of {context.voter_count}, a quorum. So {link_value} is "
-        f"chosen for link {link}; {context.server_name} applies it and moves on to link "
-        f"{link + 1}.{_describe_earlier_choice(context, link)}"
+        f"{context.server_name} has the acceptances of {proposal} from {join_names(acceptors)}: "
+        f"that is {pluralize(len(acceptors), 'server')} of {context.voter_count}, a quorum. So "
+        f"{link_value} is chosen for link {link}; {context.server_name} applies it and moves on to "
+        f"link {link + 1}.{_describe_earlier_choice(context, link)}"
     )
 
 
@@ -241,7 +253,10 @@ def _describe_earlier_choice(context: EventContext, link: int) -> str:
         (choice for choice in chosen if choice.value != context.fields["link"]), None
     )
     if conflicting is not None:
-        return f" But {describe_value(conflicting.value)} is chosen for it, too: two servers may disagree now."
+        return (
+            f" But {describe_value(conflicting.value)} is chosen for it, too: two servers may "
+            "disagree now."
+        )
     if not context.cluster.is_timed:
         return " It was chosen before."
     elapsed_seconds = context.event.seconds - context.causes.events[chosen[0].place].seconds
@@ -250,22 +265,24 @@ def _describe_earlier_choice(context: EventContext, link: int) -> str:
 
 def why_learned(context: EventContext) -> RuleExplanation:
     """Explain a link learned from another server."""
-    link, sender = context.fields["instance"], format_name(context.fields["told_by"])
+    link = context.fields["instance"]
+    sender = format_name(context.fields["told_by"])
     return "learned", (
-        f"{sender} has learned link {link} and tells {context.server_name}, which had not. What one server "
-        f"has learned is decided, so {context.server_name} applies {describe_value(context.fields['link'])} without "
-        "counting votes itself."
+        f"{sender} has learned link {link} and tells {context.server_name}, which had not. What "
+        f"one server has learned is decided, so {context.server_name} applies "
+        f"{describe_value(context.fields['link'])} without counting votes itself."
     )
 
 
 def why_caught_up(context: EventContext) -> RuleExplanation:
     """Explain a jump to a later link."""
-    link, old_link = context.fields["instance"], context.server.link
+    link = context.fields["instance"]
+    old_link = context.server.link
     skipped = "" if old_link is None else f" from link {old_link}"
     return "caught-up", (
-        f"{context.server_name} jumps{skipped} to link {link}: it missed the earlier ones. All of them are "
-        f"decided, and their result is {brief_state(context.fields['value'])}; what {context.server_name} promised or "
-        "accepted in them no longer matters."
+        f"{context.server_name} jumps{skipped} to link {link}: it missed the earlier ones. All of "
+        f"them are decided, and their result is {brief_state(context.fields['value'])}; what "
+        f"{context.server_name} promised or accepted in them no longer matters."
     )
 
 
@@ -274,39 +291,41 @@ def why_caught_up(context: EventContext) -> RuleExplanation:
 
 def why_called(context: EventContext) -> RuleExplanation:
     """Explain what becomes of a client's request."""
-    request, command = str(context.fields["request"]), describe_call(context.fields)
-    effect_kinds, sent_types = (
-        context.causes.effect_kinds(context.event_index),
-        context.sent_message_types,
-    )
+    request = str(context.fields["request"])
+    command = describe_call(context.fields)
+    effect_kinds = context.causes.effect_kinds(context.event_index)
+    sent_types = context.sent_message_types
     queue_note = f"{context.server_name} queues it until it is in a link of the chain. "
     if "forwarded" in effect_kinds:
         next_step = "It must not propose now, so it forwards the request to the leader"
     elif "answered" in effect_kinds:
-        queue_note, next_step = "", f"{context.server_name} can answer at once"
+        queue_note = ""
+        next_step = f"{context.server_name} can answer at once"
     elif "Prepare" in sent_types:
         next_step = "Nothing else is in flight here, so it begins a round for it"
     elif "Accept" in sent_types:
         next_step = "It is the master, so it asks for acceptance at once"
     else:
         next_step = "It waits until this server may propose it"
-    retry_note = (
-        " This is a retry with the same id." if request in context.server.pending_requests else ""
-    )
+    retry_note = ""
+    if request in context.server.pending_requests:
+        retry_note = " This is a retry with the same id."
     return "request", (
-        f"{format_name(context.fields['client'])} asks {context.server_name} for {command}, under the id "
-        f"{request_name(request)}.{retry_note} {queue_note}{next_step}."
+        f"{format_name(context.fields['client'])} asks {context.server_name} for {command}, under "
+        f"the id {request_name(request)}.{retry_note} {queue_note}{next_step}."
     )
 
 
 def why_answered(context: EventContext) -> RuleExplanation:
     """Explain an answer that a server has for its client."""
-    outcome, request = context.fields["outcome"], request_name(context.fields["request"])
+    outcome = context.fields["outcome"]
+    request = request_name(context.fields["request"])
     match outcome["type"]:
         case "Chosen":
             return "answer", (
                 f"Link {outcome['link']} holds request {request}, or the read is as of that link. "
-                f"{context.server_name} has applied it, so it can answer its client: nothing can undo it."
+                f"{context.server_name} has applied it, so it can answer its client: nothing can "
+                "undo it."
             )
         case "Refused":
             return "refused-request", (
@@ -315,25 +334,28 @@ def why_answered(context: EventContext) -> RuleExplanation:
             )
         case _:
             return "unknown", (
-                f"{context.server_name} cannot know whether request {request} is, or will be, in the chain: "
-                f"{safe_text(outcome['reason'])}. Yes or no would be a guess."
+                f"{context.server_name} cannot know whether request {request} is, or will be, in "
+                f"the chain: {safe_text(outcome['reason'])}. Yes or no would be a guess."
             )
 
 
 def _explain_success(context: EventContext, client: str, request: str) -> str:
-    link, cluster = context.fields["link"], context.cluster
+    link = context.fields["link"]
+    cluster = context.cluster
     paragraph = f"{client} is told that request {request} is done"
     if cluster.has_complete_trace and link > 0 and not cluster.is_decided(link):
-        return f"{paragraph}, in link {link}. But no quorum has accepted that link yet. {RULE_BROKEN_MARKER}"
-    acknowledged_link = cluster.acknowledged_link_at_call.get(str(context.fields["request"]), 0)
-    if (
-        cluster.has_complete_trace
-        and link < acknowledged_link
-        and not _link_contains_request(cluster, link, str(context.fields["request"]))
-    ):
         return (
-            f"{paragraph}, as of link {link}. But a client had already seen link {acknowledged_link} before {client} "
-            f"asked: this answer is out of date. {RULE_BROKEN_MARKER}"
+            f"{paragraph}, in link {link}. But no quorum has accepted that link yet. "
+            f"{RULE_BROKEN_MARKER}"
+        )
+    request_id = str(context.fields["request"])
+    acknowledged_link = cluster.acknowledged_link_at_call.get(request_id, 0)
+    is_older = cluster.has_complete_trace and link < acknowledged_link
+    if is_older and not _link_contains_request(cluster, link, request_id):
+        return (
+            f"{paragraph}, as of link {link}. But a client had already seen link "
+            f"{acknowledged_link} before {client} asked: this answer is out of date. "
+            f"{RULE_BROKEN_MARKER}"
         )
     return (
         f"{paragraph}: link {link} is decided and applied. No crash and no later round can undo it."
@@ -348,8 +370,9 @@ def _link_contains_request(cluster: ClusterState, link: int, request: str) -> bo
 
 
 def why_returned(context: EventContext) -> RuleExplanation:
-    """Explain what a client is told."""
-    client, request = format_name(context.fields["client"]), request_name(context.fields["request"])
+    """Explain the reply that a client receives."""
+    client = format_name(context.fields["client"])
+    request = request_name(context.fields["request"])
     match context.fields["status"]:
         case "ok":
             return "answer", _explain_success(context, client, request)
@@ -361,6 +384,6 @@ def why_returned(context: EventContext) -> RuleExplanation:
         case _:
             return "unknown", (
                 f"{client} does not learn the outcome of request {request}: "
-                f"{safe_text(context.fields['reason'])}. It may be chosen already or be chosen later; "
-                "unknown is not the same as failed."
+                f"{safe_text(context.fields['reason'])}. It may be chosen already or be chosen "
+                "later; unknown is not the same as failed."
             )

@@ -1,4 +1,9 @@
-"""The rules of mastership, and why a server is master, trusts a lease or respects another's."""
+"""
+Explain trace events about master elections and leases.
+
+A bid is a server's proposal to become or remain master. A foreign lease is another server's lease.
+Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
+"""
 
 from multipaxos.chain.settings import Settings
 from multipaxos.instruments.invariants.names import (
@@ -12,6 +17,9 @@ from multipaxos.instruments.lab.explain.context import EventContext, RuleExplana
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.trace.descriptions.values import format_duration, format_name, request_name
 from multipaxos.trace.plain import master_in
+
+RECENT_CHOICES = 64
+"""The number of recently chosen values to search for a bid."""
 
 _MASTER = "multipaxos.strategies.master:MasterLease"
 _LEASE = "multipaxos.strategies.lease:LeaseRespect"
@@ -105,8 +113,10 @@ RULES = (
 
 
 def why_lease_began(context: EventContext) -> RuleExplanation:
-    """Explain when a master's lease starts, and why it trusts less than all of it."""
-    seconds, since, until = (context.fields[field] for field in ("seconds", "from", "until"))
+    """Explain when a master's lease starts, and why the master stops relying on it early."""
+    seconds = context.fields["seconds"]
+    since = context.fields["from"]
+    until = context.fields["until"]
     age_clause = remaining_clause = ""
     if context.cluster.is_timed:
         age_clause = f", {format_duration(max(0.0, context.event.seconds - since))} ago"
@@ -114,12 +124,14 @@ def why_lease_began(context: EventContext) -> RuleExplanation:
     message = context.trigger_message
     is_granted = message is not None and message["type"] == "LeaseRenewed"
     how_elected = "has a quorum of grants" if is_granted else "finds its own bid in the chain"
+    lease_origin = "request" if is_granted else "bid"
     return "lease-began", (
-        f"{_describe_lease_overlap(context)}{context.server_name} {how_elected}: it is master. It counts its lease from its "
-        f"{'request' if is_granted else 'bid'}{age_clause}, not from now: the others learned of it "
-        f"later, and respect it for a whole lease from then on. {context.server_name} trusts it for "
-        f"{format_duration(seconds)} of its own clock{_describe_drift_margin(context, seconds)}{remaining_clause}. When that time is "
-        "up, the others still respect it."
+        f"{_describe_lease_overlap(context)}{context.server_name} {how_elected}: it is master. It "
+        f"counts its lease from its {lease_origin}{age_clause}, not from now: the others learned "
+        f"of it later, and respect it for a whole lease from then on. {context.server_name} trusts "
+        f"it for {format_duration(seconds)} of its own "
+        f"clock{_describe_drift_margin(context, seconds)}{remaining_clause}. When that time is up, "
+        "the others still respect it."
     )
 
 
@@ -131,8 +143,9 @@ def _describe_lease_overlap(context: EventContext) -> str:
             remaining_seconds = other.lease["until"] - context.event.seconds
             if remaining_seconds > 0:
                 return (
-                    f"{format_name(other.uid)} trusts its lease, too, for another {format_duration(remaining_seconds)}: two "
-                    f"servers may answer reads alone. {RULE_BROKEN_MARKER} "
+                    f"{format_name(other.uid)} trusts its lease, too, for another "
+                    f"{format_duration(remaining_seconds)}: two servers may answer reads alone. "
+                    f"{RULE_BROKEN_MARKER} "
                 )
     return ""
 
@@ -153,30 +166,29 @@ def why_lease_ended(context: EventContext) -> RuleExplanation:
     trigger = context.trigger
     if trigger is not None and trigger.kind == "timer fired":
         return "lease-ended", (
-            f"The lease timer that {context.server_name} started with its bid has run out, and it saw no "
-            "renewal chosen in time. It may no longer answer reads alone, because the others "
-            "will soon be free to elect another master."
+            f"The lease timer that {context.server_name} started with its bid has run out, and it "
+            "saw no renewal chosen in time. It may no longer answer reads alone, because the "
+            "others will soon be free to elect another master."
         )
     master = context.server.master
     if master == context.event.server:
         return "lease-ended", (
-            f"{context.server_name} gives up its lease before it proposes a successor or other members: those "
-            "that learn of that link first need no longer respect the lease."
+            f"{context.server_name} gives up its lease before it proposes a successor or other "
+            "members: those that learn of that link first need no longer respect the lease."
         )
     new_master = "another server" if master is None else format_name(master)
     return "lease-ended", (
-        f"{context.server_name} learns that the chain names {new_master} as master: its own lease is void, whatever "
-        "its timer shows."
+        f"{context.server_name} learns that the chain names {new_master} as master: its own lease "
+        "is void, whatever its timer shows."
     )
 
 
 def why_foreign_lease(context: EventContext) -> RuleExplanation:
     """Explain when a server starts to respect another's lease."""
-    master, length = (
-        format_name(context.fields["master"]),
-        format_duration(context.fields["seconds"]),
-    )
-    trigger, message = context.trigger, context.trigger_message
+    master = format_name(context.fields["master"])
+    length = format_duration(context.fields["seconds"])
+    trigger = context.trigger
+    message = context.trigger_message
     occasion = f"learns that the chain names {master} as master"
     if trigger is not None and trigger.kind == "started":
         occasion = (
@@ -197,47 +209,46 @@ def why_foreign_lease(context: EventContext) -> RuleExplanation:
 def why_forwarded(context: EventContext) -> RuleExplanation:
     """Explain why a request goes to the master."""
     master = format_name(context.fields["master"])
-    reason = (
-        f"The lease of {master} runs" if context.cluster.has_leases else f"It is {master}'s turn"
-    )
+    if context.cluster.has_leases:
+        reason = f"The lease of {master} runs"
+    else:
+        reason = f"It is {master}'s turn"
     return "forward", (
         f"{reason}, so {context.server_name} must not propose request "
-        f"{request_name(context.fields['request_id'])} itself. It sends it to {master}, and keeps it "
-        "until it is in the chain: if the message is lost, it sends it again."
+        f"{request_name(context.fields['request_id'])} itself. It sends it to {master}, and keeps "
+        "it until it is in the chain: if the message is lost, it sends it again."
     )
 
 
 def why_left_hourglass_set(context: EventContext) -> RuleExplanation:
-    """Explain the lease timer that starts with a bid."""
+    """Explain the start of a lease timer. Bids alternate between two: left and right hourglass."""
     lease = context.server.lease
     if lease is not None and lease["lease"] == context.fields["timer"]:
         return "bid", (
-            f"{context.server_name} restarts the timer of its current lease, and so trusts it "
-            f"for {format_duration(context.fields['after'])} from now on: longer than the others respect it. "
-            f"{RULE_BROKEN_MARKER}"
+            f"{context.server_name} restarts the timer of its current lease, and so trusts it for "
+            f"{format_duration(context.fields['after'])} from now on: longer than the others "
+            f"respect it. {RULE_BROKEN_MARKER}"
         )
     clock_error = Settings().clock_rate_error
     return "bid", (
-        f"{context.server_name} bids to become or remain master, and starts the lease timer as it sends the "
-        f"bid: {format_duration(context.fields['after'])}. That is a lease times (1 - r) / (1 + r), where "
-        f"clocks run within r of true time (usually {clock_error:g}): however the clocks drift, its own time "
-        "ends first."
+        f"{context.server_name} bids to become or remain master, and starts the lease timer as it "
+        f"sends the bid: {format_duration(context.fields['after'])}. That is a lease times (1 - r) "
+        f"/ (1 + r), where clocks run within r of true time (usually {clock_error:g}): however the "
+        "clocks drift, its own time ends first."
     )
 
 
 def why_left_hourglass_fired(context: EventContext) -> RuleExplanation:
     """Explain the expiry of a lease timer."""
-    if (
-        context.server.lease is not None
-        and context.server.lease["lease"] == context.fields["timer"]
-    ):
+    lease = context.server.lease
+    if lease is not None and lease["lease"] == context.fields["timer"]:
         return "lease-ended", (
-            f"The lease that {context.server_name} trusted is over by its own clock. The others respect it a "
-            "little longer; so at no instant do two servers trust a lease."
+            f"The lease that {context.server_name} trusted is over by its own clock. The others "
+            "respect it a little longer; so at no instant do two servers trust a lease."
         )
     return "lease-ended", (
-        f"A bid's lease timer ran out before {context.server_name} found the bid in the chain. Even if the bid "
-        "wins, its lease has already expired and will not count."
+        f"A bid's lease timer ran out before {context.server_name} found the bid in the chain. "
+        "Even if the bid wins, its lease has already expired and will not count."
     )
 
 
@@ -250,27 +261,23 @@ def why_foreign_lease_fired(context: EventContext) -> RuleExplanation:
     master = context.server.master
     master_name = "the master" if master is None else format_name(master)
     return "foreign-lease-ended", (
-        f"{context.server_name} has respected the lease of {master_name} for its whole length, and learned of no "
-        "renewal. From now on it votes for anybody again. If it seeks mastership, it waits a "
-        "random moment first, so that not all do so at once."
+        f"{context.server_name} has respected the lease of {master_name} for its whole length, and "
+        "learned of no renewal. From now on it votes for anybody again. If it seeks mastership, it "
+        "waits a random moment first, so that not all do so at once."
     )
 
 
 def why_election_fired(context: EventContext) -> RuleExplanation:
     """Explain a bid for mastership."""
     return "election", (
-        f"{context.server_name} respects nobody's lease now, and the random wait before a bid is over. It "
-        "proposes a link that names itself master: the chain decides, as for any link."
+        f"{context.server_name} respects nobody's lease now, and the random wait before a bid is "
+        "over. It proposes a link that names itself master: the chain decides, as for any link."
     )
 
 
 def why_renewal_fired(context: EventContext) -> RuleExplanation:
     """Explain when a master renews its lease."""
     return "election", (
-        f"The lease of {context.server_name} ends soon. It renews it, with a link or a round of grants, early "
-        "enough that a lost message does not cost it the lease."
+        f"The lease of {context.server_name} ends soon. It renews it, with a link or a round of "
+        "grants, early enough that a lost message does not cost it the lease."
     )
-
-
-RECENT_CHOICES = 64
-"""The number of recent choices to search for a bid."""

@@ -1,4 +1,9 @@
-"""The rules for founding a chain, changing its members and detecting lost votes, and their use."""
+"""
+Explain trace events about bootstrapping ("founding") a chain, membership, and disk rollbacks.
+
+Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
+The texts call a server's incarnation a life; it ends when the server loses its saved state.
+"""
 
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,
@@ -94,30 +99,31 @@ LEGACY_NOTE = "Older versions did this before the chain named its members."
 
 def why_members(context: EventContext) -> RuleExplanation:
     """Explain who votes from now on, and why."""
-    charter = context.fields["charter"]
-    voters = sorted(voters_in(charter))
-    joining = [member["uid"] for member in charter["members"] if not member["birth"]]
-    first_link, quorum_size = charter["since"] + 1, context.quorums.size
+    membership = context.fields["charter"]
+    voters = sorted(voters_in(membership))
+    # A member has no incarnation id ("birth") until it is admitted.
+    joining = [member["uid"] for member in membership["members"] if not member["birth"]]
+    change_link = membership["since"]
+    first_link = change_link + 1
+    quorum_size = context.quorums.size
     if context.server.members is None and context.fields["instance"] > first_link:
         paragraph = f"{context.server_name} reads the members from the current state."
-    elif charter["since"] == 0:
+    elif change_link == 0:
         paragraph = (
             f"Link 0 names them: they founded the chain. {context.server_name} knows it now."
         )
     else:
         paragraph = (
-            f"Link {charter['since']} has changed the members, and {context.server_name} has learned it. The "
-            f"change applies from link {first_link} on."
+            f"Link {change_link} has changed the members, and {context.server_name} has learned "
+            f"it. The change applies from link {first_link} on."
         )
-    joining_note = (
-        f" {join_names(joining)} will vote after catching up, when a link names it."
-        if joining
-        else ""
-    )
+    joining_note = ""
+    if joining:
+        joining_note = f" {join_names(joining)} will vote after catching up, when a link names it."
     return "members", (
-        f"{paragraph} {join_names(voters)} vote there: {pluralize(len(voters), 'server')}, of which {quorum_size} "
-        f"are a quorum.{joining_note} Nobody can vote on a link without having learned the earlier ones, "
-        "so all its voters know the same members."
+        f"{paragraph} {join_names(voters)} vote there: {pluralize(len(voters), 'server')}, of "
+        f"which {quorum_size} are a quorum.{joining_note} Nobody can vote on a link without having "
+        "learned the earlier ones, so all its voters know the same members."
     )
 
 
@@ -126,33 +132,37 @@ def why_waiting(context: EventContext) -> RuleExplanation:
     waits_for = context.fields["waits_for"]
     if not context.cluster.quorums.has_membership:
         return "waiting", (
-            f"{context.server_name} has no memory, so it asks the others where they are, and waits for "
-            f"{join_names(waits_for)}. Once a quorum of others has answered, it knows how far it may "
-            f"have voted; until then it votes on nothing. {LEGACY_NOTE}"
+            f"{context.server_name} has no memory, so it asks the others where they are, and waits "
+            f"for {join_names(waits_for)}. Once a quorum of others has answered, it knows how far "
+            f"it may have voted; until then it votes on nothing. {LEGACY_NOTE}"
         )
     if waits_for:
         return "waiting", (
-            f"{context.server_name} knows no chain, so it asks the others, and waits for {join_names(waits_for)}. "
-            "If one knows a chain, that is the one to join. If all have answered and none does, "
-            "they found a new one. Until then it votes on nothing."
+            f"{context.server_name} knows no chain, so it asks the others, and waits for "
+            f"{join_names(waits_for)}. If one knows a chain, that is the one to join. If all have "
+            "answered and none does, they found a new one. Until then it votes on nothing."
         )
     if context.server.members is not None:
         return "members", (
-            f"{context.server_name} {safe_text(context.fields['text'])}. Only the chain decides who votes: "
-            f"{join_names(context.server.members)}. {context.server_name} has no vote, and learns what they decide."
+            f"{context.server_name} {safe_text(context.fields['text'])}. Only the chain decides "
+            f"who votes: {join_names(context.server.members)}. {context.server_name} has no vote, "
+            "and learns what they decide."
         )
     return "founded", (
-        f"{context.server_name} {safe_text(context.fields['text'])}. There must be one chain only, so it votes on "
-        "nothing before that is clear."
+        f"{context.server_name} {safe_text(context.fields['text'])}. There must be one chain only, "
+        "so it votes on nothing before that is clear."
     )
 
 
 def why_founded(context: EventContext) -> RuleExplanation:
     """Explain why servers may begin a chain."""
-    incarnations = context.fields["founders"]
-    founders = join_names(
-        [entry[0] if isinstance(entry, list | tuple) and entry else entry for entry in incarnations]
-    )
+    founder_uids = []
+    for founder in context.fields["founders"]:
+        if isinstance(founder, list | tuple) and founder:
+            founder_uids.append(founder[0])
+        else:
+            founder_uids.append(founder)
+    founders = join_names(founder_uids)
     if not context.cluster.quorums.has_membership:
         return "founded", (
             f"{founders} have no memory, that is a quorum, and nobody who answered has any: no "
@@ -172,26 +182,29 @@ def why_rejoined(context: EventContext) -> RuleExplanation:
     first_link = context.fields["votes_from"]
     if context.cluster.quorums.has_membership:
         return "rejoined", (
-            f"Link {first_link - 1} names {context.server_name} in its current life. Had an earlier life "
-            f"voted on a later link, it would first have learned link {first_link - 1}, which names "
-            f"this one. So {context.server_name} has forgotten no vote from link {first_link} on, and votes there."
+            f"Link {first_link - 1} names {context.server_name} in its current life. Had an "
+            "earlier life voted on a later link, it would first have learned link "
+            f"{first_link - 1}, which names this one. So {context.server_name} has forgotten no "
+            f"vote from link {first_link} on, and votes there."
         )
     highest = max(0, first_link - 2)
     return "rejoined", (
         f"A quorum has answered; none of them can have voted beyond link {highest}. Had "
-        f"{context.server_name} voted on a link, the one before was decided by a quorum, which shares a server "
-        f"with those that answered: so it voted on link {highest + 1} at most. It votes from link "
-        f"{first_link} on, and helps to decide nothing below. {LEGACY_NOTE}"
+        f"{context.server_name} voted on a link, the one before was decided by a quorum, which "
+        f"shares a server with those that answered: so it voted on link {highest + 1} at most. It "
+        f"votes from link {first_link} on, and helps to decide nothing below. {LEGACY_NOTE}"
     )
 
 
 def why_forgot(context: EventContext) -> RuleExplanation:
-    """Explain how an older copy of a disk was noticed."""
-    observer, voted_link = format_name(context.fields["witness"]), context.fields["voted"]
+    """Explain how a disk rollback was detected."""
+    observer = format_name(context.fields["witness"])
+    voted_link = context.fields["voted"]
     return "forgot", (
         f"{observer} knows that the disk of {context.server_name} is an older copy. "
-        f"{context.server_name} could take back a vote on link {voted_link} without knowing. So it counts "
-        "as a server that lost its memory: it begins a new life, and asks for a link that names it."
+        f"{context.server_name} could take back a vote on link {voted_link} without knowing. So it "
+        "counts as a server that lost its memory: it begins a new life, and asks for a link that "
+        "names it."
     )
 
 
@@ -199,13 +212,13 @@ def why_differs(context: EventContext) -> RuleExplanation:
     """Explain what it means that states differ."""
     others = join_names(context.fields["others"])
     return "differs", (
-        f"{context.server_name} and {others} have applied the same links and have different states. That is "
-        "impossible with the same program on sound machines. A server that differs from a quorum "
-        "stops."
+        f"{context.server_name} and {others} have applied the same links and have different "
+        "states. That is impossible with the same program on sound machines. A server that differs "
+        "from a quorum stops."
     )
 
 
-# --------------------------------------------------------------------------- questions and answers
+# ------------------------------------------------------------------- position requests and replies
 
 
 def why_where_are_you_sent(context: EventContext) -> RuleExplanation:
@@ -225,16 +238,17 @@ def why_where_are_you_sent(context: EventContext) -> RuleExplanation:
 
 def why_i_am_at_sent(context: EventContext) -> RuleExplanation:
     """Explain the reply to a position request."""
-    message, (sender, receiver) = context.fields["message"], context.sender_and_receiver
+    message = context.fields["message"]
+    sender, receiver = context.sender_and_receiver
     link = message["may_have_voted_on"]
-    if message["newborn"]:
+    if message["newborn"]:  # The sender knows no chain.
         return "waiting", (
             f"{sender} knows no chain either and says so: if nobody does, they may found one."
         )
     if not message.get("release"):
         return "waiting", (
-            f"{sender} says how far it may have voted: to link {link}. The answer names the life of "
-            f"{receiver} that asked, so an old one cannot mislead it."
+            f"{sender} says how far it may have voted: to link {link}. The answer names the life "
+            f"of {receiver} that asked, so an old one cannot mislead it."
         )
     return "forgot", (
         f"{sender} says that it is at link {link}, and what it has heard from {receiver}. If the "

@@ -1,4 +1,8 @@
-"""What the network did, and why that does no harm; how servers keep each other up to date."""
+"""
+Explain trace events about network faults, forwarded requests, and catching up.
+
+Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
+"""
 
 from collections.abc import Sequence
 
@@ -21,14 +25,15 @@ def why_dropped(context: EventContext) -> RuleExplanation:
             cause = "The network loses it"
         case reason:
             cause = f"The reason: {safe_text(reason, 100)}"
-    return (
-        "network",
-        f"{message_label(message)} of {sender} never reaches {receiver}. {cause}. {_explain_loss_is_harmless(context)}",
+    return "network", (
+        f"{message_label(message)} of {sender} never reaches {receiver}. {cause}. "
+        f"{_explain_loss_is_harmless(context)}"
     )
 
 
 def _explain_loss_is_harmless(context: EventContext) -> str:
-    message, (sender, receiver) = context.fields["message"], context.sender_and_receiver
+    message = context.fields["message"]
+    sender, receiver = context.sender_and_receiver
     match message["type"]:
         case "Prepare" | "Accept":
             return (
@@ -58,21 +63,22 @@ def why_duplicated(context: EventContext) -> RuleExplanation:
     """Explain why a second copy does no harm."""
     receiver = format_name(context.fields["receiver"])
     return "network", (
-        f"The network makes a second copy of {message_label(context.fields['message'])} for {receiver}. A "
-        "repeated request gets the same answer, and a repeated answer counts once: servers "
-        "are counted, not messages."
+        f"The network makes a second copy of {message_label(context.fields['message'])} for "
+        f"{receiver}. A repeated request gets the same answer, and a repeated answer counts once: "
+        "servers are counted, not messages."
     )
 
 
 def why_datagram_refused(context: EventContext) -> RuleExplanation:
     """Explain why an invalid message does no harm."""
     return "network", (
-        f"{context.server_name} got an invalid message and ignores it: {safe_text(context.fields['reason'], 200)}."
+        f"{context.server_name} got an invalid message and ignores it: "
+        f"{safe_text(context.fields['reason'], 200)}."
     )
 
 
 def why_wires(context: EventContext) -> RuleExplanation:
-    """Explain what a partition allows, and what it does not."""
+    """Explain a ``wires`` event: a partition begins, changes or heals."""
     blocked = {
         (sender, receiver)
         for sender, receiver in context.fields["blocked"][:PAIRS_MAX]
@@ -90,14 +96,14 @@ def why_wires(context: EventContext) -> RuleExplanation:
     ]
     if not quorum_connected:
         progress = "No server has two-way contact with a quorum: no new round can finish"
-    else:
+    elif len(quorum_connected) < len(voters):
         verb = "is" if len(quorum_connected) == 1 else "are"
         progress = (
-            f"{join_names(quorum_connected)} {verb} in two-way contact with a quorum, and can finish rounds; "
-            "nobody else can"
-            if len(quorum_connected) < len(voters)
-            else "All still have two-way contact with a quorum"
+            f"{join_names(quorum_connected)} {verb} in two-way contact with a quorum, and can "
+            "finish rounds; nobody else can"
         )
+    else:
+        progress = "All still have two-way contact with a quorum"
     return "network", (
         f"Some messages are blocked from now on. {progress}. Two quorums always share a server, so "
         "no two sides can decide differently."
@@ -105,70 +111,80 @@ def why_wires(context: EventContext) -> RuleExplanation:
 
 
 def _count_reachable(voters: Sequence[str], uid: str, blocked: set[tuple[str, str]]) -> int:
-    return sum(not {(uid, other), (other, uid)} & blocked for other in voters)
+    return sum((uid, other) not in blocked and (other, uid) not in blocked for other in voters)
 
 
 def why_sync_sent(context: EventContext) -> RuleExplanation:
-    """Explain a greeting that is sent."""
-    receiver, link = format_name(context.fields["receiver"]), context.fields["instance"]
+    """Explain a Sync message, in which a server reports its current link."""
+    receiver = format_name(context.fields["receiver"])
+    link = context.fields["instance"]
     if context.fields["message"]["votes_from"] > link:
         return "rejoined", (
-            f"{context.server_name} must sit out the links below {context.fields['message']['votes_from']} and "
-            f"tells {receiver} so: an idle server closes them, with no-ops if necessary."
+            f"{context.server_name} must sit out the links below "
+            f"{context.fields['message']['votes_from']} and tells {receiver} so: an idle server "
+            "closes them, with no-ops if necessary."
         )
     if context.fields["message"].get("digest"):
         return "differs", (
-            f"{context.server_name} sends {receiver} a digest of its state, which {receiver} compares with its "
-            "own for the same link: equal links must give equal states."
+            f"{context.server_name} sends {receiver} a digest of its state, which {receiver} "
+            "compares with its own for the same link: equal links must give equal states."
         )
     cause = context.trigger
+    # The timer "tell" announces a decision, under the distinguished learner's rule ("brevity").
     if cause is not None and cause.kind == "timer fired" and cause.fields["timer"] == "tell":
         return "brevity", (
-            f"{context.server_name} tells {receiver} that it is at link {link}, and under which number link "
-            f"{link - 1} was decided. If {receiver} has accepted that one, it knows the link now, "
-            "without being sent the value again."
+            f"{context.server_name} tells {receiver} that it is at link {link}, and under which "
+            f"number link {link - 1} was decided. If {receiver} has accepted that one, it knows "
+            "the link now, without being sent the value again."
         )
     return "sync", (
-        f"{context.server_name} says where it is: at link {link}. If it is behind, {receiver} helps; if it is "
-        f"ahead, {receiver} asks for help. So nobody stays behind for long, whatever was lost."
+        f"{context.server_name} says where it is: at link {link}. If it is behind, {receiver} "
+        f"helps; if it is ahead, {receiver} asks for help. So nobody stays behind for long, "
+        "whatever was lost."
     )
 
 
 def why_sync_arrived(context: EventContext) -> RuleExplanation:
-    """Explain what the receiver learns from a greeting."""
-    sender, sender_link, receiver_link = (
-        format_name(context.fields["sender"]),
-        context.fields["instance"],
-        context.server.link,
-    )
+    """Explain what the receiver learns from a Sync message."""
+    sender = format_name(context.fields["sender"])
+    sender_link = context.fields["instance"]
+    receiver_link = context.server.link
     if receiver_link is None:
         comparison = f"{sender} is at link {sender_link}"
     elif sender_link < receiver_link:
-        comparison = f"{sender} is at link {sender_link} and so behind {context.server_name}, at link {receiver_link}: it is helped"
+        comparison = (
+            f"{sender} is at link {sender_link} and so behind {context.server_name}, at link "
+            f"{receiver_link}: it is helped"
+        )
     elif sender_link > receiver_link:
-        comparison = f"{sender} is at link {sender_link}, ahead of {context.server_name}, at link {receiver_link}, which asks for help"
+        comparison = (
+            f"{sender} is at link {sender_link}, ahead of {context.server_name}, at link "
+            f"{receiver_link}, which asks for help"
+        )
     else:
-        comparison = f"{sender} and {context.server_name} are both at link {receiver_link}: nobody needs help"
+        comparison = (
+            f"{sender} and {context.server_name} are both at link {receiver_link}: nobody needs "
+            "help"
+        )
     return "sync", f"{comparison}."
 
 
 def explain_catch_up_sent(context: EventContext) -> RuleExplanation:
-    """Explain help that is sent to a server that is behind."""
+    """Explain the links or snapshot sent to a lagging server."""
     receiver = format_name(context.fields["receiver"])
     cause = context.trigger_message
-    evidence = (
-        "shown that it is behind"
-        if cause is None
-        else f"sent {message_label(cause)}, and so is behind"
-    )
+    if cause is None:
+        evidence = "shown that it is behind"
+    else:
+        evidence = f"sent {message_label(cause)}, and so is behind"
     return "help", (
-        f"{receiver} has {evidence}. {context.server_name} tells it what was decided: one round trip, and it "
-        "takes part again."
+        f"{receiver} has {evidence}. {context.server_name} tells it what was decided: one round "
+        "trip, and it takes part again."
     )
 
 
 def why_forward_sent(context: EventContext) -> RuleExplanation:
-    """Explain a request on its way to the master, or of a newcomer to the members."""
+    """Explain a request forwarded to the master, or a new incarnation's request for admission."""
     sender, receiver = context.sender_and_receiver
     if is_admission_request(context.fields["message"]):
         return "rejoined", (
@@ -176,21 +192,21 @@ def why_forward_sent(context: EventContext) -> RuleExplanation:
             "and the other members for a link to name its current life. They propose that once it "
             "has caught up, and it is done only once. From the next link on it votes."
         )
-    condition = (
-        f"the lease of {receiver} runs"
-        if context.cluster.has_leases
-        else f"it is {receiver}'s turn"
-    )
+    if context.cluster.has_leases:
+        condition = f"the lease of {receiver} runs"
+    else:
+        condition = f"it is {receiver}'s turn"
     return "forward", (
-        f"{sender} may not propose while {condition}, and forwards its clients' requests. {receiver} "
-        f"queues them as if they were its own, and adds none twice. {sender} sends them again "
-        "until they are in the chain, and then answers its clients itself."
+        f"{sender} may not propose while {condition}, and forwards its clients' requests. "
+        f"{receiver} queues them as if they were its own, and adds none twice. {sender} sends them "
+        "again until they are in the chain, and then answers its clients itself."
     )
 
 
 def why_answered_sent(context: EventContext) -> RuleExplanation:
     """Explain the result of a read that another server's client asked for."""
-    message, (sender, receiver) = context.fields["message"], context.sender_and_receiver
+    message = context.fields["message"]
+    sender, receiver = context.sender_and_receiver
     return "local-read", (
         f"{sender} is master. Its lease still ran after it had read the value, and no link was in "
         f"flight: so the result, as of link {message['link']}, is the newest there was. {receiver} "
@@ -202,21 +218,22 @@ def explain_no_effect(context: EventContext) -> RuleExplanation:
     """Explain a request that has no visible effect."""
     kind = format_name(context.fields["message"]["type"])
     return "network", (
-        f"{context.server_name} received the {kind}, but this trace shows no effect: the server stopped first, "
-        "or its next events are not in the trace."
+        f"{context.server_name} received the {kind}, but this trace shows no effect: the server "
+        "stopped first, or its next events are not in the trace."
     )
 
 
 def explain_redundant_catch_up(context: EventContext) -> RuleExplanation:
     """Explain a message whose content the receiver already knows."""
     return "help", (
-        f"{context.server_name} already knows the links that {format_name(context.fields['sender'])} sent: it "
-        "asked twice, or found out in between. A link is applied once."
+        f"{context.server_name} already knows the links that "
+        f"{format_name(context.fields['sender'])} sent: it asked twice, or found out in between. A "
+        "link is applied once."
     )
 
 
 def why_snapshot_part_arrived(_context: EventContext) -> RuleExplanation:
-    """Explain a part of a snapshot."""
+    """Explain a snapshot chunk."""
     return "help", (
         "A state too large for one message is sent in parts, which the lagging server requests one "
         "by one. It installs the state only when it has them all."

@@ -1,4 +1,8 @@
-"""The rules of early votes, and why a server cast, kept or refused one."""
+"""
+Explain trace events about early votes: votes on a link whose predecessor is still undecided.
+
+Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
+"""
 
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,
@@ -66,9 +70,9 @@ def why_accept_early_sent(context: EventContext) -> RuleExplanation:
     message = context.fields["message"]
     link = message["link"]
     return "propose-early", (
-        f"{format_name(context.fields['sender'])} is still at link {context.fields['instance']}, and asks for "
-        f"{describe_value(message['value'])} in link {link} already. The request holds only if link "
-        f"{link - 1} turns out to be its own proposal."
+        f"{format_name(context.fields['sender'])} is still at link {context.fields['instance']}, "
+        f"and asks for {describe_value(message['value'])} in link {link} already. The request "
+        f"holds only if link {link - 1} turns out to be its own proposal."
     )
 
 
@@ -77,7 +81,8 @@ def why_accepted_early_sent(context: EventContext) -> RuleExplanation:
     link = context.fields["message"]["link"]
     return "vote-early", (
         f"{format_name(context.fields['sender'])} has its early vote for link {link} on disk. "
-        f"{format_name(context.fields['receiver'])} counts it once link {link - 1} is decided as proposed."
+        f"{format_name(context.fields['receiver'])} counts it once link {link - 1} is decided as "
+        "proposed."
     )
 
 
@@ -85,9 +90,9 @@ def why_accepted_early(context: EventContext) -> RuleExplanation:
     """Explain an early vote."""
     link = context.fields["instance"]
     return "vote-early", (
-        f"{context.server_name} has not reached link {link}, so it has promised nothing there. It votes for "
-        f"{describe_value(context.fields['value'])} on the condition that link {link - 1} is the master's "
-        "proposal, and keeps the vote on disk until it knows."
+        f"{context.server_name} has not reached link {link}, so it has promised nothing there. It "
+        f"votes for {describe_value(context.fields['value'])} on the condition that link "
+        f"{link - 1} is the master's proposal, and keeps the vote on disk until it knows."
     )
 
 
@@ -95,18 +100,20 @@ def why_promoted(context: EventContext) -> RuleExplanation:
     """Explain an acceptance that was an early vote."""
     link = context.fields["instance"]
     return "promote", (
-        f"Link {link - 1} is what the master proposed, so the early vote of {context.server_name} takes "
-        f"effect: it has accepted {describe_value(context.fields['value'])} under "
-        f"{format_proposal(context.fields['proposal_id'])}, and reports that to any proposer in link {link}."
+        f"Link {link - 1} is what the master proposed, so the early vote of {context.server_name} "
+        f"takes effect: it has accepted {describe_value(context.fields['value'])} under "
+        f"{format_proposal(context.fields['proposal_id'])}, and reports that to any proposer in "
+        f"link {link}."
     )
 
 
 def why_refused_condition(context: EventContext) -> RuleExplanation:
-    """Explain the refusal of a request that was made for another history."""
+    """Explain the refusal of a request that assumed another value in the previous link."""
     link = context.fields["instance"]
     return "refuse-condition", (
-        f"{format_name(context.fields['sender'])} asked for this vote on the condition that link {link - 1} "
-        f"is its own proposal. {context.server_name} knows that another value was decided there."
+        f"{format_name(context.fields['sender'])} asked for this vote on the condition that link "
+        f"{link - 1} is its own proposal. {context.server_name} knows that another value was "
+        "decided there."
     )
 
 

@@ -1,4 +1,9 @@
-"""The rules for failures, and what a start, stop, pause or crash means for a server."""
+"""
+Explain trace events in which a server starts, stops, pauses, or has a clock or disk fault.
+
+Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
+The texts call a server's incarnation a life; it ends when the server loses its saved state.
+"""
 
 from collections.abc import Mapping
 from typing import Any
@@ -113,22 +118,22 @@ def why_started(context: EventContext) -> RuleExplanation:
     last_save = context.server.last_save
     if not context.fields["memory"]:
         return "start", (
-            f"{context.server_name} finds no state file. That is not the same as an empty one: it may have "
-            "voted and forgotten. So it votes on nothing, and asks the others first where they are."
+            f"{context.server_name} finds no state file. That is not the same as an empty one: it "
+            "may have voted and forgotten. So it votes on nothing, and asks the others first where "
+            "they are."
         )
     if last_save is None:
         return "start", (
-            f"{context.server_name} starts with what is on its disk: that includes every vote it ever sent, so "
-            "it may vote at once."
+            f"{context.server_name} starts with what is on its disk: that includes every vote it "
+            "ever sent, so it may vote at once."
         )
-    probes_peers = "WhereAreYou" in context.sent_message_types
-    rollback_note = (
-        " But the disk may be an older copy, so it asks the others about that." * probes_peers
-    )
+    rollback_note = ""
+    if "WhereAreYou" in context.sent_message_types:
+        rollback_note = " But the disk may be an older copy, so it asks the others about that."
     return "start", (
-        f"{context.server_name} starts with what is on its disk: it is at link {last_save['instance']}, "
-        f"{_describe_saved_votes(last_save)}. It honours that, so nobody can tell the crash from a slow "
-        f"network.{rollback_note}"
+        f"{context.server_name} starts with what is on its disk: it is at link "
+        f"{last_save['instance']}, {_describe_saved_votes(last_save)}. It honours that, so nobody "
+        f"can tell the crash from a slow network.{rollback_note}"
     )
 
 
@@ -141,66 +146,65 @@ def _describe_saved_votes(last_save: Mapping[str, Any]) -> str:
 
 def why_crashed(context: EventContext) -> RuleExplanation:
     """Explain what is lost and what stays."""
-    server, last_save = context.server, context.server.last_save
+    server = context.server
+    last_save = context.server.last_save
     lost = []
     if server.own_proposal_id is not None:
         lost.append(f"its round {format_proposal(server.own_proposal_id)}")
     if server.pending_requests:
-        lost.append(
-            f"its clients' requests ({describe_call(next(iter(server.pending_requests.values())))})"
-        )
+        oldest_request = next(iter(server.pending_requests.values()))
+        lost.append(f"its clients' requests ({describe_call(oldest_request)})")
     if server.lease is not None:
         lost.append("its lease")
     if any(server.acceptances.values()):
         lost.append("the acceptances that it had counted")
     lost_state = join_with_and(lost) if lost else "nothing that it had told anybody"
-    kept_state = (
-        "its disk as it was"
-        if last_save is None
-        else f"its disk: link {last_save['instance']}, {_describe_saved_votes(last_save)}"
-    )
+    if last_save is None:
+        kept_state = "its disk as it was"
+    else:
+        kept_state = f"its disk: link {last_save['instance']}, {_describe_saved_votes(last_save)}"
     return "crash", (
-        f"The process of {context.server_name} ends at once. It loses {lost_state}. It keeps {kept_state}. Messages "
-        f"already delivered still count, and a quorum of the others can go on without {context.server_name}."
+        f"The process of {context.server_name} ends at once. It loses {lost_state}. It keeps "
+        f"{kept_state}. Messages already delivered still count, and a quorum of the others can go "
+        f"on without {context.server_name}."
     )
 
 
 def why_wiped(context: EventContext) -> RuleExplanation:
     """Explain what the loss of a disk costs."""
     last_save = context.server.last_save
-    lost_votes = (
-        ""
-        if last_save is None or last_save["promised"] == NO_PROPOSAL
-        else f" In link {last_save['instance']} it had {_describe_saved_votes(last_save)}."
-    )
+    if last_save is None or last_save["promised"] == NO_PROPOSAL:
+        lost_votes = ""
+    else:
+        lost_votes = f" In link {last_save['instance']} it had {_describe_saved_votes(last_save)}."
     return "wiped", (
-        f"{context.server_name} loses what it had promised and accepted.{lost_votes} If it voted again as if it had "
-        "never voted, it could take that back, and two values could be chosen. So it will ask the "
-        "others, and vote on no link on which it may have voted."
+        f"{context.server_name} loses what it had promised and accepted.{lost_votes} If it voted "
+        "again as if it had never voted, it could take that back, and two values could be chosen. "
+        "So it will ask the others, and vote on no link on which it may have voted."
     )
 
 
 def why_halted(context: EventContext) -> RuleExplanation:
-    """Explain why a server stops for good."""
+    """Explain why a server stops permanently."""
     return "halt", (
-        f"{context.server_name} stops, and says why: {safe_text(context.fields['reason'])} It sends nothing more, "
-        "which is always safe."
+        f"{context.server_name} stops, and says why: {safe_text(context.fields['reason'])} It "
+        "sends nothing more, which is always safe."
     )
 
 
 def why_stopped(context: EventContext) -> RuleExplanation:
-    """Explain an orderly end."""
+    """Explain a graceful shutdown."""
     return "crash", (
-        f"{context.server_name} stops on request. To the protocol that is a crash like any other: what "
-        "is on its disk is all that matters."
+        f"{context.server_name} stops on request. To the protocol that is a crash like any other: "
+        "what is on its disk is all that matters."
     )
 
 
 def why_paused(context: EventContext) -> RuleExplanation:
     """Explain what a pause does."""
-    lease = (
-        " It trusts a lease, and cannot see it end now." if context.server.lease is not None else ""
-    )
+    lease = ""
+    if context.server.lease is not None:
+        lease = " It trusts a lease, and cannot see it end now."
     return "pause", (
         f"{context.server_name} is paused and does not know it: to the others it looks dead or "
         f"slow.{lease} Messages wait for it."
@@ -213,37 +217,44 @@ def why_resumed(context: EventContext) -> RuleExplanation:
     lease_note = ""
     if lease is not None and context.cluster.is_timed:
         has_expired = context.event.seconds >= lease["until"]
-        lease_note = (
-            " Its lease ended meanwhile, and it does not know. Before it answers a read alone it "
-            "must check its clock again, after reading the value."
-            if has_expired
-            else " Its lease still runs."
-        )
+        if has_expired:
+            lease_note = (
+                " Its lease ended meanwhile, and it does not know. Before it answers a read alone "
+                "it must check its clock again, after reading the value."
+            )
+        else:
+            lease_note = " Its lease still runs."
     return "pause", (
-        f"{context.server_name} resumes where it stopped, as if no time had passed. What it sends now may be "
-        f"long out of date: the others refuse what is below their promises.{lease_note}"
+        f"{context.server_name} resumes where it stopped, as if no time had passed. What it sends "
+        f"now may be long out of date: the others refuse what is below their promises.{lease_note}"
     )
 
 
 def why_clock_rate(context: EventContext) -> RuleExplanation:
     """Explain why a clock's rate matters."""
     rate = context.fields["rate"]
-    speed = "too fast" if rate > 1 else "too slow" if rate < 1 else "at the true rate"
+    if rate > 1:
+        speed = "too fast"
+    elif rate < 1:
+        speed = "too slow"
+    else:
+        speed = "at the true rate"
     lease_note = "" if rate <= 0 else f" A lease of 10 s on it lasts {format_duration(10 / rate)}."
     return "clock", (
-        f"The clock of {context.server_name} runs {speed} from now on.{lease_note} Votes do not care. A lease stays "
-        "safe as long as no clock errs by more than the cluster's settings allow."
+        f"The clock of {context.server_name} runs {speed} from now on.{lease_note} Votes do not "
+        "care. A lease stays safe as long as no clock errs by more than the cluster's settings "
+        "allow."
     )
 
 
 def why_disk(context: EventContext) -> RuleExplanation:
-    """Explain what a fault of the disk leads to."""
+    """Explain a disk fault, or its repair."""
     fault = format_name(context.fields["fault"])
     if fault == "mended":
         return "disk", f"The disk of {context.server_name} takes writes again."
     return "disk", (
-        f"The disk of {context.server_name}: {fault}. What is not durable must not be revealed: if the "
-        f"next save fails, {context.server_name} stops before a message leaves."
+        f"The disk of {context.server_name}: {fault}. What is not durable must not be revealed: if "
+        f"the next save fails, {context.server_name} stops before a message leaves."
     )
 
 

@@ -1,4 +1,8 @@
-"""The proposer's rules, and why a round began, went on or was given up."""
+"""
+Explain trace events in which a proposer begins, continues or abandons a round.
+
+Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
+"""
 
 from dataclasses import replace
 
@@ -32,6 +36,9 @@ from multipaxos.trace.descriptions.values import (
     names_with_have,
     pluralize,
 )
+
+DOUBLINGS_MAX = 64
+"""Enough doublings to reach the longest backoff window from any start."""
 
 _PROPOSER = "composable_paxos.paxos:Proposer"
 _RESOLVING = "multipaxos.strategies.resolution:Resolving"
@@ -161,32 +168,33 @@ def why_prepare_sent(context: EventContext) -> RuleExplanation:
     """Explain a Prepare: its number, or that it is a retransmission."""
     if context.cluster.was_sent(context.fields):
         return _explain_retransmission(context)
-    server, link = context.server, context.fields["instance"]
+    server = context.server
+    link = context.fields["instance"]
     proposal_id = context.fields["message"]["proposal_id"]
     proposal = format_proposal(proposal_id)
-    lower = (other.proposal_id for other in context.cluster.ballots.below(link, proposal_id))
-    highest_seen = next(
-        (
-            other
-            for other in lower
-            if parse_proposal_id(other) <= parse_proposal_id(server.highest_seen)
-        ),
-        NO_PROPOSAL,
-    )
-    number_note = (
-        f"The highest number it has seen in this link is {format_proposal(highest_seen)}; {proposal} is above that"
-        if highest_seen != NO_PROPOSAL
-        else f"It has seen no number in this link{_reserved_number_clause(context)}, so it begins with {proposal}"
-    )
-    retry_note = (
-        f" It has lost {pluralize(server.lost_rounds, 'round')} here before."
-        if server.lost_rounds
-        else ""
-    )
+    highest_seen = NO_PROPOSAL
+    for lower_ballot in context.cluster.ballots.below(link, proposal_id):
+        if parse_proposal_id(lower_ballot.proposal_id) <= parse_proposal_id(server.highest_seen):
+            highest_seen = lower_ballot.proposal_id
+            break
+    if highest_seen != NO_PROPOSAL:
+        number_note = (
+            f"The highest number it has seen in this link is {format_proposal(highest_seen)}; "
+            f"{proposal} is above that"
+        )
+    else:
+        number_note = (
+            f"It has seen no number in this link{_reserved_number_clause(context)}, so it begins "
+            f"with {proposal}"
+        )
+    retry_note = ""
+    if server.lost_rounds:
+        retry_note = f" It has lost {pluralize(server.lost_rounds, 'round')} here before."
     return "prepare", (
-        f"{context.server_name} begins a round for link {link}. {number_note}. The number bears its name, so "
-        f"nobody else can issue {proposal}.{retry_note} It asks every server to promise it, and to report what "
-        f"it has accepted, because a value may be chosen already.{describe_unsaved_promise(context)}"
+        f"{context.server_name} begins a round for link {link}. {number_note}. The number bears "
+        f"its name, so nobody else can issue {proposal}.{retry_note} It asks every server to "
+        "promise it, and to report what it has accepted, because a value may be chosen "
+        f"already.{describe_unsaved_promise(context)}"
     )
 
 
@@ -196,44 +204,50 @@ def _reserved_number_clause(context: EventContext) -> str:
 
 def _explain_retransmission(context: EventContext) -> RuleExplanation:
     message = context.fields["message"]
-    kind, proposal = message["type"], format_proposal(message["proposal_id"])
+    kind = message["type"]
+    proposal = format_proposal(message["proposal_id"])
     reason = "No quorum has answered it yet"
     if context.trigger is not None and context.trigger.kind == "delivered":
         reason = f"{format_name(context.fields['receiver'])} has shown that it missed something"
     return "retransmission", (
-        f"{context.server_name} already sent {kind} {proposal} to {format_name(context.fields['receiver'])}. {reason}: the request "
-        "or the answer may be lost. It asks again, with the same number and the same value, so a "
-        "server that already answered repeats its answer and is counted once."
+        f"{context.server_name} already sent {kind} {proposal} to "
+        f"{format_name(context.fields['receiver'])}. {reason}: the request or the answer may be "
+        "lost. It asks again, with the same number and the same value, so a server that already "
+        "answered repeats its answer and is counted once."
     )
 
 
 def why_accept_sent(context: EventContext) -> RuleExplanation:
     """Explain an Accept: the choice of value, or that it is a retransmission."""
-    link, message = context.fields["instance"], context.fields["message"]
+    link = context.fields["instance"]
+    message = context.fields["message"]
     ballot = context.cluster.ballots.get_or_create(link, message["proposal_id"])
     if ballot.first_accept_index is not None and ballot.value != message["value"]:
         return "prepare", (
-            f"{context.server_name} asks for {describe_value(message['value'])} under {format_proposal(message['proposal_id'])}, "
-            f"and has asked for {describe_value(ballot.value)} under it before: one number stands for two "
-            f"values. {RULE_BROKEN_MARKER}"
+            f"{context.server_name} asks for {describe_value(message['value'])} under "
+            f"{format_proposal(message['proposal_id'])}, and has asked for "
+            f"{describe_value(ballot.value)} under it before: one number stands for two values. "
+            f"{RULE_BROKEN_MARKER}"
         )
     if context.cluster.was_sent(context.fields):
         return _explain_retransmission(context)
     if ballot.first_accept_index is None:
         ballot = replace(ballot, value=message["value"])
     rule = _RULE_BY_CHOICE.get(classify_choice(context.cluster, ballot), "bound-choice")
-    return rule, explain_choice(context.cluster, ballot) + _describe_delayed_self_vote(
-        context
-    ) + describe_unsaved_promise(context)
+    paragraph = explain_choice(context.cluster, ballot)
+    paragraph += _describe_delayed_self_vote(context)
+    paragraph += describe_unsaved_promise(context)
+    return rule, paragraph
 
 
 def _describe_delayed_self_vote(context: EventContext) -> str:
-    """Return what is special about the proposer's own vote: that it comes later."""
+    """Return a remark if the Accept is sent before the proposer has saved its own vote."""
     saved_before, saved_after = context.sibling_events("saved")
     if saved_after and not saved_before:
         return (
-            f" The request leaves while {context.server_name} still saves its own vote (group commit): it says "
-            "what it wants, not what it has accepted, and its number can stand for nothing else."
+            f" The request leaves while {context.server_name} still saves its own vote (group "
+            "commit): it says what it wants, not what it has accepted, and its number can stand "
+            "for nothing else."
         )
     return ""
 
@@ -245,42 +259,49 @@ _RULE_BY_CHOICE = {
 }
 
 
-# ------------------------------------------------------------------------------ what comes back
+# --------------------------------------------------------------------------------------- replies
 
 
 def why_promise_arrived(context: EventContext) -> RuleExplanation | None:
     """Explain what a promise means to the proposer."""
-    message, link, server = context.fields["message"], context.fields["instance"], context.server
-    acceptor, proposal = format_name(message["acceptor"]), format_proposal(message["proposal_id"])
+    message = context.fields["message"]
+    link = context.fields["instance"]
+    server = context.server
+    acceptor = format_name(message["acceptor"])
+    proposal = format_proposal(message["proposal_id"])
     ballot = context.cluster.ballots.get_or_create(link, message["proposal_id"])
     late_note = _describe_lateness(context, link)
     if late_note:
         return "count-promise", f"The promise of {proposal} comes too late. {late_note}"
     if server.own_proposal_id not in (None, message["proposal_id"]):
         return "count-promise", (
-            f"The promise of {proposal} is about a round that {context.server_name} has given up: it drives "
-            f"{format_proposal(server.own_proposal_id)} now, and counts promises of that one only."
+            f"The promise of {proposal} is about a round that {context.server_name} has given up: "
+            f"it drives {format_proposal(server.own_proposal_id)} now, and counts promises of that "
+            "one only."
         )
     if message["acceptor"] in ballot.promises:
         return "count-promise", (
-            f"{acceptor} has promised {proposal} before, and that has been counted. {context.server_name} counts "
-            "servers, not messages: a promise that comes twice is one promise."
+            f"{acceptor} has promised {proposal} before, and that has been counted. "
+            f"{context.server_name} counts servers, not messages: a promise that comes twice is "
+            "one promise."
         )
     if ballot.first_accept_index is not None:
         return "count-promise", (
-            f"{context.server_name} had its quorum of promises for {proposal} without {acceptor}, and has asked for "
-            "acceptance already: this promise changes nothing."
+            f"{context.server_name} had its quorum of promises for {proposal} without {acceptor}, "
+            "and has asked for acceptance already: this promise changes nothing."
         )
     promised = {*ballot.promises, message["acceptor"]}
     reports = describe_acceptance(message["accepted_id"], message["accepted_value"])
-    quorum_note = (
-        f"that is a quorum, so {context.server_name} may ask for acceptance"
-        if context.quorums.have_promised(promised)
-        else f"a quorum is {context.format_promise_quorum()}, so {context.server_name} waits for more"
-    )
+    if context.quorums.have_promised(promised):
+        quorum_note = f"that is a quorum, so {context.server_name} may ask for acceptance"
+    else:
+        quorum_note = (
+            f"a quorum is {context.format_promise_quorum()}, so {context.server_name} waits for "
+            "more"
+        )
     return "count-promise", (
-        f"{acceptor} promises {proposal} and reports that it has accepted {reports}. {names_with_have(promised)} "
-        f"promised {proposal}: {quorum_note}."
+        f"{acceptor} promises {proposal} and reports that it has accepted {reports}. "
+        f"{names_with_have(promised)} promised {proposal}: {quorum_note}."
     )
 
 
@@ -289,15 +310,17 @@ def _describe_lateness(context: EventContext, link: int) -> str:
     if current_link is None or link >= current_link:
         return ""
     return (
-        f"{context.server_name} knows what link {link} decided and is at link {current_link}: messages about link {link} "
-        "no longer matter."
+        f"{context.server_name} knows what link {link} decided and is at link {current_link}: "
+        f"messages about link {link} no longer matter."
     )
 
 
 def why_accepted_arrived(context: EventContext) -> RuleExplanation:
     """Explain what an acceptance means to the learner."""
-    message, link = context.fields["message"], context.fields["instance"]
-    acceptor, proposal = format_name(message["acceptor"]), format_proposal(message["proposal_id"])
+    message = context.fields["message"]
+    link = context.fields["instance"]
+    acceptor = format_name(message["acceptor"])
+    proposal = format_proposal(message["proposal_id"])
     late_note = _describe_lateness(context, link)
     if late_note:
         return (
@@ -307,38 +330,41 @@ def why_accepted_arrived(context: EventContext) -> RuleExplanation:
     known_acceptors = context.server.acceptors_seen(link, message["proposal_id"])
     if message["acceptor"] in known_acceptors:
         return "count-acceptance", (
-            f"{context.server_name} already knows that {acceptor} has accepted {proposal}. It counts servers, not "
-            "messages: a duplicate counts once."
+            f"{context.server_name} already knows that {acceptor} has accepted {proposal}. It "
+            "counts servers, not messages: a duplicate counts once."
         )
     accepted = {*known_acceptors, message["acceptor"]}
-    quorum_note = (
-        f"That is a quorum: {proposal} is chosen for link {link}, and {context.server_name} knows it now."
-        if context.quorums.have_accepted(accepted)
-        else (
-            f"A quorum is {context.format_accept_quorum()}: {context.server_name} cannot know yet whether {proposal} is "
-            "chosen."
+    if context.quorums.have_accepted(accepted):
+        quorum_note = (
+            f"That is a quorum: {proposal} is chosen for link {link}, and {context.server_name} "
+            "knows it now."
         )
-    )
-    return (
-        "count-acceptance",
-        f"As far as {context.server_name} knows, {names_with_have(accepted)} accepted {proposal}. {quorum_note}",
+    else:
+        quorum_note = (
+            f"A quorum is {context.format_accept_quorum()}: {context.server_name} cannot know yet "
+            f"whether {proposal} is chosen."
+        )
+    return "count-acceptance", (
+        f"As far as {context.server_name} knows, {names_with_have(accepted)} accepted {proposal}. "
+        f"{quorum_note}"
     )
 
 
 def why_nack_arrived(context: EventContext) -> RuleExplanation:
     """Explain what a refusal means to the proposer that it reaches."""
-    message, link = context.fields["message"], context.fields["instance"]
-    acceptor, proposal = format_name(message["acceptor"]), format_proposal(message["proposal_id"])
+    message = context.fields["message"]
+    link = context.fields["instance"]
+    acceptor = format_name(message["acceptor"])
+    proposal = format_proposal(message["proposal_id"])
     promised = format_proposal(message["promised_id"])
     late_note = _describe_lateness(context, link)
     if late_note or context.server.own_proposal_id not in (None, message["proposal_id"]):
-        current_round_note = (
-            late_note
-            or f"{context.server_name} drives {format_proposal(context.server.own_proposal_id)} now."
+        current_round_note = late_note or (
+            f"{context.server_name} drives {format_proposal(context.server.own_proposal_id)} now."
         )
         return "nack", (
-            f"{acceptor} refuses {proposal}, because it has promised {promised}. That round is over. "
-            f"{current_round_note}"
+            f"{acceptor} refuses {proposal}, because it has promised {promised}. That round is "
+            f"over. {current_round_note}"
         )
     ballot = context.cluster.ballots.get_or_create(link, message["proposal_id"])
     refused = {*ballot.refused_by, message["acceptor"]}
@@ -346,15 +372,19 @@ def why_nack_arrived(context: EventContext) -> RuleExplanation:
     quorums = context.quorums
     needed = quorums.promise_size if ballot.first_accept_index is None else quorums.accept_size
     if remaining_voters >= needed:
-        consequence = f"{pluralize(remaining_voters, 'server')} may still grant it, a quorum: the round goes on"
+        consequence = (
+            f"{pluralize(remaining_voters, 'server')} may still grant it, a quorum: the round goes "
+            "on"
+        )
     else:
         consequence = (
             f"only {remaining_voters} could still grant it, which is no quorum: the round is lost"
         )
+    verb = "has" if len(refused) == 1 else "have"
     return "nack", (
-        f"{acceptor} refuses {proposal}, because it has promised {promised}. Of {context.voter_count} servers "
-        f"{len(refused)} {'has' if len(refused) == 1 else 'have'} refused; {consequence}. The next round of "
-        f"{context.server_name} will be above {promised}."
+        f"{acceptor} refuses {proposal}, because it has promised {promised}. Of "
+        f"{context.voter_count} servers {len(refused)} {verb} refused; {consequence}. The next "
+        f"round of {context.server_name} will be above {promised}."
     )
 
 
@@ -363,72 +393,66 @@ def why_nack_arrived(context: EventContext) -> RuleExplanation:
 
 def why_round_lost(context: EventContext) -> RuleExplanation:
     """Explain why a round is given up."""
-    link, proposal_id = context.fields["instance"], context.fields["proposal_id"]
-    proposal, promised = (
-        format_proposal(proposal_id),
-        format_proposal(context.fields["promised_id"]),
-    )
+    link = context.fields["instance"]
+    proposal_id = context.fields["proposal_id"]
+    proposal = format_proposal(proposal_id)
+    promised = format_proposal(context.fields["promised_id"])
     ballot = context.cluster.ballots.get_or_create(link, proposal_id)
-    refusal_clause = (
-        f"{join_names(sorted(ballot.refused_by))} refused {proposal}"
-        if ballot.refused_by
-        else f"{proposal} was refused"
-    )
+    if ballot.refused_by:
+        refusal_clause = f"{join_names(sorted(ballot.refused_by))} refused {proposal}"
+    else:
+        refusal_clause = f"{proposal} was refused"
     accepted = sorted(ballot.accepted_by)
-    acceptance_note = (
-        f" {join_names(accepted)} accepted it; that is no quorum, and a later proposer that hears of "
-        "it adopts its value."
-        if accepted and not context.quorums.have_accepted(accepted)
-        else ""
-    )
+    acceptance_note = ""
+    if accepted and not context.quorums.have_accepted(accepted):
+        acceptance_note = (
+            f" {join_names(accepted)} accepted it; that is no quorum, and a later proposer that "
+            "hears of it adopts its value."
+        )
     return "round-lost", (
-        f"{refusal_clause}, having promised up to {promised}. The rest are not a quorum of {context.voter_count}, so "
-        f"{proposal} cannot succeed in link {link}.{acceptance_note} {context.server_name} will begin another round above "
-        f"{promised}, after a wait."
+        f"{refusal_clause}, having promised up to {promised}. The rest are not a quorum of "
+        f"{context.voter_count}, so {proposal} cannot succeed in link {link}.{acceptance_note} "
+        f"{context.server_name} will begin another round above {promised}, after a wait."
     )
 
 
 def why_backoff_set(context: EventContext) -> RuleExplanation:
-    """Explain a wait after a lost round, with the window that it was drawn from."""
-    server, losses = context.server, max(1, context.server.lost_rounds)
+    """Explain the random backoff after a lost round."""
+    server = context.server
+    losses = max(1, context.server.lost_rounds)
     delay_seconds = context.fields["after"]
     window = _backoff_window_seconds(context, losses)
-    window_clause = (
-        f"one of {format_duration(window)}" if delay_seconds <= window else "one that begins small"
-    )
+    if delay_seconds <= window:
+        window_clause = f"one of {format_duration(window)}"
+    else:
+        window_clause = "one that begins small"
     return "backoff", (
-        f"{context.server_name} has lost {pluralize(losses, 'round')} in link {server.link}. Its next one begins "
-        f"in {format_duration(delay_seconds)}: drawn at random from a window, {window_clause}, which doubles with each "
-        "loss. Duelling proposers draw different waits, and the larger the window, the likelier it "
-        "is that one of them has the time to finish."
+        f"{context.server_name} has lost {pluralize(losses, 'round')} in link {server.link}. Its "
+        f"next one begins in {format_duration(delay_seconds)}: drawn at random from a window, "
+        f"{window_clause}, which doubles with each loss. Duelling proposers draw different waits, "
+        "and the larger the window, the likelier it is that one of them has the time to finish."
     )
 
 
 def _backoff_window_seconds(context: EventContext, losses: int) -> float:
     defaults = Settings()
-    initial_seconds = context.cluster.settings.get(
-        "backoff_seconds_min", defaults.backoff_seconds_min
-    )
-    seconds_max = context.cluster.settings.get("backoff_seconds_max", defaults.backoff_seconds_max)
+    settings = context.cluster.settings
+    initial_seconds = settings.get("backoff_seconds_min", defaults.backoff_seconds_min)
+    seconds_max = settings.get("backoff_seconds_max", defaults.backoff_seconds_max)
     doublings = min(losses - 1, DOUBLINGS_MAX)
     return float(min(initial_seconds * 2**doublings, seconds_max))
 
 
 def why_takeover(context: EventContext) -> RuleExplanation:
-    """Explain why a server finishes what another began."""
+    """Explain why a server takes over another proposer's unfinished link."""
     accepted = context.fields["accepted_id"]
     vote = context.server.vote(context.fields["instance"])
-    description = (
-        describe_acceptance(accepted, vote.value)
-        if vote.accepted == accepted
-        else format_proposal(accepted)
-    )
+    if vote.accepted == accepted:
+        description = describe_acceptance(accepted, vote.value)
+    else:
+        description = format_proposal(accepted)
     return "takeover", (
-        f"{context.server_name} has accepted {description} in link {context.fields['instance']} and heard nothing about "
-        "it for a while. It may be chosen, and its proposer may be down. A round of its own finds "
-        "out: if it is chosen, the promises will report it."
+        f"{context.server_name} has accepted {description} in link {context.fields['instance']} "
+        "and heard nothing about it for a while. It may be chosen, and its proposer may be down. A "
+        "round of its own finds out: if it is chosen, the promises will report it."
     )
-
-
-DOUBLINGS_MAX = 64
-"""Enough doublings to reach the longest backoff window from any start."""

@@ -1,4 +1,8 @@
-"""Explain saves, and the messages that wait for them."""
+"""
+Explain trace events about saves to disk, and the messages that must wait for them.
+
+Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -26,17 +30,20 @@ def why_saved(context: EventContext) -> RuleExplanation:
     changes = _describe_changes(context)
     sent_before, sent_after = map(_message_types, context.sibling_events("sent"))
     waiting = [kind for kind in sent_after if kind in TYPES_NEEDING_SAVE]
-    paragraph = f"{context.server_name} saves what this event changed: {changes}.{_describe_lowered_promise(context)}"
+    paragraph = (
+        f"{context.server_name} saves what this event changed: "
+        f"{changes}.{_describe_lowered_promise(context)}"
+    )
     if waiting:
         paragraph += (
-            f" Only then may its {join_names(waiting)} leave: after a crash it must still know what it "
-            "told the others."
+            f" Only then may its {join_names(waiting)} leave: after a crash it must still know "
+            "what it told the others."
         )
     if "Accept" not in sent_before:
         return "save-before-send", paragraph
     return "early-send", (
-        f"{paragraph} Its Accept was sent first: it says what {context.server_name} wants, not what it has "
-        "accepted, and its number can stand for no other value in a later life."
+        f"{paragraph} Its Accept was sent first: it says what {context.server_name} wants, not "
+        "what it has accepted, and its number can stand for no other value in a later life."
     )
 
 
@@ -45,7 +52,8 @@ def _message_types(sent: Sequence[TraceEvent]) -> list[str]:
 
 
 def _describe_changes(context: EventContext) -> str:
-    fields, last_save = context.fields, context.server.last_save
+    fields = context.fields
+    last_save = context.server.last_save
     link = fields["instance"]
     is_new_link = last_save is None or last_save["instance"] != link
     changes = []
@@ -54,8 +62,12 @@ def _describe_changes(context: EventContext) -> str:
         changes.append(f"the decided {describe_link_range(decided)}")
     elif is_new_link and last_save is not None:
         changes.append(f"that it is at link {link}")
-    had_accepted = NO_PROPOSAL if last_save is None or is_new_link else last_save["accepted"]
-    had_promised = NO_PROPOSAL if last_save is None or is_new_link else last_save["promised"]
+    if last_save is None or is_new_link:
+        had_accepted = NO_PROPOSAL
+        had_promised = NO_PROPOSAL
+    else:
+        had_accepted = last_save["accepted"]
+        had_promised = last_save["promised"]
     if fields["accepted"] != had_accepted:
         changes.append(
             f"its acceptance of {describe_acceptance(fields['accepted'], fields['value'])}"
@@ -68,39 +80,41 @@ def _describe_changes(context: EventContext) -> str:
 
 
 def _describe_lowered_promise(context: EventContext) -> str:
-    last_save, fields = context.server.last_save, context.fields
+    last_save = context.server.last_save
+    fields = context.fields
     if last_save is None or last_save["instance"] != fields["instance"]:
         return ""
     if parse_proposal_id(fields["promised"]) >= parse_proposal_id(last_save["promised"]):
         return ""
     return (
-        f" Its disk had {format_proposal(last_save['promised'])} promised before, and a promise is never taken "
-        f"back. {RULE_BROKEN_MARKER}"
+        f" Its disk had {format_proposal(last_save['promised'])} promised before, and a promise is "
+        f"never taken back. {RULE_BROKEN_MARKER}"
     )
 
 
 def explain_vote_sent(context: EventContext) -> RuleExplanation:
-    """Explain why the answer of an acceptor may leave."""
-    message, receiver = context.fields["message"], format_name(context.fields["receiver"])
+    """Explain why an acceptor may send its vote."""
+    message = context.fields["message"]
+    receiver = format_name(context.fields["receiver"])
     proposal = format_proposal(message["proposal_id"])
     durability_note = _describe_durability(context, message)
+    # With a distinguished learner (the rule "brevity"), an acceptance omits its value.
     if message["type"] == "Accepted" and message["value"] is None:
         if parse_proposal_id(message["proposal_id"]).uid == context.fields["sender"]:
             return "brevity", (
-                f"{context.server_name} sends {receiver} its own vote for {proposal}, because a client waits there. "
-                f"{receiver} adds its own, and need not wait to be told the decision. {durability_note}"
+                f"{context.server_name} sends {receiver} its own vote for {proposal}, because a "
+                f"client waits there. {receiver} adds its own, and need not wait to be told the "
+                f"decision. {durability_note}"
             )
         return "brevity", (
-            f"{context.server_name} tells {receiver}, which proposed {proposal}, and nobody else, that it has "
-            f"accepted it. It leaves the value out: {receiver} knows what {proposal} stands for. {durability_note}"
+            f"{context.server_name} tells {receiver}, which proposed {proposal}, and nobody else, "
+            f"that it has accepted it. It leaves the value out: {receiver} knows what {proposal} "
+            f"stands for. {durability_note}"
         )
     vote_kind = "promise" if message["type"] == "Promise" else "acceptance"
-    paragraph = (
-        f"{context.server_name} tells {receiver} of its {vote_kind} of {proposal}"
-        if vote_kind == "promise"
-        else f"{context.server_name} tells {receiver} of its {vote_kind} of {proposal}: every server counts for itself "
-        "what is chosen"
-    )
+    paragraph = f"{context.server_name} tells {receiver} of its {vote_kind} of {proposal}"
+    if vote_kind == "acceptance":
+        paragraph += ": every server counts for itself what is chosen"
     return "save-before-send", f"{paragraph}. {durability_note}"
 
 
@@ -108,28 +122,27 @@ why_promise_sent = why_accepted_sent = explain_vote_sent
 
 
 def describe_unsaved_promise(context: EventContext) -> str:
-    """Return what is wrong if a request reveals a number that its sender may forget."""
+    """Return a warning if a request uses a proposal number that its sender has not saved."""
     message = context.fields["message"]
-    if (
-        parse_proposal_id(message["proposal_id"]).number == MASTERS_NUMBER
-        and context.cluster.reserves_master_number
-    ):
+    number = parse_proposal_id(message["proposal_id"]).number
+    if number == MASTERS_NUMBER and context.cluster.reserves_master_number:
         return ""
     paragraph = _describe_durability(context, message)
     return f" {paragraph}" if RULE_BROKEN_MARKER in paragraph else ""
 
 
 def _describe_durability(context: EventContext, message: Mapping[str, Any]) -> str:
-    last_save, link = context.server.last_save, context.fields["instance"]
+    last_save = context.server.last_save
+    link = context.fields["instance"]
     vote_kind = "accepted" if message["type"] == "Accepted" else "promised"
     proposal = format_proposal(message["proposal_id"])
     if last_save is None and not context.server.is_fully_traced:
         return "This trace does not show what is on its disk."
     if last_save is None or last_save["instance"] < link:
         on_disk = "nothing of this link"
-    elif last_save["instance"] > link or parse_proposal_id(
-        last_save[vote_kind]
-    ) >= parse_proposal_id(message["proposal_id"]):
+    elif last_save["instance"] > link or (
+        parse_proposal_id(last_save[vote_kind]) >= parse_proposal_id(message["proposal_id"])
+    ):
         return (
             f"Its disk already records {proposal} as {vote_kind}, so a crash cannot take it back."
         )
@@ -143,9 +156,11 @@ def _describe_durability(context: EventContext, message: Mapping[str, Any]) -> s
 
 def why_nack_sent(context: EventContext) -> RuleExplanation:
     """Explain a Nack."""
-    message, receiver = context.fields["message"], format_name(context.fields["receiver"])
+    message = context.fields["message"]
+    receiver = format_name(context.fields["receiver"])
     return "nack", (
-        f"{context.server_name} tells {receiver} that it refuses {format_proposal(message['proposal_id'])}, and why: it "
-        f"has promised {format_proposal(message['promised_id'])}. Silence would be as safe; the answer "
-        f"spares {receiver} a wait, and tells it which number to go above."
+        f"{context.server_name} tells {receiver} that it refuses "
+        f"{format_proposal(message['proposal_id'])}, and why: it has promised "
+        f"{format_proposal(message['promised_id'])}. Silence would be as safe; the answer spares "
+        f"{receiver} a wait, and tells it which number to go above."
     )

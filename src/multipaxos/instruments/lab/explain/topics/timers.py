@@ -1,4 +1,8 @@
-"""What a timer is for, and what follows when it fires."""
+"""
+Explain trace events in which a timer is set, is cancelled or fires.
+
+Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
+"""
 
 from collections.abc import Mapping
 
@@ -32,15 +36,14 @@ _PURPOSES: Mapping[str, tuple[str, str]] = {
     "left hourglass": ("lease-ended", "to know when a lease is over"),
     "right hourglass": ("lease-ended", "to know when a lease is over"),
 }
-"""The rule that each timer serves, and what it is set for."""
+"""By a timer's name in the trace: the id of the rule that it serves, and its purpose."""
 
 
 def why_timer_set(context: EventContext) -> RuleExplanation:
     """Explain what a timer is set for."""
     delay = format_duration(context.fields["after"])
-    return _explain_timer(
-        context, f"{{who}} sets its timer {{timer}} for {delay} from now, {{to}}."
-    )
+    template = f"{{who}} sets its timer {{timer}} for {delay} from now, {{to}}."
+    return _explain_timer(context, template)
 
 
 def why_timer_cancelled(context: EventContext) -> RuleExplanation:
@@ -50,14 +53,14 @@ def why_timer_cancelled(context: EventContext) -> RuleExplanation:
 
 def why_timer_fired(context: EventContext) -> RuleExplanation:
     """Explain what a timer that fires leads to."""
-    rule, paragraph = _explain_timer(
-        context, "{who} had set its timer {timer} {to}. The time is up."
-    )
-    if (
-        context.fields["timer"] in ("retransmit", "backoff")
-        and context.server.own_proposal_id is not None
-    ):
-        paragraph += f" Its round in link {context.server.link} was {format_proposal(context.server.own_proposal_id)}."
+    template = "{who} had set its timer {timer} {to}. The time is up."
+    rule, paragraph = _explain_timer(context, template)
+    is_round_timer = context.fields["timer"] in ("retransmit", "backoff")
+    if is_round_timer and context.server.own_proposal_id is not None:
+        paragraph += (
+            f" Its round in link {context.server.link} was "
+            f"{format_proposal(context.server.own_proposal_id)}."
+        )
     return rule, paragraph
 
 
@@ -69,9 +72,8 @@ def _explain_timer(context: EventContext, template: str) -> RuleExplanation:
         return rule, template.format(
             who=context.server_name, timer=repr(format_name(timer)), to=purpose
         )
-    summary = next(
-        (doc for timer_name, doc in TIMERS.items() if timer_name == timer), ""
-    ).partition("\n")[0]
+    docstring = next((doc for timer_name, doc in TIMERS.items() if timer_name == timer), "")
+    summary, _, _ = docstring.partition("\n")
     if not summary:
         return "strategy-timer", f"The timer {format_name(timer)!r} belongs to a user's strategy."
     return "strategy-timer", f"What the timer {format_name(timer)!r} does when it fires: {summary}"

@@ -1,4 +1,9 @@
-"""The acceptor's rules, and why an acceptor voted as it did."""
+"""
+Explain trace events in which an acceptor promises, accepts or refuses.
+
+Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
+The texts call a server's incarnation a life; it ends when the server loses its saved state.
+"""
 
 from multipaxos.instruments.invariants.names import (
     ACCEPTED_WITHIN_PROMISE,
@@ -195,7 +200,8 @@ RULES = (
 
 def why_promised(context: EventContext) -> RuleExplanation:
     """Explain a promise: what was promised before, what it binds to, what it reports."""
-    proposal_id, link = context.fields["proposal_id"], context.fields["instance"]
+    proposal_id = context.fields["proposal_id"]
+    link = context.fields["instance"]
     is_own_proposal = proposer_of(proposal_id) == context.event.server
     self_note = "As its own acceptor it asks itself first. " if is_own_proposal else ""
     saved_before, _ = context.sibling_events("saved")
@@ -208,44 +214,48 @@ def why_promised(context: EventContext) -> RuleExplanation:
 
 
 def _explain_promise_check(context: EventContext, link: int, proposal_id: str) -> str:
-    old_promise, proposal = context.server.vote(link).promised, format_proposal(proposal_id)
+    old_promise = context.server.vote(link).promised
+    proposal = format_proposal(proposal_id)
     if old_promise is None:
         return (
-            f"This trace does not show what {context.server_name} had promised; it cannot have been higher "
-            f"than {proposal}: it promises."
+            f"This trace does not show what {context.server_name} had promised; it cannot have "
+            f"been higher than {proposal}: it promises."
         )
     if old_promise == NO_PROPOSAL:
         return (
-            f"{context.server_name} had promised nothing in link {link}; any number is higher than that: it "
-            f"promises {proposal}."
+            f"{context.server_name} had promised nothing in link {link}; any number is higher than "
+            f"that: it promises {proposal}."
         )
     if old_promise == proposal_id:
         return (
-            f"{context.server_name} had promised {proposal} already: this is a repetition, and its first answer may "
-            "have been lost. It gives the same promise again."
+            f"{context.server_name} had promised {proposal} already: this is a repetition, and its "
+            "first answer may have been lost. It gives the same promise again."
         )
     if parse_proposal_id(old_promise) > parse_proposal_id(proposal_id):
         return (
-            f"{context.server_name} had promised {format_proposal(old_promise)}, and {proposal} is lower: a correct acceptor "
-            f"refuses here. {RULE_BROKEN_MARKER}"
+            f"{context.server_name} had promised {format_proposal(old_promise)}, and {proposal} is "
+            f"lower: a correct acceptor refuses here. {RULE_BROKEN_MARKER}"
         )
-    return f"{context.server_name} had promised {format_proposal(old_promise)}; {proposal} is higher: it promises."
+    return (
+        f"{context.server_name} had promised {format_proposal(old_promise)}; {proposal} is higher: "
+        "it promises."
+    )
 
 
 def _describe_reported_acceptance(context: EventContext, link: int) -> str:
-    vote, reported = context.server.vote(link), context.fields["accepted_id"]
+    vote = context.server.vote(link)
+    reported = context.fields["accepted_id"]
     if reported == NO_PROPOSAL and vote.accepted not in (None, NO_PROPOSAL):
         return (
-            f"It had accepted {describe_acceptance(vote.accepted, vote.value)} and does not report it. "
-            f"{RULE_BROKEN_MARKER} "
+            f"It had accepted {describe_acceptance(vote.accepted, vote.value)} and does not report "
+            f"it. {RULE_BROKEN_MARKER} "
         )
     if reported == NO_PROPOSAL:
         return "It reports that it has accepted nothing. "
-    description = (
-        describe_acceptance(reported, vote.value)
-        if vote.accepted == reported
-        else f"{format_proposal(reported)}"
-    )
+    if vote.accepted == reported:
+        description = describe_acceptance(reported, vote.value)
+    else:
+        description = format_proposal(reported)
     return (
         f"It reports that it has accepted {description}: the proposer must take that into account. "
     )
@@ -253,77 +263,92 @@ def _describe_reported_acceptance(context: EventContext, link: int) -> str:
 
 def why_accepted(context: EventContext) -> RuleExplanation:
     """Explain an acceptance: what was promised, and how many have accepted now."""
-    proposal_id, link = context.fields["proposal_id"], context.fields["instance"]
+    proposal_id = context.fields["proposal_id"]
+    link = context.fields["instance"]
     vote = context.server.vote(link)
     if context.fields.get("was_early"):
         return why_promoted(context)
     if vote.accepted == proposal_id:
         return "accept", (
-            f"{context.server_name} has accepted {format_proposal(proposal_id)} already. It is asked again, because the "
-            "request or the answer may have been lost, and gives the same answer: a repetition "
-            "changes nothing."
+            f"{context.server_name} has accepted {format_proposal(proposal_id)} already. It is "
+            "asked again, because the request or the answer may have been lost, and gives the same "
+            "answer: a repetition changes nothing."
         )
     return "accept", (
         f"{_explain_accept_check(context, link, proposal_id)} "
-        f"{_describe_replaced_acceptance(vote.accepted, vote.value)}{_describe_vote_count(context, link, proposal_id)}"
+        f"{_describe_replaced_acceptance(vote.accepted, vote.value)}"
+        f"{_describe_vote_count(context, link, proposal_id)}"
     )
 
 
 def _explain_accept_check(context: EventContext, link: int, proposal_id: str) -> str:
-    promised, proposal = context.server.vote(link).promised, format_proposal(proposal_id)
+    promised = context.server.vote(link).promised
+    proposal = format_proposal(proposal_id)
     if promised is None or parse_proposal_id(promised) < parse_proposal_id(proposal_id):
-        old_promise = (
-            "nothing higher"
-            if promised in (None, NO_PROPOSAL)
-            else f"{format_proposal(promised)}, a lower one"
-        )
+        if promised in (None, NO_PROPOSAL):
+            old_promise = "nothing higher"
+        else:
+            old_promise = f"{format_proposal(promised)}, a lower one"
         return (
-            f"{context.server_name} has promised {old_promise}: it accepts {proposal}. Accepting is promising, too: "
-            "nothing lower can be accepted here any more."
+            f"{context.server_name} has promised {old_promise}: it accepts {proposal}. Accepting "
+            "is promising, too: nothing lower can be accepted here any more."
         )
     if promised == proposal_id:
         return (
             f"{context.server_name} has promised {proposal} itself and nothing higher: it accepts."
         )
     return (
-        f"{context.server_name} has promised {format_proposal(promised)}, which is higher than {proposal}: a correct acceptor "
-        f"refuses here. {RULE_BROKEN_MARKER}"
+        f"{context.server_name} has promised {format_proposal(promised)}, which is higher than "
+        f"{proposal}: a correct acceptor refuses here. {RULE_BROKEN_MARKER}"
     )
 
 
 def _describe_replaced_acceptance(accepted: str | None, old_value: object) -> str:
     if accepted in (None, NO_PROPOSAL):
         return ""
-    return f"It had accepted {describe_acceptance(accepted, old_value)}; only the newest acceptance is kept. "
+    return (
+        f"It had accepted {describe_acceptance(accepted, old_value)}; only the newest acceptance "
+        "is kept. "
+    )
 
 
 def _describe_vote_count(context: EventContext, link: int, proposal_id: str) -> str:
     ballot = context.cluster.ballots.in_link(link).get(proposal_id)
-    accepted = {*(() if ballot is None else ballot.accepted_by), context.event.server}
+    accepted = {context.event.server}
+    if ballot is not None:
+        accepted = {*ballot.accepted_by, context.event.server}
     if ballot is not None and ballot.value not in (None, context.fields["value"]):
         return (
-            f"{format_proposal(proposal_id)} has stood for {describe_value(ballot.value)}, and stands for "
-            f"{describe_value(context.fields['value'])} here: one number, two values. {RULE_BROKEN_MARKER}"
+            f"{format_proposal(proposal_id)} has stood for {describe_value(ballot.value)}, and "
+            f"stands for {describe_value(context.fields['value'])} here: one number, two values. "
+            f"{RULE_BROKEN_MARKER}"
         )
     if (
         context.cluster.quorums.has_membership
         and context.event.server not in context.quorums.acceptors
     ):
-        return f"But it has no vote on link {link}: {_describe_voters(context)} there. {RULE_BROKEN_MARKER}"
+        return (
+            f"But it has no vote on link {link}: {_describe_voters(context)} there. "
+            f"{RULE_BROKEN_MARKER}"
+        )
     count_clause = f"{names_with_have(accepted)} accepted it now"
     if not context.quorums.have_accepted(accepted):
-        return f"{count_clause}; a quorum is {context.format_accept_quorum()}, so it is not chosen yet."
+        return (
+            f"{count_clause}; a quorum is {context.format_accept_quorum()}, so it is not chosen "
+            "yet."
+        )
     if len(accepted) == context.quorums.accept_size:
         return (
-            f"{count_clause}. That is a quorum: {describe_value(context.fields['value'])} is chosen for link {link}, "
-            "though nobody may know it yet."
+            f"{count_clause}. That is a quorum: {describe_value(context.fields['value'])} is "
+            f"chosen for link {link}, though nobody may know it yet."
         )
     return f"{count_clause}, more than a quorum: the link was decided before."
 
 
 def _describe_voters(context: EventContext) -> str:
     voters = sorted(context.quorums.acceptors)
-    return f"{join_names(voters)} {'votes' if len(voters) == 1 else 'vote'}"
+    verb = "votes" if len(voters) == 1 else "vote"
+    return f"{join_names(voters)} {verb}"
 
 
 # --------------------------------------------------------------------------------------- refusals
@@ -332,88 +357,96 @@ def _describe_voters(context: EventContext) -> str:
 def _describe_request(context: EventContext) -> str:
     message = context.fields["message"]
     verb = "accept" if message["type"] in ("Accept", "AcceptEarly") else "promise"
-    number_clause = (
-        f" {format_proposal(message['proposal_id'])}" if "proposal_id" in message else ""
+    number_clause = ""
+    if "proposal_id" in message:
+        number_clause = f" {format_proposal(message['proposal_id'])}"
+    return (
+        f"{format_name(context.fields['sender'])} asks {context.server_name} to "
+        f"{verb}{number_clause}"
     )
-    return f"{format_name(context.fields['sender'])} asks {context.server_name} to {verb}{number_clause}"
 
 
 def why_refused_promised(context: EventContext) -> RuleExplanation:
     """Explain why a promise rules out a lower number."""
-    promised, requested = context.fields["promised_id"], context.fields["message"]["proposal_id"]
+    promised = context.fields["promised_id"]
+    requested = context.fields["message"]["proposal_id"]
     owner_clause = "" if proposer_of(promised) != context.event.server else ", its own number"
     return "refuse-promised", (
-        f"{_describe_request(context)} in link {context.fields['instance']}. {context.server_name} has promised "
-        f"{format_proposal(promised)}{owner_clause}, and {format_proposal(promised)} > {format_proposal(requested)}. Promising "
-        f"{format_proposal(promised)} means refusing everything below it, however late it comes: otherwise "
-        f"{format_proposal(requested)} could still be chosen after {format_name(proposer_of(promised))} was told that "
-        f"it was not. The answer names {format_proposal(promised)}, so that {format_name(proposer_of(requested))} "
+        f"{_describe_request(context)} in link {context.fields['instance']}. {context.server_name} "
+        f"has promised {format_proposal(promised)}{owner_clause}, and {format_proposal(promised)} "
+        f"> {format_proposal(requested)}. Promising {format_proposal(promised)} means refusing "
+        f"everything below it, however late it comes: otherwise {format_proposal(requested)} could "
+        f"still be chosen after {format_name(proposer_of(promised))} was told that it was not. The "
+        f"answer names {format_proposal(promised)}, so that {format_name(proposer_of(requested))} "
         "knows what it must go above."
     )
 
 
 def why_refused_lease(context: EventContext) -> RuleExplanation:
-    """Explain why a master's rival gets no vote."""
-    respected_lease, remaining_clause = context.server.respected_lease, ""
+    """Explain why other proposers get no vote during a master's lease."""
+    respected_lease = context.server.respected_lease
+    remaining_clause = ""
     if respected_lease is not None and context.cluster.is_timed:
         remaining_clause = (
             f", for another {max(0.0, respected_lease['until'] - context.event.seconds):.2f} s"
         )
     master = format_name(context.fields["master"])
     return "refuse-lease", (
-        f"{_describe_request(context)}, and the lease of {master} still runs here{remaining_clause}. {context.server_name} votes for "
-        f"nobody but {master} until it ends, and gives no answer: with its vote another master "
-        f"could be elected, and decide links, while {master} still answers reads alone."
+        f"{_describe_request(context)}, and the lease of {master} still runs "
+        f"here{remaining_clause}. {context.server_name} votes for nobody but {master} until it "
+        "ends, and gives no answer: with its vote another master could be elected, and decide "
+        f"links, while {master} still answers reads alone."
     )
 
 
 def why_refused_number_one(context: EventContext) -> RuleExplanation:
     """Explain why only the master may use number 1."""
     master = context.fields["master"]
-    owner = (
-        "the chain names no master yet"
-        if master is None
-        else f"it belongs to {format_name(master)}"
-    )
+    if master is None:
+        owner = "the chain names no master yet"
+    else:
+        owner = f"it belongs to {format_name(master)}"
     return "refuse-number-one", (
-        f"{_describe_request(context)}. Number 1 of link {context.fields['instance']} is the master's alone, and "
-        f"{owner}. {format_name(context.fields['sender'])} may believe it is master, or may not know of "
-        "another yet; its requests under number 1 get no vote, so no two values can travel under "
-        "that number."
+        f"{_describe_request(context)}. Number 1 of link {context.fields['instance']} is the "
+        f"master's alone, and {owner}. {format_name(context.fields['sender'])} may believe it is "
+        "master, or may not know of another yet; its requests under number 1 get no vote, so no "
+        "two values can travel under that number."
     )
 
 
 def why_refused_votes_from(context: EventContext) -> RuleExplanation:
-    """Explain why a server sits out a link."""
+    """Explain why a server that lost its disk abstains from a link."""
     first_link = context.fields["votes_from"]
     return "refuse-votes-from", (
-        f"{_describe_request(context)} in link {context.fields['instance']}. {context.server_name} has lost its memory and may "
-        f"have voted on links below {first_link} without knowing: a new vote there could take an old "
-        f"one back. It votes from link {first_link} on."
+        f"{_describe_request(context)} in link {context.fields['instance']}. {context.server_name} "
+        f"has lost its memory and may have voted on links below {first_link} without knowing: a "
+        f"new vote there could take an old one back. It votes from link {first_link} on."
     )
 
 
 def why_refused_founders(context: EventContext) -> RuleExplanation:
-    """Explain why a server does not help to found a chain."""
+    """Explain why a server refuses to bootstrap ("found") a chain."""
     if context.cluster.quorums.has_membership:
         return "refuse-founders", (
-            f"{_describe_request(context)} for the first link of a chain, and {format_name(context.fields['sender'])} founds "
-            "it by a majority, as older versions did. That majority could forget it, so founding "
-            "needs every server."
+            f"{_describe_request(context)} for the first link of a chain, and "
+            f"{format_name(context.fields['sender'])} founds it by a majority, as older versions "
+            "did. That majority could forget it, so founding needs every server."
         )
     return "refuse-founders", (
-        f"{_describe_request(context)} for the first link of a chain that {format_name(context.fields['sender'])} founds "
-        f"without {context.server_name}. {context.server_name} votes only for founders that name its current life, "
-        "so that a chain begins with the quorum that its first link names."
+        f"{_describe_request(context)} for the first link of a chain that "
+        f"{format_name(context.fields['sender'])} founds without {context.server_name}. "
+        f"{context.server_name} votes only for founders that name its current life, so that a "
+        "chain begins with the quorum that its first link names."
     )
 
 
 def why_refused_no_memory(context: EventContext) -> RuleExplanation:
-    """Explain why a server without memory ignores a message."""
+    """Explain why a server without saved state ignores a message."""
     kind = format_name(context.fields["message"]["type"])
     return "refuse-no-memory", (
-        f"{context.server_name} has no memory yet, so it ignores the {kind}. It may have forgotten promises "
-        "and acceptances, so it takes part in nothing until it has heard where the others are."
+        f"{context.server_name} has no memory yet, so it ignores the {kind}. It may have forgotten "
+        "promises and acceptances, so it takes part in nothing until it has heard where the others "
+        "are."
     )
 
 
@@ -422,61 +455,68 @@ def why_refused_no_member(context: EventContext) -> RuleExplanation:
     members = context.server.members
     member_names = "others" if members is None else join_names(members)
     return "refuse-no-member", (
-        f"{_describe_request(context)} in link {context.fields['instance']}. The chain names {member_names} there, not the "
-        f"current life of {context.server_name}. Its vote would not count, and it may have voted before and "
-        "forgotten it; so it casts none, and learns what the members decide."
+        f"{_describe_request(context)} in link {context.fields['instance']}. The chain names "
+        f"{member_names} there, not the current life of {context.server_name}. Its vote would not "
+        "count, and it may have voted before and forgotten it; so it casts none, and learns what "
+        "the members decide."
     )
 
 
 def why_refused_unsure(context: EventContext) -> RuleExplanation:
     """Explain why a server that has just started casts no vote."""
     return "forgot", (
-        f"{_describe_request(context)}. {context.server_name} has just started, and its disk may be an older copy. Until "
-        "enough others have said that they know of no later vote, it casts none."
+        f"{_describe_request(context)}. {context.server_name} has just started, and its disk may "
+        "be an older copy. Until enough others have said that they know of no later vote, it casts "
+        "none."
     )
 
 
 def why_refused_other_chain(context: EventContext) -> RuleExplanation:
     """Explain why a message of another chain is ignored."""
     return "refuse-other-chain", (
-        f"The message of {format_name(context.fields['sender'])} is about chain {format_name(context.fields['chain'])}, "
-        f"and {context.server_name} keeps another one. Links of two chains have nothing to do with each other; "
-        f"{context.server_name} says so and ignores the message."
+        f"The message of {format_name(context.fields['sender'])} is about chain "
+        f"{format_name(context.fields['chain'])}, and {context.server_name} keeps another one. "
+        f"Links of two chains have nothing to do with each other; {context.server_name} says so "
+        "and ignores the message."
     )
 
 
 def why_refused_no_strategy(context: EventContext) -> RuleExplanation:
-    """Explain why a message of a missing strategy is ignored."""
+    """Explain why a server ignores the messages of a strategy (protocol mixin) that it lacks."""
     return "refuse-no-strategy", (
-        f"{format_name(context.fields['sender'])} runs a strategy that {context.server_name} lacks, so {context.server_name} ignores "
-        "its message. To the sender, that is no different from a lost message."
+        f"{format_name(context.fields['sender'])} runs a strategy that {context.server_name} "
+        f"lacks, so {context.server_name} ignores its message. To the sender, that is no different "
+        "from a lost message."
     )
 
 
 def why_refused_other_founding(context: EventContext) -> RuleExplanation:
     """Explain why a history with another link 0 is refused."""
     return "refuse-other-founding", (
-        f"What {format_name(context.fields['sender'])} sends is based on another link 0, that of chain "
-        f"{format_name(context.fields['chain'])}. {context.server_name} knows its own chain's link 0, and accepts no "
-        "history that began differently."
+        f"What {format_name(context.fields['sender'])} sends is based on another link 0, that of "
+        f"chain {format_name(context.fields['chain'])}. {context.server_name} knows its own "
+        "chain's link 0, and accepts no history that began differently."
     )
 
 
 def why_refused_too_far(context: EventContext) -> RuleExplanation:
     """Explain why an implausible jump is refused."""
     return "refuse-too-far", (
-        f"{format_name(context.fields['sender'])} offers a jump over {context.fields['links']} links. No cluster "
-        f"decides that many while {context.server_name} is away: it must be a forgery or an accident."
+        f"{format_name(context.fields['sender'])} offers a jump over {context.fields['links']} "
+        f"links. No cluster decides that many while {context.server_name} is away: it must be a "
+        "forgery or an accident."
     )
 
 
 def why_refused_behind(context: EventContext) -> RuleExplanation:
-    """Explain why a closed link gets no vote."""
+    """Explain why a decided link gets no vote."""
     requested_link = context.fields["asked"]
     return "refuse-behind", (
-        f"{_describe_request(context)} in link {requested_link}. {context.server_name} knows what that link decided and is at link "
-        f"{context.fields['instance']}; its votes on link {requested_link} are gone, and it must not vote there "
-        f"again. {format_name(context.fields['sender'])} is behind, and {context.server_name} tells it what it missed."
+        f"{_describe_request(context)} in link {requested_link}. {context.server_name} knows what "
+        f"that link decided and is at link {context.fields['instance']}; its votes on link "
+        f"{requested_link} are gone, and it must not vote there again. "
+        f"{format_name(context.fields['sender'])} is behind, and {context.server_name} tells it "
+        "what it missed."
     )
 
 
@@ -484,7 +524,7 @@ def why_refused_ahead(context: EventContext) -> RuleExplanation:
     """Explain why a later link gets no vote yet."""
     requested_link = context.fields["asked"]
     return "refuse-ahead", (
-        f"{_describe_request(context)} in link {requested_link}. {context.server_name} is at link {context.fields['instance']} and does "
-        "not know the earlier links yet, or even who the master is there. It casts no vote now, "
-        "and asks for what it missed."
+        f"{_describe_request(context)} in link {requested_link}. {context.server_name} is at link "
+        f"{context.fields['instance']} and does not know the earlier links yet, or even who the "
+        "master is there. It casts no vote now, and asks for what it missed."
     )
