@@ -25,7 +25,7 @@ CALLS_MAX = 60
 def check_finished_run(cluster: SimulatedCluster) -> list[str]:
     """Check linearizability if feasible. Return the names of all invariants checked in the run."""
     unchecked = {PROGRESS, LINEARIZABLE}  # A finite run cannot show liveness.
-    if cluster.audit is None:  # The steps were not checked against the formal specification.
+    if cluster.audit is None:  # The checks of the servers' internal state were turned off.
         unchecked.add(STEPS_ALLOWED)
     if len(cluster.calls) <= CALLS_MAX:
         with suppress(UndecidedError):
