@@ -38,12 +38,12 @@ class Address:
 
 def parse_address(text: str, key: str, *, allows_wildcard: bool = False) -> Address:
     """Parse the address in *text*, or raise a ConfigError that names *key*."""
-    match = re.fullmatch(r"(?:\[(?P<six>[^\[\]]+)\]|(?P<host>[^:\[\]]+)):(?P<port>[0-9]+)", text)
+    match = re.fullmatch(r"(?:\[(?P<ipv6>[^\[\]]+)\]|(?P<host>[^:\[\]]+)):(?P<port>[0-9]+)", text)
     if match is None:
         raise ConfigError(f'{key} must be "host:port", or "[IPv6 address]:port", not {text!r}')
-    host = match["six"] or match["host"]
+    host = match["ipv6"] or match["host"]
     if not (allows_wildcard and host in ("0.0.0.0", "::")):  # noqa: S104 - only if the user asks for it
-        host = _parse_host(host, key, is_bracketed=match["six"] is not None)
+        host = _parse_host(host, key, is_bracketed=match["ipv6"] is not None)
     digits = match["port"].lstrip("0")
     if not (1 <= len(digits) <= len(str(PORT_MAX)) and int(digits) <= PORT_MAX):
         raise ConfigError(f"{key} must end in a port from 1 to {PORT_MAX}, not {text!r}")

@@ -1,4 +1,4 @@
-"""Advice for operators. The commands that it recommends are completed, to work as printed."""
+"""Formats advice for operators, so that the commands that it recommends work as printed."""
 
 import re
 import shlex
@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 
 REMOVE_COMMAND = "del" if sys.platform == "win32" else "rm"
 JOIN_CLUSTER_NAME = "joined"
-"""The name of every cluster of ``join``. Its users have no server options, and edit no files."""
+"""The name of clusters that ``multipaxos.join()`` starts. Users give them no options or files."""
 
 _COMMAND = re.compile(
     r"(?<=')multipaxos (?:backup|execute|get|members|recover|rules|set|status|upgrade)\b[^']*(?=')"
@@ -16,7 +16,7 @@ _COMMAND = re.compile(
 
 def with_options(message: str, options: Mapping[str, object]) -> str:
     """
-    Add those *options* that have a value to each quoted command in *message* that asks a cluster.
+    Append the *options* that have a value to each quoted client command in *message*.
 
     Without them, the command would go to the built-in cluster on this machine.
 
@@ -24,7 +24,7 @@ def with_options(message: str, options: Mapping[str, object]) -> str:
     "Run 'multipaxos recover --config main.toml'."
     """
     suffix = "".join(f" {name} {shell_quote(value)}" for name, value in options.items() if value)
-    # This message is the result of a link, so all releases must give it in the same words.
+    # This message is a replicated result, which must be the same in all releases. So amend it here.
     message = message.replace("rules set quota_mib'", "rules set quota_mib MIB'")
     return _COMMAND.sub(lambda command: command[0] + suffix, message)
 
@@ -35,9 +35,10 @@ def directory_setting(cluster: str) -> str:
 
 
 def lost_quorum_advice(lost: Sequence[str]) -> str:
-    """Say that the voters *lost* have left no quorum behind, and name the way out."""
+    """Explain how to recover when the voters in *lost* have lost their state, and the quorum."""
+    pronoun = "its" if len(lost) == 1 else "their"
     return (
-        f"{', '.join(lost)} lost {'its' if len(lost) == 1 else 'their'} state, and too few voters "
+        f"{', '.join(lost)} lost {pronoun} state, and too few voters "
         "are left to admit a server again, so waiting cannot help. Save the surviving data with "
         "'multipaxos backup FILE --stale', and continue with it by 'multipaxos recover'"
     )
@@ -51,10 +52,11 @@ def export_command(name: str, value: object) -> str:
 
 
 def shell_quote(argument: object) -> str:
-    """Return *argument* as a shell needs it; in double quotes, since the command is in single ones."""
+    """Quote *argument* for a shell. Use double quotes: messages put commands in single quotes."""
     text = str(argument)
     if sys.platform == "win32":
         return text if re.fullmatch(r"[\w.:/\\-]+", text) else f'"{text}"'
-    return (
-        text if shlex.quote(text) == text else '"{}"'.format(re.sub(r'[\\"$`]', r"\\\g<0>", text))
-    )
+    if shlex.quote(text) == text:
+        return text
+    escaped = re.sub(r'[\\"$`]', r"\\\g<0>", text)
+    return f'"{escaped}"'

@@ -71,7 +71,7 @@ def _build_ca(
 def issue(
     ca: CertificateAndKey, uid: str, hosts: Sequence[str], *, expires: bool = True
 ) -> CertificateAndKey:
-    """Return a certificate for the server *uid* at *hosts*. Raises ValueError if *ca* is unfit."""
+    """Return a certificate for server *uid* at *hosts*. Raises ValueError if *ca* is invalid."""
     ca_certificate = x509.load_pem_x509_certificate(ca.certificate)
     ca_key = serialization.load_pem_private_key(ca.key, password=None)
     if not (
@@ -81,13 +81,12 @@ def issue(
         raise ValueError("the key is not that of the certificate")
     key = ec.generate_private_key(ec.SECP256R1())
     issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key())
-    # Commands on the host show it too, if the servers ask for client certificates.
+    # CLI commands on the server's host present it too, if the servers ask for client certificates.
     uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     names = dict.fromkeys(map(_host_name, hosts))
+    days = SERVER_DAYS if expires else None
     builder = (
-        _certificate_builder(
-            _common_name(f"multipaxos server {uid}"), key, days=SERVER_DAYS if expires else None
-        )
+        _certificate_builder(_common_name(f"multipaxos server {uid}"), key, days=days)
         .issuer_name(ca_certificate.subject)
         .add_extension(issuer, critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -105,8 +104,9 @@ def hosts_of(certificate: x509.Certificate) -> list[str]:
 
 
 def why_untrusted(certificate: Path, key: Path, *, ca: Path, host: str) -> str | None:
-    """Say why a client that trusts *ca* would refuse *certificate* at *host*, if it would."""
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    """Return why a client that trusts *ca* would refuse *certificate* at *host*, if it would."""
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     try:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(certificate, key)
@@ -125,10 +125,13 @@ def why_untrusted(certificate: Path, key: Path, *, ca: Path, host: str) -> str |
 def _certificate_builder(
     name: x509.Name, key: ec.EllipticCurvePrivateKey, *, days: int | None
 ) -> x509.CertificateBuilder:
-    now, public = datetime.now(UTC), key.public_key()
-    not_before, not_after = (
-        UNLIMITED_VALIDITY if days is None else (now - CLOCK_MARGIN, now + timedelta(days=days))
-    )
+    now = datetime.now(UTC)
+    public = key.public_key()
+    if days is None:
+        not_before, not_after = UNLIMITED_VALIDITY
+    else:
+        not_before = now - CLOCK_MARGIN
+        not_after = now + timedelta(days=days)
     return x509.CertificateBuilder(
         subject_name=name,
         public_key=public,
@@ -150,6 +153,7 @@ def _host_name(host: str) -> x509.GeneralName:
 
 
 def _to_pem(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> CertificateAndKey:
-    pem, unencrypted = serialization.Encoding.PEM, serialization.NoEncryption()
+    pem = serialization.Encoding.PEM
+    unencrypted = serialization.NoEncryption()
     private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, unencrypted)
     return CertificateAndKey(certificate.public_bytes(pem), private)

@@ -1,10 +1,11 @@
 """
-The cluster key file, which holds the keys that servers seal their messages with.
+The cluster key file, which holds the keys with which servers encrypt ("seal") their messages.
 
 Each line holds one key as 64 hexadecimal digits, the newest last. ``#`` starts a comment. A first
-line ``unsealed`` also allows messages without a seal, so that a running cluster can adopt its first
-key. A line ``# retired`` has what is left of an earlier key: enough to sign a bulletin for the
-servers that still use it, but not to open a message. Earlier releases take that for a comment.
+line ``unsealed`` also allows unencrypted messages, so that a running cluster can adopt its first
+key. A line ``# retired`` holds a secret derived from an earlier key. That secret can sign a removal
+notice for servers that still use the key, but cannot decrypt a message. Earlier releases read the
+line as a comment.
 """
 
 import re
@@ -42,17 +43,17 @@ class ClusterKey:
 
     @property
     def removal_notice_secret(self) -> bytes:
-        """The secret that signs bulletins. It does not reveal the key."""
+        """The secret that signs removal notices. It does not reveal the key."""
         return sha256(b"bulletin key " + self.secret).digest()
 
 
 ClusterKeys: TypeAlias = tuple[ClusterKey | None, ...]
-"""The valid keys, newest last; None allows messages without a seal."""
+"""The valid keys, newest last; None allows unencrypted messages."""
 NO_KEY: ClusterKeys = (None,)
 
 
 def fingerprints_of(keys: ClusterKeys) -> list[str]:
-    """Return the names of *keys*, with UNSEALED for None."""
+    """Return the fingerprints of *keys*, with UNENCRYPTED for None."""
     return [UNENCRYPTED if cluster_key is None else cluster_key.fingerprint for cluster_key in keys]
 
 
@@ -63,7 +64,7 @@ def make_key() -> ClusterKey:
 
 def read_keys(path: Path, setting: str = "cluster_key_file") -> ClusterKeys:
     """
-    Return the keys in the file *path*, or raise a ConfigError that names the setting *setting*.
+    Return the keys in the file *path*, or raise a ConfigError that names *setting*.
 
     Error messages never include the file's contents.
     """
@@ -77,8 +78,8 @@ def read_keys(path: Path, setting: str = "cluster_key_file") -> ClusterKeys:
             keys[None] = None
         elif token:
             raise ConfigError(
-                f"{setting}: line {number} of {path} is not a key: copy the whole file as 'multipaxos "
-                "keygen' wrote it"
+                f"{setting}: line {number} of {path} is not a key: copy the whole file as "
+                "'multipaxos keygen' wrote it"
             )
     if not keys.keys() - {None}:
         raise ConfigError(f"{setting}: {path} holds no key: make one with 'multipaxos keygen'")
@@ -86,10 +87,9 @@ def read_keys(path: Path, setting: str = "cluster_key_file") -> ClusterKeys:
 
 
 def read_retired(path: Path, setting: str = "cluster_key_file") -> tuple[bytes, ...]:
-    """Return the bulletins' secrets of the earlier keys in the file *path*, the newest last."""
-    hex_secrets = re.findall(
-        rf"(?m)^# retired ([0-9a-f]{{{2 * KEY_BYTES}}})\b", _read_key_file(path, setting)
-    )
+    """Return the removal notice secrets of the retired keys in the file *path*, newest last."""
+    text = _read_key_file(path, setting)
+    hex_secrets = re.findall(rf"(?m)^# retired ([0-9a-f]{{{2 * KEY_BYTES}}})\b", text)
     return tuple(map(bytes.fromhex, hex_secrets[-RETIRED_MAX:]))
 
 
@@ -104,7 +104,7 @@ def _read_key_file(path: Path, setting: str) -> str:
 def format_key_file(
     keys: Sequence[ClusterKey | None], retired: Sequence[bytes] = (), *, advice: str = _ADVICE
 ) -> str:
-    """Return the text of a file with *keys*, and the bulletins' secrets of the *retired* ones."""
+    """Return the content of a file with *keys*, and the *retired* removal notice secrets."""
     lines = [
         "# Whoever has a key of this file can speak as any server of the cluster.",
         f"# {advice}",

@@ -2,9 +2,9 @@
 A cluster's servers, addresses and settings: built in, or read from a TOML file.
 
     cluster = "main"
-    client_password_file = "password"   # optional: clients must know what is in there
+    client_password_file = "password"   # optional: the password that clients must send
     users_file = "users.toml"           # optional: named users; see configuration.users
-    cluster_key_file = "cluster.key"    # optional: servers seal their messages with it
+    cluster_key_file = "cluster.key"    # optional: servers encrypt their messages with it
 
     [servers.A]
     peer = "10.0.0.1:7101"      # UDP and TCP, for the other servers
@@ -87,7 +87,7 @@ class ServerConfig:
 
     @property
     def addresses(self) -> dict[str, Address]:
-        """The addresses that it has, by their keys."""
+        """The configured addresses, by their TOML keys."""
         by_key = {"peer": self.peer, "client": self.client, "metrics": self.metrics}
         return {key: address for key, address in by_key.items() if address is not None}
 
@@ -100,12 +100,14 @@ class Config:
     Servers record each write of their clients in *audit_file*, if there is one.
 
     Clients must know *client_password*, unless it is None. *value_bytes_max* limits a value's size,
-    in the bytes that the client sends. Servers seal their messages with
-    the keys in *cluster_key_file*, which clients do not need. Clients use TLS if *tls* is set.
+    in the bytes that the client sends. Servers encrypt their messages with the keys in
+    *cluster_key_file*, which clients do not need. Clients use TLS if *tls* is set.
+
     Servers also admit the users in *users_file*. With a *client_user*, the password is that user's,
-    and means nothing to servers. *path* is the configuration file, if any, and *patroni* is our
-    section if that is Patroni's. With *hold_version*, the chain switches to a new version only when
-    an operator says so. *options* are the defaults of ``multipaxos server``.
+    and servers ignore it. *path* is the configuration file, if any. If that is Patroni's YAML,
+    *patroni* is its ``multipaxos`` section. With *hold_version*, the chain switches to a new state
+    machine version only at an operator's command. *options* are the defaults of
+    ``multipaxos server``.
     """
 
     cluster: str
@@ -134,7 +136,7 @@ class Config:
 
     def membership(self, uid: str) -> Membership:
         """Return the cluster as its server *uid* sees it."""
-        self.server(uid)
+        self.server(uid)  # Raises ConfigError if there is no such server.
         return Membership(cluster=self.cluster, uid=uid, servers=tuple(self.servers))
 
 
@@ -181,19 +183,19 @@ def load_config(path: Path | str, *, reads_password: bool = True) -> Config:
 
 
 def load_servers_or_hosts(path: Path | str, *, reads_password: bool) -> Config:
-    """Like :func:`load_config`, but also take a section of Patroni that has only *hosts*."""
+    """Like :func:`load_config`, but also accept a Patroni section that lists only ``hosts``."""
     file = user_path(path)
     with _errors_with_path(path):
-        if not (contents := read_yaml_directory(file)):
+        contents = read_yaml_directory(file)
+        if not contents:
             contents = [read_text(file)]
             try:
                 return read_config(tomllib.loads(contents[0]), file, reads_password=reads_password)
             except tomllib.TOMLDecodeError:
                 if not is_yaml(file, contents[0]):
                     raise
-        return config_from_patroni(
-            section_from_yaml(*contents), file, reads_password=reads_password
-        )
+        section = section_from_yaml(*contents)
+        return config_from_patroni(section, file, reads_password=reads_password)
 
 
 def config_from_patroni(
@@ -206,9 +208,8 @@ def config_from_patroni(
     elif section.config_file is not None:
         file = user_path(section.config_file)
         with _errors_with_path(section.config_file):
-            config = read_config(
-                tomllib.loads(read_text(file)), file, reads_password=reads_password_file
-            )
+            document = tomllib.loads(read_text(file))
+            config = read_config(document, file, reads_password=reads_password_file)
     else:
         config = read_config(
             section.document, Path.cwd() / "patroni.yml", reads_password=reads_password_file
@@ -282,7 +283,9 @@ def _read_password(
 ) -> str | None:
     key = "client_password_file"
     path = read_path(document, key, directory, "password")
-    return read_password(path, key) if path is not None and reads_password_file else None
+    if path is None or not reads_password_file:
+        return None
+    return read_password(path, key)
 
 
 def _read_cluster(document: Mapping[str, object]) -> str:
@@ -353,8 +356,8 @@ def _refuse_duplicate_addresses(servers: Mapping[str, ServerConfig]) -> None:
             full_key = f"servers.{uid}.{key}"
             if key_by_address.setdefault(address, full_key) != full_key:
                 raise ConfigError(
-                    f"{key_by_address[address]} and {full_key} are both {address}: every address may be used "
-                    "only once"
+                    f"{key_by_address[address]} and {full_key} are both {address}: every address "
+                    "may be used only once"
                 )
 
 
@@ -364,11 +367,10 @@ def _refuse_duplicate_addresses(servers: Mapping[str, ServerConfig]) -> None:
 def read_settings_table(table: object) -> Settings:
     """Return the settings in the table ``[settings]``, or raise ConfigError."""
     field_types = {setting.name: setting.type for setting in fields(Settings)}
-
-    numbers = {
-        name: _setting_parser(field_types[name], name)(value, f"settings.{name}")
-        for name, value in read_table(table, "settings", tuple(field_types)).items()
-    }
+    numbers = {}
+    for name, value in read_table(table, "settings", tuple(field_types)).items():
+        parse = _setting_parser(field_types[name], name)
+        numbers[name] = parse(value, f"settings.{name}")
     settings = Settings(**numbers)  # type: ignore[arg-type]
     _check_settings(settings)
     return settings

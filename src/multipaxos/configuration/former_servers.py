@@ -2,7 +2,8 @@
 The list of a cluster's former servers: one peer address on each line.
 
 It is a file beside the configuration, because an earlier release would refuse another key there.
-A comment marks each server that was taken out of the configuration while it still served.
+A comment marks each server that was taken out of the configuration while it still served. It gives
+the origin of that server's chain: the prefix of the chain's id, which successor chains share.
 """
 
 import os
@@ -19,7 +20,7 @@ HEADING = (
 )
 LAST_SEEN_MARKER = "last seen serving"
 UNKNOWN_ORIGIN = "unknown"
-"""Stands for the origin of a server that ran, but did not tell its status."""
+"""The placeholder for the origin if a server was running, but did not report its status."""
 
 FormerServers: TypeAlias = Mapping[Address, str]
 """For each peer address, the origin of the chain that was last seen served there; empty if none."""
@@ -42,13 +43,15 @@ def read_former_servers(config_path: Path) -> FormerServers:
         entry, _, comment = line.partition("#")
         if entry.strip():
             address = parse_address(entry.strip(), f"each line of {path}")
-            former[address] = comment.partition(LAST_SEEN_MARKER)[2].strip()
+            _, _, origin = comment.partition(LAST_SEEN_MARKER)
+            former[address] = origin.strip()
     return former
 
 
 def format_former_servers(former: FormerServers) -> str:
     """Return the text of a list of the *former* servers."""
-    return HEADING + "".join(
-        f"{address}  # {LAST_SEEN_MARKER} {origin}\n" if origin else f"{address}\n"
-        for address, origin in former.items()
-    )
+    lines = [HEADING]
+    for address, origin in former.items():
+        comment = f"  # {LAST_SEEN_MARKER} {origin}" if origin else ""
+        lines.append(f"{address}{comment}\n")
+    return "".join(lines)

@@ -12,7 +12,7 @@ WHITESPACE = " \t\r\n"
 
 
 class _PaddedPassword(str):
-    """A password that has blanks beside it in its file, as *line* shows."""
+    """A password that has whitespace around it in its file. *line* is the unstripped form."""
 
     __slots__ = ("line",)
     line: str
@@ -20,9 +20,10 @@ class _PaddedPassword(str):
 
 def whitespace_variants(password: str) -> tuple[str, ...]:
     """
-    Return *password* without the blanks beside it, and with them if it has any.
+    Return *password* without its surrounding whitespace, and also with it if it has any.
 
-    They count in release 0.2.0, but not in 0.3.0. So servers accept both, and clients offer both.
+    The whitespace is significant in release 0.2.0, but not in 0.3.0. So servers accept both forms,
+    and clients try both.
     """
     line = password.line if isinstance(password, _PaddedPassword) else password
     return tuple(dict.fromkeys([line.strip(WHITESPACE) or line, line]))
@@ -32,8 +33,8 @@ def read_password(path: Path, key: str) -> str:
     """
     Return the single line of the file *path*, or raise a ConfigError that names *key*.
 
-    Blank lines, and spaces and tabs around the password, are ignored, but see :func:`whitespace_variants`.
-    Error messages never include the file's contents.
+    Blank lines, and spaces and tabs around the password, are ignored, but see
+    :func:`whitespace_variants`. Error messages never include the file's contents.
     """
     content = read_private(path, key, bytes_max=FILE_BYTES_MAX + 1)
     try:

@@ -31,17 +31,20 @@ def hash_password(password: str, *, cost: int = COST) -> str:
 
 
 def is_hash(text: str) -> bool:
-    """Tell whether *text* is a hash that :func:`verify_password` can check."""
+    """Return whether *text* is a hash that :func:`verify_password` can check."""
     match = _HASH.fullmatch(text)
     return match is not None and int(match[1]) <= COST_MAX
 
 
 def verify_password(password: bytes, hashed: str) -> bool:
-    """Tell whether *hashed* is a hash of *password*. Other threads run meanwhile."""
+    """Return whether *hashed* is a hash of *password*. Hashing releases the GIL."""
     match = _HASH.fullmatch(hashed)
     assert match is not None, "hashes are checked when their file is read"
-    salt, expected = (b64decode(part + "==") for part in match.groups()[1:])
-    return compare_digest(_scrypt(password, salt, int(match[1])), expected)
+    cost, encoded_salt, encoded_hash = match.groups()
+    # The PHC format omits the base64 padding.
+    salt = b64decode(encoded_salt + "==")
+    expected = b64decode(encoded_hash + "==")
+    return compare_digest(_scrypt(password, salt, int(cost)), expected)
 
 
 def _scrypt(password: bytes, salt: bytes, cost: int) -> bytes:

@@ -26,7 +26,7 @@ PATRONI_KEYS = ("namespace", "name", "scope", "loop_wait", "patronictl", "ttl", 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PatroniSection:
     """
-    What the section says. Relative paths start at the working directory, as Patroni's own do.
+    The parsed section. Relative paths start at the working directory, as Patroni's own do.
 
     The servers are at *hosts*, in the *config_file*, or else in the *document*, which has the keys
     of such a file. Clients use *tls_files*. A server that runs here keeps its state in *directory*.
@@ -42,11 +42,14 @@ class PatroniSection:
 
 
 def parse_section(section: object) -> PatroniSection:
-    """Return what *section* says; ConfigError says what is wrong with it."""
+    """Parse *section*, or raise ConfigError."""
     if not isinstance(section, Mapping) or sum(key in section for key in SERVER_SOURCE_KEYS) != 1:
         raise ConfigError(f"the section needs exactly one of {', '.join(SERVER_SOURCE_KEYS)}")
     options = {key: value for key, value in section.items() if key not in PATRONI_KEYS}
-    read_table(options, "", ("hosts", *STRING_KEYS, *(TOP_KEYS if "servers" in options else ())))
+    known_keys = ["hosts", *STRING_KEYS]
+    if "servers" in options:
+        known_keys += TOP_KEYS
+    read_table(options, "", known_keys)
     for key in STRING_KEYS:
         if key in options and not (isinstance(options[key], str) and options[key]):
             raise ConfigError(f"{key} must be a text: put it in quotes")
@@ -54,10 +57,9 @@ def parse_section(section: object) -> PatroniSection:
         raise ConfigError("data_dir runs a server here, which needs servers or config, not hosts")
     if "server" in options and "data_dir" not in options:
         raise ConfigError("server needs data_dir, the directory for its state")
-    # As in TOML, all keys become texts.
-    document = json.loads(
-        json.dumps({k: options[k] for k in options if k not in STRING_KEYS}, default=str)
-    )
+    cluster_options = {key: value for key, value in options.items() if key not in STRING_KEYS}
+    # The round trip through JSON turns all keys into strings, as in TOML.
+    document = json.loads(json.dumps(cluster_options, default=str))
     return PatroniSection(
         hosts=_read_hosts(options["hosts"]) if "hosts" in options else None,
         config_file=options.get("config"),
@@ -78,7 +80,7 @@ def _read_hosts(hosts: object) -> str:
 
 
 def is_yaml(path: Path, text: str) -> bool:
-    """Tell whether *text*, the content of *path*, is meant for Patroni. A pipe has no suffix."""
+    """Return whether *text*, the content of *path*, is meant for Patroni. A pipe has no suffix."""
     return path.suffix in SUFFIXES or re.search(r"(?m)^multipaxos *:", text) is not None
 
 
@@ -89,7 +91,7 @@ def read_yaml_directory(directory: Path) -> list[str]:
 
 
 def section_from_yaml(*contents: str) -> PatroniSection:
-    """Return the section in Patroni's files, given as *texts*. Later ones override earlier ones."""
+    """Return the section in the *contents* of Patroni's files. Later files take precedence."""
     import yaml  # noqa: PLC0415 - the client alone does not depend on it
 
     merged: Any = {}

@@ -1,4 +1,4 @@
-"""The table ``[options]`` of a configuration: what ``multipaxos server`` does unless it is told."""
+"""The table ``[options]`` of a configuration: defaults for the options of ``multipaxos server``."""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -33,11 +33,12 @@ def read_defaults(document: Mapping[str, object], directory: Path) -> ServerDefa
 
     def read_string(key: str, *choices: str) -> str | None:
         value = table.get(key)
-        if value is None or (isinstance(value, str) and value in (choices or [value])):
+        if value is None:
+            return None
+        if isinstance(value, str) and (not choices or value in choices):
             return value
-        raise ConfigError(
-            f"options.{key} must be {' or '.join(choices) or 'a text'}, not {value!r}"
-        )
+        expected = " or ".join(choices) or "a text"
+        raise ConfigError(f"options.{key} must be {expected}, not {value!r}")
 
     return ServerDefaults(
         state_dir=read_path(table, "options.state_dir", directory, "/var/lib/multipaxos"),

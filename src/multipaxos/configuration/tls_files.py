@@ -34,20 +34,21 @@ class TlsFiles:
         return replace(self, **paths)
 
     def for_local_client(self) -> Self:
-        """Return these files of a server, without a certificate that is unreadable and optional."""
+        """Adapt a server's files for a client: drop the certificate if optional and unreadable."""
+        if self.client_ca_file is not None:
+            return self
         identity_files = filter(None, (self.certificate_file, self.key_file))
-        if self.client_ca_file is None and not all(
-            os.access(path, os.R_OK) for path in identity_files
-        ):
-            return replace(self, certificate_file=None, key_file=None)
-        return self
+        if all(os.access(path, os.R_OK) for path in identity_files):
+            return self
+        return replace(self, certificate_file=None, key_file=None)
 
     def file_signatures(self) -> tuple[tuple[int, ...] | None, ...]:
         """Return metadata of the files that reveals a change without reading them."""
         return tuple(_file_signature(path) for path in self._paths().values())
 
     def _paths(self) -> dict[str, Path]:
-        return {key: path for key in KEYS if isinstance(path := getattr(self, key), Path)}
+        values = {key: getattr(self, key) for key in KEYS}
+        return {key: value for key, value in values.items() if isinstance(value, Path)}
 
 
 KEYS = tuple(field.name for field in fields(TlsFiles))

@@ -14,7 +14,7 @@ RATE_ERROR_LIMIT = 0.5
 def read_table(
     value: object, key: str, known_keys: Sequence[str] | None = None
 ) -> Mapping[str, object]:
-    """Return *value*, the table *key*, which may have only the *known_keys* keys if there are any."""
+    """Return *value*, which must be a table. If *known_keys* is given, refuse any other key."""
     if not isinstance(value, dict):
         raise ConfigError(f"[{key}] must be a table, not {value!r}")
     for name in value:
@@ -45,7 +45,7 @@ def read_boolean(value: object, key: str) -> bool:
 
 
 def read_integer(value: object, key: str, *, minimum: int, maximum: int = 10**9) -> int:
-    """Return *value*, a whole number from *minimum* to *maximum*."""
+    """Return *value*, an integer from *minimum* to *maximum*."""
     if not isinstance(value, int) or isinstance(value, bool) or not minimum <= value <= maximum:
         raise ConfigError(
             f"{key} must be a whole number from {minimum} to {maximum}, not {value!r}"

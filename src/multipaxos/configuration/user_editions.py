@@ -1,14 +1,14 @@
 """
-Tells which of two users' files is the newer one.
+Decides whether a server's local users file is newer than the version shared through the chain.
 
-The command ``multipaxos users`` writes a *stamp* into the file. It is a comment, because earlier
-releases refuse an unknown key:
+The command ``multipaxos users`` writes a version stamp into the file. It is a comment, because
+earlier releases refuse an unknown key:
 
     # edition 1798630000123 3fa9c1d2 replaces 77e01b4c
 
-The number is the time of the change in milliseconds, or else one more than before. The digest after
-it tells whether the users were edited by hand since. The other digests are those of earlier states
-of this file that had no valid stamp, and so no number by which they could lose.
+The edition number is the time of the change in milliseconds, and at least one more than before. The
+digest after it shows whether the users were edited by hand since. The other digests identify
+earlier versions that had no valid stamp, and so cannot be ordered by their numbers.
 """
 
 import re
@@ -29,20 +29,21 @@ _STAMP = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Edition:
-    """A server's own users' *file*. Unless it *is_stamped*, its number does not cover its users."""
+    """One version of a server's local users *file*."""
 
     file: UsersFile
     is_stamped: bool
+    """Whether the file has a stamp that matches its users. A manual edit invalidates the stamp."""
     written_at: int = 0
     """When these users were written into the file; 0 once the servers have shared them."""
 
     def is_newer_than(self, shared: UsersFile | None) -> bool:
         """
-        Tell whether this file should replace the *shared* one.
+        Return whether this file should replace the *shared* one.
 
-        Of two stamped files with one number, that with the greater digest wins. A file without a
-        valid stamp wins if it is an edit of the shared file. Otherwise it wins if it was changed
-        later, unless the shared file has replaced it already.
+        Between stamped files with the same number, the greater digest wins. A file without a valid
+        stamp wins if it is an edit of the shared file. Otherwise it wins if it was changed later,
+        unless the shared file has replaced it already.
 
         An edit that undoes an earlier one looks like an old file that was put back. It wins if it
         is recent, no command has changed the shared file since, and it only takes rights away.
@@ -63,15 +64,11 @@ class Edition:
             return True
         if not self.is_stamped:
             is_edit_of_shared = shared.digest in local.replaced and local.number >= shared.number
-            is_later = local.changed_at > shared.changed_at
-            return (
-                (is_edit_of_shared and is_recent)
-                if is_replaced
-                else (is_edit_of_shared or is_later)
-            )
-        if local.number == shared.number:
-            return local.digest > shared.digest and not is_replaced
-        return local.number > shared.number
+            if is_replaced:
+                return is_edit_of_shared and is_recent
+            return is_edit_of_shared or local.changed_at > shared.changed_at
+        wins_tie = local.digest > shared.digest and not is_replaced
+        return local.number > shared.number or (local.number == shared.number and wins_tie)
 
     def superseding(self, shared: UsersFile | None) -> UsersFile:
         """Return what the servers share once this file has replaced the *shared* one."""
@@ -88,11 +85,14 @@ class Edition:
 
 def edition_of(text: str, modified_at: int = 0) -> Edition:
     """Describe the users' file with this *text*, which was last written at *modified_at*."""
-    users, stamp = parse_users(text), _STAMP.search(text)
+    users = parse_users(text)
+    stamp = _STAMP.search(text)
     digest = users_digest(users)
     number, stamped_digest, earlier = stamp.groups("") if stamp else ("0", "", "")
     is_stamped = stamped_digest == digest
-    replaced = f"{earlier} {'' if is_stamped else stamped_digest}".split()
+    replaced = earlier.split()
+    if stamped_digest and not is_stamped:
+        replaced.append(stamped_digest)
     file = UsersFile(
         digest=digest,
         number=int(number),
@@ -105,8 +105,9 @@ def edition_of(text: str, modified_at: int = 0) -> Edition:
 
 @lru_cache(maxsize=4)  # A server asks this at every poll of a file that it ignores.
 def _grants_subset_of(file: UsersFile, other: UsersFile) -> bool:
-    """Tell whether *file* allows nothing that the *other* does not."""
-    users, others = parse_users(file.text), parse_users(other.text)
+    """Return whether *file* allows nothing that the *other* does not."""
+    users = parse_users(file.text)
+    others = parse_users(other.text)
     return all(
         name in others and _has_subset_of_rights(user, others[name]) for name, user in users.items()
     )
@@ -124,16 +125,18 @@ def _has_subset_of_rights(user: User, other: User) -> bool:
 
 
 def with_new_stamp(text: str, *, old_text: str, now_milliseconds: int) -> str:
-    """Return the users' file *text* with a new stamp. It was *old_text* the change, if it existed."""
-    digest, number, replaced = users_digest(parse_users(text)), now_milliseconds, list[str]()
+    """Return the file *text* with a new stamp. *old_text* is its previous content, or empty."""
+    digest = users_digest(parse_users(text))
+    number = now_milliseconds
+    replaced: list[str] = []
     if old_text:
         old = edition_of(old_text)
         number = max(number, old.file.number + 1)
-        replaced = [*old.file.replaced, *[old.file.digest] * (not old.is_stamped)]
-    recent_digests = [old_digest for old_digest in replaced if old_digest != digest][
-        -REPLACED_IN_STAMP_MAX:
-    ]
-    stamp = " ".join(
-        [f"# edition {number} {digest}", *["replaces"] * bool(recent_digests), *recent_digests]
-    )
+        replaced = list(old.file.replaced)
+        if not old.is_stamped:
+            replaced.append(old.file.digest)
+    other_digests = [old_digest for old_digest in replaced if old_digest != digest]
+    stamp = f"# edition {number} {digest}"
+    if other_digests:
+        stamp += " replaces " + " ".join(other_digests[-REPLACED_IN_STAMP_MAX:])
     return f"{stamp}\n{_STAMP.sub('', text)}"

@@ -6,8 +6,8 @@ The users' file, which says who may log in and what each user may do. It is TOML
     certificates = ["billing.example.org"]      # common names of client certificates
     read = ["shared/*"]                         # key prefixes; "*" stands for all keys
     write = ["billing/*"]                       # these keys may be read, too
-    databases = [0, 1]                          # where those apply; "*" for all; default: [0]
-    admin = false                               # may change members, rules and the master
+    databases = [0, 1]                          # where the rights apply; "*" for all; default: [0]
+    admin = false                               # may change members, settings and the master
 """
 
 import json
@@ -86,14 +86,13 @@ def parse_prefix(text: str, key: str) -> str:
 
 def users_digest(users: Users) -> str:
     """Return a fingerprint of *users* that ignores their order and the file's layout."""
-    return sha256(format_users_file(dict(sorted(users.items()))).encode()).hexdigest()[
-        :DIGEST_CHARACTERS
-    ]
+    canonical_text = format_users_file(dict(sorted(users.items())))
+    return sha256(canonical_text.encode()).hexdigest()[:DIGEST_CHARACTERS]
 
 
 def changes_between(old: Users, new: Users) -> list[str]:
     """
-    Say which users have changed, and in what, without a hash or a prefix.
+    Describe which users and fields have changed, without revealing a hash or a prefix.
 
     >>> changes_between({"ann": User(), "bob": User()}, {"bob": User(admin=True), "cy": User()})
     ['ann was removed', 'bob has changed: admin', 'cy was added']
@@ -118,7 +117,8 @@ def changes_between(old: Users, new: Users) -> list[str]:
 
 def read_users(path: Path, key: str = "users_file") -> Users:
     """Return the users in the file *path*, or raise a ConfigError that names the setting *key*."""
-    return read_text_and_users(path, key)[1]
+    _, users = read_text_and_users(path, key)
+    return users
 
 
 def read_text_and_users(path: Path, key: str) -> tuple[str, Users]:
@@ -128,7 +128,7 @@ def read_text_and_users(path: Path, key: str) -> tuple[str, Users]:
         raise ConfigError(f"{key}: {path} has more than {FILE_BYTES_MAX} bytes")
     try:
         text = text_reader(content).read()
-        text.encode()
+        text.encode()  # Raises UnicodeError if the file had undecodable bytes.
         return text, parse_users(text)
     except UnicodeError:
         raise ConfigError(f"{key}: {path} is not UTF-8, or is cut off") from None
@@ -153,7 +153,8 @@ def parse_users(text: str) -> Users:
     owners: dict[str, str] = {}
     for name, user in users.items():
         for certificate in user.certificates:
-            if (owner := owners.setdefault(certificate, name)) != name:
+            owner = owners.setdefault(certificate, name)
+            if owner != name:
                 raise ConfigError(f"{owner} and {name} both have the certificate {certificate!r}")
     return users
 
@@ -174,7 +175,8 @@ def _read_user(name: str, table: object) -> User:
 
     if not all(map(is_hash, read_strings("passwords"))):
         raise ConfigError(f"{key}.passwords must hold hashes that 'multipaxos users' has made")
-    if not isinstance(admin := table.get("admin", False), bool):
+    admin = table.get("admin", False)
+    if not isinstance(admin, bool):
         raise ConfigError(f"{key}.admin must be true or false, not {admin!r}")
     return User(
         passwords=read_strings("passwords"),
@@ -198,7 +200,7 @@ def _read_databases(value: object, key: str) -> tuple[int, ...]:
 
 
 def format_users_file(users: Users) -> str:
-    """Return the text of a file with *users*. Their digest depends on it, so it never changes."""
+    """Return the content of a file with *users*. Never change the format: digests depend on it."""
     tables = [_format_user_table(name, user) for name, user in users.items()]
     return "\n".join([HEADING, *(tables or ["[users]\n"])])
 
@@ -220,5 +222,6 @@ def _format_user_table(name: str, user: User) -> str:
     values = user_to_table(user)
     # TOML reads these values as JSON writes them, except for the character DEL.
     lines = [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in values.items()]
-    heading = f'[users."{name}"]' if {".", "@"} & {*name} else f"[users.{name}]"
+    needs_quotes = "." in name or "@" in name
+    heading = f'[users."{name}"]' if needs_quotes else f"[users.{name}]"
     return "\n".join([heading, *lines, ""]).replace("\x7f", r"\u007f")

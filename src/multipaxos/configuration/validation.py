@@ -20,7 +20,7 @@ _VALID_DOCUMENT: Mapping[str, object] = {"cluster": "main", "servers": {"A": _VA
 
 
 def normalize_config(config: Config) -> Config:
-    """Return *config*, with paths in place of texts; raise ConfigError if it cannot work."""
+    """Return *config* with file names converted to paths; raise ConfigError if it cannot work."""
     _check_types(config)
     # Servers refuse each other's messages if those have an invalid name in them.
     if len(config.servers) > 1 and (problem := next(_name_problems(config), None)):
@@ -30,7 +30,7 @@ def normalize_config(config: Config) -> Config:
 
 
 def config_problems(config: Config) -> Iterator[str]:
-    """Yield why a file with the content of the usable *config* would be refused."""
+    """Yield each reason why the normalized *config* would be refused if it came from a file."""
     yield from _name_problems(config)
     for uid, server in config.servers.items():
         if server.uid != uid:
@@ -68,9 +68,8 @@ def _check_types(config: Config) -> None:
         _require_type(server, ServerConfig, f"servers[{uid!r}]", "a ServerConfig")
         for key, address in ({"peer": None, "client": None} | server.addresses).items():
             _require_type(address, Address, f"servers[{uid!r}].{key}", "an Address")
-            _require_type(
-                getattr(address, "port", None), int, f"servers[{uid!r}].{key}.port", "an int"
-            )
+            port = getattr(address, "port", None)
+            _require_type(port, int, f"servers[{uid!r}].{key}.port", "an int")
     _require_type(config.settings, Settings, "settings", "a Settings")
     for name, number in asdict(config.settings).items():
         _require_type(number, int | float, f"settings.{name}", "a number")
@@ -86,7 +85,9 @@ def _require_type(value: object, expected_type: Any, key: str, description: str)
 
 
 def _with_paths(section: T) -> T:
-    names = (field.name for field in fields(section) if field.name.endswith(("_file", "_dir")))
-    strings = {name: string for name in names if isinstance(string := getattr(section, name), str)}
-    paths: dict[str, Any] = {name: user_path(string) for name, string in strings.items()}
+    paths: dict[str, Any] = {}
+    for field in fields(section):
+        value = getattr(section, field.name)
+        if field.name.endswith(("_file", "_dir")) and isinstance(value, str):
+            paths[field.name] = user_path(value)
     return replace(section, **paths)

@@ -1,8 +1,8 @@
 """
-Accounts: what all clients with the same login share at a proxy.
+The state that a Redis proxy shares among all clients with the same user and password.
 
-An account has its own connections to the servers, which log in with the same user and password as
-its clients.
+Each such login context has its own connections to the servers, and logs in there with its clients'
+credentials.
 """
 
 from collections.abc import Callable, Mapping
@@ -60,7 +60,7 @@ SERVER_ONLY_ERROR = resp.error("ERR this is a proxy for plain Redis clients: sen
 
 @dataclass(frozen=True, kw_only=True)
 class ClientRestrictions:
-    """What the proxy itself demands of its clients, if the servers have no users to do that."""
+    """Access control that the proxy enforces itself, for clusters without named users."""
 
     passwords: tuple[bytes, ...] = field(default=(), repr=False)
     """With any of these passwords, a client gets the rights of the proxy's certificate."""
@@ -70,7 +70,7 @@ class ClientRestrictions:
 
 @dataclass(frozen=True, kw_only=True)
 class SharedProxyState:
-    """What all accounts of a proxy share."""
+    """The state that all login contexts of a proxy share."""
 
     environment: ProxyEnvironment
     """The clock, the log and the means to reach the servers."""
@@ -145,7 +145,8 @@ class LoginContext:
         open_session: Callable[[ClientConnection], BackEndSession],
     ) -> None:
         """Connect to all servers. *name* must be unique, because request ids are made from it."""
-        self.environment = environment = shared.environment
+        environment = shared.environment
+        self.environment = environment
         self._in_doubt_log = shared.in_doubt_log
         self._had_server = False
         """Whether some server could be used when that was last checked."""
@@ -179,14 +180,14 @@ class LoginContext:
         self.pubsub_feed = PubSubFeed(self.port.channels, upstream, environment.clock)
         self.login: Login | None = None
         """
-        The account's user and rights, as reported by the servers.
+        The user and rights, as reported by the servers.
 
-        It is None until the servers answer, and STRANGER (no rights) if they refuse the password.
+        It is None until the servers answer, and UNAUTHENTICATED if they refuse the password.
         """
         self.login_callbacks: dict[Callable[[], None], None] = {}
         """The callbacks that wait until the servers have accepted or refused the credentials."""
         self.server_switches = 0
-        """How often the account has begun to use a different server."""
+        """How often this login context has switched to a different server."""
         self._client_names: dict[int, Named] = {}
         """The clients' names (CLIENT SETNAME), keyed by the number of the client's connection."""
         self._unsent_names: dict[int, Named] = {}
@@ -209,15 +210,18 @@ class LoginContext:
         The wait counts from *received_at*, when its bytes arrived. So a long pipeline, which is
         submitted as several requests, waits for only one timeout in total.
         """
-        upstream, environment = self.upstream, self.environment
+        upstream = self.upstream
+        environment = self.environment
         if upstream.why_unavailable is None:
             return None
         waited_seconds = environment.clock.seconds() - max(received_at, upstream.last_usable_at)
         return upstream.why_unavailable if waited_seconds >= environment.timeout_seconds else None
 
     def answer_locally(
-        self, query: LocalCommand | ReadStale, client_state: ConnectionState
-    ) -> resp.Reply:  # noqa: ARG002 - for a server
+        self,
+        query: LocalCommand | ReadStale,  # noqa: ARG002 - only a server needs it
+        client_state: ConnectionState,  # noqa: ARG002
+    ) -> resp.Reply:
         """
         Reply with an error that tells the client to send this command directly to a server.
 
@@ -258,13 +262,14 @@ class LoginContext:
             self.port.io_worker.close()
 
     def _take_notifications(self) -> list[ProxyMessage]:
-        """Return the notices (messages that get no answer) that must now be sent to the server."""
+        """Remove and return the one-way messages that must now be sent to the server."""
         notifications = [
             *self.blocked_clients.unsent_leaves,
             *self._unsent_names.values(),
             *self.pubsub_feed.take_notifications(),
         ]
-        self.blocked_clients.unsent_leaves, self._unsent_names = [], {}
+        self.blocked_clients.unsent_leaves = []
+        self._unsent_names = {}
         return notifications
 
     def _on_server_switch(self) -> None:
@@ -273,10 +278,13 @@ class LoginContext:
         assert connection is not None, "it has switched to one"
         assert connection.status is not None, "that can be used"
         self.server_switches += 1
-        self.blocked_clients.unsent_leaves, self._unsent_names = [], dict(self._client_names)
+        self.blocked_clients.unsent_leaves = []
+        self._unsent_names = dict(self._client_names)
         self.pubsub_feed.resend_all_counts()
-        address, user = format_endpoint(connection.server), connection.status.rights.user
-        text = f"uses the {'master' if connection.status.is_master else 'server'} at {address}"
+        address = format_endpoint(connection.server)
+        user = connection.status.rights.user
+        role = "master" if connection.status.is_master else "server"
+        text = f"uses the {role} at {address}"
         self.environment.log.info_event(
             "server", f"{text} for user {user}", address=address, user=user
         )
@@ -296,7 +304,8 @@ class LoginContext:
         self._in_doubt_log.warning_event((user, command, why), text, command=command, user=user)
 
     def _servers_changed(self) -> None:
-        had_server, self._had_server = self._had_server, self.upstream.why_unavailable is None
+        had_server = self._had_server
+        self._had_server = self.upstream.why_unavailable is None
         if had_server and not self._had_server:
             for connection in self._own_connections():
                 connection.abort_if_half_closed()
@@ -307,12 +316,13 @@ class LoginContext:
 
     def _update_login(self) -> None:
         """
-        Accept or refuse the account's login, according to the answers of the servers.
+        Accept or refuse the login, according to the replies of the servers.
 
         The servers may disagree while their lists of users are being changed. The login is accepted
         if any one server accepts it.
         """
-        connections, current = self.upstream.connections.values(), self.upstream.current
+        connections = self.upstream.connections.values()
+        current = self.upstream.current
         same_cluster = [
             connection
             for connection in (current, *connections)
@@ -335,15 +345,11 @@ class LoginContext:
 
     def _accept_login(self, status: Status) -> None:
         """Take the rights, the state machine and the limits from a server's *status*."""
-        rights, config = (
-            ALL_RIGHTS if status.rights == ALL_RIGHTS else status.rights,
-            self.port.command_config,
-        )
+        rights = ALL_RIGHTS if status.rights == ALL_RIGHTS else status.rights
+        config = self.port.command_config
         machine_class = MACHINES.get(status.machine, Dictionary)
-        if (machine_class, status.value_bytes_max) != (
-            type(config.machine),
-            config.value_bytes_max,
-        ):
+        has_other_machine = machine_class is not type(config.machine)
+        if has_other_machine or status.value_bytes_max != config.value_bytes_max:
             self.port.command_config = replace(
                 config, machine=machine_class(), value_bytes_max=status.value_bytes_max
             )
@@ -351,6 +357,7 @@ class LoginContext:
                 connection.request_input.set_config(self.port.command_config)
         self.machine = _machine_for_version(min(status.version, NEWEST_VERSION))
         login = self.login
+        # If the user has lost a right, replace the login, which disconnects its clients.
         if login is None or login is UNAUTHENTICATED or rights.refusal_of_rights(login.rights):
             auth_method = NO_AUTH_REQUIRED if status.is_open else ("server", "")
             self._replace_login(Login(rights.user, rights, auth_method))
@@ -358,10 +365,12 @@ class LoginContext:
             login.rights = rights
 
     def _replace_login(self, login: Login) -> None:
-        old, self.login = self.login, login
+        old = self.login
+        self.login = login
         if old is not None and old is not UNAUTHENTICATED:
-            old.rights, old.is_revoked = login.rights, True
-            if count := len([*self._own_connections()]):
+            old.rights = login.rights
+            old.is_revoked = True
+            if count := len(self._own_connections()):
                 why = "its password" if login is UNAUTHENTICATED else "a right"
                 text = f"ends the connections of user {old.user}, which has lost {why}: {count}"
                 self.environment.log.warning_event("revoked", text, user=old.user, count=count)

@@ -34,13 +34,10 @@ class ProxyMetricsAndHealth(Collector):
     title = "proxy"
 
     def __init__(self, proxy: Proxy, reloader: SettingsReloader) -> None:
-        """
-        Read the metrics from *proxy* at each HTTP request.
-
-        *reloader* reloads the proxy's configuration, and tells whether a changed file was unusable.
-        """
-        self._reloader, self._counter = reloader, partial(counter_family, time.time())
-        self._proxy, self.why_not_ready = proxy, proxy.why_not_ready
+        self._reloader = reloader
+        self._counter = partial(counter_family, time.time())
+        self._proxy = proxy
+        self.why_not_ready = proxy.why_not_ready
         self._registry = CollectorRegistry()
         self._registry.register(self)
         ProcessCollector(registry=self._registry)
@@ -54,7 +51,8 @@ class ProxyMetricsAndHealth(Collector):
 
     @override
     def collect(self) -> Iterator[Metric]:
-        proxy, shared = self._proxy, self._proxy.shared
+        proxy = self._proxy
+        shared = self._proxy.shared
         counts = {**proxy.counts(), "evictions": shared.memory_budget.evicted_count}
         counts["commands"] = shared.statistics.calls
         counts["internal_errors"] = proxy.internal_errors.count

@@ -25,7 +25,6 @@ CONCURRENT_CHECKS_MAX = 32
 """The most passwords that are being checked at a time. Each needs a connection to every server."""
 
 _HostAndUser: TypeAlias = tuple[str, str]
-"""A host and a user."""
 
 
 class PasswordChecker:
@@ -45,15 +44,13 @@ class PasswordChecker:
         """
         Check passwords by logging in to the servers with them.
 
-        *login_contexts* maps each pair of user name and password to an account. An account connects to
-        the servers and logs in with that pair. The function *login_context_for* finds or creates the
-        account for a pair; it returns None if there are too many accounts.
+        A login context connects to the servers with one user name and password.
+        *login_context_for* finds it in *login_contexts* or creates it, and returns None if there
+        are too many.
         """
-        self._clock, self._login_contexts, self.login_context_for = (
-            clock,
-            login_contexts,
-            login_context_for,
-        )
+        self._clock = clock
+        self._login_contexts = login_contexts
+        self.login_context_for = login_context_for
         self._throttle = LoginThrottle(clock.seconds)
         self._failure_log = FailedLoginLog(clock, log.warning_event)
         self._waiting: dict[_HostAndUser, dict[LoginAttempt, None]] = {}
@@ -65,13 +62,11 @@ class PasswordChecker:
         """
         Have the password of *attempt* checked, and call its ``on_checked`` with the result.
 
-        The result is the login if the password is right, STRANGER if it is wrong, and None if it
-        cannot be checked.
+        The result is the login if the password is right, UNAUTHENTICATED if it is wrong, and None
+        if it cannot be checked.
         """
-        host_and_user, login_context = (
-            _host_and_user(attempt),
-            self._login_contexts.get((attempt.user, attempt.password)),
-        )
+        host_and_user = _host_and_user(attempt)
+        login_context = self._login_contexts.get((attempt.user, attempt.password))
         if (
             login_context is not None
             and login_context.is_authenticated
@@ -84,45 +79,40 @@ class PasswordChecker:
 
     def withdraw(self, attempt: LoginAttempt) -> None:
         """Remove *attempt* from the waiting attempts, so that it gets no answer."""
-        attempts = self._waiting.get(host_and_user := _host_and_user(attempt), {})
+        host_and_user = _host_and_user(attempt)
+        attempts = self._waiting.get(host_and_user, {})
         attempts.pop(attempt, None)
         if not attempts:
             self._waiting.pop(host_and_user, None)
 
     def _start_waiting_checks(self) -> None:
         """Start waiting checks, oldest first, but prefer hosts for which no check is running."""
-        while len(self._in_progress) < CONCURRENT_CHECKS_MAX and (
-            ready := [
-                host_and_user
-                for host_and_user in self._waiting
-                if host_and_user not in self._in_progress
-            ]
-        ):
+        while len(self._in_progress) < CONCURRENT_CHECKS_MAX:
+            ready = [pair for pair in self._waiting if pair not in self._in_progress]
+            if not ready:
+                return
             busy_hosts = {host for host, _ in self._in_progress}
-            host_and_user = next(
-                (host_and_user for host_and_user in ready if host_and_user[0] not in busy_hosts),
-                ready[0],
-            )
-            self._waiting[host_and_user] = attempts = self._waiting.pop(host_and_user)
+            from_idle_hosts = ((host, user) for host, user in ready if host not in busy_hosts)
+            host_and_user = next(from_idle_hosts, ready[0])
+            # Move this pair to the end of the queue.
+            attempts = self._waiting.pop(host_and_user)
+            self._waiting[host_and_user] = attempts
             self._start_check(host_and_user, next(iter(attempts)).password)
 
     def _start_check(self, host_and_user: _HostAndUser, password: bytes) -> None:
-        login_context, started_at = (
-            self.login_context_for((host_and_user[1], password)),
-            self._clock.seconds(),
-        )
+        host, user = host_and_user
+        login_context = self.login_context_for((user, password))
+        started_at = self._clock.seconds()
 
         def on_checked() -> None:
             login = None
             if login_context is not None:
                 login_context.login_callbacks.pop(on_checked, None)
                 login = login_context.login
-            should_delay = self._throttle.should_delay(
-                *host_and_user, is_correct=login not in (None, UNAUTHENTICATED)
-            )
-            delay_seconds = (
-                started_at + DELAY_SECONDS - self._clock.seconds() if should_delay else 0
-            )
+            is_correct = login not in (None, UNAUTHENTICATED)
+            delay_seconds: float = 0
+            if self._throttle.should_delay(host, user, is_correct=is_correct):
+                delay_seconds = started_at + DELAY_SECONDS - self._clock.seconds()
             self._clock.callLater(
                 max(0, delay_seconds),
                 partial(self._answer_attempts, host_and_user, password, login),
@@ -137,24 +127,22 @@ class PasswordChecker:
     def _answer_attempts(
         self, host_and_user: _HostAndUser, password: bytes, login: Login | None
     ) -> None:
-        """Answer each waiting attempt that offered *password* for the host and user in *host_and_user*."""
+        """Answer each waiting attempt of *host_and_user* that offered *password*."""
+        host, user = host_and_user
         self._in_progress.remove(host_and_user)
-        for attempt in [
-            candidate
-            for candidate in self._waiting.get(host_and_user, ())
-            if candidate.password == password
-        ]:
+        waiting = self._waiting.get(host_and_user, ())
+        matching = [attempt for attempt in waiting if attempt.password == password]
+        for attempt in matching:
             if login is UNAUTHENTICATED:
                 known_users = {
-                    key[0]
-                    for key, candidate in self._login_contexts.items()
-                    if key and candidate.is_authenticated
+                    credentials[0]
+                    for credentials, login_context in self._login_contexts.items()
+                    if credentials and login_context.is_authenticated
                 }
-                self._failure_log.record_failure(
-                    host_and_user[1] if host_and_user[1] in known_users else None, attempt.address
-                )
+                logged_user = user if user in known_users else None
+                self._failure_log.record_failure(logged_user, attempt.address)
             elif login is not None:
-                self._throttle.record_login(*host_and_user)
+                self._throttle.record_login(host, user)
             self.withdraw(attempt)
             attempt.on_checked(login)
         self._start_waiting_checks()

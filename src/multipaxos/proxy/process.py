@@ -49,15 +49,15 @@ from multipaxos.trace import printable
 
 SHUTDOWN_SECONDS_MAX = 10.0
 """
-How long a stopping proxy waits for the requests that are under way. This is long enough for the
-servers to elect a new leader.
+How long a stopping proxy waits for the requests in flight. This is long enough for the servers to
+elect a new master.
 """
 POLL_SECONDS = 0.02
 
 
 @dataclass(frozen=True, kw_only=True)
 class ProxyOptions:
-    """What ``multipaxos proxy`` was given."""
+    """The command-line options of ``multipaxos proxy``."""
 
     settings: ConnectionSettings
     reread: Callable[[], ConnectionSettings]
@@ -70,6 +70,7 @@ class ProxyOptions:
     timeout_seconds: float
     log_format: str
     ends_with_input: bool
+    """Whether the proxy stops when its standard input is closed."""
     restrictions: ClientRestrictions | None = None
     listener: socket.socket | None = None
     """A socket that already listens at the address."""
@@ -95,11 +96,9 @@ class ProxyProcess:
         """Open the sockets, or raise NotStartedError or ConfigError."""
         self.exit_code = 0
         self._shutdown_deadline = 0.0
-        """
-        While the proxy is stopping: the time at which it exits even if requests are still under
-        way.
-        """
-        self._options, self._log = options, _Log()
+        """When a stopping proxy exits, even if requests are still in flight."""
+        self._options = options
+        self._log = _Log()
         self._reactor = reactor = import_reactor()
         use_boot_time(reactor)
         self._service_manager = ServiceManager(os.environ, os.getpid(), LOGGER.warning)
@@ -125,7 +124,8 @@ class ProxyProcess:
             ),
         )
         if options.metrics is not None:
-            from multipaxos.proxy.metrics_and_health import ProxyMetricsAndHealth  # noqa: PLC0415 - slow import
+            # These imports are slow.
+            from multipaxos.proxy.metrics_and_health import ProxyMetricsAndHealth  # noqa: PLC0415
             from multipaxos.runtime.monitoring.http_port import HttpPort  # noqa: PLC0415
 
             metrics: Any = ProxyMetricsAndHealth(self._proxy, self._reloader)
@@ -164,7 +164,8 @@ class ProxyProcess:
         self._log.info_event("stop", "has stopped")
 
     def _dial(self, server: Endpoint, receiver: Receiver) -> ServerSocket:
-        address = Address(host=server[0], port=server[1])
+        host, port = server
+        address = Address(host=host, port=port)
         if address not in self._resolver.resolved:
             self._resolver.track([*self._resolver.resolved, address])
         if self._reloader.tls is None:
@@ -178,10 +179,13 @@ class ProxyProcess:
     def _begin_log(self) -> None:
         start_console_log("proxy", self._options.log_format)
         stop_on_unhandled_errors(self._stop_on_error)
-        address, allowed = str(self._options.listen), self._proxy.shared.connections_max
+        address = str(self._options.listen)
+        allowed = self._proxy.shared.connections_max
         text = f"listens at {address}, with release {release()}"
         self._log.info_event("start", text, address=address, release=release())
-        if not ip_address(getattr(self._listening_port.getHost(), "host", "::1")).is_loopback:
+        # A Unix socket has no host, and is local.
+        host = getattr(self._listening_port.getHost(), "host", "::1")
+        if not ip_address(host).is_loopback:
             self._log.warning_event(
                 "exposed", "takes passwords and data from other hosts without TLS"
             )
@@ -192,7 +196,8 @@ class ProxyProcess:
 
     def _stop_on_error(self, error: BaseException | None) -> None:
         """Stop after an unexpected *error*, because replies could now go to the wrong client."""
-        is_first, self.exit_code = not self.exit_code, 1
+        is_first = not self.exit_code
+        self.exit_code = 1
         if is_first:
             self._reactor.callLater(0, self._reactor.stop)
         stack_trace = "" if error is None else "".join(traceback.format_exception(error))

@@ -1,8 +1,8 @@
 """
-The proxy as a whole: its clients and their accounts, without any socket.
+The core of the Redis proxy: accepts clients and tracks their logins. It opens no sockets itself.
 
-An *account* holds what all clients with the same user and password share, such as their connections
-to the servers. Restoring a backup or recovering a cluster begins a new chain, and makes the old one
+Clients with the same user and password share a login context, which has the connections to the
+servers. Restoring a backup or recovering a cluster begins a new chain, and makes the old chain
 obsolete.
 """
 
@@ -43,18 +43,18 @@ The limit, in bytes, on the total memory that the proxy uses for all its clients
 little memory, the limit is lower. See :class:`MemoryBudget`.
 """
 CHECK_SECONDS = 1.0
-"""How often the proxy closes unused accounts, and logs changes of its readiness."""
+"""How often the proxy closes unused login contexts, and logs changes of its readiness."""
 LOGGED_REASONS_MAX = 32
 """How many reasons for an outage are remembered, so that none is logged twice."""
 IDLE_CHECKS_MAX = 60
 """
-The number of periodic checks (see CHECK_SECONDS) after which an account without clients is closed.
-An unused account whose login the servers have not accepted is closed at the first check.
+The number of periodic checks after which a login context without clients is closed. If the servers
+have not accepted its login, it is closed at the first check.
 """
 
 
 class Proxy(Factory):
-    """Accepts clients, and keeps an account for each login that they use."""
+    """Accepts clients, and keeps a login context for each set of credentials that they use."""
 
     noisy = False
 
@@ -67,7 +67,7 @@ class Proxy(Factory):
         connections_max: int = CONNECTIONS_MAX,
         make_worker: Callable[[LoginContext], object] = lambda _: None,
     ) -> None:
-        """Connect to the servers. *own_credentials* is the proxy's own login, used only for health checks."""
+        """Connect to the servers. The proxy uses *own_credentials* only for health checks."""
         bytes_max = min(CLIENT_BYTES_MAX, int(CLIENTS_FRACTION * memory_limit_bytes()))
         budget = MemoryBudget[Any](bytes_max, methodcaller("evict"))
         self.shared = SharedProxyState(
@@ -79,26 +79,24 @@ class Proxy(Factory):
             in_doubt_log=ThrottledLog("open write", environment.log, environment.clock),
         )
         self.login_contexts: dict[Credentials, LoginContext] = {}
-        """The accounts by their credentials. Clients without a password use the empty tuple."""
+        """Clients without a password use the context whose key is the empty tuple."""
         self.is_stopping = False
         self._was_refused = False
         """Whether the proxy's own password was refused at the last check."""
         self.internal_errors = InternalErrors(None, environment.clock.seconds)
-        self._environment, self._own_credentials, self._make_worker = (
-            environment,
-            own_credentials,
-            make_worker,
-        )
+        self._environment = environment
+        self._own_credentials = own_credentials
+        self._make_worker = make_worker
         self._password_checker = PasswordChecker(
             environment.clock, environment.log, self.login_contexts, self._login_context_for
         )
         self._context_ids = count(1)
         self._idle_checks: Counter[Credentials] = Counter()
-        """For each account without clients, how many periodic checks in a row found it unused."""
+        """For each login context, how many periodic checks in a row found it unused."""
         self._closed_context_counts: Counter[str] = Counter()
         """
-        The counts of retries, timeouts and server switches from accounts that are now closed. They
-        are kept so that the totals in the metrics do not drop.
+        The retries, timeouts and server switches of closed login contexts. They are kept so that
+        the totals in the metrics do not drop.
         """
         self._logged_reasons: deque[str | None] = deque(maxlen=LOGGED_REASONS_MAX)
         """
@@ -126,15 +124,16 @@ class Proxy(Factory):
         authenticated = [
             context for context in self.login_contexts.values() if context.is_authenticated
         ]
-        upstream = (authenticated or [self.login_contexts[self._own_credentials]])[0].upstream
+        candidates = authenticated or [self.login_contexts[self._own_credentials]]
+        upstream = candidates[0].upstream
         # Without a valid login, the proxy cannot ask a server for its status. But a server that
         # refuses the login is at least running, so count that as ready.
         is_login_refused = not authenticated and any(
             connection.is_login_refused for connection in upstream.connections.values()
         )
-        if is_login_refused or any(
-            context.upstream.why_unavailable is None for context in authenticated
-        ):
+        if is_login_refused:
+            return None
+        if any(context.upstream.why_unavailable is None for context in authenticated):
             return None
         return f"it can use no server: {upstream.describe_failures()}"
 
@@ -142,9 +141,8 @@ class Proxy(Factory):
         """Replace the login that the proxy uses for its health checks. Clients stay connected."""
         if self._login_context_for(own_credentials) is None:
             raise ConfigError(f"it has no room for its new login: {LOGINS_MAX} are in use")
-        self._idle_checks[self._own_credentials] = (
-            IDLE_CHECKS_MAX  # Close the old account once it is unused.
-        )
+        # Close the old login context as soon as it is unused.
+        self._idle_checks[self._own_credentials] = IDLE_CHECKS_MAX
         self._own_credentials = own_credentials
 
     @property
@@ -157,16 +155,12 @@ class Proxy(Factory):
 
     def servers_on_obsolete_chain(self) -> dict[str, str]:
         """Return a description of each reachable server that has an obsolete chain, by address."""
-        connections = (
-            connection
-            for context in self.login_contexts.values()
-            for connection in context.upstream.connections.values()
-        )
-        return {
-            format_endpoint(connection.server): why
-            for connection in connections
-            if connection.status and (why := connection.why_obsolete)
-        }
+        reasons = {}
+        for context in self.login_contexts.values():
+            for connection in context.upstream.connections.values():
+                if connection.status and (reason := connection.why_obsolete):
+                    reasons[format_endpoint(connection.server)] = reason
+        return reasons
 
     def counts(self) -> Counter[str]:
         """Return the numbers of retries, of timeouts, and of switches to another server."""
@@ -179,7 +173,7 @@ class Proxy(Factory):
 
     @property
     def is_finished(self) -> bool:
-        """Whether all clients are gone, and nothing is under way."""
+        """Whether all clients have disconnected, and no request is in flight."""
         is_idle = all(
             login_context.requests.sessions.is_idle
             for login_context in self.login_contexts.values()
@@ -201,9 +195,8 @@ class Proxy(Factory):
             self._close_unused(checks=0)
         if credentials not in self.login_contexts and not self._is_full():
             name = f"{self._environment.name}.{next(self._context_ids)}"
-            login_context = self.login_contexts[credentials] = LoginContext(
-                name, credentials, self.shared, self._open_session
-            )
+            login_context = LoginContext(name, credentials, self.shared, self._open_session)
+            self.login_contexts[credentials] = login_context
             login_context.port.io_worker = self._make_worker(login_context)
         self._idle_checks.pop(credentials, None)
         return self.login_contexts.get(credentials)
@@ -214,15 +207,14 @@ class Proxy(Factory):
         )
 
     def _is_full(self) -> bool:
-        return (
-            sum(login_context.is_authenticated for login_context in self.login_contexts.values())
-            >= LOGINS_MAX
-        )
+        login_count = sum(context.is_authenticated for context in self.login_contexts.values())
+        return login_count >= LOGINS_MAX
 
     def _periodic_check(self) -> None:
         self._timer.set(self._environment.clock, CHECK_SECONDS, self._periodic_check)
         self._close_unused(checks=IDLE_CHECKS_MAX)
-        unready_reason, log = self.why_not_ready(), self._environment.log
+        unready_reason = self.why_not_ready()
+        log = self._environment.log
         self._log_chains()
         is_refused = self.is_own_login_refused
         if self._own_credentials and is_refused and not self._was_refused:
@@ -243,10 +235,13 @@ class Proxy(Factory):
                 )
 
     def _log_chains(self) -> None:
-        servers, log = self._environment.servers, self._environment.log
-        successor, obsolete = servers.successor, self.servers_on_obsolete_chain()
+        servers = self._environment.servers
+        log = self._environment.log
+        successor = servers.successor
+        obsolete = self.servers_on_obsolete_chain()
         if successor is not None and successor.chain_id != self._logged_chain:
-            chain = self._logged_chain = successor.chain_id
+            chain = successor.chain_id
+            self._logged_chain = chain
             text = f"uses chain {chain}, which was restored or recovered from {successor.succeeds}"
             log.warning_event("chain", text, chain=chain)
             if servers.chain_record is not None and servers.chain_record.write_error:

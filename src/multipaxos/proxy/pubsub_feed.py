@@ -1,9 +1,8 @@
 """
 Fetches the published messages for a proxy's subscribers, from whichever server is in use.
 
-Messages are ordered by the replicated log, whose entries (*links*) are the same at all servers.
-Each answer from a server says up to which link it reaches, and the proxy's next call asks for all
-messages after that link.
+Messages are ordered by the chain, which is the same at all servers. Each answer from a server names
+the last link that it covers, and the proxy's next call asks for all messages after that link.
 
 The proxy starts or ends a subscription only between two answers, and it tells the server of a new
 subscription before starting it. So a subscriber gets each message once and in order.
@@ -58,8 +57,8 @@ class PubSubFeed:
     """Fetches published messages from the servers, and gives them to the proxy's channels."""
 
     def __init__(self, channels: Channels, upstream: Upstream, clock: Scheduler) -> None:
-        """Fetch nothing until somebody subscribes."""
-        self._channels, self._clock = channels, clock
+        self._channels = channels
+        self._clock = clock
         channels.on_change = self._on_subscribers_changed
         self.fetched_link: int | None = None
         """
@@ -82,7 +81,7 @@ class PubSubFeed:
         self._unsent_counts: dict[tuple[SubscriptionKind, str], None] = {}
         """The channels and patterns whose numbers of subscribers must be sent to the server."""
         self._servers_missing_messages: dict[Endpoint, float] = {}
-        """The servers that no longer have the wanted messages, and when each first said so."""
+        """The servers that have discarded the needed messages, and when each first reported it."""
         self._retry_timer = Timeout()
 
     def queue_change(self, change: SubscriptionChange) -> None:
@@ -106,9 +105,8 @@ class PubSubFeed:
 
         Call this only while at least one change is pending.
         """
-        (self._queued_changes or self._changes_in_flight).append(
-            SubscriptionChange(_NO_CHANGE, job, lambda _: self._channels.queue.add(job))
-        )
+        changes = self._queued_changes or self._changes_in_flight
+        changes.append(SubscriptionChange(_NO_CHANGE, job, lambda _: self._channels.queue.add(job)))
 
     def _on_subscribers_changed(self, kind: SubscriptionKind, name: str) -> None:
         self._unsent_counts[kind, name] = None
@@ -122,16 +120,12 @@ class PubSubFeed:
         self._unsent_counts = dict.fromkeys((*subscribed, *self._pending_subscriptions))
 
     def take_notifications(self) -> Iterator[Audiences]:
-        """Yield the numbers of subscribers that may have changed since they were last sent."""
-        counts = [
-            (
-                kind,
-                name,
-                len(self._channels.subscribers[kind].get(name, ()))
-                + self._pending_subscriptions[kind, name],
-            )
-            for kind, name in self._unsent_counts
-        ]
+        """Yield an ``Audiences`` message with the subscriber counts that may have changed."""
+        counts = []
+        for kind, name in self._unsent_counts:
+            active_count = len(self._channels.subscribers[kind].get(name, ()))
+            pending_count = self._pending_subscriptions[kind, name]
+            counts.append((kind, name, active_count + pending_count))
         self._unsent_counts.clear()
         if counts:
             yield Audiences(counts)
@@ -142,21 +136,21 @@ class PubSubFeed:
 
         *delta* is the amount to add, 1 or -1. If *action* unsubscribes, no count changes.
         """
-        for key in () if action.is_unsubscribe else [(action.kind, name) for name in action.names]:
-            self._pending_subscriptions[key] += delta
-            self._unsent_counts[key] = None
-            if not self._pending_subscriptions[key]:
-                del self._pending_subscriptions[key]
+        if not action.is_unsubscribe:
+            for name in action.names:
+                key = (action.kind, name)
+                self._pending_subscriptions[key] += delta
+                self._unsent_counts[key] = None
+                if not self._pending_subscriptions[key]:
+                    del self._pending_subscriptions[key]
         self._upstream.flush_soon()
 
     def _fetch_messages(self) -> None:
         if self._call is not None:
             self._upstream.cancel(self._call)
-        self._call, self._changes_in_flight, self._queued_changes = (
-            None,
-            self._changes_in_flight + self._queued_changes,
-            [],
-        )
+        self._call = None
+        self._changes_in_flight = self._changes_in_flight + self._queued_changes
+        self._queued_changes = []
         if self._changes_in_flight or self._channels:
             build_message = partial(
                 Listen, after=self.fetched_link, waits=not self._changes_in_flight
@@ -197,8 +191,9 @@ class PubSubFeed:
     def _refuse(
         self, outcome: Refused | Unknown, should_refuse: Callable[[Subscribe], bool]
     ) -> bool:
-        """Refuse the waiting changes that *should_refuse* selects; tell whether there were any."""
-        waiting, self._queued_changes = self._changes_in_flight + self._queued_changes, []
+        """Refuse the changes that *should_refuse* selects; return whether there were any."""
+        waiting = self._changes_in_flight + self._queued_changes
+        self._queued_changes = []
         self._changes_in_flight = [change for change in waiting if not should_refuse(change.action)]
         for change in waiting:
             if should_refuse(change.action):
@@ -207,7 +202,7 @@ class PubSubFeed:
         return len(waiting) > len(self._changes_in_flight)
 
     def _has_other_server(self) -> bool:
-        """Note that the current server lacks the messages; tell whether another can be tried."""
+        """Record that this server lacks the messages. Return whether another can be tried."""
         assert self._upstream.current is not None, "it has just answered"
         self._servers_missing_messages.setdefault(
             self._upstream.current.server, self._clock.seconds()
@@ -218,11 +213,9 @@ class PubSubFeed:
         )
 
     def _expects_other_server(self) -> bool:
-        """Tell whether to keep waiting for an unreachable server that may have the messages."""
-        is_recent = (
-            self._clock.seconds()
-            < max(self._servers_missing_messages.values()) + MISSING_MESSAGES_WAIT_SECONDS
-        )
+        """Return whether to keep waiting for an unreachable server that may have the messages."""
+        deadline = max(self._servers_missing_messages.values()) + MISSING_MESSAGES_WAIT_SECONDS
+        is_recent = self._clock.seconds() < deadline
         return is_recent and any(
             server not in self._servers_missing_messages for server in self._upstream.connections
         )

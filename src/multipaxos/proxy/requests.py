@@ -32,14 +32,14 @@ from multipaxos.proxy.upstream import TICK_SECONDS, ServerCall, Upstream
 
 FREE_RESULT_DELAY_SECONDS = 0.1
 """
-The delay before the proxy frees a long result at the servers.
+The delay before the proxy frees a large result at the servers.
 
 The servers keep a result until its client id is used again. If no other request has used the id
 within this delay, the proxy sends an empty request under it.
 """
 BATCH_DELAY_SECONDS = 0.001
 """
-The longest time that new commands are held back while a pipeline of reads is under way. Holding
+The longest time that new commands are held back while a pipeline of reads is in flight. Holding
 them back lets more of them be submitted together.
 """
 
@@ -57,12 +57,13 @@ class Submission:
     on_overdue: OnOutcome | None = None
     """
     An optional callback for when the request times out. If it is set, a write that a server may
-    have received does not fail at the timeout, but goes on waiting for its real outcome.
+    have received does not fail at the timeout, but keeps waiting for its real outcome.
     """
     is_divisible: bool = False
+    """Whether the command is a batch that may be split."""
     call: ServerCall | None = None
     """
-    The call that sends the request under its present id; None while the request pauses before it
+    The call that sends the request under its current id; None while the request pauses before it
     gets a new id.
     """
     is_withdrawn: bool = False
@@ -70,12 +71,13 @@ class Submission:
 
 
 class SessionPool:
-    """Sends requests under ids from a pool. Each client id has one request under way at most."""
+    """Sends requests under ids from a pool. Each client id has one request in flight at most."""
 
     def __init__(self, name: str, upstream: Upstream, environment: ProxyEnvironment) -> None:
-        """Let all client ids begin with *name*."""
+        """All client ids will begin with *name*."""
         numbers = count(1)
-        self._upstream, self._environment = upstream, environment
+        self._upstream = upstream
+        self._environment = environment
         self._ids = RequestIDPool(lambda: f"{name}.{next(numbers)}")
         self._ids_with_large_results: list[RequestID] = []
         """
@@ -83,7 +85,7 @@ class SessionPool:
         the servers. New writes reuse these sessions first, because that frees the stored results.
         """
         self._is_release_scheduled = False
-        """Whether a timer is set to free the long results that the servers still keep."""
+        """Whether a timer is set to free the large results that the servers still keep."""
         self.backing_off_count = 0
         """How many requests are waiting a moment before they are sent again under a new id."""
         self._deferred_reads = DeferredReads(self._submit_internal, upstream)
@@ -99,7 +101,9 @@ class SessionPool:
 
     def submit(self, submission: Submission) -> None:
         """Queue the command of *submission* under a new id. The next flush will send it."""
-        command, sent = submission.command, list[Submit]()
+        command = submission.command
+        # Holds the message once it is built, so that each retry has the same request id.
+        sent: list[Submit] = []
 
         # It must not refer to the call: that reference cycle would keep the command in memory.
         def build_message(number: int) -> Submit:
@@ -121,7 +125,8 @@ class SessionPool:
             else:
                 self._retry_or_report(submission, call, outcome)
 
-        is_write, size = not _MACHINE.is_read(command), count_characters(command)
+        is_write = not _MACHINE.is_read(command)
+        size = count_characters(command)
         call = ServerCall(
             build_message, on_outcome, is_write, size, on_overdue=submission.on_overdue
         )
@@ -181,7 +186,7 @@ class SessionPool:
 
 
 def _needs_new_id(call: ServerCall, outcome: Outcome) -> bool:
-    """Tell whether *call* can never take effect under its id, but might under a new one."""
+    """Return whether *call* can never take effect under its id, but might under a new one."""
     if isinstance(outcome, Chosen):
         return outcome.result == NO_SPACE_FOR_RESULT
     return outcome.code is Code.NOT_PROPOSED and not call.unresolved_attempts
@@ -214,13 +219,15 @@ class ProxyRequests:
         self.on_blocked_by_script: Callable[[], None] = lambda: None
         upstream.on_blocked_by_script = lambda: self.on_blocked_by_script()  # noqa: PLW0108 - the callback is set later
         self.sessions = SessionPool(name, upstream, environment)
-        self._upstream, self._clock = upstream, environment.clock
+        self._upstream = upstream
+        self._clock = environment.clock
         self._callbacks: dict[RequestID, OnOutcome] = {}
         self._submissions: dict[RequestID, Submission] = {}
-        self._is_flush_scheduled = self._is_batching = False
+        self._is_flush_scheduled = False
+        self._is_batching = False
         self._read_batch_id: RequestID | None = None
         """
-        The id of a pipeline of reads that is under way, if any. Further commands wait for it, so
+        The id of a pipeline of reads that is in flight, if any. Further commands wait for it, so
         that they can then be submitted together.
 
         The wait is worthwhile, because each request has an overhead equal to the cost of ten reads.
@@ -232,17 +239,17 @@ class ProxyRequests:
         command: Command,
         on_outcome: OnOutcome,
         *,
-        since: int | None = None,  # noqa: ARG002 - its sessions know better
+        since: int | None = None,  # noqa: ARG002 - SessionPool computes it
         is_divisible: bool = False,
         will_flush: bool = False,
         on_overdue: OnOutcome | None = None,
     ) -> None:
         """Submit *command* to the cluster. It is applied at most once, even if it is resent."""
         self._callbacks[request_id] = on_outcome
-        deliver, now = partial(self._deliver_outcome, request_id), self._clock.seconds()
-        self._submissions[request_id] = submission = Submission(
-            command, deliver, now, on_overdue, is_divisible
-        )
+        deliver = partial(self._deliver_outcome, request_id)
+        now = self._clock.seconds()
+        submission = Submission(command, deliver, now, on_overdue, is_divisible)
+        self._submissions[request_id] = submission
         self.sessions.submit(submission)
         if will_flush and is_divisible and command[0] == READ_PIPELINE:
             self._read_batch_id = request_id
@@ -255,20 +262,20 @@ class ProxyRequests:
         self._is_flush_scheduled = False
         self._upstream.send()
 
-    def is_ready(self, *, for_reads: bool) -> bool:  # noqa: ARG002 - for a server
-        """Tell whether more may be submitted now. If not, ``on_ready`` will be called soon."""
+    def is_ready(self, *, for_reads: bool) -> bool:  # noqa: ARG002 - only a server needs it
+        """Return whether more may be submitted now. If not, ``on_ready`` will be called soon."""
         if self._read_batch_id is not None and not self._is_batching:
             self._is_batching = True
             self._clock.callLater(BATCH_DELAY_SECONDS, self._end_batching)
         return self._read_batch_id is None
 
     def is_blocked_by_script(self, request_id: RequestID) -> bool:
-        """Tell whether a request waits for a slow script."""
+        """Return whether a request waits for a slow script."""
         submission = self._submissions.get(request_id)
         return submission is not None and submission.call in self._upstream.blocked_by_script
 
-    def remove_callback(self, request_id: RequestID, on_outcome: OnOutcome) -> None:  # noqa: ARG002 - it has one
-        """Drop the callback of a request. The request itself goes on."""
+    def remove_callback(self, request_id: RequestID, on_outcome: OnOutcome) -> None:  # noqa: ARG002
+        """Drop the request's only callback. The request itself continues."""
         self._callbacks.pop(request_id, None)
 
     def withdraw(self, request_id: RequestID) -> None:
@@ -277,10 +284,10 @@ class ProxyRequests:
 
     def cancel_if_unsent(self, request_id: RequestID, *, is_shared: bool) -> bool:
         """
-        Drop a request if it has reached no server yet, and tell whether it was dropped.
+        Drop a request if it has reached no server yet, and return whether it was dropped.
 
         A write that cannot be dropped may still take effect, so it is reported to the
-        ``on_open_write`` callback.
+        ``on_in_doubt_write`` callback.
         """
         submission = self._submissions.get(request_id)
         if submission is None:
@@ -308,13 +315,15 @@ class ProxyRequests:
             return False
         if call is not None:
             self._upstream.cancel(call)
-        submission.call, submission.is_withdrawn = None, True
+        submission.call = None
+        submission.is_withdrawn = True
         del self._submissions[request_id]
         self._callbacks.pop(request_id, None)
         return True
 
     def _end_batching(self) -> None:
-        self._is_batching, self._read_batch_id = False, None
+        self._is_batching = False
+        self._read_batch_id = None
         self.on_ready()
 
     def _deliver_outcome(self, request_id: RequestID, outcome: Outcome) -> None:

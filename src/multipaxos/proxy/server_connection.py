@@ -1,5 +1,5 @@
 """
-The connection to one server. It logs in, asks for the server's status, and reconnects.
+A proxy's connection to one server. It logs in, polls the server's status, and reconnects.
 
 Restoring a backup or recovering a cluster begins a new chain with a new name, and makes the old one
 obsolete.
@@ -41,7 +41,7 @@ PING_TIMEOUT_DECAY = 0.7
 The factor by which a server's ping timeout shrinks with each quick answer.
 
 A slow answer raises the timeout to twice the time that the answer took. Quick answers then bring
-the timeout back down, but never below PATIENCE_SECONDS.
+the timeout back down, but never below PING_TIMEOUT_SECONDS.
 """
 PING_OVERDUE_SECONDS_MAX = 8.0
 """
@@ -69,7 +69,6 @@ class Receiver:
     """Parses the replies that arrive on one socket, and passes them to a server connection."""
 
     def __init__(self, connection: "ServerConnection") -> None:
-        """Prepare to parse replies and to pass them to *connection*."""
         self.connection: ServerConnection | None = connection
         """
         The connection that gets the replies; None once that connection has closed this socket.
@@ -95,10 +94,10 @@ class Receiver:
 
 @dataclass(frozen=True, kw_only=True)
 class ProxyEnvironment:
-    """All that a proxy needs from outside. Tests and the simulator supply their own."""
+    """A proxy's external dependencies. Tests and the simulator supply their own."""
 
     name: str
-    """A name for this run of the proxy. No other proxy, and no other run, has the same name."""
+    """A unique name for this proxy process. It changes at each restart."""
     servers: Servers
     clock: Scheduler
     dial: Callable[[Endpoint, Receiver], ServerSocket]
@@ -130,10 +129,12 @@ class ServerConnection:
         *on_answer* gets each :class:`Answer` from the server. *on_change* is called whenever the
         server reports its status, or the connection fails.
         """
-        self.server, self._credentials, self._environment = server, credentials, environment
-        self._on_answer, self._on_change = on_answer, on_change
+        self.server = server
+        self._credentials = credentials
+        self._environment = environment
+        self._on_answer = on_answer
+        self._on_change = on_change
         self.socket: ServerSocket | None = None
-        """The socket; None while there is none."""
         self.status: Status | None = None
         """The server's newest answer to a ping on this socket."""
         self._failure = UNRESPONSIVE
@@ -186,9 +187,8 @@ class ServerConnection:
     @property
     def has_wrong_chain(self) -> bool:
         """Whether the server has a different chain from the one that the proxy must use."""
-        return (
-            self._environment.servers.chain not in ("", self.chain) or self.why_obsolete is not None
-        )
+        expected_chain = self._environment.servers.chain
+        return expected_chain not in ("", self.chain) or self.why_obsolete is not None
 
     @property
     def why_obsolete(self) -> str | None:
@@ -224,10 +224,10 @@ class ServerConnection:
             if self.socket is None:
                 self._open()
             self.send([Ping()])
-            self._ping_deadline = (
-                now + self._ping_timeout_seconds + self._sent_bytes / BYTES_PER_SECOND_MIN
-            )
-            self._next_ping_at, self._sent_bytes = now + PING_SECONDS, 0
+            transfer_seconds = self._sent_bytes / BYTES_PER_SECOND_MIN
+            self._ping_deadline = now + self._ping_timeout_seconds + transfer_seconds
+            self._next_ping_at = now + PING_SECONDS
+            self._sent_bytes = 0
 
     def send(self, messages: Sequence[ProxyMessage]) -> None:
         """Send *messages* together."""
@@ -237,9 +237,14 @@ class ServerConnection:
         self.socket.send(b"%b%d\r\n%b\r\n" % (PROXY_REQUEST_PREFIX, len(encoded), encoded))
 
     def close(self, why: str) -> None:
-        """Close the socket. The server then forgets all that this connection has told it."""
-        socket, self.socket, self.status, self._receiver.connection = self.socket, None, None, None
-        self._failure, self._ping_deadline, self._sent_bytes = why, inf, 0
+        """Close the socket. The server then discards all state of this connection."""
+        socket = self.socket
+        self.socket = None
+        self.status = None
+        self._receiver.connection = None
+        self._failure = why
+        self._ping_deadline = inf
+        self._sent_bytes = 0
         if socket is not None:
             socket.close()
 
@@ -247,8 +252,11 @@ class ServerConnection:
         """Close the connection, because the socket has ended or the server has sent an error."""
         self.is_login_refused = why.startswith(("WRONGPASS", "NOAUTH"))
         if self.status is None:
-            self._next_ping_at += LOGIN_RETRY_SECONDS if self.is_login_refused else REST_SECONDS_MAX
-        self.close(NOT_UPGRADED if classify_error(why) is ErrorKind.UNKNOWN_SUBCOMMAND else why)
+            backoff_seconds = LOGIN_RETRY_SECONDS if self.is_login_refused else REST_SECONDS_MAX
+            self._next_ping_at += backoff_seconds
+        if classify_error(why) is ErrorKind.UNKNOWN_SUBCOMMAND:
+            why = NOT_UPGRADED
+        self.close(why)
         self._on_change()
 
     def extend_ping_deadline(self) -> None:
@@ -277,24 +285,27 @@ class ServerConnection:
         # any server with that chain is accepted, because a replacement server may take over this
         # address.
         servers = self._environment.servers
-        identity = () if servers.chain else servers.expected_identity(self.server) or ()
-        self.socket.send(login + encode_resp("MULTIPAXOS", "HELLO", *identity))
+        identity = None if servers.chain else servers.expected_identity(self.server)
+        hello = encode_resp("MULTIPAXOS", "HELLO", *(identity or ()))
+        self.socket.send(login + hello)
 
     def _apply_status(self, status: Status) -> None:
         """Store *status*, and use it to update the proxy's view of the chain and the members."""
-        servers, member_list = self._environment.servers, parse_member_list(status.members)
-        round_trip_seconds = self._environment.clock.seconds() - (self._next_ping_at - PING_SECONDS)
+        servers = self._environment.servers
+        member_list = parse_member_list(status.members)
+        ping_sent_at = self._next_ping_at - PING_SECONDS
+        round_trip_seconds = self._environment.clock.seconds() - ping_sent_at
         padded_seconds = min(2 * round_trip_seconds, PING_OVERDUE_SECONDS_MAX)
         self._ping_timeout_seconds = max(
             PING_TIMEOUT_SECONDS, PING_TIMEOUT_DECAY * self._ping_timeout_seconds, padded_seconds
         )
-        self.status, self.is_login_refused, self._ping_deadline, self.blocking_calls_since_ping = (
-            status,
-            False,
-            inf,
-            0,
-        )
-        self.chain, self.link, previous_chain = member_list.chain, member_list.link, servers.chain
+        self.status = status
+        self.is_login_refused = False
+        self._ping_deadline = inf
+        self.blocking_calls_since_ping = 0
+        self.chain = member_list.chain
+        self.link = member_list.link
+        previous_chain = servers.chain
         self._predecessor_chain = member_list.succeeds
         if status.why_not or not servers.adopt_chain(
             member_list.chain, predecessor=member_list.succeeds, link=member_list.link

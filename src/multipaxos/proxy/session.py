@@ -1,8 +1,7 @@
 """
 The parts of serving a client that differ between a proxy and a server.
 
-An *account* holds what all clients with the same login share at the proxy, such as their
-connections to the servers.
+Clients with the same credentials share a login context, which has the connections to the servers.
 """
 
 from collections.abc import Callable, Mapping
@@ -65,16 +64,16 @@ class ProxyClientSession(BackEndSession):
         """
         Prepare to serve the client on *connection*.
 
-        *initial_context* is the account that the client uses until it logs in with a password. *password_checker*
-        checks each login, and finds the account for it, unless *restrictions* has passwords.
+        The client uses *initial_context* until it logs in with a password. *password_checker*
+        checks each login and finds its context, unless *restrictions* has passwords.
         """
-        self._connection, self._request_input = connection, connection.request_input
+        self._connection = connection
+        self._request_input = connection.request_input
         self._login_context = self._initial_context = initial_context
-        self._password_checker, self._proxy_passwords = password_checker, restrictions.passwords
+        self._password_checker = password_checker
+        self._proxy_passwords = restrictions.passwords
         self._server_switches_at_watch = 0
-        """
-        How often the account had switched servers at the time of this transaction's first WATCH.
-        """
+        """The login context's count of server switches at this transaction's first WATCH."""
 
     @property
     @override
@@ -83,13 +82,13 @@ class ProxyClientSession(BackEndSession):
 
     @override
     def log_in_without_password(self, certificate: str | None) -> None:
-        """Wait until a server has said whether clients need a password, then serve this client."""
+        """Wait until a server reports whether clients need a password, then serve this client."""
         login_context = self._login_context
 
         def on_checked(error: resp.Reply) -> None:
-            login = (
-                UNAUTHENTICATED if self._proxy_passwords else login_context.login or UNAUTHENTICATED
-            )
+            login = login_context.login or UNAUTHENTICATED
+            if self._proxy_passwords:
+                login = UNAUTHENTICATED
             self._request_input.set_client_state(
                 self._request_input.client_state._replace(login=login, initial_login=login)
             )
@@ -102,7 +101,8 @@ class ProxyClientSession(BackEndSession):
 
     @override
     def perform(self, action: Action) -> None:
-        login_context, client_state = self._login_context, self._request_input.client_state
+        login_context = self._login_context
+        client_state = self._request_input.client_state
         dispatcher = self._connection.dispatcher
         match action:
             case Propose(encoding=None) | StreamChanges() | ServeProxyMessages():
@@ -138,14 +138,12 @@ class ProxyClientSession(BackEndSession):
         self, watched: Mapping[str, int], on_outcome: OnOutcome
     ) -> Callable[[], object]:
         def build_message(number: int) -> Changed:
-            return Changed(
-                number,
-                dict(watched),
-                self._server_switches_at_watch != self._login_context.server_switches,
-            )
+            has_switched = self._server_switches_at_watch != self._login_context.server_switches
+            return Changed(number, dict(watched), has_switched)
 
         upstream = self._login_context.upstream
-        return partial(upstream.cancel, upstream.add(ServerCall(build_message, on_outcome)))
+        call = upstream.add(ServerCall(build_message, on_outcome))
+        return partial(upstream.cancel, call)
 
     @override
     def close(self) -> None:
@@ -166,19 +164,23 @@ class ProxyClientSession(BackEndSession):
         INFO is such a command. *actions* holds the transaction's commands, and each forwarded one
         is replaced there by its reply. Those before the index *begin* have already been handled.
         """
-        connection, client_state = self._connection, self._request_input.client_state
+        connection = self._connection
+        client_state = self._request_input.client_state
 
         def on_reply(index: int, reply: resp.Reply) -> None:
-            connection.dispatcher.cancel_wait, actions[index] = None, reply
+            connection.dispatcher.cancel_wait = None
+            actions[index] = reply
             self._serve_exec(actions, index + 1)
 
         for index in range(begin, len(actions)):
-            if isinstance(command := actions[index], LocalCommand) and is_forwarded(command):
+            command = actions[index]
+            if isinstance(command, LocalCommand) and is_forwarded(command):
                 callback = connection.submitter.catch_errors(partial(on_reply, index))
                 connection.dispatcher.cancel_wait = forward(
                     command, self._login_context, client_state, callback
                 )
                 return
+        # Rebuild the transaction's queue, which is a linked list of pairs.
         queued: QueuedActions = ()
         for action in actions:
             queued = queued, action
@@ -186,7 +188,8 @@ class ProxyClientSession(BackEndSession):
         connection.dispatcher.perform(LocalCommand("EXEC", ()))
 
     def _set_client_state(self, action: SetClientState) -> None:
-        before, after = self._request_input.client_state, action.client_state
+        before = self._request_input.client_state
+        after = action.client_state
         self._connection.dispatcher.perform(action)
         # RESET takes the client back to the login with which it began.
         if after.login is not before.login and after.login is after.initial_login:
@@ -227,25 +230,26 @@ class ProxyClientSession(BackEndSession):
             if login is UNAUTHENTICATED:
                 self._reply(WRONG_PASSWORD)
             else:
-                self._complete_login(
-                    action, self._password_checker.login_context_for((action.user, action.password))
-                )
+                credentials = (action.user, action.password)
+                self._complete_login(action, self._password_checker.login_context_for(credentials))
 
         environment = self._login_context.environment
         attempt = LoginAttempt(
             action.user, action.password, self._request_input.client_state.peer_address, on_checked
         )
-        self._connection.dispatcher.cancel_wait, timeout = cancel, Timeout()
+        self._connection.dispatcher.cancel_wait = cancel
+        timeout = Timeout()
         timeout.set(environment.clock, environment.timeout_seconds, on_timeout)
         self._password_checker.check(attempt)
 
     def _complete_login(self, action: LogIn, login_context: LoginContext | None) -> None:
-        """Move the client to the account of its login, once the servers have accepted the login."""
-        if login_context is None or (
-            self._request_input.client_state.subscription_count
-            and login_context is not self._login_context
-        ):
-            self._reply(TOO_MANY_LOGINS if login_context is None else LOGIN_WHILE_SUBSCRIBED)
+        """Move the client to *login_context*, once the servers have accepted its credentials."""
+        if login_context is None:
+            self._reply(TOO_MANY_LOGINS)
+            return
+        subscription_count = self._request_input.client_state.subscription_count
+        if subscription_count and login_context is not self._login_context:
+            self._reply(LOGIN_WHILE_SUBSCRIBED)
             return
 
         def on_checked(error: resp.Reply) -> None:
@@ -253,12 +257,8 @@ class ProxyClientSession(BackEndSession):
                 self._reply(error or WRONG_PASSWORD)
                 return
             self._switch_context(login_context)
-            self._set_client_state(
-                replace(
-                    action.on_success,
-                    client_state=action.on_success.client_state._replace(login=login_context.login),
-                )
-            )
+            client_state = action.on_success.client_state._replace(login=login_context.login)
+            self._set_client_state(replace(action.on_success, client_state=client_state))
             self._reply(b"")
 
         self._await_authentication(
@@ -266,7 +266,7 @@ class ProxyClientSession(BackEndSession):
         )
 
     def _switch_context(self, login_context: LoginContext) -> None:
-        """Let the client use *login_context* from now on. No request may be under way."""
+        """Let the client use *login_context* from now on. No request may be in flight."""
         if login_context is not self._login_context:
             client_state = self._request_input.client_state
             self._login_context.report_client_name(client_state, "")
@@ -280,8 +280,8 @@ class ProxyClientSession(BackEndSession):
         """
         Wait until the servers have accepted or refused the credentials of *login_context*.
 
-        The callback *callback* is called with empty bytes once they have answered, or with an error
-        reply if no server has answered in time.
+        *callback* gets empty bytes once they have answered, or an error reply if no server has
+        answered in time.
         """
         timeout = Timeout()
 
@@ -291,19 +291,16 @@ class ProxyClientSession(BackEndSession):
 
         def end() -> None:
             cancel()
-            callback(
-                b""
-                if login_context.login
-                else failure_reply(Refused(reason=str(login_context.upstream.why_unavailable)))
-            )
+            if login_context.login:
+                callback(b"")
+            else:
+                reason = str(login_context.upstream.why_unavailable)
+                callback(failure_reply(Refused(reason=reason)))
 
         if login_context.login is None:
-            self._connection.dispatcher.cancel_wait, login_context.login_callbacks[end] = (
-                cancel,
-                None,
-            )
-            timeout.set(
-                login_context.environment.clock, login_context.environment.timeout_seconds, end
-            )
+            self._connection.dispatcher.cancel_wait = cancel
+            login_context.login_callbacks[end] = None
+            environment = login_context.environment
+            timeout.set(environment.clock, environment.timeout_seconds, end)
         else:
             end()

@@ -21,7 +21,7 @@ from multipaxos.runtime.peers.resolver import Resolver, SocketAddress
 
 CONNECT_SECONDS = 2
 LOOK_UP_POLL_SECONDS = 0.02
-"""How often a wire checks whether the first lookup of its server's name has ended."""
+"""How often a socket checks whether the first DNS lookup of its server has finished."""
 READ_BYTES = 64 * 1024
 
 
@@ -32,8 +32,10 @@ class TcpSocket(Protocol):
         self, reactor: Any, resolver: Resolver, server: Address, receiver: Receiver
     ) -> None:
         """Start to connect to *server*. Incoming data and disconnects go to *receiver*."""
-        self._reactor, self._resolver = reactor, resolver
-        self._server, self._receiver = server, receiver
+        self._reactor = reactor
+        self._resolver = resolver
+        self._server = server
+        self._receiver = receiver
         self._tcp: Any = None
         self._connecting: Any = None
         self._connect_timer = Timeout()
@@ -75,7 +77,8 @@ class TcpSocket(Protocol):
         self._receiver.receive_close()
 
     def _establish(self) -> None:
-        pending_writes, self._pending_writes = self._pending_writes or [], None
+        pending_writes = self._pending_writes or []
+        self._pending_writes = None
         self._write(b"".join(pending_writes))
 
     def _write(self, data: bytes) -> None:
@@ -111,7 +114,8 @@ class TlsSocket(TcpSocket):
     ) -> None:
         """Start to connect, and verify the server's certificate with the TLS *context*."""
         self._context = context
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = context.ssl_context().wrap_bio(
             self._incoming, self._outgoing, server_hostname=server.host
         )
@@ -138,7 +142,7 @@ class TlsSocket(TcpSocket):
 
     @override
     def _establish(self) -> None:
-        self.dataReceived(b"")
+        self.dataReceived(b"")  # Starts the TLS handshake.
 
     @override
     def _write(self, data: bytes) -> None:

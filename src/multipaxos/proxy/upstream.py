@@ -1,8 +1,8 @@
 """
-Chooses a server, and sends each call again until it has its outcome or its time is up.
+Chooses the server that a proxy uses, and retries each call until it completes or times out.
 
 A *call* is a message to a server that needs an answer. The calls that submit a command to the
-cluster are called *requests*. A *notice* is a message that gets no answer.
+cluster are called *requests*. A *notification* is a message that gets no answer.
 """
 
 from collections import OrderedDict
@@ -51,11 +51,11 @@ a blocked client's BLPOP, which may last through several outages.
 The rule does not apply to requests (calls that submit a command).
 """
 IN_FLIGHT_BYTES_MAX = 4 * 2**20
-"""The limit on the total size of the requests under way. Further requests wait in a queue."""
+"""The limit on the total size of the requests in flight. Further requests wait in a queue."""
 SCRIPT_BLOCKED_BYTES_MAX = 64 * 2**20
-"""Up to this total size, the requests that wait for a slow script do not count as under way."""
+"""Up to this total size, the requests that wait for a slow script do not count as in flight."""
 SCRIPT_BLOCKED_POLL_SECONDS = 0.02
-"""How soon the proxy asks again after it has learned of such requests. More may be waiting."""
+"""The delay of the next ping after a server reports requests blocked by a script, to find more."""
 BLOCKING_CALLS_PER_PING = 128
 """
 The maximum number of calls for blocked clients (as in BLPOP) that are sent to a server between two
@@ -75,14 +75,14 @@ class ServerCall:
     size: int = 0
     """
     The number of characters in the command if the call is a request; otherwise 0. It counts against
-    BYTES_UNDER_WAY.
+    IN_FLIGHT_BYTES_MAX.
     """
     is_blocking: bool = False
     """Whether this call asks the server to wait on behalf of a blocked client, as for BLPOP."""
     on_overdue: Callable[[Unknown], None] | None = None
     """
     An optional callback for a write that passes its deadline after a server may have received it.
-    With this callback, the write goes on waiting for its outcome. Without it, the write ends with
+    With this callback, the write keeps waiting for its outcome. Without it, the write ends with
     an unknown outcome.
     """
     is_overdue: bool = False
@@ -108,23 +108,19 @@ class Upstream:
         take_notifications: Callable[[], Iterable[ProxyMessage]],
     ) -> None:
         """
-        Start connecting to the servers in the next turn of the event loop.
+        Start connecting to the servers in the next event loop iteration.
 
-        *on_change* is called whenever the state of a server may have changed. *take_notifications* is a
-        function that returns the notices to send before the next calls. *on_switch* is called when
-        the proxy switches servers. After a switch, *take_notifications* must repeat all that the previous
-        server was told.
+        *on_change* is called whenever the state of a server may have changed. *take_notifications*
+        returns the notifications to send before the next calls. *on_switch* is called when the
+        proxy switches servers. After a switch, *take_notifications* must repeat all state that was
+        sent to the previous server.
         """
-        self._credentials, self._environment, self._clock = (
-            credentials,
-            environment,
-            environment.clock,
-        )
-        self._on_change, self._on_switch, self._take_notifications = (
-            on_change,
-            on_switch,
-            take_notifications,
-        )
+        self._credentials = credentials
+        self._environment = environment
+        self._clock = environment.clock
+        self._on_change = on_change
+        self._on_switch = on_switch
+        self._take_notifications = take_notifications
         self.connections: dict[Endpoint, ServerConnection] = {}
         self.current: ServerConnection | None = None
         """The connection that gets the calls."""
@@ -136,7 +132,8 @@ class Upstream:
         """
         The calls that have no outcome yet, by number, except for those that wait in ``_queued``.
         """
-        self.retries = self.timeouts = 0
+        self.retries = 0
+        self.timeouts = 0
         self._socket: ServerSocket | None = None
         """The socket on which the calls were sent. On a new socket they must all be sent again."""
         self._chain = ""
@@ -145,19 +142,19 @@ class Upstream:
         self._unsent: dict[ServerCall, None] = {}
         """The calls to be sent with the next flush."""
         self._unsent_blocking: OrderedDict[ServerCall, None] = OrderedDict()
-        """The unsent calls for blocked clients. They are sent in batches: see WAITS_TOGETHER."""
+        """The unsent calls for blocked clients. See BLOCKING_CALLS_PER_PING."""
         self._to_retry: dict[ServerCall, Refused | Unknown] = {}
         """
         The calls to be sent again at the next tick, each with the refusal or unknown outcome that
         it last got.
         """
         self._in_flight_sizes: dict[ServerCall, int] = {}
-        """The size of each request that is under way."""
+        """The size of each request that is in flight."""
         self.blocked_by_script: dict[ServerCall, int] = {}
         """The size of each request that waits for a slow script, as the server has reported."""
         self.on_blocked_by_script: Callable[[], None] = lambda: None
         self._queued: OrderedDict[ServerCall, None] = OrderedDict()
-        """The requests that wait because too many or too large ones are under way."""
+        """The requests that wait because the number or size of requests in flight is at a limit."""
         self._is_flush_scheduled = False
         self._timer = Timeout()
         self._timer.set(self._clock, 0, self._tick)
@@ -176,7 +173,7 @@ class Upstream:
         ]
 
     def describe_failures(self) -> str:
-        """Return a text that lists each server with the reason why it cannot be used."""
+        """List each server with the reason why it cannot be used."""
         return "; ".join(
             f"{format_endpoint(endpoint)}: {connection.why_unusable}"
             for endpoint, connection in self.connections.items()
@@ -187,7 +184,7 @@ class Upstream:
         Queue *call* for sending, and return it.
 
         A request is sent by the next :meth:`send` or :meth:`flush`. Any other call is sent in the
-        next turn of the event loop.
+        next event loop iteration.
         """
         call.number = next(self._call_numbers)
         if not call.size:
@@ -199,7 +196,7 @@ class Upstream:
         return call
 
     def cancel(self, call: ServerCall) -> bool:
-        """Forget *call*, which a server may still have. Tell whether it was still unanswered."""
+        """Forget *call*, which a server may still have. Return whether it was still unanswered."""
         if not (self.calls.pop(call.number, None) or call in self._queued):
             return False
         if self._in_flight_sizes.pop(call, None) is None:
@@ -212,13 +209,13 @@ class Upstream:
         return True
 
     def flush_soon(self) -> None:
-        """Call :meth:`flush` in the next turn of the event loop."""
+        """Call :meth:`flush` in the next event loop iteration."""
         if not self._is_flush_scheduled:
             self._is_flush_scheduled = True
             self._clock.callLater(0, self.flush)
 
     def flush(self) -> None:
-        """Send the notices and the calls, if there is a server for them."""
+        """Send the notifications and the calls, if a server can be used."""
         self._is_flush_scheduled = False
         if self.current is None or self.why_unavailable:
             return
@@ -228,14 +225,15 @@ class Upstream:
             self._unsent_blocking
             and self.current.blocking_calls_since_ping < BLOCKING_CALLS_PER_PING
         ):
-            self._unsent[self._unsent_blocking.popitem(last=False)[0]] = None
+            call, _ = self._unsent_blocking.popitem(last=False)
+            self._unsent[call] = None
             self.current.blocking_calls_since_ping += 1
         self._send_unsent(self.current, [*self._take_notifications()])
         if self._unsent_blocking:
             self.current.ping()
 
     def send(self) -> None:
-        """Send the requests now. Include the notices only if a :meth:`flush` is due anyway."""
+        """Send the requests now. Include notifications only if a :meth:`flush` is due anyway."""
         if self._is_flush_scheduled or self._queued or self.why_unavailable or self.current is None:
             self.flush()
         else:
@@ -248,21 +246,26 @@ class Upstream:
             self._choose_server()
 
     def close(self) -> None:
-        """Close all connections for good."""
+        """Close all connections permanently."""
         self._timer.cancel()
         self.current = None
         while self.connections:
-            self.connections.popitem()[1].close("")
+            _, connection = self.connections.popitem()
+            connection.close("")
 
     def _admit(self, call: ServerCall) -> bool:
-        """Add *call* to the requests under way and return True, or return False if at a limit."""
+        """Add *call* to the requests in flight and return True, or return False if at a limit."""
         sizes = self._in_flight_sizes
-        if fits := len(sizes) < SUBMITS_IN_FLIGHT_MAX and sum(sizes.values()) < IN_FLIGHT_BYTES_MAX:
-            self.calls[call.number], self._unsent[call], sizes[call] = call, None, call.size
+        fits = len(sizes) < SUBMITS_IN_FLIGHT_MAX and sum(sizes.values()) < IN_FLIGHT_BYTES_MAX
+        if fits:
+            self.calls[call.number] = call
+            self._unsent[call] = None
+            sizes[call] = call.size
         return fits
 
     def _send_unsent(self, connection: ServerConnection, messages: list[ProxyMessage]) -> None:
-        calls, self._unsent = self._unsent, {}
+        calls = self._unsent
+        self._unsent = {}
         for call in calls:
             call.unresolved_attempts += 1
             messages.append(call.build_message(call.number))
@@ -274,14 +277,18 @@ class Upstream:
 
     def _send_later(self, calls: Iterable[ServerCall]) -> None:
         for call in calls:
-            (self._unsent_blocking if call.is_blocking else self._unsent)[call] = None
+            if call.is_blocking:
+                self._unsent_blocking[call] = None
+            else:
+                self._unsent[call] = None
 
     # -- which server ------------------------------------------------------------------------------
 
     def _tick(self) -> None:
         self._timer.set(self._clock, TICK_SECONDS, self._tick)
         members = self._environment.servers.endpoints
-        for server in [server for server in self.connections if server not in members]:
+        removed = [server for server in self.connections if server not in members]
+        for server in removed:
             self.connections.pop(server).close("it is no longer a member")
         for server in members:
             if server not in self.connections:
@@ -298,14 +305,15 @@ class Upstream:
 
     def _choose_server(self) -> None:
         """Switch to the best server that can be used, or note why there is none."""
-        best, was_down = (
-            max(self.usable_connections(), key=self._rank, default=None),
-            self.why_unavailable,
-        )
+        best = max(self.usable_connections(), key=self._rank, default=None)
+        was_down = self.why_unavailable
         needs_upgrade = any(
             connection.why_unusable == NOT_UPGRADED for connection in self.connections.values()
         )
-        self.why_unavailable = None if best else NOT_UPGRADED if needs_upgrade else NO_MAJORITY
+        if best:
+            self.why_unavailable = None
+        else:
+            self.why_unavailable = NOT_UPGRADED if needs_upgrade else NO_MAJORITY
         if best is not None and (best.socket is not self._socket or best.chain != self._chain):
             self._switch(best)
         if not was_down:
@@ -320,11 +328,9 @@ class Upstream:
         self._on_change()
 
     def _mark_blocked_by_script(self, numbers: Iterable[int]) -> None:
-        """Let other requests pass the calls with these *numbers*, which wait for a slow script."""
-        count, free_bytes = (
-            len(self.blocked_by_script),
-            SCRIPT_BLOCKED_BYTES_MAX - sum(self.blocked_by_script.values()),
-        )
+        """Let other requests overtake the calls with these *numbers*, which wait for a script."""
+        count = len(self.blocked_by_script)
+        free_bytes = SCRIPT_BLOCKED_BYTES_MAX - sum(self.blocked_by_script.values())
         for call in filter(None, map(self.calls.get, numbers)):
             if call in self._in_flight_sizes and call.size <= free_bytes:
                 self.blocked_by_script[call] = self._in_flight_sizes.pop(call)
@@ -344,7 +350,8 @@ class Upstream:
 
         If servers are otherwise equal, the one in use is best.
         """
-        status, now = connection.status, self._clock.seconds()
+        status = connection.status
+        now = self._clock.seconds()
         assert status is not None, "it can be used"
         is_preferred = status.is_master and now >= connection.not_preferred_until
         # A frozen server may still seem to be the master. So if two servers claim that role, prefer
@@ -363,12 +370,16 @@ class Upstream:
             if self.current.is_unresponsive:
                 self.current.not_preferred_until = self._clock.seconds() + NOT_PREFERRED_SECONDS
             self.current.close("the proxy has just left it")
-        self.current, self._socket = connection, connection.socket
+        self.current = connection
+        self._socket = connection.socket
         sent = [call for call in self.calls.values() if call.unresolved_attempts]
         self.retries += sum(call.size > 0 for call in sent)
-        self._unsent, self._unsent_blocking, self._to_retry = {}, OrderedDict(), {}
+        self._unsent = {}
+        self._unsent_blocking = OrderedDict()
+        self._to_retry = {}
         self._send_later(self.calls.values())
-        previous_chain, self._chain = self._chain, connection.chain
+        previous_chain = self._chain
+        self._chain = connection.chain
         if previous_chain not in ("", connection.chain):
             # The cluster was restored, so end every call and report its outcome as unknown. A retry
             # is unsafe: the restored data may include a request's effect but no record of its id.
@@ -380,7 +391,8 @@ class Upstream:
     # -- outcomes ----------------------------------------------------------------------------------
 
     def _on_answer(self, answer: Answer) -> None:
-        call, outcome = self.calls.get(answer.number), answer.outcome()
+        call = self.calls.get(answer.number)
+        outcome = answer.outcome()
         if call is None or self.current is None:
             return
         if isinstance(outcome, Chosen):
@@ -391,12 +403,11 @@ class Upstream:
                 self._retry_oldest()
             self._complete(call, outcome)
             return
-        call.unresolved_attempts -= (
-            isinstance(outcome, Refused) or outcome.code is Code.NOT_PROPOSED
-        )
+        if isinstance(outcome, Refused) or outcome.code is Code.NOT_PROPOSED:
+            call.unresolved_attempts -= 1
         is_temporary = outcome.code in RETRYABLE_CODES or outcome.reason in UNAVAILABLE_REASONS
         # Even if this attempt at a write was refused, an earlier attempt with the same id may still
-        # take effect. In that case the outcome is still open, so the write is retried.
+        # take effect. In that case the outcome is in doubt, so the write is retried.
         is_in_doubt = isinstance(outcome, Unknown) or (call.is_write and call.unresolved_attempts)
         if outcome.code in FINAL_UNKNOWN_CODES or not (is_temporary or is_in_doubt):
             self._complete(call, outcome)
@@ -411,10 +422,8 @@ class Upstream:
 
     def _retry_or_give_up(self) -> None:
         """Send the refused calls again, and end those that have waited too long for a server."""
-        now, stuck = (
-            self._clock.seconds(),
-            {retried_call: why.reason for retried_call, why in self._to_retry.items()},
-        )
+        now = self._clock.seconds()
+        stuck = {retried_call: why.reason for retried_call, why in self._to_retry.items()}
         self._send_later(self._to_retry)
         self._to_retry.clear()
         if self.why_unavailable:

@@ -1,8 +1,12 @@
 """
-One trace for every engine: what happened, when, on which server.
+The event trace of real and simulated servers: what happened, when, and on which server.
 
-The driver tells an observer; :class:`TraceObserver` turns that into :class:`TraceEvent` objects and
-hands them to sinks. Read it in this order: plain, unplain, events, schema, file, words, console.
+The code that runs a server notifies an observer. :class:`TraceObserver` turns each notification
+into a :class:`TraceEvent` and passes it to sinks; :class:`Silence` is the observer that does
+nothing.
+
+Reading order: ``plain`` (objects to JSON values), ``unplain`` (the reverse), ``events``,
+``schema``, ``file``, ``descriptions``, ``console``.
 """
 
 from typing import TYPE_CHECKING

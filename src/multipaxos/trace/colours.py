@@ -1,18 +1,18 @@
 """The colours that distinguish servers and events, on a terminal and in diagrams."""
 
-BLUE, ORANGE, GREEN, PURPLE, AMBER, RED, VIOLET, SKY = (
-    "#007bc1",
-    "#c25600",
-    "#008662",
-    "#bc4e8b",
-    "#9d6c00",
-    "#dc343e",
-    "#8a5fd0",
-    "#007fa3",
-)
-"""Each has equal contrast on white and on black, and a hue that most people can distinguish."""
+# Each colour has equal contrast on white and on black, and a hue that most people can distinguish.
+BLUE = "#007bc1"
+ORANGE = "#c25600"
+GREEN = "#008662"
+PURPLE = "#bc4e8b"
+AMBER = "#9d6c00"
+RED = "#dc343e"
+VIOLET = "#8a5fd0"
+SKY = "#007fa3"
 
-ERROR_STYLE, SERVING_STYLE, WAITING_STYLE = RED, GREEN, AMBER
+ERROR_STYLE = RED
+SERVING_STYLE = GREEN
+WAITING_STYLE = AMBER
 
 UID_STYLES = (BLUE, ORANGE, GREEN, PURPLE, AMBER)
 
@@ -52,5 +52,5 @@ STYLES = {
 
 
 def uid_style(uid: str) -> str:
-    """Return the colour of server *uid*: the same everywhere, and different for neighbours."""
+    """Return the colour of server *uid*. It is stable, and differs for consecutive names."""
     return UID_STYLES[sum(uid.encode(errors="replace")) % len(UID_STYLES)]

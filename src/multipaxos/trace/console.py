@@ -1,4 +1,4 @@
-"""The trace on a terminal, one line per event."""
+"""Prints a server's trace events on a terminal, one line per event."""
 
 import textwrap
 from collections.abc import Callable
@@ -17,7 +17,8 @@ from multipaxos.trace.events import TraceEvent
 NO_PROGRESS_KINDS = frozenset(
     {"sent", "delivered", "refused", "datagram refused", "waiting", "round lost"}
 )
-"""Kinds whose repetitions are only counted until another kind comes."""
+"""The kinds of events that show no progress, and so do not end the suppression of repeats."""
+# The layout of the list of a server's strategies (its stack of protocol mixins).
 STACK_INDENT = 4
 STACK_NAME_WIDTH = 20
 STACK_WIDTH_MIN = 40
@@ -46,8 +47,8 @@ HIDDEN = frozenset(
     }
 )
 """
-Kinds shown only in trace files. Each is the cause or the echo of another event, and a halting
-server prints its reason itself.
+The kinds of events that appear only in trace files. Each is the cause or the result of another
+event, and a halting server prints its reason itself.
 """
 
 
@@ -76,17 +77,15 @@ class ConsoleSink:
     def __init__(
         self, stream: TextIO, on_closed: Callable[[OSError], None] = lambda _: None
     ) -> None:
-        """Print to *stream*."""
         self.console: Console = LiteralConsole(stream)
         self._on_closed = on_closed
         self._is_open = True
         self._printed_lines: set[str] = set()
         """The lines that were printed since the last progress."""
         self._suppressed_count = 0
-        """How many repetitions of those lines were suppressed."""
         self._reminder_pause = REMINDER_SECONDS
         self._remind_at = 0.0
-        """When that number is reported next."""
+        """When the number of suppressed lines is reported next."""
 
     def write(self, event: TraceEvent) -> None:
         """
@@ -120,9 +119,8 @@ class ConsoleSink:
     def _print_repetitions(self, server: str) -> None:
         if self._suppressed_count == 0:
             return
-        count_text = (
-            "one line" if self._suppressed_count == 1 else f"{self._suppressed_count} lines"
-        )
+        count = self._suppressed_count
+        count_text = "one line" if count == 1 else f"{count} lines"
         notice = Text(f"  ... the same again: {count_text} not shown", style="dim")
         self._suppressed_count = 0
         self.print(Text.assemble((printable(server), uid_style(server)), notice))
@@ -147,7 +145,7 @@ class ConsoleSink:
 
 
 def verbose_hint() -> Text:
-    """Return the line that stands in for the strategies and the routine traffic."""
+    """Return the hint that is printed in place of the strategies and the idle traffic."""
     return Text("  --verbose also shows the strategies, lease renewals and syncs", style="dim")
 
 
@@ -173,9 +171,13 @@ def line_of(event: TraceEvent) -> Text:
     line = Text.assemble((printable(event.server), uid_style(event.server)))
     match event.kind:
         case "sent" | "delivered":
-            is_outgoing = event.kind == "sent"
-            peer = fields["receiver"] if is_outgoing else fields["sender"]
-            line.append(" -> " if is_outgoing else " <- ", style="dim")
+            if event.kind == "sent":
+                peer = fields["receiver"]
+                arrow = " -> "
+            else:
+                peer = fields["sender"]
+                arrow = " <- "
+            line.append(arrow, style="dim")
             line.append(printable(peer), style=uid_style(peer))
             line.append(f"  link {fields['instance']}  ", style="dim")
             style = STYLES.get(fields["message"]["type"], "dim")

@@ -1,7 +1,9 @@
 """
-The settings that keep clients out, and that Valkey cannot enforce because they reach the keeper.
+Checks the access restrictions in ``valkey.conf``: ``bind``, ``port`` and TLS.
 
-None is just ignored. The keeper obeys it, or refuses the file, or warns if a login is still needed.
+Valkey cannot enforce them, because clients connect to its keeper (the sidecar process). The keeper
+never silently ignores a restriction. It enforces it, or refuses the file, or warns if clients still
+need a password.
 """
 
 import ssl
@@ -19,9 +21,14 @@ OBEYED_WITH_TLS = ("tls-protocols", "tls-ciphers")
 
 
 def check_access(settings: ValkeySettings, listen: Address, *, uses_tls: bool) -> str | None:
-    """Raise ConfigError if the keeper would admit clients that Valkey would not; or warn."""
+    """
+    Raise ConfigError if the keeper would admit clients that Valkey would not.
+
+    If those clients would still need a password, return a warning instead.
+    """
     _check_tls(settings, uses_tls=uses_tls)
-    bind, port = settings.last_directive("bind"), settings.last_directive("port")
+    bind = settings.last_directive("bind")
+    port = settings.last_directive("port")
     open_users = _users_without_password(settings)
     is_open = any(open_users.values())
     if port and port.value == "0" and not _tls_port(settings):
@@ -30,7 +37,8 @@ def check_access(settings: ValkeySettings, listen: Address, *, uses_tls: bool) -
         is_protected = (
             "default" in open_users and _setting_value(settings, "protected-mode") != "no"
         )
-        restriction, is_open = bind, is_open and not is_protected
+        restriction = bind
+        is_open = is_open and not is_protected
     else:
         return None
     problem = f"'{restriction.text()}' keeps out clients that can reach the keeper at {listen}"
@@ -48,9 +56,11 @@ def restrict_tls(context: ssl.SSLContext, settings: ValkeySettings) -> None:
     """Allow only the user's protocols and ciphers in *context*. Raises ConfigError."""
     if (protocols := settings.last_directive("tls-protocols")) and protocols.value:
         names = " ".join(protocols.arguments).lower().split()
-        if not (versions := [_VERSIONS[name] for name in names if name in _VERSIONS]):
+        versions = [_VERSIONS[name] for name in names if name in _VERSIONS]
+        if not versions:
             raise protocols.error("tls-protocols must allow TLSv1.2 or TLSv1.3")
-        context.minimum_version, context.maximum_version = min(versions), max(versions)
+        context.minimum_version = min(versions)
+        context.maximum_version = max(versions)
     if (ciphers := settings.last_directive("tls-ciphers")) and ciphers.value:
         try:
             context.set_ciphers(ciphers.value)
@@ -68,9 +78,9 @@ def _check_tls(settings: ValkeySettings, *, uses_tls: bool) -> None:
     tls_port = _tls_port(settings)
     requirement = settings.last_directive("tls-auth-clients") or tls_port
     if requirement and _setting_value(settings, "tls-auth-clients") not in ("no", "optional"):
-        default = "tls-port brings 'tls-auth-clients yes' by default, but " * (
-            requirement is tls_port
-        )
+        default = ""
+        if requirement is tls_port:
+            default = "tls-port brings 'tls-auth-clients yes' by default, but "
         raise requirement.error(
             f"{default}a keeper cannot check clients' certificates. Give clients passwords, with "
             "requirepass or an aclfile, set 'tls-auth-clients no', and use --certificate for TLS"
@@ -82,20 +92,20 @@ def _check_tls(settings: ValkeySettings, *, uses_tls: bool) -> None:
 
 
 def _tls_port(settings: ValkeySettings) -> Directive | None:
-    return (
-        None if _setting_value(settings, "tls-port") == "0" else settings.last_directive("tls-port")
-    )
+    if _setting_value(settings, "tls-port") == "0":
+        return None
+    return settings.last_directive("tls-port")
 
 
 def _setting_value(settings: ValkeySettings, name: str) -> str:
-    return directive.value.lower() if (directive := settings.last_directive(name)) else ""
+    directive = settings.last_directive(name)
+    return directive.value.lower() if directive else ""
 
 
 def _users_without_password(settings: ValkeySettings) -> dict[str, bool]:
     """Return the users that have ``nopass``, each with whether it is switched on."""
-    rules_by_user: dict[str, tuple[str, ...]] = {
-        "default": ("on", ">" if _setting_value(settings, "requirepass") else "nopass")
-    }
+    password_rule = ">" if _setting_value(settings, "requirepass") else "nopass"
+    rules_by_user: dict[str, tuple[str, ...]] = {"default": ("on", password_rule)}
     for directive in settings.directives:
         if directive.name == "user" and directive.arguments:
             rules_by_user[directive.arguments[0]] = directive.arguments[1:]
@@ -116,4 +126,5 @@ def _is_allowed_by_bind(host: str, bind: Directive) -> bool:
     with suppress(ValueError):
         if host == "localhost" or ip_address(host).is_loopback:
             return True
-    return bool({host, *_ALL_ADDRESSES} & {address.removeprefix("-") for address in bind.arguments})
+    bound_addresses = {address.removeprefix("-") for address in bind.arguments}
+    return bool({host, *_ALL_ADDRESSES} & bound_addresses)

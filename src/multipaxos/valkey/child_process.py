@@ -1,4 +1,4 @@
-"""One Valkey process, from its empty start until it is thrown away."""
+"""Starts, monitors and kills a Valkey process, for its keeper (the sidecar that replicates it)."""
 
 import asyncio
 import ctypes
@@ -38,7 +38,7 @@ SUPPRESSED_LOG_LINES = (
 )
 """Valkey's lines about what the keeper has done itself. They would only puzzle the operator."""
 CRASH_DUMP_MARKERS = ("------ STACK TRACE", "------ INFO OUTPUT")
-"""From here on, a crash report has hundreds of lines, with clients' data among them."""
+"""After these markers, a crash report has hundreds of lines, some with clients' data."""
 PR_SET_PDEATHSIG = 1
 
 
@@ -96,9 +96,9 @@ async def with_valkey(
     on_output: Callable[[str], None],
 ) -> A:
     """
-    Start an empty Valkey, do the *work* with it, and kill it. *on_output* gets the lines that it prints.
+    Start an empty Valkey, run *work* with it, and kill it.
 
-    Raises ValkeyError if Valkey ends or hangs first.
+    *on_output* gets the lines that Valkey prints. Raises ValkeyError if it exits or hangs first.
     """
     async with _running_valkey(launch, on_output) as (valkey, process):
         watchers = _watch_for_exit(process), _watch_for_hang(valkey, process.pid), valkey.ping()
@@ -109,12 +109,12 @@ async def with_valkey(
 async def with_quiet_valkey(
     launch: LaunchOptions, work: Callable[[Valkey], Coroutine[Any, Any, A]]
 ) -> A:
-    """Do as :func:`with_valkey` does, and put what Valkey has printed into the error."""
+    """Run *work* with a temporary Valkey, whose output is shown only in a ValkeyError."""
     output: list[str] = []
 
     async def prepare_and_work(valkey: Valkey) -> A:
         await valkey.prepare()
-        # If the host runs out of memory, Linux is to kill this Valkey, and not the one that serves.
+        # If the host runs out of memory, Linux should kill this Valkey rather than the serving one.
         with suppress(ValkeyError):
             await valkey.configure(
                 {"oom-score-adj-values": "1000 1000 1000", "oom-score-adj": "yes"}
@@ -154,7 +154,7 @@ async def check_settings(launch: LaunchOptions) -> None:
 async def _running_valkey(
     launch: LaunchOptions, on_output: Callable[[str], None]
 ) -> AsyncIterator[tuple[Valkey, asyncio.subprocess.Process]]:
-    """Start an empty Valkey in a directory of its own. At the end, kill it and remove that."""
+    """Start an empty Valkey in a temporary directory, and kill it on exit."""
     settings = launch.settings
     with ExitStack() as stack:
         try:
@@ -163,7 +163,8 @@ async def _running_valkey(
                 tempfile.TemporaryDirectory(prefix="multipaxos-", ignore_cleanup_errors=True)
             )
             process = await asyncio.create_subprocess_exec(
-                *(launch.program.path, "-"),
+                launch.program.path,
+                "-",  # Read the configuration from stdin.
                 cwd=directory,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -194,18 +195,27 @@ async def _running_valkey(
 
 async def _watch_for_exit(process: asyncio.subprocess.Process) -> NoReturn:
     code = await process.wait()
-    raise ValkeyError(f"Valkey has ended, with {f'signal {-code}' if code < 0 else f'code {code}'}")
+    cause = f"signal {-code}" if code < 0 else f"code {code}"
+    raise ValkeyError(f"Valkey has ended, with {cause}")
 
 
 async def _watch_for_hang(valkey: Valkey, pid: int) -> NoReturn:
-    """Raise ValkeyError if *valkey* hangs. A long command or replay is silent too, but computes."""
-    hung_seconds, ticks = 0, None
+    """Raise ValkeyError if *valkey* neither replies nor uses the CPU, as a slow command would."""
+    hung_seconds = 0
+    ticks: int | None = None
     while hung_seconds < UNRESPONSIVE_SECONDS_MAX:
         valkey.unresponsive_seconds += 1
         await asyncio.sleep(1)
-        previous_ticks, ticks = ticks, _processor_ticks(pid)
-        is_working = not valkey.is_primary if ticks is None else ticks != previous_ticks
-        hung_seconds = hung_seconds + 1 if valkey.unresponsive_seconds and not is_working else 0
+        previous_ticks = ticks
+        ticks = _processor_ticks(pid)
+        # Where CPU time is unknown, assume that a standby is busy replaying the log.
+        is_working = not valkey.is_primary
+        if ticks is not None:
+            is_working = ticks != previous_ticks
+        if valkey.unresponsive_seconds and not is_working:
+            hung_seconds += 1
+        else:
+            hung_seconds = 0
     raise ValkeyError(f"Valkey has not answered for {UNRESPONSIVE_SECONDS_MAX} s")
 
 
@@ -213,7 +223,8 @@ def _processor_ticks(pid: int) -> int | None:
     """Return the processor time of a process's main thread; None unless this is Linux."""
     with suppress(OSError):
         after_name = Path(f"/proc/{pid}/task/{pid}/stat").read_bytes().rpartition(b")")[2]
-        return sum(map(int, after_name.split()[11:13]))
+        user_and_system_ticks = after_name.split()[11:13]
+        return sum(map(int, user_and_system_ticks))
     return None
 
 

@@ -1,9 +1,10 @@
 """
-The address at which clients connect, and their way to the primary's Valkey.
+The port at which a keeper (Valkey's sidecar) accepts clients, and forwards them to the primary.
 
-Each client gets a connection of its own. At the primary, that leads to Valkey, and what comes back
-passes the gate. At any other keeper, it leads to the primary's port. A connection ends with the
-term in which it was made.
+Each client gets its own upstream connection. The primary keeper connects to its Valkey, and the
+output gate holds the replies until the writes are durable. Any other keeper connects to the
+primary's port, which it finds in the head record of the replicated log. A connection is closed when
+the primary's term ends.
 """
 
 import asyncio
@@ -55,14 +56,13 @@ DENIED = (
 
 
 class PipedConnection(asyncio.Protocol):
-    """One of two connections that are joined. Each is read only while the other can be written."""
+    """One of two connections that are piped together. Each is read only if the other can write."""
 
     transport: asyncio.Transport
 
     def __init__(self) -> None:
         self.counterpart: PipedConnection | None = None
         self._pause_reasons: set[str] = set()
-        """The reasons for which it is not read."""
 
     def pause(self, reason: str) -> None:
         """Stop reading, until :meth:`resume` is called with this *reason*."""
@@ -104,7 +104,7 @@ class ClientConnection(PipedConnection):
         super().__init__()
         self.port = port
         self.gate: OutputGate | None = None
-        """None if the client is passed on to another keeper."""
+        """None if the client is forwarded to another keeper."""
         self.requests = RequestFilter()
         self._early_input = b""
         """What it has sent before the other end was connected."""
@@ -124,7 +124,9 @@ class ClientConnection(PipedConnection):
 
     def pipe_to(self, upstream: PipedConnection, gate: OutputGate | None) -> None:
         """Begin to pass the client's requests to *upstream*."""
-        self.counterpart, upstream.counterpart, self.gate = upstream, self, gate
+        self.counterpart = upstream
+        upstream.counterpart = self
+        self.gate = gate
         self.data_received(self._early_input)
         self._early_input = b""
         self.resume("connecting")
@@ -150,7 +152,8 @@ class ClientConnection(PipedConnection):
             transport.write(TOO_MANY_CLIENTS)
             transport.close()
             return
-        self.requests.host = (transport.get_extra_info("peername") or ["127.0.0.1"])[0]
+        peer = transport.get_extra_info("peername")
+        self.requests.host = peer[0] if peer else "127.0.0.1"
         self.port.clients.add(self)
         self.port.watch_socket(transport.get_extra_info("socket"))
         self._connect_task = asyncio.create_task(self.port.connect(self))
@@ -164,15 +167,12 @@ class ClientConnection(PipedConnection):
         elif self.gate is None:
             self.counterpart.write(data)
         else:
-            quota, self.requests.script_permissions = (
-                self.gate.quota,
-                self.gate.valkey.script_permissions,
+            quota = self.gate.quota
+            self.requests.script_permissions = self.gate.valkey.script_permissions
+            filtered = self.requests.filter(
+                data, is_full=quota.is_full, scripts_are_read_only=quota.scripts_are_read_only
             )
-            self.counterpart.write(
-                self.requests.filter(
-                    data, is_full=quota.is_full, scripts_are_read_only=quota.scripts_are_read_only
-                )
-            )
+            self.counterpart.write(filtered)
             if self.gate.is_congested:
                 self.pause("congested")
                 self.gate.when_uncongested(partial(self.resume, "congested"))
@@ -183,7 +183,7 @@ class ClientConnection(PipedConnection):
                 )
 
     async def _load_permissions(self, valkey: Valkey) -> None:
-        """Find out what the waiting requests need to know, and pass them on."""
+        """Wait for a pending login, load the user's ACL permissions, and forward the requests."""
         login = self.requests.login
         while name := self.requests.waiting_command:
             if login.pending_user is not None:
@@ -204,7 +204,7 @@ class ClientConnection(PipedConnection):
 
     @override
     def eof_received(self) -> bool:
-        # A client may close its half and still read the replies. TLS has no such half.
+        # A client may half-close the connection and still read the replies. TLS has no half-close.
         if self.counterpart is None or not self.transport.can_write_eof():
             return False
         if not self.counterpart.transport.can_write_eof():
@@ -240,7 +240,7 @@ class PrimaryConnection(PipedConnection):
 
 
 class PingConnection(PipedConnection):
-    """Asks the primary's Valkey for any *answer*, which is empty if the connection ends first."""
+    """Sends PING to the primary. *answer* gets the reply, or b"" if the connection ends first."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -266,7 +266,8 @@ class ValkeyConnection(PipedConnection):
 
     def __init__(self, client: ClientConnection, gate: OutputGate) -> None:
         super().__init__()
-        self._client, self._gate = client, gate
+        self._client = client
+        self._gate = gate
         self._held_bytes = 0
 
     @override
@@ -318,10 +319,10 @@ class KeeperPort:
         timeout_seconds: float,
     ) -> None:
         """
-        Begin without a primary. *advertised* is how this keeper would appear in the head.
+        Start without a primary. *advertised* is this keeper's own endpoint.
 
-        *tls_context* returns the context with which to reach a primary that uses TLS. *watch_socket* gets the
-        socket of each connection with another host, and must end it if that host forgets it.
+        *tls_context* returns the context for connecting to a primary that uses TLS. *watch_socket*
+        gets each socket to another host, and must close it if the connection becomes half-open.
         """
         self.watch_socket = watch_socket
         self.clients: set[ClientConnection] = set()
@@ -329,22 +330,23 @@ class KeeperPort:
         """More clients would leave the keeper no open files for its own work."""
         self.head: LogHead | None = None
         self.has_primary = False
-        """Whether the head names a primary that has shown lately that it lives."""
+        """Whether the head names a primary that has written recently."""
         self.gate: OutputGate | None = None
         """The gate, while this keeper is the primary."""
         self.last_error = ""
         """Why the last attempt to reach the primary has failed; empty if it has succeeded."""
         self.counts = Counter[str]()
-        self.advertised, self._tls_context, self.timeout_seconds = (
-            advertised,
-            tls_context,
-            timeout_seconds,
-        )
+        self.advertised = advertised
+        self._tls_context = tls_context
+        self.timeout_seconds = timeout_seconds
 
     @property
     def other_primary(self) -> PrimaryEndpoint | None:
-        """The primary, if one lives and has another address than ours."""
-        primary, advertised = self.has_primary and self.head and self.head.primary, self.advertised
+        """The primary, if it is alive and its address is not ours."""
+        if not (self.has_primary and self.head):
+            return None
+        primary = self.head.primary
+        advertised = self.advertised
         if not primary or (advertised.host, advertised.port) == (primary.host, primary.port):
             return None
         return primary
@@ -359,14 +361,14 @@ class KeeperPort:
             client.counterpart is None for client in self.clients
         )
         if self.last_error and needs_connection:
-            return (
-                f"it cannot reach {'its Valkey' if self.gate else 'the primary'}: {self.last_error}"
-            )
+            target = "its Valkey" if self.gate else "the primary"
+            return f"it cannot reach {target}: {self.last_error}"
         return None
 
     def follow(self, head: LogHead | None, *, has_primary: bool) -> None:
-        """Take the *head* that was just read. Unless we are the primary, it says who is."""
-        old_head, self.head = self.head, head
+        """Record the latest *head*. Disconnect forwarded clients if the primary has changed."""
+        old_head = self.head
+        self.head = head
         self.has_primary = has_primary and _serving_term(head) is not None
         if self.gate is None and _serving_term(old_head) != _serving_term(head):
             self.last_error = ""
@@ -374,16 +376,19 @@ class KeeperPort:
 
     def lead(self, gate: OutputGate | None) -> None:
         """Send new clients through *gate*, or with None to whoever becomes the next primary."""
-        self.gate, self.head, self.has_primary, self.last_error = gate, None, False, ""
+        self.gate = gate
+        self.head = None
+        self.has_primary = False
+        self.last_error = ""
         self._close_piped_clients()
 
     def stop_reading(self) -> None:
-        """Take no more requests."""
+        """Stop reading requests from clients."""
         for client in self.clients:
             client.pause("stopping")
 
     async def drain(self) -> None:
-        """Wait for the replies to the requests that were taken, except to those that block."""
+        """Wait for the replies to all forwarded requests, except blocking commands."""
         if self.gate is not None:
             await self.gate.drain()
         elif self.head and self.head.primary:
@@ -392,7 +397,7 @@ class KeeperPort:
             )
 
     async def close(self) -> None:
-        """End all connections, and give their last replies a moment to leave."""
+        """Close all connections, and wait briefly for their last replies to be sent."""
         for client in [*self.clients]:
             client.close()
         with suppress(TimeoutError):
@@ -401,14 +406,14 @@ class KeeperPort:
                     await asyncio.sleep(REDIAL_SECONDS)
 
     async def probe(self) -> NoReturn:
-        """Try the way to each new primary before a client does, and again while it fails."""
+        """Check that each new primary is reachable before a client needs it; retry on failure."""
         reached_term = None
         while True:
-            term, primary = _serving_term(self.head), self.other_primary
+            term = _serving_term(self.head)
+            primary = self.other_primary
             if primary and (term != reached_term or self.last_error):
-                if connection := await self._try_to_dial(
-                    self._dial_keeper(PipedConnection(), primary)
-                ):
+                connection = await self._try_to_dial(self._dial_keeper(PipedConnection(), primary))
+                if connection:
                     connection.transport.close()
                     reached_term = term
                 else:
@@ -416,7 +421,7 @@ class KeeperPort:
             await asyncio.sleep(REDIAL_SECONDS)
 
     async def connect(self, client: ClientConnection) -> None:
-        """Join *client* to the primary, or refuse it."""
+        """Connect *client* to the primary, or refuse it."""
         try:
             async with asyncio.timeout(self.timeout_seconds):
                 while not await self._try_to_connect(client):
@@ -424,7 +429,8 @@ class KeeperPort:
         except TimeoutError:
             self.counts["timeouts"] += 1
             message = f"no primary was reached in {self.timeout_seconds:g} s"
-            message += f": {printable(self.last_error)}" if self.last_error else ""
+            if self.last_error:
+                message += f": {printable(self.last_error)}"
             client.refuse(f"-CLUSTERDOWN not done: {message}\r\n".encode())
 
     async def _until_none_piped(self) -> None:
@@ -438,23 +444,25 @@ class KeeperPort:
             await asyncio.sleep(QUIET_SECONDS)
             ping = PingConnection()
             if await self._try_to_dial(self._dial_keeper(ping, primary)) is None:
-                return  # There is no way for the replies either.
+                return  # The primary is unreachable, so no replies can arrive either.
             with closing(ping.transport):
                 answer = await ping.answer
         await asyncio.sleep(QUIET_SECONDS)
 
     async def _try_to_connect(self, client: ClientConnection) -> bool:
-        """Return whether *client* was joined or refused."""
-        gate, term = self.gate, _serving_term(self.head)
+        """Return True once *client* is connected or refused, and False to try again."""
+        gate = self.gate
+        term = _serving_term(self.head)
         primary = gate.term.head.primary if gate else self.other_primary
         if primary is None:
             return False
-        # Valkey sees every client as local, and so may the primary if we pass one on.
+        # Valkey sees every client as local, and so may the primary if we forward the client.
         if primary.is_protected and not client.is_local:
             self.counts["denied"] += 1
             client.refuse(DENIED)
             return True
-        if (upstream := await self._try_to_dial(self._dial(client, primary, gate))) is None:
+        upstream = await self._try_to_dial(self._dial(client, primary, gate))
+        if upstream is None:
             return False
         if gate is self.gate and (gate or term == _serving_term(self.head)):
             client.pipe_to(upstream, gate)
@@ -478,17 +486,19 @@ class KeeperPort:
     ) -> PipedConnection:
         if gate is None:
             return await self._dial_keeper(PrimaryConnection(client), primary)
-        connection, loop = ValkeyConnection(client, gate), asyncio.get_running_loop()
+        connection = ValkeyConnection(client, gate)
+        loop = asyncio.get_running_loop()
         await loop.create_unix_connection(lambda: connection, sock=connect_to(gate.valkey.socket))
         return connection
 
     async def _dial_keeper(
         self, connection: PipedConnection, primary: PrimaryEndpoint
     ) -> PipedConnection:
-        tls, loop = self._tls_context() if primary.uses_tls else None, asyncio.get_running_loop()
+        tls = self._tls_context() if primary.uses_tls else None
+        loop = asyncio.get_running_loop()
         await loop.create_connection(lambda: connection, primary.host, primary.port, ssl=tls)
-        # During a cut, the primary may drop the connection. A client that only listens would never
-        # find that out, because we answer its own keepalive.
+        # During a partition, the primary may drop the connection. A client that only listens would
+        # never notice, because this host answers its TCP keepalives.
         self.watch_socket(connection.transport.get_extra_info("socket"))
         return connection
 

@@ -16,7 +16,7 @@ _SPACE = " \t\r\n\v\f"
 _ARGUMENT = re.compile(
     rb"""([^ \t\r\n"']*)(?:"((?:\\.|[^"\\])*)"|'((?:\\'|[^'])*+)')?(?:\s+|\Z)""", re.DOTALL
 )
-"""Plain characters, and then perhaps a quotation, which ends the word."""
+"""Unquoted characters, and then an optional quoted string, which ends the argument."""
 _ESCAPE = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 _ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
@@ -71,15 +71,17 @@ def expand_include(directory: Path, pattern: str) -> list[Path]:
 
 
 def quote_argument(argument: object) -> str:
-    """Return what Valkey reads as exactly this one *argument*."""
-    if re.fullmatch(r"""[^\x00-\x20"'\\]+""", text := str(argument)):
+    """Quote *argument* so that Valkey reads it unchanged, as a single argument."""
+    text = str(argument)
+    if re.fullmatch(r"""[^\x00-\x20"'\\]+""", text):
         return text
     escaped = re.sub(r'[\\"]', r"\\\g<0>", text).replace("\n", "\\n")
-    return '"' + re.sub(r"[\x00-\x1f]", lambda match: f"\\x{ord(match[0]):02x}", escaped) + '"'
+    escaped = re.sub(r"[\x00-\x1f]", lambda match: f"\\x{ord(match[0]):02x}", escaped)
+    return f'"{escaped}"'
 
 
 def _located_lines(path: Path) -> Iterator[tuple[str, str]]:
-    """Yield each line that is no comment, after words that say where it is."""
+    """Yield the location and the content of each line that is neither blank nor a comment."""
     try:
         with path.open("rb") as file:
             contents = file.read(FILE_BYTES_MAX + 1)
@@ -94,13 +96,15 @@ def _located_lines(path: Path) -> Iterator[tuple[str, str]]:
     for number, raw_line in enumerate(lines, start=1):
         if "\0" in raw_line:
             raise ConfigError(f"{path} is not a text file")
-        if (line := raw_line.strip(_SPACE)) and not line.startswith("#"):
+        line = raw_line.strip(_SPACE)
+        if line and not line.startswith("#"):
             yield origin or f"{path}, line {number}", line
         origin = line.removeprefix(ORIGIN_COMMENT) if line.startswith(ORIGIN_COMMENT) else ""
 
 
 def _split_arguments(line: str, location: str) -> Iterator[str]:
-    text, offset = line.encode(errors="surrogateescape"), 0
+    text = line.encode(errors="surrogateescape")
+    offset = 0
     while offset < len(text):
         if not (match := _ARGUMENT.match(text, offset)):
             raise ConfigError(f"in {location}: a quotation mark is missing, or a space after one")
@@ -111,4 +115,7 @@ def _split_arguments(line: str, location: str) -> Iterator[str]:
 
 
 def _unescape(match: re.Match[bytes]) -> bytes:
-    return bytes([int(match[1], 16)]) if match[1] else _ESCAPED.get(match[2], match[2])
+    hex_digits, character = match.groups()
+    if hex_digits:
+        return bytes([int(hex_digits, 16)])
+    return _ESCAPED.get(character, character)

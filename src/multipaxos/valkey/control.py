@@ -1,4 +1,9 @@
-"""The keeper's calls to its Valkey."""
+"""
+The commands with which a keeper (the sidecar process) controls its Valkey.
+
+On a standby, the keeper acts as Valkey's primary and feeds it the replicated log. After a
+promotion, the keeper acts as Valkey's replica and receives its writes.
+"""
 
 import asyncio
 import re
@@ -38,7 +43,7 @@ UNRESPONSIVE_SECONDS_MAX = 30
 RETRY_SECONDS = 0.02
 NOTIFICATIONS = "notify-keyspace-events"
 UNREPLAYED_CATEGORIES = ("read", "admin", "connection", "pubsub", "scripting", "transaction")
-"""The categories whose time a replay does not take. The writes of a script count by themselves."""
+"""The ACL categories that cost no time in a replay. A script's writes are counted separately."""
 MAXCLIENTS_INCREMENTS = (2, 100, 10_000)
 """By how much ``maxclients`` is raised for a moment, until the keeper gets a connection."""
 
@@ -74,7 +79,8 @@ class ControlConnection(asyncio.Protocol):
             self._resolve_next(None)
 
     def _resolve_next(self, reply: Any) -> None:
-        if not (future := self._waiting.popleft()).done():
+        future = self._waiting.popleft()
+        if not future.done():
             future.set_result(reply)
 
 
@@ -85,13 +91,14 @@ class Valkey:
         self, socket: Path, *, info_command: str, check_rdb: Callable[[RdbFile], Awaitable[None]]
     ) -> None:
         """*check_rdb* raises ValkeyError unless another Valkey like this one can load a file."""
-        self.socket, self.check_rdb = socket, check_rdb
+        self.socket = socket
+        self.check_rdb = check_rdb
         self.unresponsive_seconds = 0
-        """For how long it has not answered. Whoever watches its process counts this up."""
+        """How long Valkey has not replied. The watchdog in ``child_process`` increments this."""
         self.script_permissions: ScriptPermissions = {}
-        """The answers of :meth:`load_script_permission`. Clients may change users, so clear this often."""
+        """Filled by :meth:`load_script_permission`. Clear it often: clients may change ACLs."""
         self._permission_cache: dict[tuple[bytes, bytes], tuple[list[str], bool | None]] = {}
-        """The last answer for each user and command, after the rules that the user had then."""
+        """For each user and command, the ACL rules at the last check, and its result."""
         self._info_command = info_command
         self._not_replayed = {"info"}
         self.password = secrets.token_hex(16)
@@ -101,7 +108,7 @@ class Valkey:
         self._replication: ReplicationConnection | None = None
         """The connection on which the keeper is the replica."""
         self._configured_notifications = ""
-        """That setting as the user's file has it."""
+        """The value of ``notify-keyspace-events`` in the user's file."""
 
     @property
     def is_primary(self) -> bool:
@@ -109,13 +116,13 @@ class Valkey:
         return self._replication is not None
 
     async def prepare(self) -> None:
-        """Wait until it answers."""
+        """Wait until Valkey replies, and read its initial settings."""
         self._configured_notifications = (await self.settings(NOTIFICATIONS))[NOTIFICATIONS]
         for category in UNREPLAYED_CATEGORIES:
             self._not_replayed.update(await self._call("ACL", "CAT", category))
 
     async def ping(self) -> NoReturn:
-        """Keep asking it. Raises ValkeyError if no new client could connect."""
+        """Poll Valkey forever. Raises ValkeyError if no new client could connect."""
         while True:
             await self._call("ROLE")
             if not self.socket.exists():
@@ -129,9 +136,8 @@ class Valkey:
 
     async def configure(self, values: dict[str, str]) -> None:
         """Change some settings, all at once."""
-        await self._call(
-            "CONFIG", "SET", *(argument for pair in values.items() for argument in pair)
-        )
+        arguments = [argument for pair in values.items() for argument in pair]
+        await self._call("CONFIG", "SET", *arguments)
 
     async def dump(self) -> RdbDownload:
         """Return a new RDB file."""
@@ -172,13 +178,15 @@ class Valkey:
 
     async def applied_offset(self) -> int:
         """Return how far it has applied the stream; -1 while it loads the snapshot."""
-        return int((await self._call("ROLE"))[4])
+        role_reply = await self._call("ROLE")  # role, host, port, state, offset
+        return int(role_reply[4])
 
     async def apply_up_to(self, offset: int) -> None:
         """Wait until it has applied the stream up to *offset*."""
         pause = RETRY_SECONDS / 100
         while await self.applied_offset() < offset:
-            await asyncio.sleep(pause := min(2 * pause, RETRY_SECONDS))
+            pause = min(2 * pause, RETRY_SECONDS)
+            await asyncio.sleep(pause)
 
     async def failed_writes(self) -> int:
         """Return how many commands of the stream it could not apply."""
@@ -215,18 +223,20 @@ class Valkey:
     async def ping_outside_replicas(self) -> None:
         """Keep a user's replica from timing out. Without one, pings would only lengthen the log."""
         _, _, replicas, *_ = await self._call("ROLE")
-        wanted = {PING_PERIOD: "1" if isinstance(replicas, list) and replicas[1:] else NO_PINGS}
+        # The keeper itself is one of the replicas.
+        has_outside_replica = isinstance(replicas, list) and len(replicas) > 1
+        wanted = {PING_PERIOD: "1" if has_outside_replica else NO_PINGS}
         if await self.settings(PING_PERIOD) != wanted:
             await self.configure(wanted)
 
     async def is_protected(self) -> bool:
-        """Tell whether it would refuse clients from other hosts, if it could see their address."""
+        """Return whether protected mode would refuse clients from other hosts."""
         _, flags, *_ = await self._call("ACL", "GETUSER", "default")
         mode = await self.settings("protected-mode")
         return "nopass" in flags and mode["protected-mode"] == "yes"
 
     async def load_script_permission(self, user: bytes, name: bytes) -> None:
-        """Note in :attr:`script_permissions` whether *user* may run the script of the command *name*."""
+        """Record whether *user* may run the script that makes the command *name* safe to replay."""
         reply = await self._call("ACL", "GETUSER", user) or []
         fields = dict(zip(reply[::2], reply[1::2], strict=True))
         rules = " ".join(fields.get(kind, "") for kind in ("commands", "keys", "databases")).split()
@@ -234,7 +244,8 @@ class Valkey:
         cached = self._permission_cache.get((user, name))
         if cached is None or cached[0] != rules:
             cached = rules, await self._may_use_script(user, name, rules)
-        self._permission_cache[user, name], self.script_permissions[user, name] = cached, cached[1]
+        self._permission_cache[user, name] = cached
+        self.script_permissions[user, name] = cached[1]
 
     async def _may_use_script(self, user: bytes, name: bytes, rules: list[str]) -> bool | None:
         # In a database that the user may not use, Valkey would object only to the database.
@@ -246,12 +257,15 @@ class Valkey:
                 return "to run" not in await dry_run(*arguments)
             return False
 
+        # The zeros are dummy arguments, which satisfy the arity check of ACL DRYRUN.
         is_needed = name == SORT or await may_run(KEEPER_USER, FIELD_EXPIRY_COMMAND, *"00000")
         if not (is_needed and await may_run(user, name, *"000000")):
             return None
-        return allows_script(rules, name) and all(
-            [await may_run(user, *sample.split()) for sample in WRAPPERS[name].required_commands]
-        )
+        if not allows_script(rules, name):
+            return False
+        samples = WRAPPERS[name].required_commands
+        permissions = [await may_run(user, *sample.split()) for sample in samples]
+        return all(permissions)
 
     async def changed_notifications(self) -> str | None:
         """Return which keyspace events it publishes, if a client has changed that."""
@@ -268,7 +282,8 @@ class Valkey:
                 control = await self._ensure_connected()
             if database:
                 control.request("SELECT", database)
-            if (reply := await control.request(name, *arguments)) is None:
+            reply = await control.request(name, *arguments)
+            if reply is None:
                 continue
             self.unresponsive_seconds = 0
             if not isinstance(reply, hiredis.ReplyError):
@@ -311,9 +326,9 @@ class Valkey:
 
     async def _log_in(self) -> ReplicationConnection:
         with connection_errors():
-            connection = ReplicationConnection(
-                *await asyncio.open_unix_connection(sock=connect_to(self.socket), limit=2**20)
-            )
+            unix_socket = connect_to(self.socket)
+            reader, writer = await asyncio.open_unix_connection(sock=unix_socket, limit=2**20)
+            connection = ReplicationConnection(reader, writer)
         try:
             await connection.request("AUTH", KEEPER_USER, self.password, expected="+OK")
             # Otherwise INFO would give the socket's path as the replica's address.

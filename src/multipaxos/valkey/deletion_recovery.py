@@ -1,9 +1,10 @@
 """
-What keepers do when somebody has deleted their keys from the cluster.
+Saves a Valkey's data when somebody has deleted its snapshot and log from the cluster.
 
-Their Valkeys then have the last copies. Each keeper saves its copy to a file, and serves nobody. A
-note in the cluster names the newest file, and keeps other keepers from founding an empty store. If
-that note is deleted too, each keeper writes it again from its files, also after a restart.
+The running Valkeys then have the last copies. Each keeper (Valkey's sidecar) saves its copy to a
+file, and stops serving. A deletion notice in the cluster names the newest file, and prevents other
+keepers from starting with empty data. If the notice is deleted too, each keeper writes it again
+from its files, even after a restart.
 
 The operator imports that file. No keeper does so by itself, because it cannot tell whether a later
 primary has had more writes.
@@ -27,13 +28,13 @@ from multipaxos.valkey.stored_log import KEYS_PER_CALL, RESERVE_TTL_OPTION, Stor
 
 RETRY_SECONDS = 10.0
 CHECK_SECONDS = 5.0
-"""How long a keeper that stops waits for each answer to whether the cluster has its data."""
+"""The timeout of each call with which a stopping keeper checks that the cluster has its data."""
 KEYS_DELETED = "its keys were deleted from the cluster"
 NO_FILE_NOTICE = f"{0:020} restore a backup, as no keeper has saved the data yet".encode()
-"""A note begins with the rank of its file. A keeper replaces only a note that ranks lower."""
+"""A notice begins with its file's offset. A keeper replaces only a notice that sorts lower."""
 UNFINISHED_IMPORT = "an import has begun, and not ended"
 _NOTICE = re.compile(rb"(?s)(?:(\d{20}) )?(?:(\d{20}) )?(.*)")
-"""A claim's offset and writes, and the advice. Release 0.9.0 has no writes there."""
+"""A saved file's offset and write count, and the advice. Release 0.9.0 omits the write count."""
 
 
 class DeletionRecovery:
@@ -42,12 +43,10 @@ class DeletionRecovery:
     def __init__(self, stored_log: StoredLog, monitor: HeadMonitor, log: Log, command: str) -> None:
         self.problem = ""
         """Why this keeper serves nobody, and what to do; empty if all is well."""
-        self._stored_log, self._monitor, self._log, self._command = (
-            stored_log,
-            monitor,
-            log,
-            command,
-        )
+        self._stored_log = stored_log
+        self._monitor = monitor
+        self._log = log
+        self._command = command
 
     async def save_if_last_copy(self, valkey: Valkey, head: LogHead) -> None:
         """Write the data of *valkey*, whose last *head* is given, if the cluster has lost it."""
@@ -76,8 +75,9 @@ class DeletionRecovery:
             return
 
     async def is_stored(self) -> bool:
-        """Tell whether the cluster says in time that it has all keys. Silence counts as no."""
-        stored_log, clock = self._stored_log, asyncio.get_running_loop().time
+        """Return whether the cluster confirms in time that it has all snapshot and log chunks."""
+        stored_log = self._stored_log
+        clock = asyncio.get_running_loop().time
         with suppress(TimeoutError):
             async with asyncio.timeout(CHECK_SECONDS) as limit:
                 while head := await self._monitor.poll():
@@ -89,9 +89,9 @@ class DeletionRecovery:
                             break
                     else:
                         return not self._monitor.is_erased
-                    if (
-                        current_head := await stored_log.head()
-                    ) and current_head.snapshot == head.snapshot:
+                    # A key is missing. Check again if a new snapshot may have made it obsolete.
+                    current_head = await stored_log.head()
+                    if current_head and current_head.snapshot == head.snapshot:
                         break
         return False
 
@@ -110,7 +110,7 @@ class DeletionRecovery:
             self._log.warning_event("saved", message, path=str(path), offset=metadata.offset)
 
     def forget_files(self, head: LogHead) -> None:
-        """Note that a Valkey has loaded all data up to *head* from the cluster."""
+        """Stop tracking the saved files, once Valkey has loaded the cluster's data up to *head*."""
         for path, metadata in saved_files.list_saved(self._stored_log.name):
             with suppress(OSError):
                 path.with_suffix(saved_files.METADATA_SUFFIX).unlink()
@@ -123,22 +123,29 @@ class DeletionRecovery:
 
     async def wait_for_data(self) -> None:
         """Wait for an import, if the keys were deleted or an import has begun."""
-        stored_log, monitor, is_importing = self._stored_log, self._monitor, False
+        stored_log = self._stored_log
+        monitor = self._monitor
+        is_importing = False
         keys = stored_log.keys
         how_to_reset = (
             "To begin empty, stop all keepers, and delete the files that they have saved and the "
             f"prefix {keys.prefix.decode()}"
         )
         while is_blank(head := await monitor.poll()):
-            if local_notice := self._local_notice(head) or (monitor.is_erased and NO_FILE_NOTICE):
+            local_notice = self._local_notice(head)
+            if not local_notice and monitor.is_erased:
+                local_notice = NO_FILE_NOTICE
+            if local_notice:
                 await self._publish(local_notice)
+            first_staged_chunk = head.parts.end if head else 0
+            # The ballast key only reserves space. If it exists without a head, keys were deleted.
             notice, raw_head, ballast, chunk = await stored_log.get(
                 keys.deletion_notice,
                 keys.head,
                 keys.ballast,
-                keys.snapshot_chunk(head.parts.end if head else 0),
+                keys.snapshot_chunk(first_staged_chunk),
             )
-            # A second import deletes the parts of the first, before it stores its own.
+            # A second import deletes the chunks of the first, before it stores its own.
             is_importing |= chunk not in (None, EMPTY_RDB)
             is_importing &= head is not None and head.snapshot is None
             if notice is not None or local_notice or (raw_head is None and ballast is not None):
@@ -151,10 +158,11 @@ class DeletionRecovery:
             else:
                 break
             await asyncio.sleep(0.5)
-        monitor.is_erased, self.problem = False, ""
+        monitor.is_erased = False
+        self.problem = ""
 
     def _local_notice(self, head: LogHead | None) -> bytes | None:
-        """Return the note for the best file on this host that the cluster lacks, if any."""
+        """Return the notice for the newest file on this host that the cluster lacks, if any."""
         notices = [
             self._notice_for_file(path, metadata)
             for path, metadata in saved_files.list_saved(self._stored_log.name)
@@ -181,12 +189,15 @@ class DeletionRecovery:
 
 def advice_from_notice(notice: bytes) -> str:
     """Return what a *notice* tells the operator to do."""
-    return _parse_notice(notice)[-1].decode(errors="replace")
+    _, _, advice = _parse_notice(notice)
+    return advice.decode(errors="replace")
 
 
 def is_other_file(name: str, notice: bytes) -> bool:
-    """Tell whether *name* is that of a saved file, but with another log than *notice* names."""
-    match, offset = SAVED_NAME.fullmatch(name), _parse_notice(notice)[0].lstrip(b"0")
+    """Return whether *name* is a saved file with a different offset from the one in *notice*."""
+    match = SAVED_NAME.fullmatch(name)
+    padded_offset, _, _ = _parse_notice(notice)
+    offset = padded_offset.lstrip(b"0")
     return bool(match and offset and match[1].encode() != offset)
 
 
@@ -197,5 +208,5 @@ def _parse_notice(notice: bytes) -> tuple[bytes, ...]:
 
 
 def is_blank(head: LogHead | None) -> bool:
-    """Tell whether no file was imported. A keeper of 0.8.0 founds an empty store at once."""
+    """Return whether no file was imported. Release 0.8.0 stores an empty snapshot at once."""
     return head is None or head.snapshot is None or head.snapshot.size == len(EMPTY_RDB)

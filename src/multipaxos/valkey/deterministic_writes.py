@@ -1,16 +1,16 @@
 """
-Makes the log hold the *result* of each write that a replay would do differently.
+Makes Valkey replicate the *result* of each write that would not replay deterministically.
 
 Valkey replicates most writes as they were typed. That goes wrong in two ways:
 
 - ``SORT`` with ``BY`` and ``ALPHA`` leaves ties in the order of a hash table, which differs in each
   process.
 - A hash field that has expired stays in memory for a moment. The primary ignores it, but a replay
-  takes it for alive. That changes what ``SORT`` reads, what ``COPY`` copies, and what a command
+  treats it as live. That changes what ``SORT`` reads, what ``COPY`` copies, and what a command
   with several fields does.
 
-So the keeper runs such a command in a script, which Valkey replicates as the writes that it makes,
-in one transaction. The script gives the command's own reply, and has the client's rights.
+So the keeper (Valkey's sidecar) wraps such a command in a script, whose effects Valkey replicates
+in one transaction. The script returns the command's own reply, and has the client's permissions.
 
 In a transaction, the script must be refused as early as the command would be, when it is queued.
 Otherwise the rest of the transaction would run without it.
@@ -96,7 +96,7 @@ nothing, so it is not replicated. Lua can pass only some thousand arguments at a
 
 
 class ScriptWrapper(NamedTuple):
-    """The *script* for one command, if that has at least *arguments_min* words."""
+    """The *script* that wraps a command of at least *arguments_min* arguments, name included."""
 
     script: str
     arguments_min: int
@@ -108,12 +108,12 @@ class ScriptWrapper(NamedTuple):
 
 
 _NEEDS_MEMORY = "#!lua\n"
-"""A full Valkey refuses a script that begins like this."""
+"""At ``maxmemory``, Valkey refuses a script that begins with this line."""
 _FIELD_COMMANDS = ("EVAL s 0", "HEXISTS k f")
 _OVERWRITE_COMMANDS = ("EVAL s 0", "DUMP k", "RESTORE k 0 v")
 _COPY_COMMANDS = (*_OVERWRITE_COMMANDS, "TYPE k", "HLEN k", "SELECT 0", "DEL k", "PEXPIRETIME k")
 FIELD_EXPIRY_COMMAND = "HPERSIST"
-"""Without this command, hash fields cannot expire, and only SORT needs its remedy."""
+"""Without this command, hash fields cannot expire, and only SORT needs a wrapper."""
 WRAPPERS = {
     SORT: ScriptWrapper(_OVERWRITE_SORTED, 6, _OVERWRITE_COMMANDS, first_line=_NEEDS_MEMORY),
     b"COPY": ScriptWrapper(
@@ -128,10 +128,14 @@ WRAPPERS = {
         ScriptWrapper(_SEPARATE_MISSING, 7, _FIELD_COMMANDS),
     ),
 }
-SCRIPTS = {
-    name: f"{one.first_line}local name = '{name.decode()}' {' '.join(one.script.split())}".encode()
-    for name, one in WRAPPERS.items()
-}
+
+
+def _full_script(name: bytes, wrapper: ScriptWrapper) -> bytes:
+    body = " ".join(wrapper.script.split())
+    return f"{wrapper.first_line}local name = '{name.decode()}' {body}".encode()
+
+
+SCRIPTS = {name: _full_script(name, wrapper) for name, wrapper in WRAPPERS.items()}
 """Each command's whole script."""
 
 ScriptPermissions: TypeAlias = dict[tuple[bytes, bytes], bool | None]
@@ -139,23 +143,23 @@ ScriptPermissions: TypeAlias = dict[tuple[bytes, bytes], bool | None]
 
 
 def allows_script(rules: Sequence[str], name: bytes) -> bool:
-    """Tell whether ACL *rules* judge the script for *name* as they judge that command itself."""
+    """Return whether ACL *rules* treat the script for *name* just like the command itself."""
     # A script needs the rights to read and to write its keys, and must get both from one rule.
     unsafe_prefixes = ("%", "(", "db=", "+select|") if name == b"COPY" else ("%", "(")
+    if any(rule.startswith(unsafe_prefixes) for rule in rules):
+        return False
     # A SORT's script does not declare its target. Its patterns need all keys anyway.
-    return not any(rule.startswith(unsafe_prefixes) for rule in rules) and (
-        name != SORT or "~*" in rules
-    )
+    return name != SORT or "~*" in rules
 
 
 def has_ties(arguments: Sequence[bytes]) -> bool:
-    """Tell whether the SORT with these *arguments* stores an order that leaves ties open."""
+    """Return whether the SORT with these *arguments* may store ties in an arbitrary order."""
     options = dict(_options_of_sort(arguments))
     return {b"STORE", b"ALPHA"} <= options.keys() and b"*" in options.get(b"BY", b"")
 
 
 def stores_fields(arguments: Sequence[bytes]) -> bool:
-    """Tell whether the SORT with these *arguments* stores what depends on fields of hashes."""
+    """Return whether the SORT with these *arguments* stores what depends on fields of hashes."""
     options = [*_options_of_sort(arguments)]
     reads_fields = any(name in (b"BY", b"GET") and b"->" in value for name, value in options)
     return reads_fields and b"STORE" in dict(options)
@@ -164,4 +168,7 @@ def stores_fields(arguments: Sequence[bytes]) -> bool:
 def _options_of_sort(arguments: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
     rest = iter(arguments[2:])
     for name in map(bytes.upper, rest):
-        yield name, next(rest, b"") if name in (b"BY", b"GET", b"STORE") else b""
+        if name in (b"BY", b"GET", b"STORE"):
+            yield name, next(rest, b"")
+        else:
+            yield name, b""

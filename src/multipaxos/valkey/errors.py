@@ -1,4 +1,4 @@
-"""Why a keeper gives up its Valkey. It then starts a new one, from the log."""
+"""The errors of a keeper, the sidecar that stores a Valkey's replication log in the cluster."""
 
 from multipaxos.errors import MultipaxosError
 
@@ -9,7 +9,7 @@ HOW_TO_FREE_SPACE = (
 
 
 class KeeperError(MultipaxosError):
-    """The keeper cannot go on with its present Valkey."""
+    """The keeper must discard its Valkey process, and start a new one from the log."""
 
 
 class ValkeyError(KeeperError):
@@ -21,14 +21,14 @@ class FencedError(KeeperError):
 
 
 class ClusterFullError(KeeperError):
-    """A write fits neither into the cluster's quota nor into its reserve."""
+    """A write fits neither into the cluster's quota nor into the reserve space beyond it."""
 
     def __init__(self, cause: str = "the cluster is full, and so is its reserve") -> None:
         super().__init__(f"{cause}: {HOW_TO_FREE_SPACE}")
 
 
 class MissingKeyError(KeeperError):
-    """Somebody has deleted a key that the head names."""
+    """Somebody has deleted a chunk of the current snapshot or log."""
 
 
 class FormatError(MultipaxosError):
@@ -36,4 +36,4 @@ class FormatError(MultipaxosError):
 
 
 class ForeignHeadError(FormatError):
-    """No keeper of any release has written this head."""
+    """Another program has written the key that should hold the log's head record."""

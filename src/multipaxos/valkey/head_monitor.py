@@ -1,9 +1,10 @@
 """
-What a keeper concludes from the heads that it reads, one after the other.
+Polls the head record of a Valkey's stored log, to detect a failed primary, a restore or a deletion.
 
-A head alone proves little. In a drill's copy it names production's primary, and it is missing both
-before a Valkey is founded and after somebody has deleted it. A restore or a recovery also changes
-the head, but begins a new chain. So only what happens to the head *within one chain* counts.
+The primary rewrites the head with each append and heartbeat. A single reading proves little. In a
+test copy of a cluster, the head names the production primary. It is missing both before the first
+start and after a deletion. A restore or a recovery also changes the head, but begins a new chain.
+So only changes *within one chain* are evidence.
 """
 
 import asyncio
@@ -14,7 +15,7 @@ from multipaxos.valkey.stored_log import StoredLog
 
 POLL_SECONDS = 0.1
 SUSPECT_SECONDS = 1.0
-"""New clients wait while the primary has been silent for this long, as it may be about to go."""
+"""New clients wait once the primary has not written for this long, as a failover may follow."""
 CHAIN_CHECK_SECONDS = 1.0
 """How often the chain's name is checked while nothing unusual happens."""
 
@@ -29,33 +30,38 @@ class FailureDetector:
         self._seen_at = 0.0
 
     def is_primary_gone(self, head: LogHead) -> bool:
-        """Take the *head* that was just read, and tell whether the primary seems to be gone."""
+        """Record the latest *head*, and return whether the primary has resigned or timed out."""
         now = asyncio.get_running_loop().time()
         # While the cluster does not answer us, it may not answer the primary either. So a long
         # time between two reads counts only a little.
         elapsed = min(now - self._seen_at, 3 * POLL_SECONDS)
-        self._unchanged_seconds = self._unchanged_seconds + elapsed if head == self._head else 0.0
-        self._head, self._seen_at = head, now
+        if head == self._head:
+            self._unchanged_seconds += elapsed
+        else:
+            self._unchanged_seconds = 0.0
+        self._head = head
+        self._seen_at = now
         has_resigned = head.primary is None and head.snapshot is not None
         return has_resigned or self._unchanged_seconds >= self._limit_seconds
 
 
 class HeadMonitor:
-    """Reads the head of the *stored_log* log."""
+    """Reads the head of *stored_log*, and compares it with the previous reading."""
 
     def __init__(self, stored_log: StoredLog) -> None:
         self.has_primary = False
         """Whether the primary in the last head has lately been seen to write in this chain."""
         self.is_erased = False
-        """Whether the head has vanished or gone back within this chain."""
+        """Whether the head was deleted or rolled back within this chain."""
         self.chain = ""
         """The chain in which the last head was read."""
-        self._stored_log, self._lock = stored_log, asyncio.Lock()
+        self._stored_log = stored_log
+        self._lock = asyncio.Lock()
         self._head: LogHead | None = None
         self._detector = FailureDetector(SUSPECT_SECONDS)
         self._checked_at = -inf
         self._continuous_since = inf
-        """Since when each head has followed from the one before."""
+        """The time of the first reading after a start, a change of chain or a deletion."""
 
     @property
     def are_old_leases_over(self) -> bool:
@@ -65,12 +71,16 @@ class HeadMonitor:
     async def poll(self) -> LogHead | None:
         """Read the head."""
         async with self._lock:
-            clock, head = asyncio.get_running_loop().time, await self._stored_log.head()
+            clock = asyncio.get_running_loop().time
+            head = await self._stored_log.head()
             while not (self._is_expected(head, clock()) or await self._is_same_chain(clock())):
                 head = await self._stored_log.head()
-            previous, self._head = self._head, head
+            previous = self._head
+            self._head = head
             if previous is not None and (head is None or head.writes < previous.writes):
-                self.is_erased, self._continuous_since, previous = True, inf, None
+                self.is_erased = True
+                self._continuous_since = inf
+                previous = None
             self._continuous_since = min(self._continuous_since, clock())
             has_written = previous is not None and (self.has_primary or head != previous)
             self.has_primary = (
@@ -87,12 +97,16 @@ class HeadMonitor:
         return head == previous
 
     async def _is_same_chain(self, now: float) -> bool:
-        """Ask for the chain's name. If it has changed, forget all."""
+        """Return whether the chain's name is unchanged. If it has changed, reset the monitor."""
         chain = await self._stored_log.chain()
         if chain == self.chain:
             self._checked_at = now
             return True
         if chain:  # Otherwise that server has no state yet.
-            self.chain, self._head, self._continuous_since = chain, None, inf
-            self.has_primary = self.is_erased = self._stored_log.has_seen_valid_head = False
+            self.chain = chain
+            self._head = None
+            self._continuous_since = inf
+            self.has_primary = False
+            self.is_erased = False
+            self._stored_log.has_seen_valid_head = False
         return False

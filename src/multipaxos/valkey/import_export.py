@@ -1,4 +1,4 @@
-"""Moves the data between the cluster and an RDB file without a keeper: import, export, repair."""
+"""Imports, exports and repairs the snapshot and log that hold a Valkey's data in the cluster."""
 
 import asyncio
 import re
@@ -38,9 +38,11 @@ async def import_file(stored_log: StoredLog, path: Path, launch: LaunchOptions) 
         head = await stored_log.head()
         if head is not None and head.snapshot is not None:
             raise KeeperError(
-                f"the cluster already has the keys {stored_log.keys.prefix.decode()}*: choose another "
-                "--name, or stop its keepers and delete those keys"
+                f"the cluster already has the keys {stored_log.keys.prefix.decode()}*: choose "
+                "another --name, or stop its keepers and delete those keys"
             )
+        # After an accidental deletion, the keepers (Valkey's sidecars) save their data to files,
+        # and name the newest file in this notice.
         (notice,) = await stored_log.get(stored_log.keys.deletion_notice)
         if notice and is_other_file(path.name, notice):
             raise KeeperError(
@@ -49,10 +51,10 @@ async def import_file(stored_log: StoredLog, path: Path, launch: LaunchOptions) 
             )
         file = _as_rdb_file(source, path)
         limit = ClusterSpace.from_status(await stored_log.status()).limit_bytes
-        fraction = (
-            QUOTA_FRACTION_MAX if notice else QUOTA_FRACTION
-        )  # A Valkey that was full must fit again.
-        if (needed := snapshot_quota_cost(file.size) / fraction) > limit:
+        # After a deletion, even the data of a Valkey that was full must fit again.
+        fraction = QUOTA_FRACTION_MAX if notice else QUOTA_FRACTION
+        needed = snapshot_quota_cost(file.size) / fraction
+        if needed > limit:
             raise KeeperError(
                 f"it needs a quota of over {ceil(needed / 2**20)} MiB, and servers with four times "
                 "that memory: raise the quota with 'multipaxos rules set quota_mib'"
@@ -62,7 +64,8 @@ async def import_file(stored_log: StoredLog, path: Path, launch: LaunchOptions) 
             # Valkey ignores what follows an RDB file. If nothing does, it needs the last byte.
             await check_file(launch, file._replace(size=file.size - 1))
         except ValkeyError:
-            await (await Term.begin(stored_log, head, None)).replace_all(file)
+            term = await Term.begin(stored_log, head, None)
+            await term.replace_all(file)
         else:
             raise KeeperError(
                 f"more follows its snapshot, as in an append-only file. {ONLY_RDB_ADVICE}"
@@ -80,7 +83,7 @@ async def export(stored_log: StoredLog, file: IO[bytes], launch: LaunchOptions) 
 async def repair(
     stored_log: StoredLog, launch: LaunchOptions, on_skipped: Callable[[str], None]
 ) -> int:
-    """Replace the log by a snapshot. Call *on_skipped* with each write that it lacks, and count them."""
+    """Replace the log by a snapshot. Pass each skipped write to *on_skipped*; return the count."""
     seen_head = await stored_log.head()
     await asyncio.sleep(FAILOVER_SECONDS)
     with Replay(launch) as replay, TemporaryFile() as spool:
@@ -91,7 +94,8 @@ async def repair(
         file = await replay.write(spool)
         for write in replay.skipped:
             on_skipped(write)
-        await (await Term.begin(stored_log, seen_head, None)).replace_all(file)
+        term = await Term.begin(stored_log, seen_head, None)
+        await term.replace_all(file)
         return len(replay.skipped)
 
 

@@ -1,4 +1,10 @@
-"""The life of a keeper: start a Valkey, be a standby, perhaps become the primary, start again."""
+"""
+The main loop of a keeper, the sidecar that replicates a Valkey through a log in the cluster.
+
+It starts a Valkey, follows the log as a standby, and may become the primary for one term. After any
+failure it starts again with a new Valkey. The log's head record names the primary, and lists the
+chunks of the snapshot (``parts``).
+"""
 
 import asyncio
 from collections import Counter
@@ -24,42 +30,46 @@ from multipaxos.valkey.term import Term
 
 RESIGN_SECONDS = 2.0
 DRAIN_SECONDS = 20.0
-"""How long a keeper that stops waits for the replies that are under way."""
+"""How long a keeper that stops waits for the replies that are in flight."""
 HANDOVER_SECONDS = 0.5
-"""How long it then waits for a standby to take over."""
+"""How long a primary that has resigned waits for a standby to take over."""
 LAST_SNAPSHOT_SECONDS = 20.0
-"""If none does, it has this long for a snapshot."""
+"""The timeout of the final snapshot, which a stopping primary stores if no standby takes over."""
 RESTART_SECONDS = 0.1
 RESTART_SECONDS_MAX = 10.0
-"""The pause before a new Valkey doubles up to this, while none catches up with the log."""
+"""The longest backoff between restarts. It doubles until a Valkey catches up with the log."""
 FROZEN_SECONDS = 3
-"""A keeper is not ready while its Valkey has been silent for longer than this."""
+"""A keeper is not ready while its Valkey has been unresponsive for longer than this."""
 
 
 class Keeper:
-    """Keeps the *port* pointed at the primary, and runs a Valkey that can become that."""
+    """Keeps the *port* pointed at the primary, and runs a Valkey that can take over."""
 
     def __init__(
         self, stored_log: StoredLog, port: KeeperPort, log: Log, *, command: str, uses_lease: bool
     ) -> None:
         """*command* is the command line that names this Valkey, for the advice in messages."""
-        self.stored_log, self.port = stored_log, port
+        self.stored_log = stored_log
+        self.port = port
         self.standby: Standby | None = None
         self.counts = Counter[str]()
-        self._log, self._command, self._uses_lease = log, command, uses_lease
+        self._log = log
+        self._command = command
+        self._uses_lease = uses_lease
         self._monitor = HeadMonitor(stored_log)
         self.recovery = DeletionRecovery(stored_log, self._monitor, log, command)
         self._term: Term | None = None
-        """The term that its present Valkey has begun, even if that has ended."""
+        """The term that its current Valkey has begun, even if that has ended."""
         self._snapshots: Snapshotter | None = None
         """None unless this keeper is the primary."""
         self._failed_snapshot: int | None = None
-        """As in the report. It counts until a Valkey has caught up."""
-        self._has_valkey = self._is_stopping = False
+        """The first chunk of the snapshot that Valkey failed to load, or to replay the log onto."""
+        self._has_valkey = False
+        self._is_stopping = False
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether its present Valkey has had the whole log once."""
+        """Whether the current Valkey process has reached the end of the log at least once."""
         return self.standby is not None and self.standby.is_ready
 
     @property
@@ -99,7 +109,8 @@ class Keeper:
             is_erased = self._has_valkey and (self._monitor.is_erased or self.recovery.problem)
             self.port.follow(head, has_primary=self._monitor.has_primary and not is_erased)
             if head and head.term != logged_term and (primary := self.port.other_primary):
-                logged_term, address = head.term, primary.address
+                logged_term = head.term
+                address = primary.address
                 self._log.info_event("follows", f"passes clients on to {address}", primary=address)
             await asyncio.sleep(POLL_SECONDS)
 
@@ -116,7 +127,8 @@ class Keeper:
         """Hand over. Unless the cluster surely has the data, wait until a copy is saved."""
         self._is_stopping = True
         await self._hand_over()
-        if (standby := self.standby) is None or await self.recovery.is_stored():
+        standby = self.standby
+        if standby is None or await self.recovery.is_stored():
             return
         while self._monitor.is_erased and self.standby is not None:
             await asyncio.sleep(POLL_SECONDS)
@@ -161,15 +173,17 @@ class Keeper:
         )
 
     async def _hand_over(self) -> None:
-        """Answer the requests that were taken, and resign. If nobody follows, store a snapshot."""
+        """Drain the requests in flight, and resign. If no standby takes over, store a snapshot."""
         self.port.stop_reading()
-        gate, snapshots = self.port.gate, self._snapshots
+        gate = self.port.gate
+        snapshots = self._snapshots
         with suppress(TimeoutError, KeeperError):
             async with asyncio.timeout(DRAIN_SECONDS):
                 await self.port.drain()
         if gate is None or snapshots is None or not await self._resign(gate.term):
             return
-        # No standby may have tried this log. If one takes over after all, that ends keep().
+        # Perhaps no standby has checked that this log replays, so replace it by a snapshot. If a
+        # standby takes over after all, that ends run_roles().
         if snapshots.has_log and snapshots.storing_seconds < LAST_SNAPSHOT_SECONDS:
             await asyncio.sleep(HANDOVER_SECONDS)
             with suppress(TimeoutError, KeeperError):
@@ -197,24 +211,24 @@ class Keeper:
                     self.standby = None
                     return
                 self._record_failure(error)
-            pause = RESTART_SECONDS if self.has_caught_up else min(2 * pause, RESTART_SECONDS_MAX)
+            pause = min(2 * pause, RESTART_SECONDS_MAX)
+            if self.has_caught_up:
+                pause = RESTART_SECONDS
             self.standby = None
             await asyncio.sleep(pause)
 
     def _record_failure(self, error: KeeperError) -> None:
-        standby, self._failed_snapshot = self.standby, None
-        self.stored_log.overflows += isinstance(error, ClusterFullError)
+        standby = self.standby
+        self._failed_snapshot = None
+        if isinstance(error, ClusterFullError):
+            self.stored_log.overflows += 1
         is_following = standby and not standby.valkey.is_primary
-        if (
-            standby
-            and standby.head
-            and is_following
-            and isinstance(error, ValkeyError | MissingKeyError)
-        ):
+        is_replay_error = isinstance(error, ValkeyError | MissingKeyError)
+        if standby and standby.head and is_following and is_replay_error:
             self._failed_snapshot = standby.head.parts.first
-        advice = (
-            "" if self._failed_snapshot is None or self.has_caught_up else self._recovery_advice()
-        )
+        advice = ""
+        if self._failed_snapshot is not None and not self.has_caught_up:
+            advice = self._recovery_advice()
         self._log.warning_event("restart", f"starts a new Valkey from the log: {error}{advice}")
 
     def _recovery_advice(self) -> str:
@@ -236,11 +250,14 @@ class Keeper:
         while True:
             await asyncio.sleep(1)
             gate = self.port.gate
+            problem = self.why_not_ready()
+            if not problem:
+                problem = gate.quota.refusal if gate else None
             own_report = KeeperReport(
                 address=self.port.advertised.address,
                 is_primary=gate is not None,
                 lag_bytes=self.lag_bytes,
-                trouble=self.why_not_ready() or (gate.quota.refusal if gate else None),
+                trouble=problem,
                 failed_snapshot=None if self.has_caught_up else self._failed_snapshot,
             )
             for report in await self.stored_log.exchange_reports(own_report):

@@ -1,8 +1,9 @@
 """
-Follows as whom a connection is logged in, so that ``requests`` knows whether it may use a script.
+Tracks the user of a client connection that the keeper (Valkey's sidecar) forwards to Valkey.
 
-Valkey checks the real rights. The keeper does not parse replies, so it expects the reply to a login
-in Valkey's next output.
+``request_filter`` needs the user to decide whether it may wrap a command in a script. Valkey itself
+enforces the ACLs. The keeper does not parse replies, so it expects the reply to a login in Valkey's
+next output.
 """
 
 import re
@@ -25,17 +26,19 @@ class LoginTracker:
         """The user of a login that Valkey has yet to answer."""
 
     def on_request(self, arguments: Sequence[bytes]) -> None:
-        """Note that one of the LOGINS, with these *arguments*, is on its way to Valkey."""
+        """Record that one of the LOGIN_COMMANDS is being sent to Valkey."""
         match [argument.upper() for argument in arguments]:
             case [b"RESET"] | [b"AUTH", _]:
                 self.pending_user = _DEFAULT_USER
             case [b"AUTH", _, _]:
                 self.pending_user = arguments[1]
-            case [b"HELLO", _, b"AUTH", _, _, *_] | [b"HELLO", _, b"SETNAME", _, b"AUTH", _, _]:
-                self.pending_user = arguments[3 if arguments[2].upper() == b"AUTH" else 5]
+            case [b"HELLO", _, b"AUTH", _, _, *_]:
+                self.pending_user = arguments[3]
+            case [b"HELLO", _, b"SETNAME", _, b"AUTH", _, _]:
+                self.pending_user = arguments[5]
 
     def on_output(self, output: bytes) -> None:
-        """Follow the login that was tried, unless Valkey's *output* refuses it."""
+        """Switch to the pending user, unless Valkey's *output* refuses the login."""
         if self.pending_user is not None and not _REFUSAL.search(output):
             self.user = self.pending_user
         self.pending_user = None

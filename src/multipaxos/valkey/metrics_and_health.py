@@ -1,4 +1,4 @@
-"""The metrics and the health checks that a keeper serves over HTTP."""
+"""The metrics and the health checks that a keeper (Valkey's sidecar) serves over HTTP."""
 
 import time
 from collections.abc import Iterator
@@ -30,7 +30,8 @@ class KeeperMetrics(Collector):
     def __init__(self, keeper: Keeper, name: str) -> None:
         self.title = f"valkey {name}"
         self.why_not_ready = keeper.why_not_ready
-        self._keeper, self._name = keeper, name
+        self._keeper = keeper
+        self._name = name
         self._counter = partial(counter_family, time.time())
         self._registry = CollectorRegistry()
         self._registry.register(self)
@@ -45,20 +46,27 @@ class KeeperMetrics(Collector):
 
     @override
     def collect(self) -> Iterator[Metric]:
-        keeper, port = self._keeper, self._keeper.port
-        counts, gate, head = keeper.counts + port.counts, port.gate, port.head or LogHead()
+        keeper = self._keeper
+        port = self._keeper.port
+        counts = keeper.counts + port.counts
+        gate = port.gate  # Holds replies until they are durable. Only the primary has it.
+        head = port.head or LogHead()
         for name, description in COUNTERS.items():
             yield self._counter(
                 f"valkey_{name}", description, ["name"], {(self._name,): counts[name]}
             )
         is_standby = keeper.has_caught_up and not keeper.is_frozen and gate is None
         is_full = gate is not None and gate.quota.is_full
-        free_bytes = max(0, min(gate.quota.free_bytes, gate.quota.space.free_bytes)) if gate else 0
-        lag = (
-            head.snapshot_cost + head.log_cost
-            if keeper.standby and keeper.lag_bytes is None
-            else keeper.lag_bytes or 0
-        )
+        free_bytes: float = 0
+        unlogged_bytes = 0
+        if gate:
+            free_bytes = max(0, min(gate.quota.free_bytes, gate.quota.space.free_bytes))
+            unlogged_bytes = len(gate.stream)
+        if keeper.standby and keeper.lag_bytes is None:
+            # The standby is still loading the snapshot.
+            lag = head.snapshot_cost + head.log_cost
+        else:
+            lag = keeper.lag_bytes or 0
         for name, description, value in (
             ("ready", "1 if /readyz succeeds.", keeper.why_not_ready() is None),
             ("primary", "1 if it is the primary.", gate is not None),
@@ -72,7 +80,7 @@ class KeeperMetrics(Collector):
             ("room_bytes", "At the primary, how much more of the quota it may take.", free_bytes),
             ("lag_bytes", "At a standby, what its Valkey has yet to apply.", lag),
             ("clients", "Open connections of clients.", len(port.clients)),
-            ("unlogged_bytes", "Writes that wait for the log.", len(gate.stream) if gate else 0),
+            ("unlogged_bytes", "Writes that wait for the log.", unlogged_bytes),
             ("snapshot_bytes", "What the snapshot takes of the quota.", head.snapshot_cost),
             ("log_bytes", "What the log takes of the quota.", head.log_cost),
         ):

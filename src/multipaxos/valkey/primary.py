@@ -1,7 +1,8 @@
 """
-The primary: holds back whatever Valkey sends to clients, until it can no longer be lost.
+The primary: holds back Valkey's output to clients until the writes that it reflects are durable.
 
-Why that is safe:
+The keeper (Valkey's sidecar) appends Valkey's replication stream to a log in the cluster. This is
+why no client sees a write that is later lost:
 
 1. The keeper takes the held bytes, and *then* asks Valkey for its replication offset. Valkey
    answers between two commands, so whatever those bytes show was written before that offset.
@@ -14,13 +15,15 @@ Why that is safe:
    primary once the new one serves. The old primary's Valkey may have writes that never reached the
    log, so its keeper throws it away.
 
-A replay of the log must give the primary's data. ``results`` sees to the few writes that would not.
+A replay of the log must reproduce the primary's data. ``deterministic_writes`` rewrites the few
+commands for which it would not.
 
-The log counts only up to offsets that Valkey has reported, so it never ends within a transaction or
-a script. No step depends on a clock: timeouts only decide when a standby tries to take over.
+The log is committed only up to offsets that Valkey has reported, so it never ends within a
+transaction or a script. No step depends on a clock: timeouts only decide when a standby tries to
+take over.
 
-Two exceptions have arguments of their own. An optional lease (``term``) confirms a read by the
-clock. And while the cluster has no room at all, expired keys are not logged (``room``).
+Two exceptions have their own safety arguments. An optional lease (``term``) confirms a read by the
+clock. And while the cluster has no space at all, expired keys are not logged (``quota_guard``).
 
 This is the output commit of Remus (Cully et al., NSDI 2008). docs/valkey.md lists the changes that
 Valkey does not replicate, and that the argument therefore does not cover.
@@ -39,13 +42,15 @@ from multipaxos.valkey.tasks import until_one_ends
 from multipaxos.valkey.term import Term
 
 HEARTBEAT_SECONDS = 0.3
-"""The primary writes at least this often, so that the standbys know that it lives."""
+"""The primary writes at least this often, so that the standbys know that it is alive."""
 UNLOGGED_BYTES_MAX = 4 * 2**20
 """While the log lags further behind Valkey than this, no requests are read from clients."""
 PAUSED_BYTES_MAX = 256 * 2**20
-"""The most of the stream that is kept while the log pauses."""
-BATCH_CLIENTS_MIN, BATCH_WAIT_SECONDS = 8, 0.005
-"""While this many clients are busy, an append waits up to this long for the rest of them."""
+"""The limit on the buffered stream while the log is paused for lack of space."""
+BATCH_CLIENTS_MIN = 8
+"""With at least this many busy clients, an append waits for their outputs, to batch them."""
+BATCH_WAIT_SECONDS = 0.005
+"""The longest time that an append waits for its batch to fill."""
 QUIET_SECONDS = 0.05
 """Valkey counts as idle if it has no output after this time, and answers the keeper within it."""
 
@@ -54,19 +59,22 @@ HeldOutputs: TypeAlias = list[tuple[Callable[[bytes], None], bytes]]
 
 
 class OutputGate:
-    """Stands between Valkey and the clients for one *term*. Nothing passes once that has ended."""
+    """Delays Valkey's output until it is durable. It releases nothing once its *term* has ended."""
 
     def __init__(
         self, term: Term, valkey: Valkey, stream: ReplicationStream, quota: QuotaGuard
     ) -> None:
         """Log the *stream* of *valkey*, which must begin where the log of *term* ends."""
-        self.term, self.valkey, self.stream, self.quota = term, valkey, stream, quota
+        self.term = term
+        self.valkey = valkey
+        self.stream = stream
+        self.quota = quota
         self._held_outputs: HeldOutputs = []
         self._resume_callbacks: list[Callable[[], None]] = []
         """What to call when the log has caught up."""
         self._has_work = asyncio.Event()
         self._batch_target = 0
-        """How many outputs must be held before they are work."""
+        """The number of held outputs that wakes the commit loop."""
         self._is_idle = True
 
     @property
@@ -90,18 +98,20 @@ class OutputGate:
         self._has_work.set()
 
     async def run(self, timeout_seconds: float) -> None:
-        """Serve until a KeeperError ends the term, as *timeout_seconds* without a write do."""
+        """Serve until a KeeperError ends the term, as after *timeout_seconds* without a write."""
         await until_one_ends(
             self._commit(), self._send_heartbeats(timeout_seconds), self._publish_settings()
         )
 
     async def drain(self) -> None:
         """Wait until Valkey has answered the requests that it has, and all that is delivered."""
-        clock, is_busy = asyncio.get_running_loop().time, True
+        clock = asyncio.get_running_loop().time
+        is_busy = True
         while is_busy:
             await asyncio.sleep(QUIET_SECONDS)
-            # Silence may be a long command. In that case, our own calls have to wait too.
-            had_output, asked_at = self._has_output, clock()
+            # A lack of output may mean a slow command, which would delay our own calls too.
+            had_output = self._has_output
+            asked_at = clock()
             for _ in range(2):
                 await self.valkey.offset()
             is_busy = had_output or clock() > asked_at + QUIET_SECONDS
@@ -115,14 +125,16 @@ class OutputGate:
             if expected >= BATCH_CLIENTS_MIN and len(self._held_outputs) < expected:
                 await self._wait_for_batch(expected)
             self._has_work.clear()
-            outputs, self._held_outputs, self._is_idle = self._held_outputs, [], False
+            outputs = self._held_outputs
+            self._held_outputs = []
+            self._is_idle = False
             used_cluster = await self._make_durable(outputs)
             for deliver, output in outputs:
                 deliver(output)
-            self._is_idle, expected = (
-                True,
-                len(outputs) + len(self._held_outputs) if used_cluster else 0,
-            )
+            self._is_idle = True
+            expected = 0
+            if used_cluster:
+                expected = len(outputs) + len(self._held_outputs)
             self._resume_clients()
 
     async def _wait_for_batch(self, count: int) -> None:
@@ -139,7 +151,7 @@ class OutputGate:
         self._batch_target = 0
 
     async def _make_durable(self, outputs: HeldOutputs) -> bool:
-        """Do steps 1 and 2 of the argument. Tell whether such outputs need the cluster."""
+        """Do steps 1 and 2 of the safety argument. Return whether they need the cluster."""
         end = await self.valkey.offset()
         offset = self.term.head.offset
         if end < offset:
@@ -156,14 +168,16 @@ class OutputGate:
         while offset < end:
             chunk = await self.stream.take(min(end - offset, CHUNK_BYTES))
             offset += len(chunk)
-            await self.term.append(chunk, end=end if offset == end else None)
+            committed_end = end if offset == end else None
+            await self.term.append(chunk, end=committed_end)
         return needs_cluster
 
     def _resume_clients(self) -> None:
         if self.is_congested:
             self._has_work.set()
             return
-        waiting, self._resume_callbacks = self._resume_callbacks, []
+        waiting = self._resume_callbacks
+        self._resume_callbacks = []
         for resume in waiting:
             resume()
 
@@ -185,7 +199,7 @@ class OutputGate:
                     raise KeeperError(message) from None
 
     async def _publish_settings(self) -> NoReturn:
-        """Follow the settings that clients change, and tell the other keepers of two of them."""
+        """Poll the settings that clients may change, and publish those that other keepers need."""
         while True:
             await asyncio.sleep(HEARTBEAT_SECONDS)
             await self.valkey.ping_outside_replicas()

@@ -1,4 +1,4 @@
-"""A keeper's process: its sockets, its signals, its log, and its reports to systemd."""
+"""The process of a keeper (Valkey's sidecar): sockets, signals, logging, and reports to systemd."""
 
 import asyncio
 import gc
@@ -45,18 +45,18 @@ REREAD_SECONDS = 1.0
 
 @dataclass(frozen=True, kw_only=True)
 class KeeperOptions:
-    """What ``multipaxos valkey`` was given."""
+    """The command-line options of ``multipaxos valkey``."""
 
     name: str
     connect: Callable[[], Awaitable[AsyncValue]]
     """Reads the configuration and the password again, and connects to the cluster."""
     has_new_servers: Callable[[], bool]
-    """Tells whether the configuration lists other servers than at the last *connect*."""
+    """Returns whether the configured servers have changed since the last *connect*."""
     command: str
     """The command line that names this Valkey and its settings, for the advice in messages."""
     uses_lease: bool
     launch: LaunchOptions | None
-    """None if this keeper only passes clients on."""
+    """None if this keeper runs no Valkey, and only forwards clients to the primary."""
     listen: Address
     advertised: Address
     """Where the other keepers reach this one."""
@@ -67,6 +67,7 @@ class KeeperOptions:
     metrics: Address | None
     timeout_seconds: float
     ends_with_input: bool
+    """Whether the keeper stops when its standard input is closed."""
 
 
 class PrintedLog:
@@ -90,17 +91,18 @@ class PrintedLog:
 
 
 class KeeperProcess:
-    """Runs a keeper until a signal ends it. Make it inside the event loop."""
+    """Runs a keeper until a signal stops it. Create it inside the event loop."""
 
     def __init__(self, options: KeeperOptions, log: PrintedLog) -> None:
         """Read the certificates, or raise ConfigError."""
-        self._options, self._log = options, log
+        self._options = options
+        self._log = log
         host, port = options.advertised.endpoint
         advertised = PrimaryEndpoint(host=host, port=port, uses_tls=options.certificate is not None)
         self._tls = None if options.certificate is None else _server_context(options.certificate)
         if self._tls and options.launch:
             restrict_tls(self._tls, options.launch.settings)
-        # Twisted's parts of the proxy are reused here. They run on asyncio's loop.
+        # The keeper reuses some of the proxy's Twisted components, on asyncio's loop.
         self._reactor: Any = AsyncioSelectorReactor(asyncio.get_running_loop())
         self._keepalive = Keepalive(self._reactor, log.warning_event)
         self._port = KeeperPort(
@@ -121,7 +123,8 @@ class KeeperProcess:
 
         Raises NotStartedError, ConfigError or FormatError.
         """
-        options, keeper = self._options, self._keeper
+        options = self._options
+        keeper = self._keeper
         server = await self._listen()
         self._log_start(server)
         self._service_manager.monitor_proxy(keeper.why_not_ready, self._reactor)
@@ -134,11 +137,10 @@ class KeeperProcess:
             self._watch_server_list(),
         ]
         if options.launch is not None:
-            coroutines.append(
-                keeper.supervise(
-                    partial(with_valkey, options.launch, keeper.run_roles, self._log_valkey_output)
-                )
+            run_valkey = partial(
+                with_valkey, options.launch, keeper.run_roles, self._log_valkey_output
             )
+            coroutines.append(keeper.supervise(run_valkey))
         try:
             await until_one_ends(*coroutines)
         finally:
@@ -147,14 +149,16 @@ class KeeperProcess:
         self._log.info_event("stop", "has stopped")
 
     def log_settings(self) -> None:
-        """Say which settings are overridden, and what is known against this Valkey."""
-        log, launch = self._log, self._options.launch
-        for name, reason in launch.settings.ignored.items() if launch else ():
+        """Log the overridden settings, and any known bug of this Valkey version."""
+        log = self._log
+        launch = self._options.launch
+        if launch is None:
+            return
+        for name, reason in launch.settings.ignored.items():
             if not (self._tls and name in OBEYED_WITH_TLS):
-                log.info_event(
-                    "overridden", f"ignores the setting {name}, because {reason}", setting=name
-                )
-        if launch and launch.program.known_bug:
+                message = f"ignores the setting {name}, because {reason}"
+                log.info_event("overridden", message, setting=name)
+        if launch.program.known_bug:
             log.warning_event("defect", launch.program.known_bug)
 
     async def _listen(self) -> asyncio.Server:
@@ -173,7 +177,9 @@ class KeeperProcess:
             raise NotStartedError(message) from error
 
     def _log_start(self, server: asyncio.Server) -> None:
-        log, launch, address = self._log, self._options.launch, str(self._options.listen)
+        log = self._log
+        launch = self._options.launch
+        address = str(self._options.listen)
         text = f"listens at {address}, with release {release()}"
         if launch is not None:
             text += f" and version {launch.program.version} of {launch.program.path}"
@@ -182,7 +188,8 @@ class KeeperProcess:
         if not (self._tls or ip_address(server.sockets[0].getsockname()[0]).is_loopback):
             log.warning_event("exposed", "takes passwords and data from other hosts without TLS")
         # Each client takes two connections.
-        if (allowed := allowed_connections(2 * CONNECTIONS_MAX) // 2) < CONNECTIONS_MAX:
+        allowed = allowed_connections(2 * CONNECTIONS_MAX) // 2
+        if allowed < CONNECTIONS_MAX:
             log.warning_event(
                 "files", f"can take only {allowed} clients: raise the limit of open files"
             )
@@ -200,9 +207,11 @@ class KeeperProcess:
 
     async def _until_stopped(self, server: asyncio.Server) -> None:
         is_stopped = asyncio.Event()
+        stop_signals = [signal.SIGINT, signal.SIGTERM]
         # Under nohup, SIGHUP stays ignored.
-        hang_up = [signal.SIGHUP] * (signal.getsignal(signal.SIGHUP) != signal.SIG_IGN)
-        for number in (signal.SIGINT, signal.SIGTERM, *hang_up):
+        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+            stop_signals.append(signal.SIGHUP)
+        for number in stop_signals:
             asyncio.get_running_loop().add_signal_handler(number, is_stopped.set)
         if self._options.ends_with_input:
             watch_stdin(self._reactor, lambda _: None, LOGGER.warning, is_stopped.set)
@@ -216,7 +225,10 @@ class KeeperProcess:
         loaded = files and files.file_signatures()
         while True:
             await asyncio.sleep(REREAD_SECONDS)
-            if files and self._tls and (signatures := files.file_signatures()) != loaded:
+            if not (files and self._tls):
+                continue
+            signatures = files.file_signatures()
+            if signatures != loaded:
                 loaded = signatures
                 try:
                     _load_certificate(self._tls, files)

@@ -1,14 +1,17 @@
 """
-Makes Valkey refuse writes before the cluster has no room for them.
+Makes Valkey refuse writes before the cluster that stores its log runs out of space.
 
-A write that Valkey has applied can no longer be refused. So there are two steps.
+A write that Valkey has applied can no longer be refused. So its keeper (the sidecar process) acts
+early, in two steps.
 
-1. Valkey refuses *growth* while there is still room for deletions, and for one more snapshot. That
-   room is the half of the cluster's reserve that keys with an expiry may use. Valkey lets a script
-   go on once it has deleted something, so if the data keeps growing, scripts may only read.
-2. If others have used that up too, the keeper shrinks its spare key with each write. Before that is
-   gone, Valkey refuses *all writes*. Its stream then has only messages and the removal of expired
-   keys, which a next primary would remove too. The log pauses, so that a read needs no room.
+1. Valkey refuses *growth* while there is still space for deletions, and for one more snapshot. The
+   cluster has a reserve beyond its quota, and keys with a TTL may use half of it. Valkey lets a
+   script continue once it has deleted something, so if the data keeps growing, scripts may only
+   read.
+2. If other clients have used up the reserve too, each write shrinks the ballast key, which exists
+   only to set space aside. Before the ballast is gone, Valkey refuses *all writes*. Its stream then
+   has only Pub/Sub messages and removals of expired keys, which the next primary would remove too.
+   The log pauses, so that a read needs no space.
 """
 
 import asyncio
@@ -27,14 +30,15 @@ SPACE_POLL_SECONDS = 0.5
 """How often the cluster is asked how full it is."""
 POLICY = "maxmemory-policy"
 NO_EVICTION = {POLICY: "noeviction", "maxmemory-clients": "0"}
-"""These settings depend on ``maxmemory``, so clients cannot change them while we borrow that."""
+"""These settings depend on ``maxmemory``, so clients cannot change them while we override it."""
 NO_GROWTH = {**NO_EVICTION, "maxmemory": "1"}
 """With these settings, Valkey refuses just the commands that may need more memory."""
-NO_WRITES, ALL_WRITES = ({"min-replicas-to-write": count} for count in ("1000000", "0"))
+NO_WRITES = {"min-replicas-to-write": "1000000"}
+ALL_WRITES = {"min-replicas-to-write": "0"}
 
 
 class QuotaGuard:
-    """Watches the room for what one *term* stores."""
+    """Monitors the cluster's free space during one primary's *term*, and limits Valkey's writes."""
 
     def __init__(self, term: Term, valkey: Valkey, log: Log) -> None:
         self.space = ClusterSpace()
@@ -43,10 +47,11 @@ class QuotaGuard:
         self.is_full = False
         """Whether Valkey refuses growth."""
         self.scripts_are_read_only = False
-        """Whether scripts may only read."""
         self.pause_offset: int | None = None
-        """While Valkey refuses all writes: an offset after the last one that it has taken."""
-        self._term, self._valkey, self._log = term, valkey, log
+        """While Valkey refuses all writes: an offset after the last write that it accepted."""
+        self._term = term
+        self._valkey = valkey
+        self._log = log
         self._user_limits: dict[str, str] = {}
         """The user's values of the settings that NO_GROWTH has replaced."""
 
@@ -59,14 +64,13 @@ class QuotaGuard:
 
     @property
     def refusal(self) -> str | None:
-        """Which writes Valkey refuses, in words."""
+        """A description of the writes that Valkey refuses; None if it accepts all."""
         if self.pause_offset is not None:
             return "has no room in the cluster even for deletions, so it refuses all writes"
         if self.is_full:
-            writes = (
-                "writes that need more memory"
-                + ", and all of scripts," * self.scripts_are_read_only
-            )
+            writes = "writes that need more memory"
+            if self.scripts_are_read_only:
+                writes += ", and all of scripts,"
             return f"is at the cluster's quota or a server's memory, so {writes} get OOM"
         return None
 
@@ -79,7 +83,8 @@ class QuotaGuard:
     async def prepare(self) -> None:
         """Apply the limits, before Valkey is promoted."""
         stored_log = self._term.stored_log
-        stored_log.ballast_bytes = len((await stored_log.get(stored_log.keys.ballast))[0] or b"")
+        (ballast,) = await stored_log.get(stored_log.keys.ballast)
+        stored_log.ballast_bytes = len(ballast or b"")
         await self._measure()
         await self._limit_writes()
 
@@ -91,7 +96,7 @@ class QuotaGuard:
         """
         End the term if Valkey may have evicted keys for our ``maxmemory``, before that is logged.
 
-        A client's CONFIG SET may have been on its way, or in a transaction, when it became full.
+        A client's CONFIG SET may have been in flight, or in a transaction, when the limit was set.
         """
         current = await self._valkey.settings(*NO_GROWTH)
         if current["maxmemory"] == NO_GROWTH["maxmemory"] and current[POLICY] != NO_GROWTH[POLICY]:
@@ -118,11 +123,11 @@ class QuotaGuard:
             await self._term.refill_ballast()
 
     async def _limit_writes(self) -> None:
-        old_refusal, is_exhausted = self.refusal, self._is_exhausted
+        old_refusal = self.refusal
+        is_exhausted = self._is_exhausted
         head = self._term.head
-        self.scripts_are_read_only = (
-            head.snapshot_cost + head.log_cost > QUOTA_FRACTION_MAX * self.space.limit_bytes
-        )
+        stored_cost = head.snapshot_cost + head.log_cost
+        self.scripts_are_read_only = stored_cost > QUOTA_FRACTION_MAX * self.space.limit_bytes
         is_full = self.free_bytes < 0
         # Allow writes before `is_full` is cleared: the port needs it to explain a refusal.
         if self.pause_offset is not None and not is_exhausted:
@@ -132,10 +137,10 @@ class QuotaGuard:
             await self._refuse_growth(is_full=is_full)
         if is_exhausted and self.pause_offset is None:
             await self._valkey.configure(NO_WRITES)
-            has_served = self._valkey.is_primary
-            self.pause_offset = (
-                await self._valkey.offset() if has_served else self._term.head.offset
-            )
+            if self._valkey.is_primary:
+                self.pause_offset = await self._valkey.offset()
+            else:
+                self.pause_offset = self._term.head.offset
         if self.refusal not in (old_refusal, None):
             self._log.warning_event("full", f"{self.refusal}: {HOW_TO_FREE_SPACE}")
         elif self.refusal != old_refusal:
@@ -148,8 +153,10 @@ class QuotaGuard:
         for name, value in current.items():
             if value != NO_GROWTH[name] or name not in self._user_limits:
                 self._user_limits[name] = value
-        if current != (wanted := NO_GROWTH if is_full else self._user_limits):
+        wanted = NO_GROWTH if is_full else self._user_limits
+        if current != wanted:
             await self.check_nothing_evicted()
             await self._valkey.configure(wanted)
         if not is_full:
-            self.is_full, self._user_limits = False, {}
+            self.is_full = False
+            self._user_limits = {}

@@ -40,7 +40,8 @@ class LoggedWrite(NamedTuple):
     @override
     def __str__(self) -> str:
         text = "; ".join(" ".join(map(_quote_for_cli, arguments)) for arguments in self.commands)
-        text = f"a part of {text}" if self.commands[1:] else text
+        if len(self.commands) > 1:
+            text = f"a part of {text}"
         return f"in database {self.database.decode()}: {text}" if self.database else text
 
 
@@ -50,15 +51,17 @@ class Replay(ExitStack):
     def __init__(self, launch: LaunchOptions) -> None:
         super().__init__()
         self._launch = launch
-        self._snapshot, self._log = (self.enter_context(TemporaryFile()) for _ in range(2))  # noqa: SIM115
-        self._size = self._missing_bytes = 0
+        self._snapshot = self.enter_context(TemporaryFile())  # noqa: SIM115
+        self._log = self.enter_context(TemporaryFile())  # noqa: SIM115
+        self._size = 0
+        self._missing_bytes = 0
         self._failed_batches: set[int] = set()
         """The numbers of the batches in which a write has failed."""
         self.skipped: list[str] = []
-        """What the written file lacks."""
+        """Descriptions of the writes that the RDB file lacks."""
 
     async def fetch(self, stored_log: StoredLog) -> LogHead:
-        """Copy the data, and return its head."""
+        """Copy the snapshot and the log, and return the head record that describes them."""
         for _ in range(FETCH_ATTEMPTS - 1):
             with suppress(KeeperError):
                 return await self._fetch(stored_log)
@@ -97,20 +100,30 @@ class Replay(ExitStack):
         return head
 
     async def _replay(self, file: IO[bytes], valkey: Valkey) -> RdbFile | None:
-        """Return None if a write has failed that has yet to be found."""
+        """Replay the log into *file*. Return None if finding a failed write takes another pass."""
         await valkey.configure({"propagation-error-behavior": "ignore"})
         await valkey.load(RdbFile(self._snapshot, self._size).chunks(), size=self._size, offset=0)
         await valkey.apply_up_to(0)
-        known_failed, self.skipped, offset, failures = {*self._failed_batches}, [], 0, 0
-        writes = self._writes(int((await valkey.settings("databases"))["databases"]))
-        for number, batch in enumerate(iter(lambda: [*islice(writes, BATCH_WRITES)], [])):
-            for step in [[write] for write in batch] if number in known_failed else [batch]:
+        known_failed = {*self._failed_batches}
+        self.skipped = []
+        offset = 0
+        failures = 0
+        settings = await valkey.settings("databases")
+        writes = self._writes(int(settings["databases"]))
+        batches = iter(lambda: [*islice(writes, BATCH_WRITES)], [])
+        for number, batch in enumerate(batches):
+            steps = [batch]
+            if number in known_failed:
+                steps = [[write] for write in batch]
+            for step in steps:
                 stream = b"".join(
                     encode_resp(*arguments) for write in step for arguments in write.commands
                 )
                 await valkey.feed(stream)
-                await valkey.apply_up_to(offset := offset + len(stream))
-                old_failures, failures = failures, await valkey.failed_writes()
+                offset += len(stream)
+                await valkey.apply_up_to(offset)
+                old_failures = failures
+                failures = await valkey.failed_writes()
                 if failures > old_failures:
                     self._failed_batches.add(number)
                     self.skipped.append(str(step[0]))
@@ -121,17 +134,21 @@ class Replay(ExitStack):
 
     def _writes(self, databases: int) -> Iterator[LoggedWrite]:
         reader: Any = hiredis.Reader()
-        database, commands = None, []
+        database: bytes | None = None
+        commands: list[list[bytes]] = []
         self._log.seek(0)
         while chunk := self._log.read(CHUNK_BYTES):
             reader.feed(chunk)
             while arguments := reader.gets():
                 commands.append(arguments)
-                database = arguments[1] if arguments[0].upper() == b"SELECT" else database
+                name = arguments[0].upper()
+                if name == b"SELECT":
+                    database = arguments[1]
                 if database and int(database) >= databases:
                     # Without that SELECT, the next writes would change another database.
                     raise ValkeyError(f"the log needs more than {int(database)} databases")
-                if commands[0][0].upper() != b"MULTI" or arguments[0].upper() == b"EXEC":
+                is_transaction = commands[0][0].upper() == b"MULTI"
+                if not is_transaction or name == b"EXEC":
                     yield LoggedWrite(database, commands)
                     commands = []
 
@@ -139,4 +156,6 @@ class Replay(ExitStack):
 def _quote_for_cli(argument: bytes) -> str:
     """Return *argument* as one would type it into redis-cli."""
     escaped = _NEEDS_ESCAPE.sub(lambda match: b"\\x%02x" % match[0][0], argument)
-    return argument.decode() if argument and escaped == argument else f'"{escaped.decode()}"'
+    if argument and escaped == argument:
+        return argument.decode()
+    return f'"{escaped.decode()}"'

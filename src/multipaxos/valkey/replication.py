@@ -1,8 +1,8 @@
 """
-Both ends of Valkey's replication protocol.
+Both ends of Valkey's replication protocol, to copy its writes to and from a log in the cluster.
 
-A replica sends ``PSYNC id offset``. The primary answers ``+CONTINUE`` and goes on with the stream
-from there, or it answers ``+FULLRESYNC id offset`` and first sends an RDB file.
+A replica sends ``PSYNC id offset``. The primary answers ``+CONTINUE`` and resumes the stream at
+that offset, or it answers ``+FULLRESYNC id offset`` and first sends an RDB file.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ def connect_to(path: Path) -> socket.socket:
     """
     Return a connection to the Unix socket at *path*, or raise OSError.
 
-    If too many connections wait there, asyncio's own method returns one that is not connected.
+    If the listen backlog is full, asyncio's own method returns a socket that is not connected.
     """
     with socket.socket(socket.AF_UNIX) as unix_socket:
         unix_socket.setblocking(False)  # noqa: FBT003 - it takes no keyword
@@ -48,7 +48,8 @@ class ReplicationConnection:
     """A connection with Valkey on which one side is a replica."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.reader, self.writer = reader, writer
+        self.reader = reader
+        self.writer = writer
 
     def send(self, *arguments: str | int) -> None:
         """Send a command, unless the connection has ended."""
@@ -56,9 +57,10 @@ class ReplicationConnection:
             self.writer.write(encode_resp(*arguments))
 
     async def request(self, *arguments: str | int, expected: str) -> list[str]:
-        """Send a command, and return the words of its reply after the *expected* one."""
+        """Send a command whose reply must begin with *expected*, and return the other fields."""
         self.send(*arguments)
-        first, *rest = (line := await self.read_line()).split()
+        line = await self.read_line()
+        first, *rest = line.split()
         if first != expected:
             raise ValkeyError(f"Valkey has answered {arguments[0]} with: {line}")
         return rest
@@ -109,7 +111,7 @@ class ReplicationStream:
         return chunk
 
     def acknowledge(self) -> None:
-        """Let ``WAIT`` count us as a replica. Its reply is held like any other, so this is true."""
+        """Let ``WAIT`` count us as a replica. Its reply is still held until the log is durable."""
         self._connection.send("REPLCONF", "ACK", self._received_offset)
 
 
@@ -131,7 +133,9 @@ class RdbDownload:
     """An RDB file of *size* bytes that Valkey is sending, with all writes before *offset*."""
 
     def __init__(self, connection: ReplicationConnection, *, size: int, offset: int) -> None:
-        self._connection, self.size, self.offset = connection, size, offset
+        self._connection = connection
+        self.size = size
+        self.offset = offset
 
     @classmethod
     async def request(cls, connection: ReplicationConnection) -> Self:
@@ -139,7 +143,8 @@ class RdbDownload:
         try:
             await connection.request("REPLCONF", "rdb-only", 1, expected="+OK")
             _, offset = await connection.request("PSYNC", "?", -1, expected="+FULLRESYNC")
-            if not (size := await connection.read_line()).removeprefix("$").isdecimal():
+            size = await connection.read_line()
+            if not size.removeprefix("$").isdecimal():
                 raise ValkeyError(f"Valkey has sent no RDB file, but: {size}")  # noqa: TRY301
         except BaseException:
             connection.close()
@@ -149,10 +154,9 @@ class RdbDownload:
     async def save(self, file: IO[bytes]) -> RdbFile:
         """Write it into the empty *file*."""
         for start in range(0, self.size, CHUNK_BYTES):
+            size = min(CHUNK_BYTES, self.size - start)
             with connection_errors():
-                chunk = await self._connection.reader.readexactly(
-                    min(CHUNK_BYTES, self.size - start)
-                )
+                chunk = await self._connection.reader.readexactly(size)
             file.write(chunk)
         file.flush()
         return RdbFile(file, self.size)
@@ -167,7 +171,7 @@ class ReplicaFeed:
 
     def __init__(self) -> None:
         self.id = secrets.token_hex(20)
-        """The replication id. It may be any, because this Valkey meets no other."""
+        """The replication id. Any id will do, because this Valkey never has another primary."""
         self.password = secrets.token_hex(16)
         self._connection: asyncio.Future[ReplicationConnection] = (
             asyncio.get_running_loop().create_future()
@@ -207,7 +211,8 @@ class ReplicaFeed:
 
     async def _handshake(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
         commands: Any = hiredis.Reader()
-        is_authenticated, size = False, 0
+        is_authenticated = False
+        size = 0
         while size < HANDSHAKE_BYTES_MAX and (received := await reader.read(HANDSHAKE_BYTES_MAX)):
             size += len(received)
             commands.feed(received)

@@ -1,13 +1,13 @@
 """
-Finds the commands in what a client sends, and refuses those that are the keeper's business.
+Parses a client's commands, and refuses those that would disrupt the keeper (Valkey's sidecar).
 
-Requests pass on as they arrive, however long they are. To refuse a command, its name is replaced by
-the reason. Valkey then answers in the right order that it knows no such command, quotes the reason,
-and aborts a transaction. In the same way, ``EVAL`` and a script replace the name of a command that
-would be unsafe to replay; see ``results``.
+Requests are forwarded as they arrive, however large they are. To refuse a command, its name is
+replaced by the reason. Valkey then answers in the right order that it knows no such command, quotes
+the reason, and aborts a transaction. In the same way, ``EVAL`` and a script replace the name of a
+command that would be unsafe to replay; see ``deterministic_writes``.
 
-This protects against mistakes, and rights are Valkey's own. If a client does make Valkey leave its
-role or drop the replication link, the term ends and nothing is lost.
+This only protects against mistakes; Valkey enforces the ACLs. If a client does make Valkey change
+its role or drop the replication connection, the primary steps down and nothing is lost.
 """
 
 import re
@@ -22,7 +22,7 @@ from multipaxos.valkey.quota_guard import NO_EVICTION
 from multipaxos.valkey.settings import FIXED_REASONS, FIXED_VALUES, KEEPER_USER, SOCKET_NAME
 
 LOOKAHEAD_BYTES = 64 * 1024
-"""How much of a command is held to judge it. Valkey has the same limit for an inline command."""
+"""How much of a command is buffered to check it. Valkey has the same limit for inline commands."""
 
 _REPLICATION_REASON = "multipaxos does the replication"
 REFUSED = {
@@ -66,7 +66,7 @@ class _IncompleteError(Exception):
 
 @dataclass
 class _MalformedError(Exception):
-    """The line that has this *end* is no part of a request."""
+    """The line that ends at the offset *end* is not valid RESP."""
 
     end: int
 
@@ -76,21 +76,22 @@ class RequestFilter:
 
     def __init__(self) -> None:
         self.is_in_handshake = True
-        """Whether all commands so far are GREETINGS."""
+        """Whether all commands so far are HANDSHAKE_COMMANDS."""
         self.host = "127.0.0.1"
         """The client's address."""
-        self.is_full = self.scripts_are_read_only = False
-        """The state of the room when the last request was passed on."""
+        self.is_full = False
+        """Whether the cluster was at its quota when the last request was forwarded."""
+        self.scripts_are_read_only = False
         self.login = LoginTracker()
         self.script_permissions: deterministic_writes.ScriptPermissions = {}
         self.waiting_command: bytes | None = None
-        """The name of a command that waits for the reply to a login, or for its user's right."""
+        """The name of a command that waits for the reply to a login, or for an ACL lookup."""
         self._unparsed = b""
-        """What has arrived, and cannot be judged yet."""
+        """The received bytes that cannot be checked yet."""
         self._arguments_left = 0
-        """How many words of the present command have yet to begin."""
+        """How many arguments of the current command have yet to begin."""
         self._bytes_left = 0
-        """How much of the present word has yet to arrive."""
+        """How much of the current argument has yet to arrive."""
         self._is_broken = False
 
     def filter(
@@ -99,12 +100,13 @@ class RequestFilter:
         """Take the bytes that were *received*, and return those to send to Valkey."""
         if self._is_broken:
             return b""
-        buffer, self.is_full, self.scripts_are_read_only = (
-            self._unparsed + received,
-            is_full,
-            scripts_are_read_only,
-        )
-        output, start, offset, self.waiting_command = [], 0, self._bytes_left, None
+        buffer = self._unparsed + received
+        self.is_full = is_full
+        self.scripts_are_read_only = scripts_are_read_only
+        output = []
+        start = 0
+        offset = self._bytes_left
+        self.waiting_command = None
         try:
             while offset < len(buffer):
                 if self._arguments_left:
@@ -121,19 +123,22 @@ class RequestFilter:
             pass
         except _MalformedError as error:
             # Valkey answers this line with its own error, and closes the connection.
-            self._is_broken, offset = True, error.end
-        self._unparsed, self._bytes_left = buffer[offset:], max(0, offset - len(buffer))
+            self._is_broken = True
+            offset = error.end
+        self._unparsed = buffer[offset:]
+        self._bytes_left = max(0, offset - len(buffer))
         return b"".join([*output, buffer[start:offset]])
 
     def _begin_command(self, buffer: bytes, offset: int) -> tuple[int, bytes]:
-        """Judge the command *offset* that place. Return where its name ends, and what replaces that."""
+        """Check the command at *offset*. Return where its name ends, and any replacement."""
         if buffer[offset] != ord("*"):
             return self._parse_inline(buffer, offset)
         count, offset = _parse_header(_ARRAY, buffer, offset)
         if count <= 0:
             return offset, b""
         size, name_offset = _parse_header(_BULK, buffer, offset)
-        end, refusal = name_offset + size + 2, b""
+        end = name_offset + size + 2
+        refusal = b""
         if end > len(buffer) and size < LOOKAHEAD_BYTES:
             raise _IncompleteError
         name = buffer[name_offset : name_offset + size].upper()
@@ -165,9 +170,10 @@ class RequestFilter:
         return end, refusal and _command_prefix(count, refusal)
 
     def _parse_inline(self, buffer: bytes, offset: int) -> tuple[int, bytes]:
-        """Judge a command on one line. Return where that ends, and what replaces it."""
+        """Check an inline command. Return where it ends, and any replacement."""
         end = _line_end(buffer, offset)
-        arguments = _split_inline(line := buffer[offset:end])
+        line = buffer[offset:end]
+        arguments = _split_inline(line)
         if refusal := self._check_command(arguments, is_complete=True):
             return end, _command_prefix(1, refusal)
         if arguments and self._needs_script(arguments, len(arguments)):
@@ -182,7 +188,7 @@ class RequestFilter:
         raise _IncompleteError
 
     def _may_use_script(self, name: bytes) -> bool | None:
-        """Tell whether the user may run the script of *name*; None if not even the command."""
+        """Return whether the user may run the script for *name*; None if no script applies."""
         if (
             self.login.pending_user is not None
             or (self.login.user, name) not in self.script_permissions
@@ -191,12 +197,10 @@ class RequestFilter:
         return self.script_permissions[self.login.user, name]
 
     def _needs_script(self, arguments: Sequence[bytes], count: int) -> bool:
-        """Tell whether a script is to run the command of *count* words that begins with *arguments*."""
+        """Return whether to wrap a command, given the first of its *count* arguments."""
         name = arguments[0].upper()
-        if (
-            name not in deterministic_writes.WRAPPERS
-            or count < deterministic_writes.WRAPPERS[name].arguments_min
-        ):
+        wrapper = deterministic_writes.WRAPPERS.get(name)
+        if wrapper is None or count < wrapper.arguments_min:
             return False
         is_complete_sort = name == deterministic_writes.SORT and len(arguments) == count
         is_unsafe = (
@@ -207,7 +211,7 @@ class RequestFilter:
         return is_unsafe and bool(self._may_use_script(name))
 
     def _check_command(self, arguments: Sequence[bytes], *, is_complete: bool) -> bytes:
-        """Return the name that refuses the command with these first *arguments*; empty to allow it."""
+        """Return the refusal that replaces the command's name; empty if the command is allowed."""
         if not arguments:
             return b""
         length = 2 if arguments[0].upper() in _WITH_SUBCOMMANDS else 1
@@ -223,15 +227,16 @@ class RequestFilter:
                 deterministic_writes.has_ties(arguments)
                 and self._may_use_script(deterministic_writes.SORT) is False
             )
-            reason = deterministic_writes.SORT_REFUSAL * is_unsafe
-        elif command != (b"CONFIG", b"SET"):
+            reason = deterministic_writes.SORT_REFUSAL if is_unsafe else ""
+        elif command == (b"CONFIG", b"SET"):
+            reason = _why_config_set_refused(operands, is_full=self.is_full)
+            if not reason and not is_complete:
+                reason = "it is too long to be checked"
+        else:
             reason = _why_refused(command, operands)
-        elif (
-            not (reason := _why_config_set_refused(operands, is_full=self.is_full))
-            and not is_complete
-        ):
-            reason = "it is too long to be checked"
-        return b"%b is refused: %b" % (b" ".join(command), reason.encode()) if reason else b""
+        if not reason:
+            return b""
+        return b"%b is refused: %b" % (b" ".join(command), reason.encode())
 
 
 def _why_config_set_refused(arguments: Sequence[str], *, is_full: bool) -> str:
@@ -255,7 +260,10 @@ def _why_refused(command: tuple[bytes, ...], arguments: Sequence[str]) -> str:
         case (b"CLIENT", b"KILL") if _may_kill_keeper(arguments):
             return "it could end the connections of multipaxos; name an ID, a USER or a TYPE"
         case (b"CLIENT", b"PAUSE") if _pauses_too_long(arguments):
-            return f"a Valkey that is silent for {UNRESPONSIVE_SECONDS_MAX} s is replaced; pause with WRITE"
+            return (
+                f"a Valkey that is silent for {UNRESPONSIVE_SECONDS_MAX} s is replaced; "
+                "pause with WRITE"
+            )
         case (b"SCRIPT", b"DEBUG") if "sync" in arguments:
             return "no reply could pass while the script waits; use SCRIPT DEBUG YES"
         case (b"ACL", b"SETUSER" | b"DELUSER") if KEEPER_USER in arguments:
@@ -264,7 +272,7 @@ def _why_refused(command: tuple[bytes, ...], arguments: Sequence[str]) -> str:
 
 
 def _may_kill_keeper(arguments: Sequence[str]) -> bool:
-    """Tell whether the filters of CLIENT KILL may match the keeper. All share one address."""
+    """Return whether CLIENT KILL may match the keeper. All connections share one address."""
     filters = {*arguments[::2]}
     if filters & {"id", "user", "type", "name", "lib-name", "lib-ver", "capa"}:
         return False
@@ -282,14 +290,13 @@ def _pauses_too_long(arguments: Sequence[str]) -> bool:
 
 
 def _command_prefix(count: int, *arguments: bytes) -> bytes:
-    """Return the beginning of a command that has *count* words in all."""
-    return b"*%d\r\n" % count + b"".join(
-        b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in arguments
-    )
+    """Encode the first *arguments* of a command that has *count* arguments in all."""
+    bulk_strings = (b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in arguments)
+    return b"*%d\r\n" % count + b"".join(bulk_strings)
 
 
 def _parse_header(pattern: re.Pattern[bytes], buffer: bytes, offset: int) -> tuple[int, int]:
-    """Return the number in the line *offset* that place, and where the line ends."""
+    """Return the number in the RESP header at *offset*, and where the header ends."""
     if match := pattern.match(buffer, offset):
         return int(match[1]), match.end()
     raise _MalformedError(_line_end(buffer, offset))
@@ -298,13 +305,13 @@ def _parse_header(pattern: re.Pattern[bytes], buffer: bytes, offset: int) -> tup
 def _line_end(buffer: bytes, offset: int) -> int:
     if end := buffer.find(b"\n", offset) + 1:
         return end
-    raise (
-        _MalformedError(len(buffer)) if len(buffer) - offset > LOOKAHEAD_BYTES else _IncompleteError
-    )
+    if len(buffer) - offset > LOOKAHEAD_BYTES:
+        raise _MalformedError(len(buffer))
+    raise _IncompleteError
 
 
 def _first_arguments(buffer: bytes, offset: int, count: int) -> list[bytes]:
-    """Return those of *count* words that end within LOOKAHEAD_BYTES, and at least the first."""
+    """Return the command's arguments that end within LOOKAHEAD_BYTES, and at least the first."""
     arguments: list[bytes] = []
     limit = offset + LOOKAHEAD_BYTES
     while len(arguments) < count:

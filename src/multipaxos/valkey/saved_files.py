@@ -1,8 +1,8 @@
 """
-The files in which a keeper saves its data, and what it remembers of them.
+The RDB files in which a keeper (Valkey's sidecar) saves data that the cluster may have lost.
 
-Beside each RDB file that may be the last copy lies a *claim*. It outlives the keeper and the keys
-in the cluster, and is deleted once the cluster has the data again.
+Each RDB file that may be the last copy has a metadata file beside it. The metadata outlives the
+keeper and the keys in the cluster, and is deleted once the cluster has the data again.
 """
 
 import os
@@ -36,22 +36,22 @@ class SavedFileMetadata(Struct, frozen=True, kw_only=True):
     This is not Valkey's own offset: a deposed primary has writes that never reached the log.
     """
     writes: int
-    """That field of the last head. It grows from term to term, and so decides a tie."""
+    """The write counter in the log's head record. It grows across terms, and so breaks ties."""
     snapshot: int
-    """The first part of that head's snapshot."""
+    """The number of the first chunk of the snapshot in the cluster, which identifies it."""
     chain: str
     is_erased: bool
     """Whether the keys were seen to be deleted. Otherwise the keeper could not check them."""
 
     def is_missing(self, chain: str, head: LogHead | None) -> bool:
-        """Tell whether *chain* lacks this data, if it has no *head* or that of an empty start."""
+        """Return whether *chain* lacks this data. *head* is None or describes an empty start."""
         if head is None or head.snapshot is None:
             return self.is_erased or chain == self.chain
         # In another chain, the operator has chosen to go back to a backup.
         return chain == self.chain and (self.is_erased or head.writes < self.writes)
 
     def is_redundant(self, chain: str, head: LogHead) -> bool:
-        """Tell whether the data has survived in *chain*, given that Valkey could load *head*."""
+        """Return whether the data has survived in *chain*, given that Valkey could load *head*."""
         is_same_log = (chain, head.parts.first) == (self.chain, self.snapshot)
         return not self.is_erased and is_same_log and head.offset >= self.offset
 
@@ -89,13 +89,12 @@ def write_metadata(path: Path, metadata: SavedFileMetadata) -> None:
 
 
 def list_saved(name: str) -> Iterator[tuple[Path, SavedFileMetadata]]:
-    """Yield the saved files of the Valkey called *name* that still exist, and have a claim."""
+    """Yield each saved file of the Valkey called *name* that still has its metadata."""
     with suppress(OSError):
         for path in sorted(_state_directory().glob(f"{name}-*.rdb")):
             with suppress(OSError, msgspec.DecodeError):
-                metadata = msgspec.json.decode(
-                    path.with_suffix(METADATA_SUFFIX).read_bytes(), type=SavedFileMetadata
-                )
+                encoded = path.with_suffix(METADATA_SUFFIX).read_bytes()
+                metadata = msgspec.json.decode(encoded, type=SavedFileMetadata)
                 if metadata.name == name:
                     yield path, metadata
 

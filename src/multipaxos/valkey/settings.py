@@ -1,4 +1,4 @@
-"""Makes Valkey's configuration from the user's file, with the settings that the keeper needs."""
+"""Builds Valkey's configuration from the user's file and what its keeper (the sidecar) needs."""
 
 import hashlib
 import os
@@ -21,7 +21,8 @@ KEEPER_USER = "multipaxos-keeper"
 SOCKET_NAME = "valkey.sock"
 FOREVER_SECONDS = 2_000_000
 """Longer than anything waits. Valkey counts it in milliseconds, which must fit into 32 bits."""
-PING_PERIOD, NO_PINGS = "repl-ping-replica-period", str(FOREVER_SECONDS // 2)
+PING_PERIOD = "repl-ping-replica-period"
+NO_PINGS = str(FOREVER_SECONDS // 2)
 NEEDED_COMMANDS = ("acl", "auth", "client", "config", "psync", "replconf", "replicaof", "role")
 REFUSED_COMMANDS = ("slaveof", "failover", "shutdown", "migrate")
 PROPAGATED_COMMANDS = """del unlink set pexpireat persist select multi exec ping lpop rpop lmove
@@ -76,17 +77,17 @@ _MANAGED_SETTINGS: dict[str, dict[str, object]] = {
         **dict.fromkeys(("daemonize", "supervised", "pidfile", "logfile")),
     },
 }
-"""The settings that are not the user's, by reason. Those with None keep Valkey's default."""
+"""The settings that the keeper controls, grouped by reason. None keeps Valkey's default."""
 
 FIXED_REASONS = {name: reason for reason, names in _MANAGED_SETTINGS.items() for name in names}
-"""Why a user cannot change each of those settings."""
+"""For each managed setting, why a user cannot change it."""
 FIXED_VALUES = {
-    name: str(to)
-    for names in _MANAGED_SETTINGS.values()
-    for name, to in names.items()
-    if to is not None
+    name: str(value)
+    for group in _MANAGED_SETTINGS.values()
+    for name, value in group.items()
+    if value is not None
 }
-"""The values that the keeper gives to them."""
+"""The managed settings that the keeper sets explicitly."""
 
 _WITHOUT_EFFECT = {
     r"tls-.*": "multipaxos takes the TLS connections, with --certificate",
@@ -94,7 +95,7 @@ _WITHOUT_EFFECT = {
     r"(replica|slave)-(read-only|serve-stale-data|priority|announce.*)": "only the primary serves",
     r"shutdown-on-sig(int|term)": "multipaxos stops Valkey",
 }
-"""More settings that the keeper leaves out, as patterns. A client may set them, to no effect."""
+"""Patterns of settings that the keeper omits. A client may set them, to no effect."""
 _DEFAULTS = (
     "loglevel warning",
     "repl-backlog-size 64kb",  # It counts towards maxmemory, and we never ask for it.
@@ -118,10 +119,11 @@ class ValkeySettings:
     """The name under which the keeper can call INFO."""
 
     def last_directive(self, name: str) -> Directive | None:
-        """Return the user's directive that counts for the setting *name*."""
-        return next(
-            (directive for directive in reversed(self.directives) if directive.name == name), None
-        )
+        """Return the user's last directive for the setting *name*, which overrides earlier ones."""
+        for directive in reversed(self.directives):
+            if directive.name == name:
+                return directive
+        return None
 
     def text(self, *, socket: Path, password: str) -> str:
         """Return the whole configuration of a Valkey at which the keeper has this *password*."""
@@ -137,44 +139,42 @@ class ValkeySettings:
         return "\n".join(lines) + "\n"
 
     def rewrite_log_line(self, line: str) -> str:
-        """Return a line that Valkey has *line*, with the user's file in it, and no password."""
+        """Make a *line* of Valkey's log refer to the user's file, and redact passwords."""
         if line.startswith("Reading the configuration file, at line"):
             return ""  # That number is not the user's, and the next line quotes the directive.
         if match := re.search(r">>> '(.*)'|Unused Module Configuration: (\S+)", line):
             return self._locate_directive(match[1] or match[2] or "")
-        match = re.search(r"user declaration '(.*)':", line) or re.search(
-            r"ACL rule '(.*)' for the user", line
-        )
+        match = re.search(r"user declaration '(.*)':", line)
+        if match is None:
+            match = re.search(r"ACL rule '(.*)' for the user", line)
         if match is None:
             return line
         # A mistyped rule may be a password, unless it is about commands or keys.
-        rule, is_public = match[1], match[1].startswith(("+", "-", "~", "%", "&"))
+        rule = match[1]
+        if not rule.startswith(("+", "-", "~", "%", "&")):
+            line = line.replace(f"'{rule}'", "'...'")
         locations = [
             directive.location
             for directive in self.effective_directives
             if directive.name == "user" and rule in directive.arguments
         ]
-        return ": ".join(
-            [*locations[:1], line if is_public else line.replace(f"'{rule}'", "'...'")]
-        )
+        return ": ".join([*locations[:1], line])
 
     def _locate_directive(self, text: str) -> str:
-        identical = [
-            directive for directive in self.effective_directives if directive.text() == text
-        ]
-        for directive in identical or [
-            directive
-            for directive in self.effective_directives
-            if directive.name == text.partition(" ")[0]
-        ]:
-            value = " ".join(directive.arguments)
-            safe_value = value if re.fullmatch(r"\d+[kmg]b?|yes|no", value) else "..."
-            return (
-                f"{directive.location}: {directive.name} {safe_value}"
-                if value
-                else f"{directive.location}:"
-            )
-        return "a line of the configuration is wrong:"
+        directives = self.effective_directives
+        matches = [directive for directive in directives if directive.text() == text]
+        if not matches:
+            name, _, _ = text.partition(" ")
+            matches = [directive for directive in directives if directive.name == name]
+        if not matches:
+            return "a line of the configuration is wrong:"
+        directive = matches[0]
+        value = " ".join(directive.arguments)
+        if not value:
+            return f"{directive.location}:"
+        # Anything but a size or a boolean may be a password.
+        safe_value = value if re.fullmatch(r"\d+[kmg]b?|yes|no", value) else "..."
+        return f"{directive.location}: {directive.name} {safe_value}"
 
 
 def read_settings(path: Path | None) -> ValkeySettings:
@@ -184,9 +184,8 @@ def read_settings(path: Path | None) -> ValkeySettings:
         settings.directives += _with_includes(settings, path, depth=0)
     # Valkey takes users from an aclfile or from its configuration, where ours is, not from both.
     if (aclfile := settings.last_directive("aclfile")) and aclfile.value:
-        settings.directives += read_acl_file(
-            _require_readable(settings.directory / aclfile.value, aclfile)
-        )
+        acl_path = _require_readable(settings.directory / aclfile.value, aclfile)
+        settings.directives += read_acl_file(acl_path)
     for directive in settings.directives:
         if reason := _why_ignored(directive.name):
             settings.ignored[directive.name] = reason
@@ -201,9 +200,8 @@ def _with_includes(settings: ValkeySettings, path: Path, *, depth: int) -> Itera
             settings.directory /= directive.value
         if directive.name == "include":
             for included in expand_include(settings.directory, directive.value):
-                yield from _with_includes(
-                    settings, _require_readable(included, directive), depth=depth + 1
-                )
+                _require_readable(included, directive)
+                yield from _with_includes(settings, included, depth=depth + 1)
         else:
             yield directive
 

@@ -1,9 +1,10 @@
 """
-Replaces the log by new snapshots, so that the stored data stays small and can be loaded.
+Compacts a Valkey's log in the cluster into snapshots, so that the data stays small and loadable.
 
 A snapshot is due when the log is long, when its replay would be slow, when a standby has failed to
-load the data, and when somebody has deleted a key of it. It replaces the log only after a second
-Valkey has loaded it.
+load the data, and when somebody has deleted a chunk. It replaces the log only after a second Valkey
+has loaded it. The head record lists the snapshot's chunks as ``parts``, and the log's chunks as
+``pieces``.
 """
 
 import asyncio
@@ -30,35 +31,38 @@ from multipaxos.valkey.term import Term
 LOG_BYTES_MIN = 8 * 2**20
 """A log is replaced when it is larger than its snapshot, and than this."""
 REPLAY_SECONDS_MIN = 5.0
-"""It is also replaced when its writes took longer than storing a snapshot would, and than this."""
+"""A log is replaced when its replay would take longer than storing a snapshot, and than this."""
 STORED_BYTES_PER_SECOND = 5 * 2**20
 PEAK_QUOTA_FRACTION = 2 * QUOTA_FRACTION_MAX
-"""The share of the quota that a snapshot, its log and the next snapshot may take together."""
+"""The fraction of the quota that a snapshot, its log and the next snapshot may take together."""
 GRACE_SECONDS = 1.0
-"""Obsolete pieces stay this long, for the standbys that have yet to read them."""
+"""Obsolete chunks stay this long, for the standbys that have yet to read them."""
 RETRY_SECONDS_MAX = 30.0
 REQUEST_BACKOFF = 4
 """Each snapshot for a failing standby waits this many times as long as the one before."""
 BACKOFF_RESET_SECONDS = 300.0
-"""The waits begin anew when no standby has failed for this long."""
+"""The backoff is reset when no standby has failed for this long."""
 
 
 class Snapshotter:
-    """Stores the snapshots of one *term*."""
+    """Stores snapshots during one primary's *term*."""
 
     def __init__(
         self, term: Term, valkey: Valkey, quota: QuotaGuard, log: Log, counts: Counter[str]
     ) -> None:
-        """Take snapshots of *valkey*, and add them to the *counts* for the metrics."""
-        self._term, self._valkey, self._quota = term, valkey, quota
-        self._log, self._counts = log, counts
+        self._term = term
+        self._valkey = valkey
+        self._quota = quota
+        self._log = log
+        self._counts = counts
         self._clock = asyncio.get_running_loop().time
         self._requested_from_chunk: int | None = None
-        """A snapshot is due until one begins with this part, or a later one."""
+        """A snapshot is due while the current snapshot begins before this chunk number."""
         self._replay_seconds = 0.0
         self._last_overflow = -1, inf
         """The end of the log and the cluster's free bytes, when a snapshot last did not fit."""
-        self._standby_failed_at = self._granted_at = -inf
+        self._standby_failed_at = -inf
+        self._granted_at = -inf
         self._request_pause_seconds = 1.0
 
     @property
@@ -78,7 +82,8 @@ class Snapshotter:
 
     async def replace_log(self) -> None:
         """Wait until a snapshot has all writes so far, or one has failed."""
-        end, failures = self._term.head.offset, self._counts["failed_snapshots"]
+        end = self._term.head.offset
+        failures = self._counts["failed_snapshots"]
         self._last_overflow = -1, inf
         while (snapshot := self._term.head.snapshot) and snapshot.offset < end:
             if self._counts["failed_snapshots"] > failures:
@@ -87,7 +92,7 @@ class Snapshotter:
             await asyncio.sleep(CHECK_SECONDS)
 
     def request_for_standby(self, address: str) -> None:
-        """Make a snapshot due, ever more rarely: the standby's own settings may be at fault."""
+        """Request a snapshot, with backoff, because the standby's own settings may be at fault."""
         now = self._clock()
         if now > self._standby_failed_at + BACKOFF_RESET_SECONDS:
             self._request_pause_seconds = 1.0
@@ -109,12 +114,13 @@ class Snapshotter:
         )
 
     def _is_due(self) -> bool:
-        head, quota = self._term.head, self._quota
+        head = self._term.head
+        quota = self._quota
         assert head.snapshot is not None
         offset, free_bytes = self._last_overflow
         if head.offset == offset and quota.space.free_bytes < free_bytes + CHUNK_BYTES:
             return False
-        # The less room there is, the more often the log must give its share back.
+        # The less space there is, the sooner the log must be compacted.
         limit = min(max(head.snapshot_cost, LOG_BYTES_MIN), quota.free_bytes)
         is_long = head.offset > head.snapshot.log_start.offset and head.log_cost > limit
         is_slow = self._replay_seconds > max(REPLAY_SECONDS_MIN, self.storing_seconds)
@@ -131,9 +137,11 @@ class Snapshotter:
             try:
                 with TemporaryFile() as file:
                     await self._store_snapshot(file)
-                self._quota.is_oversized, pause = False, GRACE_SECONDS
+                self._quota.is_oversized = False
+                pause = GRACE_SECONDS
             except ClusterFullError as error:
-                self._quota.is_oversized, self._last_overflow = True, before
+                self._quota.is_oversized = True
+                self._last_overflow = before
                 await self._abandon_snapshot(error)
             except (ValkeyError, OSError) as error:
                 pause = min(2 * pause, max(RETRY_SECONDS_MAX, self.storing_seconds))
@@ -147,18 +155,17 @@ class Snapshotter:
         self._counts["failed_snapshots"] += 1
 
     async def _store_snapshot(self, spool: IO[bytes]) -> None:
-        term, old_head, replay_seconds = self._term, self._term.head, self._replay_seconds
+        term = self._term
+        old_head = self._term.head
+        replay_seconds = self._replay_seconds
         async with aclosing(await self._valkey.dump()) as dump:
             if dump.offset < old_head.offset:
                 # The writes between that file and the start of the new log would be lost.
                 raise ValkeyError("Valkey has offered an older file, which a client had asked for")
-            cost, stored_cost = (
-                snapshot_quota_cost(dump.size),
-                old_head.snapshot_cost + old_head.log_cost,
-            )
-            if cost > max(
-                stored_cost, PEAK_QUOTA_FRACTION * self._quota.space.limit_bytes - stored_cost
-            ):
+            cost = snapshot_quota_cost(dump.size)
+            stored_cost = old_head.snapshot_cost + old_head.log_cost
+            available = PEAK_QUOTA_FRACTION * self._quota.space.limit_bytes - stored_cost
+            if cost > max(stored_cost, available):
                 raise ClusterFullError(
                     f"its {dump.size:,} bytes do not fit into the cluster's quota"
                 )
@@ -181,16 +188,22 @@ class Snapshotter:
     async def _watch_replay_time(self) -> NoReturn:
         total = 0.0
         while True:
-            before, total = total, await self._valkey.write_seconds()
-            self._replay_seconds += total - before if total >= before else total
+            before = total
+            total = await self._valkey.write_seconds()
+            if total >= before:
+                self._replay_seconds += total - before
+            else:  # A client has reset the statistics.
+                self._replay_seconds += total
             await asyncio.sleep(1)
 
     async def _watch_keys(self) -> NoReturn:
-        """Go through the stored keys again and again, a few each second."""
-        stored_log, cursors = self._term.stored_log, Counter[str]()
+        """Check a batch of chunks each second, and request a snapshot if any was deleted."""
+        stored_log = self._term.stored_log
+        cursors = Counter[str]()
         while True:
             await asyncio.sleep(1)
-            head, keys = self._term.head, list[bytes]()
+            head = self._term.head
+            keys: list[bytes] = []
             for field, key_of in (
                 ("parts", stored_log.keys.snapshot_chunk),
                 ("pieces", stored_log.keys.log_chunk),
@@ -199,10 +212,9 @@ class Snapshotter:
                 start = cursors[field] if cursors[field] in live else live.start
                 keys += map(key_of, range(start, live.stop)[:KEYS_PER_CALL])
                 cursors[field] = start + KEYS_PER_CALL
-            is_intact = (
-                await stored_log.has_all(keys) or self._term.head.parts.first != head.parts.first
-            )
-            if not (is_intact or self._is_requested()):
+            is_intact = await stored_log.has_all(keys)
+            was_replaced = self._term.head.parts.first != head.parts.first
+            if not (is_intact or was_replaced or self._is_requested()):
                 self._counts["deletions"] += 1
                 self._log.warning_event(
                     "keys deleted", "stores its data again: some of its keys are gone"

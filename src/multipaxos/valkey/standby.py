@@ -1,4 +1,8 @@
-"""A standby: keeps its Valkey equal to the log, and takes over when the primary falls silent."""
+"""
+The standby role of a keeper (Valkey's sidecar): applies the replicated log to its Valkey.
+
+The standby polls the log's head record, and takes over when the primary stops updating it.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -25,10 +29,12 @@ from multipaxos.valkey.term import Term
 
 
 class Standby:
-    """Feeds the *stored_log* log to *valkey*, which has just been started."""
+    """Feeds *stored_log* to *valkey*, which has just been started."""
 
     def __init__(self, stored_log: StoredLog, valkey: Valkey, monitor: HeadMonitor) -> None:
-        self.stored_log, self.valkey, self._monitor = stored_log, valkey, monitor
+        self.stored_log = stored_log
+        self.valkey = valkey
+        self._monitor = monitor
         self.head: LogHead | None = None
         """The head up to which Valkey is being fed."""
         self.applied_offset = -1
@@ -40,7 +46,7 @@ class Standby:
         self, candidate: PrimaryEndpoint, *, on_ready: Callable[[LogHead], None]
     ) -> Term:
         """
-        Follow the log until this keeper can begin a term, in which it is *candidate*.
+        Follow the log until this keeper can begin a term as the primary, at endpoint *candidate*.
 
         *on_ready* gets the head with which Valkey first catches up.
         """
@@ -50,9 +56,11 @@ class Standby:
         await self.valkey.load(
             self.stored_log.snapshot_chunks(first_head), size=snapshot.size, offset=snapshot.offset
         )
-        position, detector = snapshot.log_start, FailureDetector(FAILOVER_SECONDS)
+        position = snapshot.log_start
+        detector = FailureDetector(FAILOVER_SECONDS)
         while True:
-            if (head := await self._poll_head()) is None:
+            head = await self._poll_head()
+            if head is None:
                 raise KeeperError("the restored cluster does not have this Valkey")
             self.head = head
             is_primary_gone = detector.is_primary_gone(head)

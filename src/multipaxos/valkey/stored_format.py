@@ -1,9 +1,10 @@
 """
 The keys that hold one Valkey in the cluster. docs/reference/valkey-format.md describes them.
 
-The data is a *snapshot*, which is an RDB file cut into *parts*, and the *log*, which is Valkey's
-replication stream since then, cut into *pieces*. The *head* says which parts and pieces count.
-An *offset* is a position in the replication stream, in bytes.
+The data is a *snapshot*, which is an RDB file, and the *log*, which is Valkey's replication stream
+since then. Both are split into numbered chunks. The *head* record says which chunks are committed.
+An *offset* is a position in the replication stream, in bytes. The keys are written by keepers (the
+Valkeys' sidecars), of which one is the primary in each term.
 """
 
 from collections.abc import Mapping
@@ -19,7 +20,7 @@ from multipaxos.valkey.errors import ForeignHeadError, FormatError
 
 FORMAT = 1
 CHUNK_BYTES = 256 * 1024
-"""The most data in a piece or a part. An append may have to wait for one part to be written."""
+"""The maximum size of a chunk. An append may have to wait for one snapshot chunk to be written."""
 KEY_COST_BYTES = 200
 """What a key counts towards the quota beyond its data, roughly."""
 TERM_LENGTH = 16
@@ -31,52 +32,52 @@ FAILOVER_SECONDS = 2.0
 """A standby takes over only when the head has not changed for this long. Leases rely on that."""
 REPORTS_MAX = 16
 QUOTA_FRACTION = 0.45
-"""The share of the quota that a snapshot and its log may take."""
+"""The fraction of the quota that a snapshot and its log may take."""
 QUOTA_FRACTION_MAX = 0.7
-"""Scripts and long writes can go beyond that. Up to this share, the next snapshot still fits."""
+"""Scripts and large writes can exceed QUOTA_FRACTION. Up to here, the next snapshot still fits."""
 
 
 class ChunkRange(Struct, frozen=True, kw_only=True):
-    """The numbers of the pieces, or of the parts. Those from *first* up to *end* count."""
+    """The chunk numbers of the log or the snapshot. Chunks *first* up to *end* are committed."""
 
     oldest: int = 0
-    """Those from here up to *first* are obsolete, and have yet to be deleted."""
+    """The chunks from here up to *first* are obsolete, and have yet to be deleted."""
     first: int = 0
     end: int = 0
     staged: int = 0
-    """Those from *end* up to here are written, but belong to something that is incomplete."""
+    """The chunks from *end* up to here are written, but not committed."""
 
     @property
     def live(self) -> range:
-        """The numbers that count."""
+        """The numbers of the committed chunks."""
         return range(self.first, self.end)
 
     @property
     def incomplete(self) -> range:
-        """The numbers that are staged."""
+        """The numbers of the staged chunks."""
         return range(self.end, self.staged)
 
     def with_one_more(self) -> Self:
-        """Return the span after the number *staged* was written."""
+        """Return the range with one more staged chunk."""
         return replace(self, staged=self.staged + 1)
 
     def completed(self) -> Self:
-        """Return the span in which all that is staged counts."""
+        """Return the range with all staged chunks committed."""
         return replace(self, end=self.staged)
 
     def abandoned(self) -> Self:
-        """Return the span after all that is staged was deleted."""
+        """Return the range without its staged chunks."""
         return replace(self, staged=self.end)
 
 
 class LogPosition(Struct, frozen=True, kw_only=True):
-    """A place in the log, between two pieces."""
+    """A position in the log, between two chunks."""
 
     piece: int = 0
-    """The number of the piece after it."""
+    """The number of the next chunk."""
     offset: int = 0
     term: str = NO_TERM
-    """The term of the piece before it."""
+    """The term of the previous chunk."""
 
 
 class ValkeySnapshot(Struct, frozen=True, kw_only=True):
@@ -89,7 +90,7 @@ class ValkeySnapshot(Struct, frozen=True, kw_only=True):
 
 
 class PrimaryEndpoint(Struct, frozen=True, kw_only=True):
-    """What the other keepers must know to pass clients on to the primary."""
+    """What the other keepers must know to forward clients to the primary."""
 
     host: str
     port: int
@@ -116,7 +117,9 @@ class LogHead(Struct, frozen=True, kw_only=True):
     offset: int = 0
     """Where the log ends. Valkey has reported this offset, so it lies between two commands."""
     pieces: ChunkRange = ChunkRange()
+    """The chunks of the log."""
     parts: ChunkRange = ChunkRange()
+    """The chunks of the snapshot."""
     snapshot: ValkeySnapshot | None = None
     """None until the first snapshot is complete."""
     notifications: str | None = None
@@ -130,7 +133,8 @@ class LogHead(Struct, frozen=True, kw_only=True):
     @property
     def snapshot_cost(self) -> int:
         """The bytes of the quota that the snapshot takes, at most."""
-        return quota_cost(self.snapshot.size if self.snapshot else 0, keys=len(self.parts.live))
+        size = self.snapshot.size if self.snapshot else 0
+        return quota_cost(size, keys=len(self.parts.live))
 
     @property
     def log_cost(self) -> int:
@@ -140,7 +144,7 @@ class LogHead(Struct, frozen=True, kw_only=True):
 
 
 class LogChunk(NamedTuple):
-    """Some of the replication *stream*, written in *term* after a piece of the term *previous_term*."""
+    """A chunk of the replication *stream*, written in *term* after a chunk of *previous_term*."""
 
     previous_term: str
     term: str
@@ -152,13 +156,13 @@ class LogChunk(NamedTuple):
 
     @classmethod
     def decode(cls, value: bytes) -> Self:
-        """Return the piece that a key with this *value* holds."""
+        """Return the chunk that a key with this *value* holds."""
         terms = value[: 2 * TERM_LENGTH].decode(errors="replace")
         return cls(terms[:TERM_LENGTH], terms[TERM_LENGTH:], value[2 * TERM_LENGTH :])
 
 
 class KeeperReport(Struct, frozen=True, kw_only=True):
-    """What a keeper tells of itself every second, for ``status`` and for the primary."""
+    """The status that a keeper publishes every second, for ``status`` and for the primary."""
 
     address: str
     is_primary: bool = False
@@ -167,7 +171,7 @@ class KeeperReport(Struct, frozen=True, kw_only=True):
     trouble: str | None = None
     """Why it is not ready, or which writes it refuses."""
     failed_snapshot: int | None = None
-    """The first part of the snapshot that it could not load, or whose log it could not apply."""
+    """The first chunk of the snapshot that it could not load, or whose log it could not apply."""
 
 
 class ClusterSpace(NamedTuple):
@@ -178,14 +182,15 @@ class ClusterSpace(NamedTuple):
 
     @classmethod
     def from_status(cls, status: Mapping[str, Any]) -> Self:
-        """Read a server's *status*. One of release 0.8.0 tells only the quota."""
-        quota = (status.get("rules") or {}).get("quota_mib", 0) * 2**20 or inf
+        """Read a server's *status*. A server of release 0.8.0 reports only the quota."""
+        replicated_settings = status.get("rules") or {}
+        quota = replicated_settings.get("quota_mib", 0) * 2**20 or inf
         limit = min(quota, status.get("memory_for_state_bytes", inf))
         return cls(limit, status.get("quota_used_bytes", 0))
 
     @property
     def free_bytes(self) -> float:
-        """By how much the state may grow, without the reserve."""
+        """By how much the state may grow, not counting the reserve beyond the quota."""
         return self.limit_bytes - self.used_bytes
 
     def budget_left(self, head: LogHead) -> float:
@@ -200,16 +205,18 @@ class StorageKeys:
         self.prefix = f"valkey/{name}/".encode()
         self.head = self.prefix + b"head"
         self.probe = self.prefix + b"probe"
+        """Written and deleted again, to test whether there is space below the quota."""
         self.ballast = self.prefix + b"spare"
+        """Filler that is shrunk to free space when the cluster is full."""
         self.deletion_notice = self.prefix + b"erased"
         self.reports = [b"%bkeeper/%d" % (self.prefix, slot) for slot in range(REPORTS_MAX)]
 
     def log_chunk(self, number: int) -> bytes:
-        """Return the key of a piece of the log."""
+        """Return the key of a chunk of the log."""
         return b"%blog/%d" % (self.prefix, number)
 
     def snapshot_chunk(self, number: int) -> bytes:
-        """Return the key of a part of a snapshot."""
+        """Return the key of a chunk of a snapshot."""
         return b"%bsnapshot/%d" % (self.prefix, number)
 
 
@@ -247,7 +254,8 @@ def decode_head(value: bytes | None, key: bytes) -> LogHead | None:
     if value is None:
         return None
     try:
-        if (version := msgspec.json.decode(value, type=_Versioned).format) != FORMAT:
+        version = msgspec.json.decode(value, type=_Versioned).format
+        if version != FORMAT:
             raise FormatError(
                 f"the key {key.decode()} has format {version}, and this release knows only "
                 f"{FORMAT}: upgrade multipaxos on this host"

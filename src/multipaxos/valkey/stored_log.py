@@ -1,5 +1,7 @@
 """
-Reads and writes the log and the snapshot in the cluster.
+Reads and writes a Valkey's log and snapshot in the cluster, for its keeper (the sidecar process).
+
+The head record lists the log's chunks as ``pieces``, and the snapshot's chunks as ``parts``.
 
 Every write is a transaction that replaces the head, on condition that the head is still what this
 keeper last wrote. That one rule gives the log its order, ends a term when another begins, and makes
@@ -54,16 +56,16 @@ TRY_SECONDS_MAX = 20.0
 RETRY_PAUSE_SECONDS = 0.1
 CHUNKS_PER_READ_MAX = 64
 READ_BYTES = 2**20
-"""A read asks for fewer pieces if they would be longer than this together, on average."""
+"""A read asks for fewer chunks if their estimated total size would exceed this."""
 KEYS_PER_CALL = 500
 PROBE_BYTES = 64 * 1024
 """The cluster counts as full until this much fits below its quota."""
 RESERVE_TTL_OPTION = ("EX", 100 * 365 * 24 * 3600)
-"""Only keys with an expiry may use the reserve beyond the quota. This one is a century away."""
+"""Only keys with a TTL may use the reserve space beyond the quota. This TTL is a century."""
 BALLAST_BYTES = 128 * 1024
-"""The size of the spare key. When the reserve is used up too, a write shrinks it to make room."""
+"""The size of the ballast key. When the reserve is used up too, writes shrink it to free space."""
 FENCING_BALLAST_BYTES = BALLAST_BYTES // 4
-"""This much of the spare key is only for new terms, and for the head."""
+"""This much of the ballast is only for beginning a term, and for writes of the head alone."""
 REPORT_TTL_SECONDS = 4
 """A keeper's report expires after this time."""
 
@@ -73,24 +75,27 @@ class StoredLog:
 
     def __init__(self, connect: Callable[[], Awaitable[AsyncValue]], name: str, log: Log) -> None:
         """Use the client that *connect* returns, and a new one whenever a login is refused."""
-        self.name, self.keys = name, StorageKeys(name)
+        self.name = name
+        self.keys = StorageKeys(name)
         self.last_error = ""
         """Why the last call has failed; empty if it has succeeded."""
         self.is_at_quota = False
         """Whether the cluster has refused a write for its quota, so that we use the reserve."""
         self.ballast_bytes = 0
-        """The size of the spare key, as far as this keeper knows."""
+        """The size of the ballast key, as far as this keeper knows."""
         self.overflows = 0
-        """How many terms have ended for lack of room, since the cluster last had some."""
+        """How many terms have ended for lack of space, since the cluster was last below quota."""
         self.has_seen_valid_head = False
-        """Whether a valid head was read in this chain. A foreign one then counts as deleted."""
+        """Whether a valid head was read in this chain. An invalid head then counts as deleted."""
         self._connecting = asyncio.Lock()
-        self._connect, self._log = connect, log
+        self._connect = connect
+        self._log = log
         self._store: AsyncValue | None = None
 
     async def head(self) -> LogHead | None:
         """Return the head; None if this Valkey has never been stored."""
-        return (await self._read_with_head())[0]
+        head, _ = await self._read_with_head()
+        return head
 
     async def status(self) -> dict[str, Any]:
         """Return the status of a server."""
@@ -100,25 +105,25 @@ class StoredLog:
 
     async def chain(self) -> str:
         """Return the chain that our reads come from. A status may be another server's."""
-        return (await self._call_with_retries(lambda store, _: store._member_list())).chain  # noqa: SLF001
+        member_list = await self._call_with_retries(lambda store, _: store._member_list())  # noqa: SLF001
+        return member_list.chain
 
     async def get(self, *keys: bytes) -> list[Any]:
         """Return the values of some *keys*."""
-        return [
-            *await self._call_with_retries(
-                lambda store, timeout: store.get_many(*keys, timeout_seconds=timeout)
-            )
-        ]
+        values = await self._call_with_retries(
+            lambda store, timeout: store.get_many(*keys, timeout_seconds=timeout)
+        )
+        return list(values)
 
     async def has_all(self, keys: Sequence[bytes]) -> bool:
-        """Tell whether all these *keys* exist."""
+        """Return whether all these *keys* exist."""
         count = await self._call_with_retries(
             lambda store, timeout: store.exists(*keys, timeout_seconds=timeout)
         )
         return count == len(keys)
 
     async def set_if_space(self, key: bytes, value: bytes, *options: str | int) -> None:
-        """Write a key that is no part of the log, if there is room."""
+        """Write a key outside the log, unless the cluster is full."""
         with suppress(ClusterFullError):
             await self._call_with_retries(
                 lambda store, timeout: store.transaction(
@@ -127,29 +132,30 @@ class StoredLog:
             )
 
     async def exchange_reports(self, own_report: KeeperReport) -> list[KeeperReport]:
-        """Store our *own_report* report, and return all. Of two that take one free key, one moves on."""
+        """Store *own_report*, and return the reports of all keepers."""
         reports = [*map(decode_report, await self.get(*self.keys.reports))]
         addresses = [report.address if report else None for report in reports]
-        if (
-            slot_owner := own_report.address if own_report.address in addresses else None
-        ) in addresses:
+        # Use our own slot, or else the first free one. If two keepers take the same slot, the
+        # keeper whose report was overwritten takes another slot next time.
+        slot_owner = own_report.address if own_report.address in addresses else None
+        if slot_owner in addresses:
             key = self.keys.reports[addresses.index(slot_owner)]
             await self.set_if_space(key, msgspec.json.encode(own_report), "EX", REPORT_TTL_SECONDS)
         return [*filter(None, reports)]
 
     async def snapshot_chunks(self, head: LogHead) -> AsyncIterator[bytes]:
-        """Yield the parts of the snapshot that *head* names."""
+        """Yield the chunks of the snapshot that *head* names."""
         for number in head.parts.live:
-            current_head, (chunk,) = await self._read_with_head(self.keys.snapshot_chunk(number))
-            if current_head is None or (current_head.snapshot, current_head.parts.live) != (
-                head.snapshot,
-                head.parts.live,
+            key = self.keys.snapshot_chunk(number)
+            current_head, (chunk,) = await self._read_with_head(key)
+            if (
+                current_head is None
+                or current_head.snapshot != head.snapshot
+                or current_head.parts.live != head.parts.live
             ):
                 raise KeeperError("the snapshot was replaced while it was being read")
             if chunk is None:
-                raise MissingKeyError(
-                    f"the key {self.keys.snapshot_chunk(number).decode()} is missing"
-                )
+                raise MissingKeyError(f"the key {key.decode()} is missing")
             yield chunk
 
     async def read_log(self, position: LogPosition, head: LogHead) -> tuple[bytes, LogPosition]:
@@ -161,20 +167,18 @@ class StoredLog:
         if None in values:
             count = values.index(None)
             if not count:
-                error_class = (
-                    MissingKeyError
-                    if current_head and numbers[0] in current_head.pieces.live
-                    else KeeperError
-                )
-                raise error_class("the log that it needs next is gone")
-            numbers, values = numbers[:count], values[:count]
+                message = "the log that it needs next is gone"
+                if current_head and numbers[0] in current_head.pieces.live:
+                    raise MissingKeyError(message)
+                raise KeeperError(message)
+            numbers = numbers[:count]
+            values = values[:count]
         chunks = [LogChunk.decode(value) for value in values]
         terms = [position.term, *(chunk.term for chunk in chunks)]
-        # A term writes each piece once, so equal terms mean equal logs (Raft's log matching).
+        # A term writes each chunk once, so equal terms mean equal logs (Raft's log matching).
         is_continued = [chunk.previous_term for chunk in chunks] == terms[:-1]
-        if not (
-            current_head and numbers and numbers.stop <= current_head.pieces.end and is_continued
-        ):
+        is_committed = current_head and numbers and numbers.stop <= current_head.pieces.end
+        if not (is_committed and is_continued):
             raise KeeperError("the log has gone back, as after a restore of the cluster")
         stream = b"".join(chunk.stream for chunk in chunks)
         offset = position.offset + len(stream)
@@ -184,7 +188,7 @@ class StoredLog:
         """
         Run *commands* and write the *new* head atomically, if the head is still *old*.
 
-        Raises FencedError if it is not, and FullError if there is no room.
+        Raises FencedError if it is not, and ClusterFullError if there is no space.
         """
         expected = {self.keys.head: encode_head(old)}
         writes = [*commands, ("SET", self.keys.head, encode_head(new) or b"")]
@@ -198,8 +202,9 @@ class StoredLog:
             raise FencedError("another keeper has taken over, or the cluster was restored")
 
     async def probe_quota(self) -> None:
-        """Find out whether there is room below the quota again."""
-        key, filler = self.keys.probe, b"." * PROBE_BYTES
+        """Check whether there is space below the quota again."""
+        key = self.keys.probe
+        filler = b"." * PROBE_BYTES
         with suppress(ClusterFullError):
             await self._call_with_retries(
                 lambda store, timeout: store.set(key, filler, timeout_seconds=timeout)
@@ -207,11 +212,13 @@ class StoredLog:
             await self._call_with_retries(
                 lambda store, timeout: store.delete(key, timeout_seconds=timeout)
             )
-            self.is_at_quota, self.overflows = False, 0
+            self.is_at_quota = False
+            self.overflows = 0
 
     async def close(self) -> None:
         """Close the client; the next call makes a new one."""
-        store, self._store = self._store, None
+        store = self._store
+        self._store = None
         if store is not None:
             await store.close()
 
@@ -229,7 +236,7 @@ class StoredLog:
     async def _transact_with_reserve(
         self, expected: dict[bytes, Any], writes: Sequence[Command]
     ) -> bool:
-        """Write below the quota if there may be room, and otherwise into the reserve."""
+        """Write below the quota if there may be space, and otherwise into the reserve."""
         if not self.is_at_quota:
             with suppress(ClusterFullError):
                 return await self._transact(expected, writes)
@@ -242,12 +249,15 @@ class StoredLog:
     async def _transact_with_ballast(
         self, expected: dict[bytes, Any], writes: Sequence[Command], *, is_vital: bool
     ) -> bool:
-        """Shrink the spare key by as much as is added: the cluster refuses only growth."""
+        """Shrink the ballast key by as much as is added: the cluster refuses only growth."""
         *added, head_bytes = (len(write[2]) for write in writes if write[0] == "SET")  # type: ignore[arg-type]
-        growth = sum(added) + max(0, head_bytes - len(expected[self.keys.head] or b"")) + 3
-        self.ballast_bytes = len((await self.get(self.keys.ballast))[0] or b"")
+        old_head_bytes = len(expected[self.keys.head] or b"")
+        growth = sum(added) + max(0, head_bytes - old_head_bytes) + 3
+        (ballast,) = await self.get(self.keys.ballast)
+        self.ballast_bytes = len(ballast or b"")
         ballast_left = self.ballast_bytes - quota_cost(growth, keys=len(added))
-        if ballast_left < (0 if is_vital else FENCING_BALLAST_BYTES):
+        ballast_min = 0 if is_vital else FENCING_BALLAST_BYTES
+        if ballast_left < ballast_min:
             raise ClusterFullError
         is_done = await self._transact(
             expected, [("SET", self.keys.ballast, b"." * ballast_left), *writes]
@@ -262,7 +272,7 @@ class StoredLog:
         return results is not None
 
     async def _call_with_retries(self, call: Callable[[AsyncValue, float], Awaitable[A]]) -> A:
-        """Repeat *call*, with a client and a timeout, until it succeeds. Raises FullError."""
+        """Retry *call*, with a client and a timeout, until it succeeds. Raises ClusterFullError."""
         seconds = FIRST_TRY_SECONDS
         while True:
             pause = RETRY_PAUSE_SECONDS

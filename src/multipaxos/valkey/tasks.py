@@ -1,4 +1,4 @@
-"""Runs several coroutines as one."""
+"""Races several coroutines against each other."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -6,7 +6,7 @@ from typing import Any
 
 
 async def until_one_ends(*coroutines: Coroutine[Any, Any, Any]) -> Any:
-    """Run *coroutines* until one returns or raises. Cancel the others, and do as that one did."""
+    """Return the result or raise the error of the first coroutine to end, and cancel the others."""
     tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

@@ -1,11 +1,15 @@
 """
-A term: the writes of one primary to the stored log, and its lease for reads.
+A term: the writes of one primary Valkey to its log in the cluster, and its lease for reads.
 
-The lease. A standby ends a term only after it has seen one head for SILENCE_SECONDS, or one that
-says that the primary has resigned. It cannot have seen a head before the primary first sent it. So
-for somewhat less than that time after it sent a write that succeeded, the primary knows that no
-other term has begun. It gives up the lease before it resigns. A restore or an import brings a head
-that no primary has just written, so a standby waits as long after those: see ``witness``.
+Each write is a compare-and-swap on the head record, which lists the log's chunks as ``pieces`` and
+the snapshot's chunks as ``parts``. The writer is Valkey's sidecar process, the keeper.
+
+Why the lease is safe: a standby ends a term only after it has seen the same head for
+FAILOVER_SECONDS, or a head in which the primary has resigned. It cannot have seen a head before the
+primary first sent it. So for somewhat less than that time after it sent a write that succeeded, the
+primary knows that no other term has begun. It gives up the lease before it resigns. A restore or an
+import brings a head that no primary has just written, so a standby then waits just as long: see
+``head_monitor``.
 """
 
 import asyncio
@@ -37,7 +41,7 @@ class Term:
     """
     The right to write the log, from :meth:`begin` until another term begins.
 
-    Each method raises FencedError once that has happened. Writes take turns, in order of arrival.
+    Each method raises FencedError once that has happened. Writes run one at a time, in order.
     """
 
     def __init__(self, stored_log: StoredLog, head: LogHead) -> None:
@@ -57,8 +61,9 @@ class Term:
     async def begin(
         cls, stored_log: StoredLog, seen_head: LogHead | None, primary: PrimaryEndpoint | None
     ) -> "Term":
-        """End the term of the head that was *seen_head*, if nothing was written since. This *fences*."""
-        old, keys = seen_head or LogHead(), stored_log.keys
+        """Fence off the term of *seen_head* and begin a new term, if the head is unchanged."""
+        old = seen_head or LogHead()
+        keys = stored_log.keys
         term = secrets.token_hex(TERM_LENGTH // 2)
         head = replace(
             old,
@@ -72,17 +77,18 @@ class Term:
             *map(keys.log_chunk, old.pieces.incomplete),
             *map(keys.snapshot_chunk, old.parts.incomplete),
         ]
-        leftovers += [keys.deletion_notice] if primary else []
+        if primary:
+            leftovers.append(keys.deletion_notice)
         fence = ("SET", keys.log_chunk(old.pieces.end), LogChunk(old.term, term, b"").encode())
         await stored_log.replace_head(seen_head, head, ("DEL", keys.probe, *leftovers), fence)
         return cls(stored_log, head)
 
     async def append(self, chunk: bytes, *, end: int | None) -> None:
         """
-        Add a piece to the log.
+        Add a chunk to the log.
 
-        *end* is the offset after *chunk*, if Valkey has reported that offset. Otherwise the piece
-        may end within a command or a transaction, and only counts together with a later one.
+        *end* is the offset after *chunk*, if Valkey has reported that offset. Otherwise the chunk
+        may end within a command or a transaction, and is committed only with a later chunk.
         """
         assert len(chunk) <= CHUNK_BYTES
         async with self._write_lock:
@@ -105,7 +111,7 @@ class Term:
             raise FencedError("another keeper has taken over, or the cluster was restored")
 
     async def heartbeat(self) -> None:
-        """Write the head, as a sign of life."""
+        """Rewrite the head, to show the standbys that the primary is alive."""
         async with self._write_lock:
             await self._write()
 
@@ -121,17 +127,16 @@ class Term:
         """Let a standby take over at once. A write of this term may just have been cancelled."""
         self.uses_lease = False
         async with self._write_lock:
-            while (
-                (head := await self.stored_log.head())
-                and head.term == self.head.term
-                and head.primary
-            ):
+            while True:
+                head = await self.stored_log.head()
+                if not (head and head.term == self.head.term and head.primary):
+                    return
                 with suppress(FencedError):
                     self.head = head
                     await self._write(primary=None)
 
     async def refill_ballast(self) -> None:
-        """Fill up the spare key, if the cluster has room for that."""
+        """Refill the ballast key, which sets space aside for when the cluster is full."""
         stored_log = self.stored_log
         async with self._write_lock:
             with suppress(ClusterFullError):
@@ -152,14 +157,14 @@ class Term:
         )
 
     async def add_snapshot_chunk(self, chunk: bytes) -> None:
-        """Stage the next part of a new snapshot."""
+        """Stage the next chunk of a new snapshot."""
         async with self._write_lock:
             parts = self.head.parts
             write = ("SET", self.stored_log.keys.snapshot_chunk(parts.staged), chunk)
             await self._write(write, parts=parts.with_one_more())
 
     async def complete_snapshot(self, snapshot: ValkeySnapshot) -> None:
-        """Make the staged parts the *snapshot*. The one before and its log become obsolete."""
+        """Commit the staged chunks as *snapshot*. The old snapshot and its log become obsolete."""
         async with self._write_lock:
             head = self.head
             assert snapshot.offset <= head.offset, "the snapshot has writes that the log lacks"
@@ -171,23 +176,23 @@ class Term:
             )
 
     async def abandon_snapshot(self) -> None:
-        """Delete the staged parts."""
+        """Delete the staged chunks of the snapshot."""
         async with self._write_lock:
             parts = self.head.parts
             if keys := [*map(self.stored_log.keys.snapshot_chunk, parts.incomplete)]:
                 await self._write(("DEL", *keys), parts=parts.abandoned())
 
     async def delete_obsolete(self) -> None:
-        """Delete the obsolete parts and pieces, a few at a time."""
+        """Delete the obsolete snapshot and log chunks, in batches."""
         for field, key_of in (
             ("parts", self.stored_log.keys.snapshot_chunk),
             ("pieces", self.stored_log.keys.log_chunk),
         ):
             while getattr(self.head, field).oldest < getattr(self.head, field).first:
                 async with self._write_lock:
-                    span = getattr(self.head, field)
-                    numbers = range(span.oldest, span.first)[:KEYS_PER_CALL]
-                    remaining = replace(span, oldest=numbers.stop)
+                    chunks = getattr(self.head, field)
+                    numbers = range(chunks.oldest, chunks.first)[:KEYS_PER_CALL]
+                    remaining = replace(chunks, oldest=numbers.stop)
                     await self._write(("DEL", *map(key_of, numbers)), **{field: remaining})
 
     async def _write(self, *commands: Command, **fields: Any) -> None:
@@ -196,4 +201,5 @@ class Term:
         sent_at = boot_seconds()
         await self.stored_log.replace_head(self.head, head, *commands)
         self._sent_at = sent_at
-        self.head, self.written_at = head, asyncio.get_running_loop().time()
+        self.head = head
+        self.written_at = asyncio.get_running_loop().time()

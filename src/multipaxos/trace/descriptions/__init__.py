@@ -1,5 +1,5 @@
 """
-What happened, in words. The console, scenarios, diagrams and the lab all take them from here.
+Readable descriptions of trace events, for the console, test scenarios, diagrams and the web lab.
 
 Reading order: values, messages, events.
 """

@@ -1,7 +1,8 @@
 """
-Describes events, for the console, scenarios, diagrams and the lab.
+Describes trace events in English, for the console, test scenarios, diagrams and the web lab.
 
-Protocol events carry their own ``text``; the table overrides it only where necessary.
+Protocol events carry their own ``text``; EVENT_WORDINGS overrides it only where necessary. An
+event's ``instance`` is the number of a link. A ``wires`` event lists the blocked network paths.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -53,9 +54,9 @@ class Wording:
     The descriptions of one kind of event.
 
     *line* follows the server's name in a listing: ``gives up 2.A: too many refuse it``. It defaults
-    to the event's own text. *diagram_label* is a short label for diagrams; without one, a diagram shows the
-    event differently or not at all. *sentence* must make sense on its own, and defaults to the
-    line.
+    to the event's own text. *diagram_label* is a short label for diagrams; without it, a diagram
+    shows the event differently or not at all. *sentence* must make sense on its own, and defaults
+    to the line.
     """
 
     line: Callable[[Fields], str] = _text
@@ -69,7 +70,8 @@ def event_sentence(event: TraceEvent, servers: Sequence[str]) -> str:
 
 
 def _sentence(event: TraceEvent, servers: Sequence[str]) -> str:
-    fields, server = event.fields, format_name(event.server)
+    fields = event.fields
+    server = format_name(event.server)
     if event.kind == "wires":
         return _partition_sentence(fields, servers)
     wording = EVENT_WORDINGS.get(event.kind)
@@ -83,10 +85,12 @@ def _sentence(event: TraceEvent, servers: Sequence[str]) -> str:
 def _partition_sentence(fields: Fields, servers: Sequence[str]) -> str:
     pairs = fields["blocked"][:PAIRS_MAX]
     affected = sorted({uid for pair in pairs for uid in pair})
-    description = describe_partition(pairs, list(dict.fromkeys([*servers[:NAMES_MAX], *affected])))
+    uids = list(dict.fromkeys([*servers[:NAMES_MAX], *affected]))
+    description = describe_partition(pairs, uids)
     # Other descriptions start with a server's name, which must keep its case.
-    is_capital = description.startswith(("the partition", "partition:"))
-    return f"{capitalized(description) if is_capital else description}."
+    if description.startswith(("the partition", "partition:")):
+        description = capitalized(description)
+    return f"{description}."
 
 
 # -- processes, disks and clocks -------------------------------------------------------------------
@@ -101,9 +105,8 @@ def _same_line_and_label(describe: Callable[[Fields], str]) -> Wording:
 
 
 def _trace(_server: str, fields: Fields) -> str:
-    return (
-        f"A trace begins: {format_name(fields['engine'])}, servers {join_names(fields['servers'])}."
-    )
+    engine = format_name(fields["engine"])
+    return f"A trace begins: {engine}, servers {join_names(fields['servers'])}."
 
 
 def _started(fields: Fields) -> str:
@@ -155,7 +158,8 @@ def describe_partition(blocked: Sequence[Sequence[str]], servers: Collection[str
 
 def _groups(servers: Collection[str], blocked: Collection[tuple[str, str]]) -> list[list[str]]:
     # The groups are the weakly connected components.
-    ungrouped, groups = list(servers), []
+    ungrouped = list(servers)
+    groups = []
     while ungrouped:
         group = [ungrouped.pop(0)]
         for member in group:
@@ -180,7 +184,8 @@ def describe_refusal(
     describe: Callable[[Mapping[str, Any]], str] = describe_message,
 ) -> str:
     """Describe the ``refused`` event with these *fields*."""
-    message, sender = describe(fields["message"]), printable(str(fields["sender"]))
+    message = describe(fields["message"])
+    sender = printable(str(fields["sender"]))
     return f"refuses {message} of {sender}: {why_refused(fields)}"
 
 
@@ -228,10 +233,12 @@ def _duplicated(_server: str, fields: Fields) -> str:
 
 
 def _saved(fields: Fields) -> str:
-    promised, accepted = fields["promised"], fields["accepted"]
-    clauses = [
-        "nothing promised" if promised == NO_PROPOSAL else f"promised {format_proposal(promised)}"
-    ]
+    promised = fields["promised"]
+    accepted = fields["accepted"]
+    if promised == NO_PROPOSAL:
+        clauses = ["nothing promised"]
+    else:
+        clauses = [f"promised {format_proposal(promised)}"]
     if accepted != NO_PROPOSAL:
         clauses.append(f"accepted {format_proposal(accepted)} {describe_link(fields['value'])}")
     if fields["votes_from"] > fields["instance"]:
@@ -241,17 +248,15 @@ def _saved(fields: Fields) -> str:
 
 def _saved_sentence(server: str, fields: Fields) -> str:
     numbers = [link["number"] for link in fields["decided"]]
-    decided_clause = (
-        f"; decided since the last save: {describe_link_range(numbers)}" if numbers else ""
-    )
+    decided_clause = ""
+    if numbers:
+        decided_clause = f"; decided since the last save: {describe_link_range(numbers)}"
     return f"{server} {_saved(fields)}{decided_clause}."
 
 
 def _promised(server: str, fields: Fields) -> str:
-    proposal_id, accepted = (
-        format_proposal(fields["proposal_id"]),
-        format_proposal(fields["accepted_id"]),
-    )
+    proposal_id = format_proposal(fields["proposal_id"])
+    accepted = format_proposal(fields["accepted_id"])
     return (
         f"{server} promises {proposal_id} in link {fields['instance']}; it reports that it has "
         f"accepted {accepted}."
@@ -260,13 +265,15 @@ def _promised(server: str, fields: Fields) -> str:
 
 def _accepted(server: str, fields: Fields) -> str:
     proposal = format_proposal(fields["proposal_id"])
-    return f"{server} accepts {describe_value(fields['value'])} under {proposal} in link {fields['instance']}."
+    value = describe_value(fields["value"])
+    return f"{server} accepts {value} under {proposal} in link {fields['instance']}."
 
 
 def _accepted_early(server: str, fields: Fields) -> str:
     link = fields["instance"]
+    value = describe_value(fields["value"])
     return (
-        f"{server} votes early for {describe_value(fields['value'])} in link {link}, on the condition that "
+        f"{server} votes early for {value} in link {link}, on the condition that "
         f"link {link - 1} is the master's proposal."
     )
 
@@ -300,19 +307,18 @@ def _caught_up(fields: Fields) -> str:
 
 
 def _forwarded(fields: Fields) -> str:
-    return (
-        f"hands request {request_name(fields['request_id'])} on to {format_name(fields['master'])}"
-    )
+    request = request_name(fields["request_id"])
+    return f"hands request {request} on to {format_name(fields['master'])}"
 
 
 def _lease_began(fields: Fields) -> str:
-    return (
-        f"is master and trusts its lease for {format_duration(fields['seconds'])} from its bid on"
-    )
+    duration = format_duration(fields["seconds"])
+    return f"is master and trusts its lease for {duration} from its bid on"
 
 
 def _foreign_lease(fields: Fields) -> str:
-    return f"respects the lease of {format_name(fields['master'])} for {format_duration(fields['seconds'])}"
+    master = format_name(fields["master"])
+    return f"respects the lease of {master} for {format_duration(fields['seconds'])}"
 
 
 def _until(fields: Fields) -> str:
@@ -325,18 +331,21 @@ def _waiting(fields: Fields) -> str:
 
 
 def _members(fields: Fields) -> str:
-    return f"knows who votes from link {fields['charter']['since'] + 1} on: {safe_text(fields['text'])}"
+    membership = fields["charter"]
+    first_link = membership["since"] + 1
+    return f"knows who votes from link {first_link} on: {safe_text(fields['text'])}"
 
 
 # -- clients and timers ----------------------------------------------------------------------------
 
 
 def describe_outcome(fields: Fields) -> str:
-    """Return what a client is told: ``ok, link 1``, ``not done, link 1`` or ``refused: ...``."""
+    """Describe a client's reply: ``ok, link 1``, ``not done, link 1`` or ``refused: ...``."""
     status = format_name(fields["status"])
     if status != "ok":
         return f"{status}: {safe_text(fields['reason'])}" if fields.get("reason") else status
-    result, link = fields.get("result"), fields.get("link")
+    result = fields.get("result")
+    link = fields.get("link")
     description = truncate(describe_result(result), 80)
     has_failed = result is False or isinstance(result, Mapping)
     if not has_failed:
@@ -349,19 +358,25 @@ def _called(server: str, fields: Fields) -> str:
 
 
 def _answered(fields: Fields) -> str:
-    answer, request = fields["outcome"], request_name(fields["request"])
+    answer = fields["outcome"]
+    request = request_name(fields["request"])
     if answer["type"] != "Chosen":
-        return f"answers {request}: {format_name(answer['type']).lower()}: {safe_text(answer['reason'])}"
+        status = format_name(answer["type"]).lower()
+        return f"answers {request}: {status}: {safe_text(answer['reason'])}"
     result = truncate(describe_result(answer["result"]), 80)
     result_clause = f", result {result}" if result else ""
     return f"answers {request}: chosen at link {answer['link']}{result_clause}"
 
 
+def _returned(fields: Fields) -> str:
+    client = format_name(fields["client"])
+    return f"tells {client} of {describe_call(fields)}: {describe_outcome(fields)}"
+
+
 def _timer_set(fields: Fields) -> str:
-    return (
-        _backoff(fields)
-        or f"sets its timer {_timer(fields)} for {format_duration(fields['after'])}"
-    )
+    if description := _backoff(fields):
+        return description
+    return f"sets its timer {_timer(fields)} for {format_duration(fields['after'])}"
 
 
 def _backoff(fields: Fields) -> str | None:
@@ -379,7 +394,7 @@ _TIMER_LABELS = {
     "election": "seeks mastership",
 }
 """
-Notes for timers that fire. A diagram adds its own note for a retransmission.
+Diagram labels for timers that fire. A diagram adds its own label for a retransmission.
 
 The other timers cause events of their own.
 """
@@ -476,11 +491,7 @@ EVENT_WORDINGS: Mapping[str, Wording] = {
         sentence=_called,
     ),
     "answered": Wording(line=_answered),
-    "returned": Wording(
-        line=lambda fields: (
-            f"tells {format_name(fields['client'])} of {describe_call(fields)}: {describe_outcome(fields)}"
-        )
-    ),
+    "returned": Wording(line=_returned),
     "timer set": Wording(line=_timer_set, diagram_label=_backoff),
     "timer cancelled": Wording(line=lambda fields: f"stops its timer {_timer(fields)}"),
     "timer fired": Wording(
