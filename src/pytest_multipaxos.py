@@ -1,8 +1,11 @@
 """
-The pytest plugin.
+The pytest plugin: a fixture with a temporary server, and the option ``--multipaxos-isolate``.
 
-Every run of pytest loads it, in projects that do not use multipaxos too. So it stands outside the
-package, whose name such a project may use for a file of its own, and imports that on first use.
+That option redirects ``multipaxos.join()``, with which a program joins its cluster, to a test
+cluster.
+
+Every run of pytest loads this plugin, even in projects that do not use multipaxos. Such a project
+may have its own module of that name, so the plugin lives outside the package and imports it lazily.
 """
 
 from __future__ import annotations  # pytest 6 does not export the classes that they name.
@@ -15,18 +18,18 @@ import pytest
 if TYPE_CHECKING:
     from multipaxos import Value
 
-_EMPTYING = "multipaxos-isolate"
+_RESET_PLUGIN_NAME = "multipaxos-isolate"
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
-    """Add our option."""
-    meaning = "give join() a private cluster in each process, and empty it before each test"
-    parser.addoption("--multipaxos-isolate", action="store_true", help=meaning)
-    parser.addini("multipaxos_isolate", meaning, type="bool")
-    # Keep pytest from recompiling our packages to explain their assertions: it takes a second. It
-    # does that to every package of a distribution with a plugin, and has no public way out.
-    marked: set[str] = getattr(pluginmanager.rewrite_hook, "_must_rewrite", set())
-    marked -= {"multipaxos", "composable_paxos"}
+    """Add ``--multipaxos-isolate`` and the equivalent ini setting."""
+    help_text = "give join() a private cluster in each process, and empty it before each test"
+    parser.addoption("--multipaxos-isolate", action="store_true", help=help_text)
+    parser.addini("multipaxos_isolate", help_text, type="bool")
+    # Keep pytest from rewriting the assertions in our packages, which takes a second. It rewrites
+    # every package of a distribution with a plugin, and has no public way to opt out.
+    packages_to_rewrite: set[str] = getattr(pluginmanager.rewrite_hook, "_must_rewrite", set())
+    packages_to_rewrite -= {"multipaxos", "composable_paxos"}
 
 
 @pytest.hookimpl(hookwrapper=True, tryfirst=True)
@@ -37,31 +40,34 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None
         from multipaxos.joining.isolated_cluster import IsolatedTestCluster  # noqa: PLC0415
 
         try:
-            early_config.pluginmanager.register(_Emptying(IsolatedTestCluster().reset), _EMPTYING)
+            plugin = _ResetPlugin(IsolatedTestCluster().reset)
+            early_config.pluginmanager.register(plugin, _RESET_PLUGIN_NAME)
         except ConfigError as error:
             raise pytest.UsageError(f"--multipaxos-isolate: {error}") from None
     yield
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Refuse to go on if this plugin was loaded too late to isolate ``join``."""
-    if _is_isolation_wanted(config) and not config.pluginmanager.has_plugin(_EMPTYING):
+    """Abort if this plugin was loaded too late to isolate ``join``."""
+    if _is_isolation_wanted(config) and not config.pluginmanager.has_plugin(_RESET_PLUGIN_NAME):
         raise pytest.UsageError("--multipaxos-isolate: load the plugin with -p pytest_multipaxos")
 
 
 def _is_isolation_wanted(config: pytest.Config) -> bool:
-    options = vars(config.known_args_namespace), vars(config.option)
+    namespaces = (vars(config.known_args_namespace), vars(config.option))
     name = "multipaxos_isolate"
-    return any(each.get(name) for each in options) or bool(config.getini(name))
+    return any(namespace.get(name) for namespace in namespaces) or bool(config.getini(name))
 
 
-class _Emptying:
-    def __init__(self, empty: Callable[[], None]) -> None:
-        self._empty = empty
+class _ResetPlugin:
+    """Empties the test cluster before each test."""
+
+    def __init__(self, reset: Callable[[], None]) -> None:
+        self._reset = reset
 
     @pytest.fixture(autouse=True)
     def _multipaxos_empty(self) -> None:
-        self._empty()
+        self._reset()
 
 
 @pytest.fixture

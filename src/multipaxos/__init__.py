@@ -88,7 +88,7 @@ __all__ = [
 
 find_moved_modules()
 
-_HOMES = dict.fromkeys(__all__, "multipaxos.client") | {
+_DEFINING_MODULES = dict.fromkeys(__all__, "multipaxos.client") | {
     "BlockingReplicatedValue": "multipaxos.embedding",
     "Config": "multipaxos.configuration.config",
     "CommandForm": "multipaxos.machines.state_machine",
@@ -108,17 +108,18 @@ _HOMES = dict.fromkeys(__all__, "multipaxos.client") | {
 
 
 def __getattr__(name: str) -> Any:
-    """Load *name* from the module where it lives."""
-    if name not in _HOMES:
+    """Import *name* on first use, and cache it."""
+    if name not in _DEFINING_MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     try:
-        home = import_module(_HOMES[name])
+        module = import_module(_DEFINING_MODULES[name])
     except ModuleNotFoundError as error:
-        if not _HOMES[name].startswith(str(error.name)):
+        if not _DEFINING_MODULES[name].startswith(str(error.name)):
             raise
         raise ImportError(f"{name} is not in multipaxos-client: install multipaxos") from None
-    found = globals()[name] = getattr(home, name)
-    return found
+    attribute = getattr(module, name)
+    globals()[name] = attribute
+    return attribute
 
 
 def __dir__() -> list[str]:

@@ -1,4 +1,9 @@
-"""Composes a server's class from strategies, given by name."""
+"""
+Composes a server's class from strategies, given by name, and validates users' own strategies.
+
+A strategy is a mixin that adds one feature, such as master leases or batching, by overriding hooks
+of :class:`BaseReplicatedValue`. The outermost strategy comes first in the method resolution order.
+"""
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from difflib import get_close_matches
@@ -92,9 +97,9 @@ OPT_IN = _names_where(lambda strategy: not strategy.is_usual)
 """Strategies that are off by default."""
 MASTER_ONLY = _names_where(lambda strategy: strategy.for_masters)
 INDISPENSABLE = _names_where(lambda strategy: not strategy.is_removable)
-"""Without these a server could break the promises of others; they cannot be left out."""
+"""Strategies that cannot be left out, because the other servers' guarantees rely on them."""
 NOT_EXPLORED = _names_where(lambda strategy: not strategy.is_explored)
-"""Strategies that the explorer adds only on request, because they would multiply its states."""
+"""Strategies that the model checker adds only on request, because they multiply its states."""
 
 NOT_PLAIN = _names_where(lambda strategy: not strategy.is_plain)
 """Strategies that a plain server omits: it has only textbook Paxos and what safety needs."""
@@ -118,22 +123,29 @@ def messages_of(mixin: type) -> Iterator[type]:
     """
     Yield the messages of *mixin*: the frozen dataclasses in its module that it has a method for.
 
-    If it overrides ``receive`` instead, these are all that the module defines and could be sent.
+    If it overrides ``receive`` instead, yield all sendable dataclasses that the module defines.
     """
-    kinds = [*filter(is_frozen_dataclass, getattr(getmodule(mixin), "__dict__", {}).values())]
-    handled = [kind for kind in kinds if message_method(kind) in vars(mixin)]
-    local = [k for k in kinds if k.__module__ == mixin.__module__ and k.__name__[0] != "_"]
+    module_globals = getattr(getmodule(mixin), "__dict__", {})
+    candidates = list(filter(is_frozen_dataclass, module_globals.values()))
+    handled = [kind for kind in candidates if message_method(kind) in vars(mixin)]
+    defined_in_module = [
+        kind
+        for kind in candidates
+        if kind.__module__ == mixin.__module__ and not kind.__name__.startswith("_")
+    ]
     yield from handled
-    if "receive" in vars(mixin) and {*handled}.isdisjoint(local):
-        yield from filterfalse(why_class_unsendable, local)
+    if "receive" in vars(mixin) and set(handled).isdisjoint(defined_in_module):
+        yield from filterfalse(why_class_unsendable, defined_in_module)
 
 
+_STRATEGY_MESSAGES = [kind for mixin in ORDER for kind in messages_of(mixin)]
 MESSAGES: Mapping[str, type] = {
-    kind.__name__: kind
-    for kind in (*SHARED_MESSAGES, *(kind for m in ORDER for kind in messages_of(m)))
+    kind.__name__: kind for kind in (*SHARED_MESSAGES, *_STRATEGY_MESSAGES)
 }
 """The built-in messages by name. Every server can decode them, with or without their strategy."""
-TIMERS: Mapping[Timer, str] = {timer: doc for m in ORDER for timer, doc in timers_of(m).items()}
+TIMERS: Mapping[Timer, str] = {
+    timer: docstring for mixin in ORDER for timer, docstring in timers_of(mixin).items()
+}
 """The built-in timers, and what happens when each fires."""
 
 
@@ -169,11 +181,8 @@ def find_strategy(name: str) -> type[BaseReplicatedValue]:
             f"the class {name} has no docstring: its first line tells what the strategy does"
         )
     declaration: object = mixin.strategy
-    if not isinstance(declaration, Strategy) or declaration.inside not in (
-        "",
-        *STRATEGIES,
-        *REMOVED_STRATEGIES,
-    ):
+    valid_positions = ("", *STRATEGIES, *REMOVED_STRATEGIES)
+    if not isinstance(declaration, Strategy) or declaration.inside not in valid_positions:
         raise UnknownStrategyError(
             f"{name}.strategy must be a {Strategy.__module__}.Strategy whose 'inside' is empty "
             f"or names a built-in strategy, not {declaration!r}"
@@ -188,7 +197,8 @@ def find_strategy(name: str) -> type[BaseReplicatedValue]:
 def _problem_in_messages(mixin: type) -> str:
     """Return what is wrong with the messages that *mixin* declares; empty if nothing is."""
     for kind in messages_of(mixin):
-        name, method = kind.__name__, message_method(kind)
+        name = kind.__name__
+        method = message_method(kind)
         if MESSAGES.get(name) is kind:
             continue
         if name in MESSAGES or hasattr(BaseReplicatedValue, method):
@@ -216,7 +226,8 @@ def _problem_in_methods(custom: type[BaseReplicatedValue]) -> str:
     private_owners = {name: mixin for mixin in ORDER for name in vars(mixin) if _is_private(name)}
     for name in filter(_is_private, vars(custom)):
         if name in private_owners:
-            return f"has a method {name!r}, as {private_owners[name].__name__} has: choose another name"
+            owner = private_owners[name].__name__
+            return f"has a method {name!r}, as {owner} has: choose another name"
     for timer in timers_of(custom).keys() - TIMERS.keys():
         if similar := get_close_matches(timer, TIMERS, n=1, cutoff=0.85):
             return f"has a method for a timer '{timer}'; did you mean '{similar[0]}'?"
@@ -226,10 +237,10 @@ def _problem_in_methods(custom: type[BaseReplicatedValue]) -> str:
             continue
         similar = get_close_matches(name, hooks, n=1, cutoff=0.75)
         if similar or hooks.isdisjoint(public_names) or name.startswith("receive_"):
+            hint = f"; did you mean {similar[0]!r}?" if similar else "."
             return (
-                f"has a method {name!r}, which is not a hook"
-                + (f"; did you mean {similar[0]!r}?" if similar else ".")
-                + " Helper methods must begin with an underscore"
+                f"has a method {name!r}, which is not a hook{hint}"
+                " Helper methods must begin with an underscore"
             )
     return ""
 
@@ -248,7 +259,8 @@ def strategy_names(
     :data:`SHORTCUTS`. *extra* adds strategies and their dependencies. Raises UnknownStrategyError.
     """
     if SHORTCUTS in without:
-        without = [n for n in (*without, *NOT_PLAIN) if n != SHORTCUTS and n not in extra]
+        expanded = (*without, *NOT_PLAIN)
+        without = [name for name in expanded if name != SHORTCUTS and name not in extra]
     removable = [name for name in STRATEGIES if name not in (*INDISPENSABLE, *OPT_IN)]
     for name in without:
         if name in OPT_IN:
@@ -256,23 +268,24 @@ def strategy_names(
         if name not in (*removable, *REMOVED_STRATEGIES):
             msg = f"{name!r} cannot be left out; these can: {', '.join(removable)}"
             raise UnknownStrategyError(msg)
-    left_out = [*without, *OPT_IN, *(() if master else MASTER_ONLY)]
+    left_out = [*without, *OPT_IN]
+    if not master:
+        left_out += MASTER_ONLY
     extra = [name for name in extra if name not in REMOVED_STRATEGIES]
     if any(name not in STRATEGIES for name in extra):
         # These bypass hooks that a user's strategy may rely on, such as receive_accept.
         left_out += (Pipelining.strategy.name, Heartbeats.strategy.name)
-    return _outermost_first(
-        [*remaining_strategies(STRATEGIES, left_out), *_with_dependencies(extra, without)]
-    )
+    defaults = remaining_strategies(STRATEGIES, left_out)
+    return _outermost_first([*defaults, *_with_dependencies(extra, without)])
 
 
 def remaining_strategies(strategies: Iterable[str], without: Container[str]) -> list[str]:
-    """Return *strategies*, minus the built-in ones that are in *without* or need one that is."""
-    return [
-        name
-        for name in strategies
-        if name not in STRATEGIES or not any(n in without for n in (name, *dependencies_of(name)))
-    ]
+    """Return *strategies*, minus the built-in ones that *without* excludes, even indirectly."""
+
+    def is_excluded(name: str) -> bool:
+        return any(needed in without for needed in (name, *dependencies_of(name)))
+
+    return [name for name in strategies if name not in STRATEGIES or not is_excluded(name)]
 
 
 def _with_dependencies(extra: Sequence[str], without: Sequence[str]) -> Sequence[str]:
@@ -291,21 +304,25 @@ def _with_dependencies(extra: Sequence[str], without: Sequence[str]) -> Sequence
 def _outermost_first(names: Sequence[str]) -> tuple[str, ...]:
     """Sort *names* outermost first; custom strategies lead, unless they specify a position."""
     if "brevity" in names:
-        # Without courtesy, a peer that lacks brevity could neither count votes nor finish a read.
+        # "brevity" is DistinguishedLearner, and "courtesy" is PlainFallback. Without the fallback,
+        # a peer that lacks DistinguishedLearner could neither count votes nor finish a read.
         names = [*names, "courtesy"]
     order = list(STRATEGIES)
     custom_names = [
         name for name in dict.fromkeys(names) if name not in (*STRATEGIES, *REMOVED_STRATEGIES)
     ]
     for name in reversed(custom_names):
-        inside = _declaration_of(find_strategy(name)).inside
-        order.insert(order.index(inside) + 1 if inside in order else 0, name)
+        outer_name = _declaration_of(find_strategy(name)).inside
+        position = order.index(outer_name) + 1 if outer_name in order else 0
+        order.insert(position, name)
     return tuple(name for name in order if name in names)
 
 
 def dependencies_of(name: str) -> tuple[str, ...]:
     """Return the dependencies of the strategy *name*."""
-    needs = () if name in REMOVED_STRATEGIES else _declaration_of(find_strategy(name)).needs
+    if name in REMOVED_STRATEGIES:
+        return ()
+    needs = _declaration_of(find_strategy(name)).needs
     return tuple(needed for needed in needs if needed not in REMOVED_STRATEGIES)
 
 
@@ -373,10 +390,10 @@ def _custom_messages(replica_class: type) -> tuple[type, ...]:
     by_name: dict[str, type] = {}
     for layer in replica_class.__mro__:
         for kind in messages_of(layer):
-            if (
-                kind.__name__ not in MESSAGES
-                and by_name.setdefault(snake_name(kind), kind) is not kind
-            ):
+            if kind.__name__ in MESSAGES:
+                continue
+            registered = by_name.setdefault(snake_name(kind), kind)
+            if registered is not kind:
                 raise UnknownStrategyError(f"two strategies have a message named {kind.__name__}")
     return tuple(by_name.values())
 
@@ -406,7 +423,7 @@ def with_quorums(
 
 
 def quorum_chooser(quorums_of: Callable[[Sequence[PeerID]], Quorums]) -> Callable[..., Quorums]:
-    """Return a ``choose_quorums`` method that asks *quorums_of*, whatever the chain's rules say."""
+    """Return a ``choose_quorums`` method that calls *quorums_of* and ignores shared settings."""
     return lambda _self, voters, _rules: quorums_of(voters)
 
 
@@ -416,7 +433,7 @@ def throwaway_server(
     settings: Settings | None = None,
     machine: StateMachine | None = None,
 ) -> BaseReplicatedValue:
-    """Return a throwaway instance of the first of *servers*, to ask for its quorums or rules."""
+    """Return a throwaway instance of the first of *servers*, to inspect its quorums or settings."""
     return replica_class(
         membership=Membership(cluster="", uid=servers[0], servers=tuple(servers)),
         settings=settings or Settings(),

@@ -1,5 +1,5 @@
 """
-The base class of all errors that this package raises, and their capitalization.
+The base class of all errors that this package raises, and a helper to capitalize their messages.
 
 ::
 

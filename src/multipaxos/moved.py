@@ -51,11 +51,15 @@ def new_name(name: str) -> str | None:
     """Return the current name of the module that was called *name*; None if it has not moved."""
     if not name.startswith(PACKAGE):
         return None
-    old, rest = name.removeprefix(PACKAGE), ""
-    while old and old not in MOVED:
-        old, _, last = old.rpartition(".")
-        rest = f".{last}{rest}"
-    return f"{PACKAGE}{MOVED[old]}{rest}" if old else None
+    # Find the longest prefix that has moved.
+    prefix = name.removeprefix(PACKAGE)
+    suffix = ""
+    while prefix and prefix not in MOVED:
+        prefix, _, component = prefix.rpartition(".")
+        suffix = f".{component}{suffix}"
+    if not prefix:
+        return None
+    return f"{PACKAGE}{MOVED[prefix]}{suffix}"
 
 
 class _MovedModules:
@@ -74,7 +78,9 @@ class _MovedModules:
     ) -> ModuleSpec | None:
         """Return a spec for the old name *fullname*, or None if it has not moved."""
         del path, target
-        return None if new_name(fullname) is None else ModuleSpec(fullname, self)  # type: ignore[arg-type]
+        if new_name(fullname) is None:
+            return None
+        return ModuleSpec(fullname, self)  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
         """Return the module under its current name."""

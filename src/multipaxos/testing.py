@@ -18,7 +18,7 @@ from multipaxos.embedding.replicated_value import EmbeddedOptions
 __all__ = ["temporary_store"]
 
 SINGLE_SERVER_SETTINGS = Settings(founding_grace_seconds=0.01, rejoin_seconds=0.01)
-"""The server need not listen for the members of an existing chain."""
+"""Shortens the waits before bootstrapping a cluster: there is no existing cluster to discover."""
 START_ATTEMPTS = 10
 """Another program may take a free port before the server listens on it."""
 START_SECONDS_MAX = 8.0
@@ -49,7 +49,8 @@ def temporary_store(**options: Unpack[EmbeddedOptions]) -> Iterator[Value]:
 @contextmanager
 def _temporary_directory() -> Iterator[str]:
     """Yield a temporary directory. Unlike the standard one, it outlasts a forked child's exit."""
-    directory, owner_pid = mkdtemp(prefix="multipaxos-"), os.getpid()
+    directory = mkdtemp(prefix="multipaxos-")
+    owner_pid = os.getpid()
     try:
         yield directory
     finally:
@@ -70,7 +71,8 @@ def _start_once(stack: ExitStack, options: dict[str, Any]) -> str:
         socket.create_server(("127.0.0.1", 0)) as peer_socket,
         socket.create_server(("127.0.0.1", 0)) as client_socket,
     ):
-        peer_port, client_port = peer_socket.getsockname()[1], client_socket.getsockname()[1]
+        peer_port = peer_socket.getsockname()[1]
+        client_port = client_socket.getsockname()[1]
     config = built_in_config(
         1, peer_port=peer_port, client_port=client_port, settings=SINGLE_SERVER_SETTINGS
     )

@@ -1,5 +1,5 @@
 """
-Text files as people save them: with a byte-order mark, in UTF-16, compressed, or out of a pipe.
+Reads users' text files, which may have a byte-order mark, be UTF-16 or compressed, or be a pipe.
 
 Commands read every file from a user through this module, and only once: a pipe cannot be read
 again.
@@ -67,8 +67,10 @@ def user_path(name: Path | str, directory: Path = Path()) -> Path:
 
 def error_with_path(path: Path, error: Exception) -> str:
     """Return *error* with its file: ``run.txt, line 3: ...``, or ``run.txt: it is empty``."""
-    text = str(error)
-    return f"{path}, {text}" if text.startswith("line ") else f"{path}: {text}"
+    message = str(error)
+    if message.startswith("line "):
+        return f"{path}, {message}"
+    return f"{path}: {message}"
 
 
 def read_text(path: Path, *, length_max: int | None = None) -> str:
@@ -132,11 +134,14 @@ def _open(path: Path, size: int | None) -> Iterator[BinaryIO]:
         yield standard_input()
         return
     with path.open("rb") as file:
-        yield file if size is None else io.BufferedReader(io.BytesIO(file.read(size)))
+        if size is None:
+            yield file
+        else:
+            yield io.BufferedReader(io.BytesIO(file.read(size)))
 
 
 def _match_magic_bytes(file: BinaryIO, by_magic: Mapping[bytes, T]) -> T | None:
-    """Return the value in *by_magic* for the mark that *file* begins with, if any."""
+    """Return the value in *by_magic* for the magic bytes that *file* begins with, if any."""
     assert isinstance(file, io.BufferedReader | gzip.GzipFile | bz2.BZ2File | lzma.LZMAFile)
     head = file.peek(max(map(len, by_magic)))
     return next((value for magic, value in by_magic.items() if head.startswith(magic)), None)
@@ -147,20 +152,26 @@ def _decode_lines(file: BinaryIO, length_max: int | None, *, advice: str = "") -
     if compression is not None:
         raise TextFileError(f"it is compressed with {compression}: unpack it first")
     text = text_reader(file)
-    number = length = 0
+    line_number = 0
+    length = 0
     try:
-        while line := text.readline(-1 if length_max is None else length_max - length + 1):
-            number += 1
+        while True:
+            # One character beyond the limit is enough to detect that the file is too long.
+            read_limit = -1 if length_max is None else length_max - length + 1
+            line = text.readline(read_limit)
+            if not line:
+                break
+            line_number += 1
             length += len(line)
             if length_max is not None and length > length_max:
                 raise TextFileError(f"it has more than {length_max:,} characters{advice}")
             if not line.isascii():
-                _check_decoded(line, number)
+                _check_decoded(line, line_number)
             yield line
     except UnicodeDecodeError as error:
         raise TextFileError(f"it is damaged or cut off: {error}") from error
     finally:
-        # Otherwise it would close the file, which may be standard input.
+        # Otherwise the wrapper would close the file, which may be standard input.
         text.detach()
 
 
@@ -168,6 +179,7 @@ def _check_decoded(line: str, number: int) -> None:
     try:
         line.encode()
     except UnicodeEncodeError as error:
+        # "surrogateescape" stores an undecodable byte in the low bits of a surrogate.
         byte = ord(line[error.start]) & 0xFF
         raise TextFileError(
             f"line {number}: byte 0x{byte:02X} is not UTF-8: save the file as UTF-8"

@@ -1,4 +1,9 @@
-"""``multipaxos valkey`` with ``--import``, ``--export`` or ``--repair``."""
+"""
+``multipaxos valkey`` with ``--import``, ``--export`` or ``--repair``.
+
+That command normally runs a keeper: a process that supervises a Valkey server, and stores its
+snapshot and write log in a multipaxos cluster. These options work on that stored data instead.
+"""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -28,7 +33,7 @@ from multipaxos.valkey.stored_log import StoredLog
 
 
 async def import_from(path: Path, options: KeeperOptions, log: PrintedLog) -> None:
-    """Store the RDB file at *path* as a new Valkey."""
+    """Store the RDB file at *path* in the cluster, as the data of a new Valkey instance."""
     await check_login(options, writes=True)
     stored_log = StoredLog(options.connect, options.name, log)
     async with _transfer_context(stored_log, options, f"{path} was not imported") as launch:
@@ -75,10 +80,18 @@ async def repair_log(options: KeeperOptions, log: PrintedLog) -> None:
 
 
 async def check_login(options: KeeperOptions, *, writes: bool, may_wait: bool = False) -> None:
-    """End with an error if the cluster refuses us. If we *may wait*, it need not answer yet."""
+    """
+    Raise a CLI error if the cluster rejects the credentials, or denies access to the stored log.
+
+    With *may_wait*, a cluster that is not reachable yet is not an error.
+    """
     try:
         async with await options.connect() as store:
-            await (store.delete if writes else store.exists)(StorageKeys(options.name).probe)
+            probe_key = StorageKeys(options.name).probe
+            if writes:
+                await store.delete(probe_key)
+            else:
+                await store.exists(probe_key)
     except ClientError as error:
         is_final = isinstance(error, AuthenticationError | CommandError) or parse_noperm_user(error)
         if is_final or not may_wait:
@@ -106,17 +119,17 @@ def _print_skipped(write: str) -> None:
 
 
 class _LogInBackup(StoredLog):
-    """The keys of one Valkey in a backup."""
+    """A stored log that is read from a backup file instead of the running cluster."""
 
     def __init__(self, path: Path, database: int, options: KeeperOptions, log: PrintedLog) -> None:
         super().__init__(options.connect, options.name, log)
         self._values: dict[bytes, bytes] = {}
         with read_backup(path) as reader:
-            for name, item in chain.from_iterable(reader.entries()):
-                number, key = split_qualified_key(name or "")
-                text = item[0] if isinstance(item, list) and item else item
-                if number == database and key.startswith(self.keys.prefix.decode()):
-                    self._values[key.encode()] = bytes_of(str(text))
+            for qualified_key, item in chain.from_iterable(reader.entries()):
+                key_database, key = split_qualified_key(qualified_key or "")
+                value = item[0] if isinstance(item, list) and item else item
+                if key_database == database and key.startswith(self.keys.prefix.decode()):
+                    self._values[key.encode()] = bytes_of(str(value))
 
     @override
     async def get(self, *keys: bytes) -> list[Any]:

@@ -1,7 +1,9 @@
 """
-Read and change values, with or without a key: set, get, cas, delete and execute.
+The CLI commands that read and change values: set, get, cas, delete and execute.
 
 Each executes one command of the state machine, like the client library's method of the same name.
+Without a key, they address the store's single unnamed value. ``Targets`` holds the common options:
+which servers to contact, and how to print the result.
 """
 
 from typing import Any
@@ -48,10 +50,14 @@ def set(targets: Targets, arguments: tuple[str, ...], nx: bool, xx: bool) -> Non
             key = arguments[0] if len(arguments) > 1 else None
         case _:
             raise argument_count_error("set", "VALUE, or KEY and VALUE", arguments)
-    chosen = execute_for_key(targets, key, "SET", *arguments, *["NX"] * nx, *["XX"] * xx)
-    print_write_result(
-        targets, chosen, key, why_not="the key exists" if nx else "the key does not exist"
-    )
+    flags = []
+    if nx:
+        flags.append("NX")
+    if xx:
+        flags.append("XX")
+    chosen = execute_for_key(targets, key, "SET", *arguments, *flags)
+    why_not = "the key exists" if nx else "the key does not exist"
+    print_write_result(targets, chosen, key, why_not=why_not)
 
 
 @click.command(cls=ClientCommand)
@@ -101,12 +107,16 @@ def get(targets: Targets, key: str | None, stale: bool, raw: bool) -> None:
 def _print(targets: Targets, raw: bool, **fields: Any) -> None:
     value = fields["value"]
     if value is None and not targets.as_json:
-        absent = "no value has been set yet" if fields["key"] is None else None
-        click.echo(absent or f"there is no key {quote_truncated(fields['key'])}", err=True)
+        if fields["key"] is None:
+            click.echo("no value has been set yet", err=True)
+        else:
+            click.echo(f"there is no key {quote_truncated(fields['key'])}", err=True)
         return
-    output = (
-        strings_to_bytes(value) if raw and isinstance(value, str) else "\n".join(value_lines(value))
-    )
+    output: str | bytes
+    if raw and isinstance(value, str):
+        output = strings_to_bytes(value)
+    else:
+        output = "\n".join(value_lines(value))
     print_result(targets, output, done="The value was read", **fields)
 
 
@@ -126,20 +136,21 @@ def cas(targets: Targets, arguments: tuple[str, ...], absent: bool) -> None:
     is unknown; the message says which.
     """
     if absent:
-        command_name, expected_usage, count = "cas --absent", "NEW, or KEY and NEW", 1
+        command_name = "cas --absent"
+        expected_usage = "NEW, or KEY and NEW"
+        value_count = 1
     else:
-        command_name, expected_usage, count = "cas", "EXPECTED and NEW, or KEY, EXPECTED and NEW", 2
-    if not count <= len(arguments) <= count + 1:
+        command_name = "cas"
+        expected_usage = "EXPECTED and NEW, or KEY, EXPECTED and NEW"
+        value_count = 2
+    if not value_count <= len(arguments) <= value_count + 1:
         raise argument_count_error(command_name, expected_usage, arguments)
-    key = arguments[0] if len(arguments) > count else None
-    texts = (*arguments[:-1], None, arguments[-1]) if absent else arguments
-    chosen = execute_for_key(targets, key, *compare_and_set_command(*texts))
-    print_write_result(
-        targets,
-        chosen,
-        key,
-        why_not="there is a value" if absent else "the value is not as expected",
-    )
+    key = arguments[0] if len(arguments) > value_count else None
+    # An expected value of None means that there must be no value yet.
+    operands = (*arguments[:-1], None, arguments[-1]) if absent else arguments
+    chosen = execute_for_key(targets, key, *compare_and_set_command(*operands))
+    why_not = "there is a value" if absent else "the value is not as expected"
+    print_write_result(targets, chosen, key, why_not=why_not)
 
 
 @click.command(cls=ClientCommand)
@@ -154,7 +165,8 @@ def delete(targets: Targets, keys: tuple[str, ...]) -> None:
     """
     chosen = execute_for_key(targets, keys[0], "DEL", *keys)
     count = len(dict.fromkeys(keys))
-    message = f"deleted {chosen.result} of {count} {'key' if count == 1 else 'keys'}"
+    noun = "key" if count == 1 else "keys"
+    message = f"deleted {chosen.result} of {count} {noun}"
     print_result(
         targets,
         f"{message}: link {chosen.link}",

@@ -59,10 +59,11 @@ def print_changes(
     """Print the changes of *store* from now on, at most *count_max* if given."""
     with store.watch(key, prefix=prefix) as changes:
         if not targets.as_json:
-            what = "all changes" if key is None else f"changes of {quote_string(key)}"
-            what += f" of keys that start with {quote_string(prefix)}" if prefix else ""
-            end = "until Ctrl+C" if count_max is None else f"at most {count_max}"
-            click.echo(f"watching {what}, {end}", err=True)
+            subject = "all changes" if key is None else f"changes of {quote_string(key)}"
+            if prefix:
+                subject += f" of keys that start with {quote_string(prefix)}"
+            limit = "until Ctrl+C" if count_max is None else f"at most {count_max}"
+            click.echo(f"watching {subject}, {limit}", err=True)
         for number, change in zip(count(1), changes, strict=False):
             _print(change, targets)
             if number == count_max:
@@ -71,9 +72,9 @@ def print_changes(
 
 def _print(change: Change, targets: Targets) -> None:
     if change.missed and not targets.as_json:
-        advice = (
-            "the current value follows" if _has_value(change) else ("read again what you rely on")
-        )
+        advice = "read again what you rely on"
+        if _has_value(change):
+            advice = "the current value follows"
         click.echo(f"changes were missed: no server still has all of them; {advice}", err=True)
         if not _has_value(change):
             return
@@ -83,7 +84,7 @@ def _print(change: Change, targets: Targets) -> None:
 
 
 def _has_value(change: Change) -> bool:
-    # All keys together have no single value to show.
+    # After missed changes, a watch on many keys has no single current value to show.
     return change.key is not None or change.value is not None
 
 
@@ -92,12 +93,13 @@ def _format_change(change: Change) -> str:
         case Change(key=None, value=value):
             message = _format_value(value)
         case Change(key=str(key), value=None):
-            message = f"{quote_string(key)} {'is not there' if change.missed else 'deleted'}"
+            status = "is not there" if change.missed else "deleted"
+            message = f"{quote_string(key)} {status}"
         case _:
             message = f"{quote_string(change.key or '')} = {_format_value(change.value)}"
     return f"link {change.link}  {message}"
 
 
 def _format_value(value: object) -> str:
-    # A user's state machine may hold more than texts.
+    # A user's state machine may hold values other than strings.
     return quote_string(value) if isinstance(value, str) else json.dumps(value)

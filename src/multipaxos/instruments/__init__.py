@@ -1,1 +1,1 @@
-"""Simulator, explorer, checkers, lab and benchmark. No server depends on them."""
+"""Tools for testing, teaching and benchmarking, such as the simulator. No server needs them."""

@@ -1,4 +1,4 @@
-"""Checks the calls of lin-kv with the simulator's checker, and says what was impossible."""
+"""Checks a history of Maelstrom's lin-kv workload for linearizability, and explains a violation."""
 
 import math
 from bisect import bisect_left
@@ -21,9 +21,11 @@ from multipaxos.instruments.invariants.linearizability import (
     Status,
     find_violation,
 )
+from multipaxos.instruments.invariants.linearizability.operation import Result
 from multipaxos.machines.dictionary import Dictionary
 
 ALTERNATIVES_MAX = 4
+"""The most values that an explanation lists as possible results."""
 
 _by_return_order = attrgetter("returned_at")
 
@@ -39,8 +41,9 @@ class KeyValueCall:
     returned_at: float = math.inf
 
     def with_reply(self, reply: Body, *, returned_at: float) -> "KeyValueCall":
-        """Return this call as *reply* would end it. Raises ValueError if that does not fit."""
-        kind, expected = reply.get("type"), f"{self.request['type']}_ok"
+        """Return a copy completed by *reply*. Raises ValueError if the reply is malformed."""
+        kind = reply.get("type")
+        expected = f"{self.request['type']}_ok"
         if kind not in (expected, "error"):
             raise ValueError(f"in the workload lin-kv, the reply is {expected} or error")
         if kind == "read_ok" and "value" not in reply:
@@ -49,7 +52,7 @@ class KeyValueCall:
 
     @property
     def status(self) -> Status:
-        """Whether it was served. A missing key and a failed comparison are results too."""
+        """The outcome. A missing key and a failed comparison are valid results, so they are OK."""
         if self.reply is None:
             return Status.UNKNOWN
         results = {"read": [KEY_DOES_NOT_EXIST], "cas": [KEY_DOES_NOT_EXIST, PRECONDITION_FAILED]}
@@ -59,7 +62,7 @@ class KeyValueCall:
 
     @property
     def error_code(self) -> int:
-        """Its error's code. Maelstrom takes any that it does not know, or none, like a timeout."""
+        """The reply's error code, or 0. Maelstrom treats a missing or unknown code as a timeout."""
         code = (self.reply or {}).get("code")
         return code if type(code) is int else 0
 
@@ -73,7 +76,9 @@ class KeyValueCall:
         """The value that it read or wrote; None if it did not succeed."""
         if self.reply is None or not self.succeeded:
             return None
-        return self.reply["value"] if self.request["type"] == "read" else self.value_to_write
+        if self.request["type"] == "read":
+            return self.reply["value"]
+        return self.value_to_write
 
     @property
     def value_to_write(self) -> object:
@@ -82,7 +87,7 @@ class KeyValueCall:
 
     @property
     def description(self) -> str:
-        """What it asks for: ``write of 3 to key 0``."""
+        """The request in words: ``write of 3 to key 0``."""
         templates = {
             "read": "read of key {key}",
             "write": "write of {value} to key {key}",
@@ -91,17 +96,23 @@ class KeyValueCall:
         return templates[self.request["type"]].format_map(self.request)
 
     def to_operation(self) -> Operation:
-        """Return it as an operation on our own dictionary."""
-        request, is_served = self.request, self.status is Status.OK
-        read = None if self.resulting_value is None else canonical_json(self.resulting_value)
-        result = read if request["type"] == "read" else self.succeeded
+        """Convert the call for the checker, whose model is the ``Dictionary`` state machine."""
+        request = self.request
+        value = None if self.resulting_value is None else canonical_json(self.resulting_value)
+        result: Result
+        if self.status is Status.OK:
+            result = value if request["type"] == "read" else self.succeeded
+            returned_at = self.returned_at
+        else:
+            result = UNTOLD  # The client received no result.
+            returned_at = math.inf
         return Operation(
             name=f"{self.client}/{request['msg_id']}",
             command=to_redis_command(request),
             status=self.status,
-            result=result if is_served else UNTOLD,
+            result=result,
             called_at=self.called_at,
-            returned_at=self.returned_at if is_served else math.inf,
+            returned_at=returned_at,
         )
 
 
@@ -110,6 +121,7 @@ def find_anomaly(calls: Sequence[KeyValueCall]) -> tuple[KeyValueCall, str] | No
     if _is_linearizable(calls):
         return None
     replies = sorted((call for call in calls if call.reply), key=_by_return_order)
+    # Bisect for the shortest prefix of the history that is not linearizable.
     first = bisect_left(
         replies, 1, key=lambda call: not _is_linearizable(_history_until(calls, call))
     )
@@ -125,13 +137,15 @@ def _is_linearizable(calls: Sequence[KeyValueCall]) -> bool:
 
 def _history_until(calls: Sequence[KeyValueCall], last: KeyValueCall) -> list[KeyValueCall]:
     """Return *calls* as they stood when *last* returned."""
-    return [
-        call
-        if call.returned_at <= last.returned_at
-        else KeyValueCall(call.client, call.request, call.called_at)
-        for call in calls
-        if call.called_at < last.returned_at
-    ]
+    history = []
+    for call in calls:
+        if call.called_at >= last.returned_at:
+            continue
+        if call.returned_at <= last.returned_at:
+            history.append(call)
+        else:
+            history.append(KeyValueCall(call.client, call.request, call.called_at))
+    return history
 
 
 def _explain(culprit: KeyValueCall, others: Sequence[KeyValueCall]) -> str:
@@ -140,42 +154,35 @@ def _explain(culprit: KeyValueCall, others: Sequence[KeyValueCall]) -> str:
     possible = [value for value in written if _could_hold(value, culprit, others)]
     if not possible or culprit.status is Status.REFUSED:
         return f"{claim}, but clients had already seen its effect."
-    observed = (
-        culprit.resulting_value
-        if culprit.request["type"] == "read"
-        else culprit.request.get("from")
-    )
+    if culprit.request["type"] == "read":
+        observed = culprit.resulting_value
+    else:
+        observed = culprit.request.get("from")
     if culprit.succeeded and observed is not None:
-        sources = [
-            call
-            for call in others
-            if canonical_json(call.value_to_write) == canonical_json(observed)
-        ]
+        observed_json = canonical_json(observed)
+        sources = [call for call in others if canonical_json(call.value_to_write) == observed_json]
         if not sources:
             return f"{claim}, but no client had written {format_json(observed)} to that key."
         if all(call.status is not Status.UNKNOWN and not call.succeeded for call in sources):
-            return f"{claim}, but {_describe_outcome(sources[-1])}, which promises that it has no effect."
-        if observed in possible:  # Another call needs the value that this one replaces.
-            return f"{claim}, but that leaves no place for this: {_describe_outcome(_first_conflicting_call(culprit, others))}."
+            failed_write = _describe_outcome(sources[-1])
+            return f"{claim}, but {failed_write}, which promises that it has no effect."
+        if observed in possible:  # Another call needs the value that the culprit replaces.
+            conflict = _describe_outcome(_first_conflicting_call(culprit, others))
+            return f"{claim}, but that leaves no place for this: {conflict}."
     possible_text = " or ".join(map(_format_value, possible[-ALTERNATIVES_MAX:]))
     if len(possible) > ALTERNATIVES_MAX:
         possible_text = f"{possible_text}, or one of {len(possible) - ALTERNATIVES_MAX} more"
     sentence = f"{claim}, but during that call a single copy could only have held {possible_text}"
     earlier = [call for call in others if call.returned_at < culprit.called_at and call.succeeded]
-    last_observer = max(
-        (call for call in earlier if call.resulting_value in possible),
-        key=_by_return_order,
-        default=None,
-    )
-    return (
-        f"{sentence}."
-        if last_observer is None
-        else f"{sentence}: before it began, {_describe_outcome(last_observer)}."
-    )
+    observers = [call for call in earlier if call.resulting_value in possible]
+    if not observers:
+        return f"{sentence}."
+    last_observer = max(observers, key=_by_return_order)
+    return f"{sentence}: before it began, {_describe_outcome(last_observer)}."
 
 
 def _first_conflicting_call(culprit: KeyValueCall, others: Sequence[KeyValueCall]) -> KeyValueCall:
-    """Return the first of *others* whose reply cannot stand beside that of *culprit*."""
+    """Return the first of *others* whose reply contradicts the reply to *culprit*."""
     replies = sorted((call for call in others if call.reply), key=_by_return_order)
     return next(
         call
@@ -191,15 +198,12 @@ def _without_later_replies(
     unanswered = [
         replace(call, reply=None) for call in others if call.returned_at > last.returned_at
     ]
-    return [
-        culprit,
-        *unanswered,
-        *(call for call in others if call.returned_at <= last.returned_at),
-    ]
+    answered = [call for call in others if call.returned_at <= last.returned_at]
+    return [culprit, *unanswered, *answered]
 
 
 def _could_hold(value: object, during: KeyValueCall, others: Sequence[KeyValueCall]) -> bool:
-    """Tell whether a read in place of the call *during* could have returned *value*."""
+    """Return whether a read in place of the call *during* could have returned *value*."""
     request = {**during.request, "type": "read"}
     read = replace(during, request=request, reply={"type": "read_ok", "value": value})
     return _is_linearizable([*others, read])

@@ -1,4 +1,8 @@
-"""Many runs against one program, until one fails; and the file that replays a failure."""
+"""
+Tests a user's program under faults, run after run, until a run fails; saves and replays failures.
+
+Only runs in lockstep (one event at a time, in virtual time) can be shrunk and replayed.
+"""
 
 import math
 from collections import Counter
@@ -27,31 +31,29 @@ from multipaxos.instruments.attack.steps import Event, ScheduleStep, Setup
 from multipaxos.instruments.simulation.random_source import RandomSource
 
 FILE_MARKER = b'"multipaxos_attack"'
-"""Every saved run holds this, so it may be overwritten."""
+"""Identifies a file as a saved run, which is safe to overwrite."""
 
 CLUSTER_SIZES = (3, 3, 3, 3, 3, 4, 4, 5)
 SMALL_RUNS_MAX = 150
 """The first fifth of the runs, up to this many, have the fewest nodes: that is easier to read."""
 
 REPEATED_RUNS = 3
-"""The first runs are played twice, to see whether the program is deterministic."""
+"""How many initial runs are executed twice, to check that the program is deterministic."""
 
 
 @dataclass(kw_only=True)
 class CampaignResult:
-    """
-    How many *runs* and *steps* an attack took, and what the clients got done in them.
-
-    If the *last_run* run broke a rule, it was shrunk from *steps_before_shrinking* steps. *undecided* counts the
-    runs that were too hard to check.
-    """
+    """The totals of a campaign, and its last run."""
 
     last_run: AttackRun
     runs: int = 0
     steps: int = 0
     undecided: int = 0
+    """The number of runs whose history was too hard to check."""
     summary: Counter[str] = field(default_factory=Counter)
+    """The workload's counters, such as requests served."""
     steps_before_shrinking: int = 0
+    """The original length of the last run, which is shrunk if it failed."""
 
     def add(self, run: AttackRun) -> None:
         """Count *run*."""
@@ -59,7 +61,8 @@ class CampaignResult:
         self.steps += len(run.steps)
         self.undecided += run.undecided
         self.summary.update(run.summary)
-        self.last_run, self.steps_before_shrinking = run, len(steps_to_reproduce(run))
+        self.last_run = run
+        self.steps_before_shrinking = len(steps_to_reproduce(run))
 
 
 def generate_setups(
@@ -81,25 +84,24 @@ def run_campaign(
     on_progress: Callable[[str], None] = lambda _: None,
 ) -> CampaignResult:
     """
-    Play runs until one fails, which it *shrinks* if it can. Raises CannotStartError.
+    Execute runs until one fails; with *shrinks*, try to shorten it. Raises CannotStartError.
 
-    *plan* is told whether the program is in lockstep, and returns the runs or raises Violation.
+    *plan* receives whether the program supports lockstep. It returns setups or raises Violation.
     """
-    outcome = CampaignResult(
-        last_run=AttackRun(setup=Setup(workload="consensus"), is_lockstep=False)
-    )
+    empty_run = AttackRun(setup=Setup(workload="consensus"), is_lockstep=False)
+    outcome = CampaignResult(last_run=empty_run)
     try:
         is_lockstep = supports_lockstep(program)
         planned = plan(is_lockstep)
     except Violation as violation:
         outcome.last_run.violation = violation
         return outcome
+    mode_suffix = "" if is_lockstep else ", in real time"
+    # With --node-count, Maelstrom begins at n0, and programs for it rely on that.
+    first_node = 1 if is_lockstep else 0
     for setup in planned:
-        on_progress(f"Run {outcome.runs + 1}{'' if is_lockstep else ', in real time'}")
-        # With --node-count, Maelstrom begins at n0, and programs for it rely on that.
-        run = run_from_seed(
-            program, replace(setup, first=1 if is_lockstep else 0), lockstep=is_lockstep
-        )
+        on_progress(f"Run {outcome.runs + 1}{mode_suffix}")
+        run = run_from_seed(program, replace(setup, first=first_node), lockstep=is_lockstep)
         if is_lockstep and run.violation is None and outcome.runs < REPEATED_RUNS:
             run = _check_determinism(program, run)
         outcome.add(run)
@@ -114,17 +116,14 @@ def run_campaign(
 
 
 def _find_protocol_error(program: Program, run: AttackRun) -> AttackRun | None:
-    """Return a failure of the plumbing that explains the failure of *run*, if there is one."""
+    """Return a run with a lockstep protocol error that explains the failure of *run*, if any."""
     if run.violation is None or run.violation.rule in (DIED, STUCK, TIME_LIMIT):
         return None
-    protocol_error = next(
-        filter(None, (find_output_between_events(program, lines) for lines in run.inputs)), None
-    )
-    return (
-        None
-        if protocol_error is None
-        else AttackRun(setup=run.setup, is_lockstep=True, violation=protocol_error)
-    )
+    for lines in run.inputs:
+        protocol_error = find_output_between_events(program, lines)
+        if protocol_error is not None:
+            return AttackRun(setup=run.setup, is_lockstep=True, violation=protocol_error)
+    return None
 
 
 def _counterexample(program: Program, run: AttackRun) -> AttackRun:
@@ -138,7 +137,7 @@ def _counterexample(program: Program, run: AttackRun) -> AttackRun:
 
 
 def _check_determinism(program: Program, run: AttackRun) -> AttackRun:
-    """Return *run* again, from new processes and with their logs; it fails if it differs."""
+    """Replay *run* in new processes, with logs. Return the rerun, which fails if it differs."""
     program.end_idle()
     checks_progress = run.violation is None or is_liveness_failure(run)
     steps = run.steps[: run.fault_free_from] if checks_progress else run.steps
@@ -158,12 +157,13 @@ def _check_determinism(program: Program, run: AttackRun) -> AttackRun:
 
 
 def _first_difference(first: Sequence[Event], second: Sequence[Event]) -> str | None:
-    for (step, first_event), (_, second_event) in zip_longest(
-        _outputs(first), _outputs(second), fillvalue=(0, None)
-    ):
-        lines = [event.message if event else None for event in (first_event, second_event)]
-        if lines[0] != lines[1]:
-            before, after = (format_json(line) if line else "nothing" for line in lines)
+    pairs = zip_longest(_outputs(first), _outputs(second), fillvalue=(0, None))
+    for (step, first_event), (_, second_event) in pairs:
+        first_line = first_event.message if first_event else None
+        second_line = second_event.message if second_event else None
+        if first_line != second_line:
+            before = format_json(first_line) if first_line else "nothing"
+            after = format_json(second_line) if second_line else "nothing"
             where = f"in step {step}" if step else "at the start"
             return f"{where}, the line\n  {before}\nbecame\n  {after}"
     return None
@@ -172,17 +172,18 @@ def _first_difference(first: Sequence[Event], second: Sequence[Event]) -> str | 
 def _outputs(events: Sequence[Event]) -> Iterator[tuple[int, Event]]:
     steps = 0
     for event in events:
-        steps += event.kind == "step"
-        if event.kind == "output":
+        if event.kind == "step":
+            steps += 1
+        elif event.kind == "output":
             yield steps, event
 
 
 class SavedFailure(msgspec.Struct, kw_only=True, omit_defaults=True):
     """
-    A failure in a file.
+    The file format of a failed run.
 
-    A run in lockstep has its *steps*. One in real time cannot be replayed, so it has its *events*
-    instead, with the *rule* that it broke and the *sentence* about that.
+    A lockstep run stores its *steps*. A real-time run cannot be replayed, so it stores its *events*
+    instead, with the *rule* that it broke and a *sentence* that explains how.
     """
 
     multipaxos_attack: Literal[1]
@@ -197,8 +198,9 @@ class SavedFailure(msgspec.Struct, kw_only=True, omit_defaults=True):
         for event in self.events or ():
             lacks_step = event.kind == "step" and event.step is None
             lacks_message = event.kind == "output" and event.message is None
-            is_banner = event.kind in ("wires", "calm")
-            if lacks_step or lacks_message or not (is_banner or event.node in names):
+            # "wires" is a change of partitions, and "calm" is the start of the fault-free phase.
+            is_cluster_wide = event.kind in ("wires", "calm")
+            if lacks_step or lacks_message or not (is_cluster_wide or event.node in names):
                 raise ValueError(f"the event at {event.at:g} s is damaged")
 
 
@@ -217,7 +219,7 @@ def encode_failure(run: AttackRun) -> bytes:
 
 
 def replay_saved_failure(program: Program, saved: SavedFailure) -> AttackRun:
-    """Replay *saved* on *program*. If its steps do no harm any more, calm follows."""
+    """Replay *saved* on *program*. If its steps no longer fail, check progress without faults."""
     if saved.events is not None:
         violation = Violation(saved.rule, saved.sentence)
         return AttackRun(

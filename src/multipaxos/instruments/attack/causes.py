@@ -1,8 +1,8 @@
 """
-Names the likely cause of a failed run, where its steps show one.
+Suggests which Paxos mistake made a user's program fail under ``multipaxos attack``.
 
-Apart from the course's ``accept``, nothing here knows what the messages mean. But a shrunk run has
-only the steps that its failure needs, so a suspicious delivery in it is probably to blame.
+The program's messages are opaque, except ``accept``, which our Paxos course defines. But a shrunk
+run has only the steps that its failure needs, so a suspicious delivery in it is a likely cause.
 """
 
 from collections import defaultdict
@@ -38,7 +38,9 @@ def likely_cause(run: AttackRun) -> str | None:
     if run.violation is None or not run.is_lockstep:
         return None
     node_steps = _node_steps(run)
-    causes = [*_find_null_decision(node_steps)] if run.setup.workload == "consensus" else []
+    causes: list[str] = []
+    if run.setup.workload == "consensus":
+        causes += _find_null_decision(node_steps)
     if run.violation.rule in (AGREEMENT, LINEARIZABILITY):
         causes = [
             *_find_double_counting(node_steps),
@@ -55,16 +57,17 @@ def likely_cause(run: AttackRun) -> str | None:
 
 def _node_steps(run: AttackRun) -> list[_NodeStep]:
     node_steps: list[_NodeStep] = []
-    nodes, restarts = run.setup.names, dict.fromkeys(run.setup.names, 0)
+    nodes = run.setup.names
+    restarts = dict.fromkeys(nodes, 0)
     for event in run.events:
         message = event.message
         if event.kind == "step" and event.step is not None:
-            restarts[event.node] += event.step.action is Action.RESTART
+            if event.step.action is Action.RESTART:
+                restarts[event.node] += 1
             is_delivery = event.step.action in (Action.DELIVER, Action.REPEAT)
             is_from_node = is_delivery and message is not None and message.src in nodes
-            node_steps.append(
-                _NodeStep(event.step, message if is_from_node else None, restarts[event.node])
-            )
+            peer_message = message if is_from_node else None
+            node_steps.append(_NodeStep(event.step, peer_message, restarts[event.node]))
         is_output = event.kind == "output" and bool(node_steps)
         if is_output and message and (message.dest in nodes or message.kind == "decided"):
             node_steps[-1].outputs.append(message)
@@ -75,47 +78,49 @@ def _find_double_counting(node_steps: Sequence[_NodeStep]) -> Iterator[str]:
     """Find a message that a node got twice while it was still waiting for a majority of them."""
     counts = defaultdict[tuple[str, int, str], set[tuple[str, str]]](set)
     for node_step in node_steps:
-        if (message := node_step.message) is not None:
-            counted = counts[message.dest, node_step.restarts, message.kind]
-            seen = message.src, canonical_json(message.body)
-            if seen in counted:
-                yield (
-                    f"{message.dest} got {message.src}'s '{message_label(message)}' twice, and seems to "
-                    "count it twice. Count servers, not messages: keep a set of the senders."
-                )
-            if node_step.outputs:
-                counted.clear()  # It had a majority, so acting on a repetition would be no mistake.
-            else:
-                counted.add(seen)
+        message = node_step.message
+        if message is None:
+            continue
+        counted = counts[message.dest, node_step.restarts, message.kind]
+        vote = (message.src, canonical_json(message.body))
+        if vote in counted:
+            yield (
+                f"{message.dest} got {message.src}'s '{message_label(message)}' twice, and seems "
+                "to count it twice. Count servers, not messages: keep a set of the senders."
+            )
+        if node_step.outputs:
+            counted.clear()  # The node had a majority, so acting on a duplicate is harmless.
+        else:
+            counted.add(vote)
 
 
 def _find_reply_from_before_crash(node_steps: Sequence[_NodeStep], run: AttackRun) -> Iterator[str]:
-    """Find an answer to what a node asked before its crash, on which the node then acted."""
+    """Find a node that acted on the reply to a request that it had sent before a crash."""
     by_number = {node_step.step.number: node_step for node_step in node_steps}
     for index, node_step in enumerate(node_steps):
-        reply_step = by_number.get(node_step.step.sent_in) if node_step.message else None
-        request_step = (
-            by_number.get(reply_step.step.sent_in) if reply_step and reply_step.message else None
-        )
-        if not (
-            node_step.message
-            and reply_step
-            and request_step
-            and request_step.step.node == node_step.step.node
-        ):
+        if node_step.message is None:
+            continue
+        node = node_step.step.node
+        reply_step = by_number.get(node_step.step.sent_in)
+        if reply_step is None or reply_step.message is None:
+            continue
+        request_step = by_number.get(reply_step.step.sent_in)
+        if request_step is None or request_step.step.node != node:
             continue
         # A learner may count votes of any age, but it then only reports a decision.
         has_acted = any(
-            (later.step.node, later.restarts, later.step.name)
-            == (node_step.step.node, node_step.restarts, node_step.step.name)
+            later.step.node == node
+            and later.restarts == node_step.restarts
+            and later.step.name == node_step.step.name
             and any(output.dest in run.setup.names for output in later.outputs)
             for later in node_steps[index:]
         )
-        is_unicast_reply = all(reply.dest == node_step.step.node for reply in reply_step.outputs)
+        is_unicast_reply = all(reply.dest == node for reply in reply_step.outputs)
         if request_step.restarts < node_step.restarts and has_acted and is_unicast_reply:
-            node, sender = node_step.step.node, node_step.message.src
+            sender = node_step.message.src
+            label = message_label(node_step.message)
             yield (
-                f"{node} seems to count {sender}'s '{message_label(node_step.message)}', which answers what "
+                f"{node} seems to count {sender}'s '{label}', which answers what "
                 f"{node} sent before its crash. After a restart, begin with a ballot above all "
                 "earlier ones, and ignore the answers to any other ballot."
             )
@@ -124,14 +129,12 @@ def _find_reply_from_before_crash(node_steps: Sequence[_NodeStep], run: AttackRu
 def _find_two_values_per_ballot(node_steps: Sequence[_NodeStep]) -> Iterator[str]:
     """Find two ``accept`` messages that differ only in their value."""
     first_by_ballot: dict[str, tuple[_NodeStep, Message]] = {}
-    for node_step, accept in (
-        (sending_step, output) for sending_step in node_steps for output in sending_step.outputs
-    ):
+    outputs = ((step, output) for step in node_steps for output in step.outputs)
+    for node_step, accept in outputs:
         if accept.kind != "accept" or not {"ballot", "value"} <= accept.body.keys():
             continue
-        earlier, first = first_by_ballot.setdefault(
-            canonical_json(accept.body | {"value": None}), (node_step, accept)
-        )
+        ballot_key = canonical_json(accept.body | {"value": None})
+        earlier, first = first_by_ballot.setdefault(ballot_key, (node_step, accept))
         if canonical_json(first.body) == canonical_json(accept.body):
             continue
         if earlier.step.node != node_step.step.node:

@@ -1,4 +1,9 @@
-"""The nodes of one run, their disks and timers, and the messages between them."""
+"""
+The cluster that ``multipaxos attack`` tests: the user's nodes, their disks, timers and messages.
+
+Nodes speak Maelstrom's protocol on standard input and output. Subclasses run them in real time, or
+in lockstep: one event at a time, in virtual time.
+"""
 
 import re
 from abc import ABC, abstractmethod
@@ -35,22 +40,22 @@ TIMER_MARGIN_SECONDS = 1e-6
 
 
 class Checker(ABC):
-    """Sees what clients see and what nodes report. Its methods may raise Violation."""
+    """Checks the clients' history and the nodes' decisions. Its methods may raise Violation."""
 
     @abstractmethod
     def admit_request(self, request: Message) -> bool:
-        """Note *request*; return False if its client could not send it now."""
+        """Record *request*; return False if its client could not send it now."""
 
     @abstractmethod
     def on_reply(self, reply: Message) -> None:
-        """Note a *reply* to a client."""
+        """Record a *reply* to a client."""
 
     @abstractmethod
     def on_decided(self, node: str, decided: Decided, *, lost_in_crash: bool = False) -> None:
-        """Note a report of *node*. One that is *lost_in_crash* was cut off by a crash."""
+        """Record a decision. With *lost_in_crash*, *node* crashed before its report was sent."""
 
     def on_crash(self, node: str) -> None:  # noqa: B027 - optional
-        """Note that *node* has lost its memory. Does nothing by default."""
+        """Record that *node* has lost its volatile state. Does nothing by default."""
 
 
 @dataclass(slots=True, eq=False)
@@ -78,9 +83,9 @@ class Packet:
 
 class Cluster(ABC):
     """
-    Takes steps on the nodes, and carries out what they print.
+    Executes steps, such as deliveries and crashes, on the nodes, and handles their output.
 
-    It never decides on a step itself.
+    The caller chooses the steps.
     """
 
     is_lockstep: bool
@@ -102,11 +107,12 @@ class Cluster(ABC):
         self.inputs: list[list[Body]] = []
         """In lockstep, the lines that each process got, from an ``init`` on."""
         self.on_send: Callable[[Packet], None] = lambda _: None
-        """Tells a scheduler of each packet that it must deliver."""
+        """Notifies the scheduler of each packet that it must deliver."""
         self.on_timer: Callable[[str, str, float], None] = lambda *_: None
-        """Tells a scheduler of each timer that it must fire."""
+        """Notifies the scheduler of each timer that it must fire."""
         self.after_event: Callable[[str, Sequence[Message]], None] = lambda *_: None
         self.choose_crash_point: Callable[[str, Sequence[Message]], int | None] = lambda *_: None
+        """Returns after how many of an event's outputs the node crashes; None for no crash."""
         self._sent: Counter[tuple[str, str, str, int]] = Counter()
         self._services = Services()
         self._highest_step_number = 0
@@ -117,7 +123,7 @@ class Cluster(ABC):
 
     @abstractmethod
     def advance(self, limit: float) -> bool:
-        """Let a little time pass, and run what is planned; return False at the time *limit*."""
+        """Advance the time a little, and run the calls that are due; return False at *limit*."""
 
     @abstractmethod
     def _send_to_process(self, node: Node, message: Message) -> None:
@@ -125,15 +131,15 @@ class Cluster(ABC):
 
     @abstractmethod
     def _stop(self, node: Node) -> None:
-        """Give up the process of *node*, if it has one."""
+        """Release the process of *node*, if it has one."""
 
     def close(self) -> None:
-        """Give up all processes."""
+        """Release all processes."""
         for node in self.nodes.values():
             self._stop(node)
 
     def record_fault(self, event: Event) -> None:  # noqa: B027 - optional
-        """Note a partition, or a pause. In lockstep only the steps count: a replay has neither."""
+        """Record a partition or a pause. Does nothing in lockstep: a replay needs only steps."""
 
     @property
     def running_nodes(self) -> list[str]:
@@ -141,7 +147,7 @@ class Cluster(ABC):
         return [node.name for node in self.nodes.values() if node.process is not None]
 
     def take_step(self, step: ScheduleStep) -> bool:
-        """Take *step*, or the one most like it; return False if there is none. Raises Violation."""
+        """Execute *step* or its closest match; return False if impossible. Raises Violation."""
         node = self.nodes.get(step.node)
         if node is None:
             return False
@@ -165,12 +171,15 @@ class Cluster(ABC):
             message = Message(step.sender, node.name, step.body or {})
             if not self.checker.admit_request(message):
                 return False
-        elif (packet := self._find_packet(step)) is not None:
-            action = Action.REPEAT if packet.arrived else Action.DELIVER
-            step = replace(packet.step, action=action, cut=step.cut, number=step.number, at=step.at)
-            packet.arrived, message = True, packet.message
         else:
-            return False
+            packet = self._find_packet(step)
+            if packet is None:
+                return False
+            action = Action.REPEAT if packet.arrived else Action.DELIVER
+            # The match may be another packet. Keep the step's crash point (cut), number and time.
+            step = replace(packet.step, action=action, cut=step.cut, number=step.number, at=step.at)
+            packet.arrived = True
+            message = packet.message
         self._record(step, message)
         self._send_to_process(node, message)
         return True
@@ -179,7 +188,7 @@ class Cluster(ABC):
         """
         Return the message that *step* delivers.
 
-        If the step that sent it was left out, the newest one of the same kind takes its place.
+        If shrinking removed the step that sent it, return the newest message of the same kind.
         """
         exact = self.packets.get(step.packet_id)
         if exact is not None and exact.lost:
@@ -187,9 +196,9 @@ class Cluster(ABC):
         may_repeat = step.action is Action.REPEAT
         if exact is not None and (may_repeat or not exact.arrived):
             return exact
-        route = step.packet_id[:3]
-        for address, packet in reversed(self.packets.items()):
-            if address[:3] == route and not packet.lost and (may_repeat or not packet.arrived):
+        route = step.packet_id[:3]  # Sender, receiver and message kind.
+        for packet_id, packet in reversed(self.packets.items()):
+            if packet_id[:3] == route and not packet.lost and (may_repeat or not packet.arrived):
                 return packet
         return None
 
@@ -224,9 +233,8 @@ class Cluster(ABC):
         try:
             self._route(node, message)
         except ValueError as error:
-            description = (
-                f"sent {format_json(message.body)} to {format_json(message.dest)}: {error}"
-            )
+            body = format_json(message.body)
+            description = f"sent {body} to {format_json(message.dest)}: {error}"
             raise node.process.violation(PROTOCOL, description) from error
 
     def _route(self, node: Node, message: Message) -> None:
@@ -235,9 +243,8 @@ class Cluster(ABC):
         elif CLIENT_NAME.fullmatch(message.dest):
             self.checker.on_reply(message)
         elif message.dest in SERVICES and self.setup.services:
-            self._send_packet(
-                message.dest, Message(message.dest, node.name, self._services.call(message))
-            )
+            reply = Message(message.dest, node.name, self._services.call(message))
+            self._send_packet(message.dest, reply)
         else:
             raise ValueError(
                 f"there is no such node or client; the nodes are {join_with_and([*self.nodes])}"
@@ -252,7 +259,8 @@ class Cluster(ABC):
             case Save(key, value):
                 node.disk[key] = value
             case SetTimer(name, seconds):
-                due = node.timers[name] = self.time.now + seconds + TIMER_MARGIN_SECONDS
+                due = self.time.now + seconds + TIMER_MARGIN_SECONDS
+                node.timers[name] = due
                 self.on_timer(node.name, name, due)
             case CancelTimer(name):
                 node.timers.pop(name, None)
@@ -264,7 +272,8 @@ class Cluster(ABC):
             Action.DELIVER, message.dest, message.kind, sender, sent_in, self._sent[route]
         )
         self._sent[route] += 1
-        packet = self.packets[step.packet_id] = Packet(sender, message.dest, message, step)
+        packet = Packet(sender, message.dest, message, step)
+        self.packets[step.packet_id] = packet
         self.events.append(Event("output", self.time.now, sender, step, message))
         self.on_send(packet)
 

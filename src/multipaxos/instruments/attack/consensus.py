@@ -1,4 +1,8 @@
-"""The workloads for consensus itself: clients propose, and nodes report what each slot decided."""
+"""
+The consensus workloads of ``multipaxos attack``, which tests a user's server under faults.
+
+Clients propose values, and the nodes report to the harness which value each slot has decided.
+"""
 
 from collections import defaultdict
 from dataclasses import replace
@@ -23,7 +27,7 @@ from multipaxos.instruments.simulation.network import NONE
 
 VALUES = ("x", "y", "z", "u", "v", "w")
 EMPTY_VALUE_CHANCE = 0.2
-"""The empty string is a value like any other, but a careless ``if value`` takes it for none."""
+"""The empty string is a valid value, but a careless ``if value`` treats it as missing."""
 
 
 class ConsensusWorkload(Workload):
@@ -41,7 +45,7 @@ class ConsensusWorkload(Workload):
         self.reported: dict[str, dict[int, object]] = defaultdict(dict)
         """The value that each node has reported for each slot."""
         self.learned_values: dict[str, set[str]] = defaultdict(set)
-        """The values that each node knows from an unbroken row of slots."""
+        """The values in each node's gap-free prefix of reported slots."""
         self._first_unreported_slot: dict[str, int] = defaultdict(lambda: 1)
         self._values = list(VALUES)
         if self.random.random() < EMPTY_VALUE_CHANCE:
@@ -77,7 +81,8 @@ class ConsensusWorkload(Workload):
             sentence = f"{node} decided {format_json(value)} in slot {decided.slot}"
             raise Violation(VALIDITY, f"{sentence}, but no client has proposed that.")
         super().on_decided(node, decided, lost_in_crash=lost_in_crash)
-        # A report that a crash cut off still counts here, or a node would have to repeat them all.
+        # A report lost in a crash counts here. Otherwise a restarted node would have to repeat all
+        # its reports.
         reported = self.reported[node]
         reported[decided.slot] = value
         if value is not None and decided.slot < self._first_unreported_slot[node]:
@@ -103,17 +108,16 @@ class ConsensusWorkload(Workload):
         return [] if self.learned_values[node] else self.requested_values[node]
 
     def _wait_for_decisions(self, scheduler: Scheduler) -> None:
-        if scheduler.run(
-            self.setup.patience_seconds,
-            until=lambda: not any(map(self._pending_proposals, self.requested_values)),
-        ):
+        def is_done() -> bool:
+            return not any(map(self._pending_proposals, self.requested_values))
+
+        timeout_seconds = self.setup.patience_seconds
+        if scheduler.run(timeout_seconds, until=is_done):
             return
         node = next(filter(self._pending_proposals, self.requested_values))
-        hint = (
-            f' A report goes to "attack", unlike {format_json(self.first_unmatched_reply)}.'
-            if self.first_unmatched_reply
-            else ""
-        )
+        hint = ""
+        if self.first_unmatched_reply:
+            hint = f' A report goes to "attack", unlike {format_json(self.first_unmatched_reply)}.'
         raise Violation(
             PROGRESS,
             f"{node} was asked to propose {format_json(self._pending_proposals(node)[0])}. After "
@@ -121,7 +125,8 @@ class ConsensusWorkload(Workload):
         )
 
     def _describe_missing_decision(self, node: str) -> str:
-        slot, reported = self._first_unreported_slot[node], self.reported[node]
+        slot = self._first_unreported_slot[node]
+        reported = self.reported[node]
         if not reported:
             return "it has reported no decision"
         if max(reported) > slot:
@@ -160,12 +165,12 @@ class LeaderWorkload(LogWorkload):
     def check_progress(self, scheduler: Scheduler) -> None:
         delay = self.DELAY_SECONDS
         super().check_progress(scheduler)
+        # Switch the network model ("weather") to one with no faults and a constant delay.
         scheduler.network.weather = replace(NONE, delay_seconds_min=delay, delay_seconds_max=delay)
         scheduler.run(self.ELECTION_SECONDS)
         for node in scheduler.cluster.running_nodes:
-            self.send_request(
-                scheduler, node
-            )  # A design may move the lead to the node that is asked.
+            # Warm up first: some designs move the leadership to the node that gets a request.
+            self.send_request(scheduler, node)
             self._wait_for_decisions(scheduler)
             self._check_latency(scheduler, node, 1, "A leader needs no phase 1")
             self._check_latency(

@@ -1,4 +1,4 @@
-"""Maelstrom's workload lin-kv: clients read, write and compare-and-set a few keys."""
+"""Maelstrom's lin-kv workload for ``multipaxos attack``: reads, writes and compare-and-sets."""
 
 import math
 from collections import Counter
@@ -24,7 +24,7 @@ from multipaxos.instruments.invariants.linearizability import Status, UndecidedE
 
 CLIENTS = tuple(f"c{number}" for number in range(1, 41))
 RANDOM_CLIENTS = CLIENTS[:5]
-"""These ask at random; the others make and audit marks."""
+"""The clients that send random requests. The others write and read canary keys."""
 
 FIELDS = {kind: fields for kind, (_, *fields) in COMMANDS.items()}
 TIMEOUT_SECONDS = 1.0
@@ -34,11 +34,11 @@ CALLS_PER_KEY = 40
 """Clients move on to a new key after this many calls, which keeps each history easy to check."""
 
 FIRST_CANARY_KEY = 1_000_000
-"""Each key from here on is written once, so a write that is lost stays lost."""
+"""Canary keys start here. Each is written only once, so no later write can hide a lost write."""
 
 CANARY_READS_MAX = 20
 UNMATCHED_REPLIES_MAX = 20
-"""If a node begins with this many replies that fit no request, waiting for better is pointless."""
+"""The run fails early if this many replies match no request before any reply has matched."""
 
 UNMATCHED_REPLY_HINT = "in_reply_to must be the msg_id of one of that client's requests"
 
@@ -66,7 +66,7 @@ class KeyValueWorkload(Workload):
         self._unmatched_reply_count = 0
         self._last_reply: Message | None = None
         self._canary_keys: list[int] = []
-        """The keys that were written as marks, to be read back later."""
+        """The canary keys written so far, to be read back later."""
         self._order = count()
         self._clients = CLIENTS[: self.random.choice((2, 3, 5))]
         self._active_key_count = self.random.choice((1, 1, 2))
@@ -76,7 +76,8 @@ class KeyValueWorkload(Workload):
     @override
     def next_request(self, node: str, now: float) -> ScheduleStep | None:
         client = self.random.choice(self._clients)
-        call, latest = self._open_call(client), self._latest_calls.get(client)
+        call = self._open_call(client)
+        latest = self._latest_calls.get(client)
         if self.retries and latest and (call or self.random.random() < LOST_REPLY_CHANCE):
             return _request(client, node, latest.request)
         if not self._is_free(client, now):
@@ -86,10 +87,10 @@ class KeyValueWorkload(Workload):
 
     @override
     def write_canary(self, scheduler: Scheduler, node: str) -> None:
-        self._canary_keys.append(key := FIRST_CANARY_KEY + len(self._canary_keys))
-        self._send_from_spare_client(
-            scheduler, node, {"type": "write", "key": key, "value": len(self.calls)}
-        )
+        key = FIRST_CANARY_KEY + len(self._canary_keys)
+        self._canary_keys.append(key)
+        write = {"type": "write", "key": key, "value": len(self.calls)}
+        self._send_from_spare_client(scheduler, node, write)
 
     @override
     def read_canaries(self, scheduler: Scheduler) -> None:
@@ -99,33 +100,35 @@ class KeyValueWorkload(Workload):
 
     @override
     def admit_request(self, request: Message) -> bool:
-        client, body = request.src, request.body
+        client = request.src
+        body = request.body
         if not (_is_request(body) and client in CLIENTS):
             return False
         latest = self._latest_calls.get(client)
         if self.retries and latest is not None and latest.request == body:
-            latest.reply, latest.returned_at = None, math.inf  # If there was a reply, it was lost.
+            # This is a retry, so any earlier reply counts as lost.
+            latest.reply = None
+            latest.returned_at = math.inf
             return True
         if (client, body["msg_id"]) in self.calls or (self.retries and self._open_call(client)):
             return False
         call = KeyValueCall(client, body, called_at=next(self._order))
-        self.calls[client, body["msg_id"]] = self._latest_calls[client] = call
+        self.calls[client, body["msg_id"]] = call
+        self._latest_calls[client] = call
         return True
 
     @override
     def on_reply(self, reply: Message) -> None:
         """
-        Note a *reply* to a client. Raises ValueError if it does not fit its request.
+        Record a *reply* to a client. Raises ValueError if it is invalid for its request.
 
-        As in Maelstrom, a client ignores what answers none of its open requests.
+        As in Maelstrom, a client ignores replies that match none of its pending requests.
         """
         msg_id = reply.body.get("in_reply_to")
         call = self.calls.get((reply.dest, msg_id)) if isinstance(msg_id, int) else None
         if call is None:
-            self.first_unmatched_reply, self._unmatched_reply_count = (
-                self.first_unmatched_reply or reply,
-                self._unmatched_reply_count + 1,
-            )
+            self.first_unmatched_reply = self.first_unmatched_reply or reply
+            self._unmatched_reply_count += 1
             if self._unmatched_reply_count >= UNMATCHED_REPLIES_MAX and self._last_reply is None:
                 raise ValueError(UNMATCHED_REPLY_HINT)
         if call is None or call.reply is not None:
@@ -134,7 +137,8 @@ class KeyValueWorkload(Workload):
         answered = call.with_reply(reply.body, returned_at=next(self._order))
         # An error says nothing about the other copies of a request that was sent twice.
         if answered.status is Status.OK or not self.retries:
-            call.reply, call.returned_at = answered.reply, answered.returned_at
+            call.reply = answered.reply
+            call.returned_at = answered.returned_at
             if call.status is Status.OK and isinstance(call.resulting_value, int):
                 self._last_seen_value = call.resulting_value
 
@@ -151,25 +155,24 @@ class KeyValueWorkload(Workload):
 
     @override
     def check_progress(self, scheduler: Scheduler) -> None:
-        up = scheduler.cluster.running_nodes
-        for client in CLIENTS:
-            if self.retries and (call := self._open_call(client)) is not None:
-                self._retry_until_served(scheduler, client, call.request, up)
-        highest_key = max(
-            {call.request["key"] for call in self.calls.values()} - {*self._canary_keys} or {0}
-        )
-        self._retry_until_served(
-            scheduler, "c1", {"type": "write", "key": highest_key + 1, "value": 0}, up
-        )
-        self._retry_until_served(
-            scheduler, "c1", {"type": "cas", "key": highest_key + 1, "from": 0, "to": 1}, up
-        )
+        nodes = scheduler.cluster.running_nodes
+        if self.retries:
+            for client in CLIENTS:
+                call = self._open_call(client)
+                if call is not None:
+                    self._retry_until_served(scheduler, client, call.request, nodes)
+        used_keys = {call.request["key"] for call in self.calls.values()}
+        highest_key = max(used_keys - set(self._canary_keys), default=0)
+        new_key = highest_key + 1
+        write = {"type": "write", "key": new_key, "value": 0}
+        self._retry_until_served(scheduler, "c1", write, nodes)
+        cas = {"type": "cas", "key": new_key, "from": 0, "to": 1}
+        self._retry_until_served(scheduler, "c1", cas, nodes)
         self.read_canaries(scheduler)
-        for index in range(len(up)):
-            for key in (highest_key + 1, highest_key):
-                self._retry_until_served(
-                    scheduler, "c1", {"type": "read", "key": key}, up[index:] + up[:index]
-                )
+        for index in range(len(nodes)):
+            rotated = nodes[index:] + nodes[:index]
+            for key in (new_key, highest_key):
+                self._retry_until_served(scheduler, "c1", {"type": "read", "key": key}, rotated)
 
     @override
     def summary(self) -> dict[str, int]:
@@ -189,11 +192,10 @@ class KeyValueWorkload(Workload):
         return self._open_call(client) is None or has_given_up
 
     def _send_from_spare_client(self, scheduler: Scheduler, node: str, body: Body) -> None:
-        """Let a client that is not a regular send *body* to *node*, if both are free."""
+        """Send *body* from an idle client outside RANDOM_CLIENTS, unless *node* is paused."""
         now = scheduler.time.now
-        client = next(
-            (c for c in CLIENTS if c not in RANDOM_CLIENTS and self._is_free(c, now)), None
-        )
+        spare_clients = (name for name in CLIENTS if name not in RANDOM_CLIENTS)
+        client = next((name for name in spare_clients if self._is_free(name, now)), None)
         if client is not None and not scheduler.pause_gates[node].is_paused:
             self._sent_at[client] = now
             scheduler.cluster.take_step(_request(client, node, self._with_msg_id(client, body)))
@@ -201,26 +203,29 @@ class KeyValueWorkload(Workload):
     def _random_request(self) -> Body:
         key = len(self.calls) // CALLS_PER_KEY + self.random.randrange(self._active_key_count)
         value = len(self.calls)
-        reading = {"type": "read", "key": key}
-        writing = {"type": "write", "key": key, "value": value}
-        swapping = {"type": "cas", "key": key, "from": self._last_seen_value, "to": value}
-        return self.random.choice((reading, reading, writing, writing, swapping))
+        read = {"type": "read", "key": key}
+        write = {"type": "write", "key": key, "value": value}
+        cas = {"type": "cas", "key": key, "from": self._last_seen_value, "to": value}
+        return self.random.choice((read, read, write, write, cas))
 
     def _with_msg_id(self, client: str, body: Body) -> Body:
         latest = self._latest_calls.get(client)
-        return {**body, "msg_id": latest.request["msg_id"] + 1 if latest else 1}
+        msg_id = latest.request["msg_id"] + 1 if latest else 1
+        return {**body, "msg_id": msg_id}
 
     def _retry_until_served(
         self, scheduler: Scheduler, client: str, body: Body, nodes: list[str]
     ) -> None:
-        """Send a request to one of *nodes* after the other, until it is served."""
-        started_at, attempts = scheduler.time.now, list[KeyValueCall]()
+        """Send a request to each of *nodes* in turn, until it is served. Raises Violation."""
+        started_at = scheduler.time.now
+        attempts: list[KeyValueCall] = []
 
         def is_served() -> bool:
             return any(call.status is Status.OK for call in attempts)
 
         earlier = self._last_reply
-        for node in islice(cycle(nodes), round(self.setup.patience_seconds / RETRY_SECONDS)):
+        timeout_seconds = self.setup.patience_seconds
+        for node in islice(cycle(nodes), round(timeout_seconds / RETRY_SECONDS)):
             if "msg_id" not in body or not self.retries:
                 body = self._with_msg_id(client, body)
             scheduler.cluster.take_step(_request(client, node, body))
@@ -229,13 +234,14 @@ class KeyValueWorkload(Workload):
                 return
         last = None if self._last_reply is earlier else self._last_reply
         if self.first_unmatched_reply is not None and last is None:
-            sentence = f"{attempts[0].description} got no reply. Clients have ignored {format_json(self.first_unmatched_reply)}"
+            ignored = format_json(self.first_unmatched_reply)
+            sentence = f"{attempts[0].description} got no reply. Clients have ignored {ignored}"
             raise Violation(
                 PROTOCOL, f"{client}'s {sentence}: {UNMATCHED_REPLY_HINT}.", since=started_at
             )
-        last_reply_text = (
-            f" The last answer to a client was {format_json(last.body)}." if last else ""
-        )
+        last_reply_text = ""
+        if last:
+            last_reply_text = f" The last answer to a client was {format_json(last.body)}."
         raise Violation(
             PROGRESS,
             f"{client} asked every node that is up for a {attempts[0].description}. After "

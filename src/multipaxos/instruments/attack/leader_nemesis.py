@@ -1,9 +1,9 @@
 """
-The faults of a run in real time, aimed at the leader.
+The nemesis for real-time runs of ``multipaxos attack``: fault scenarios that target the leader.
 
-Such a run has time for few faults, and the mistakes of a leader show only when the lead changes at
-a bad moment. Nothing here knows what the messages mean: the leader is the node that broadcasts a
-kind of message more than the others do.
+Such a run has time for few faults, and a leader's bugs show only when leadership changes at a bad
+moment. The tested program's messages are opaque, so the leader is taken to be the node that
+broadcasts some kind of message more often than the others do.
 """
 
 from collections import Counter
@@ -29,6 +29,11 @@ from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.schedule import paths_between, random_fault
 
 NETWORK = replace(DEFAULT_NETWORK, loss=0.03, duplication=0.03, detour=0.05, detour_seconds_max=0.3)
+"""The network model. *detour* is the chance that a message gets an extra delay."""
+
+_SCENARIO_PARTITION = "plot"
+"""The id of the partition that the scenarios control."""
+
 ELECTION_SECONDS_MAX = 8.5
 """Two attempts with the timeouts of Maelstrom's tutorial."""
 
@@ -47,15 +52,15 @@ FaultScenario: TypeAlias = Generator[float, str | None, None]
 """Yields how long to wait. If it waits for a new leader, it gets that node's name."""
 
 LeaderSearch: TypeAlias = Generator[float, str | None, str]
-"""A part of a plot that returns the leader."""
+"""A part of a scenario that returns the leader's name."""
 
 
 class _NoLeaderError(Exception):
-    """No node has taken the lead, so the plot cannot go on."""
+    """No node has become leader, so the scenario cannot continue."""
 
 
 class LeaderNemesis(Nemesis):
-    """Plays one plot after the other, and heals the network in between."""
+    """Runs the fault scenarios in turn, and heals the network in between."""
 
     def __init__(self, cluster: Cluster, workload: Workload, seconds: float) -> None:
         super().__init__(cluster, workload, seconds, FaultMix(network=NETWORK))
@@ -73,17 +78,18 @@ class LeaderNemesis(Nemesis):
         self._has_new_messages = False
         """Whether a body has differed from the one before it on the same route."""
         self._candidates: Sequence[str] = ()
-        """The nodes that the plot watches, because one of them may become the next leader."""
+        """The nodes that the scenario watches, because one of them may become the next leader."""
         self._withheld_packets: list[Packet] = []
-        """The messages that are held back from the deaf nodes."""
-        self._is_sole_broadcaster = self._has_seen_election = False
+        """The messages that are held back from the blocked receivers."""
+        self._is_sole_broadcaster = False
+        self._has_seen_election = False
         self._scenarios = self._all_scenarios()
         self._resume_timer = self.scheduler.time.call_at(0.0, self._resume_scenario)
         cluster.on_send = self._send
 
     @override
     def stop(self) -> None:
-        """End all faults. Nodes that have shown that they elect a leader lose it for good."""
+        """End all faults. If the nodes have shown that they can elect a new leader, crash it."""
         super().stop()
         if self._has_seen_election and "crashes" in self._cluster.setup.faults:
             self._cluster.take_step(ScheduleStep(Action.CRASH, self._leader))
@@ -91,7 +97,7 @@ class LeaderNemesis(Nemesis):
     def _all_scenarios(self) -> FaultScenario:
         faults = self._cluster.setup.faults
         if "partitions" in faults:
-            self._write(*self._names)  # Some nodes run for office only when they are asked.
+            self._write(*self._names)  # Some nodes start an election only on a client's request.
             yield from self._duel_candidates("")
         scenarios = (
             self._reelect_with_stale_log,
@@ -101,7 +107,8 @@ class LeaderNemesis(Nemesis):
             self._reinstate_leader,
         )
         for scenario in cycle((*scenarios, self._inject_random_faults)):
-            self.are_clients_paused, self._blocked_receivers = False, ()
+            self.are_clients_paused = False
+            self._blocked_receivers = ()
             self._isolate()
             self._deliver_withheld(len(self._withheld_packets))
             with suppress(_NoLeaderError):
@@ -110,23 +117,28 @@ class LeaderNemesis(Nemesis):
                 if "partitions" in faults or scenario == self._inject_random_faults:
                     yield from scenario(leader)
 
-    # -- plots -------------------------------------------------------------------------------------
+    # -- scenarios: *first* is the leader at the start, and *second* is its successor --------------
 
     def _duel_candidates(self, first: str) -> FaultScenario:
-        """Hold all messages until two nodes run for office. Then let both reach only the voters."""
+        """Hold all messages until two nodes are candidates. Then let both reach only the voters."""
         if "delay" not in self._cluster.setup.faults:
             return
-        self.are_clients_paused, self._blocked_receivers = True, self._names
+        self.are_clients_paused = True
+        self._blocked_receivers = self._names
         self._broadcasts.clear()
         for _ in range(round(ELECTION_SECONDS_MAX / POLL_SECONDS)):
             yield POLL_SECONDS
-            senders = (key[0] for key in self._broadcasts if self._broadcast_counts(*key[:2])[0])
+            senders = []
+            for sender, kind, _receiver in self._broadcasts:
+                sender_count, _runner_up_count = self._broadcast_counts(sender, kind)
+                if sender_count:
+                    senders.append(sender)
             candidates = [name for name in dict.fromkeys(senders) if name != first][:2]
-            if candidates[1:]:
+            if len(candidates) > 1:
                 break
         else:
             return
-        self._set_partition("plot", paths_between(candidates[:1], candidates[1:]))
+        self._set_partition(_SCENARIO_PARTITION, paths_between(candidates[:1], candidates[1:]))
         self._withheld_packets = [
             packet
             for packet in self._withheld_packets
@@ -142,16 +154,17 @@ class LeaderNemesis(Nemesis):
         yield WAIT_SECONDS
 
     def _reelect_with_stale_log(self, first: str) -> FaultScenario:
-        """Let the leader run for office again, with a longer but older log than its successor's."""
+        """Make the leader a candidate again, with a longer but older log than its successor's."""
         self.are_clients_paused = True
-        # It hears the election, so its next term is high enough.
-        self._set_partition("plot", tuple((first, other) for other in self._others(first)))
+        # The old leader still receives the election's messages, so its next term is high enough.
+        outgoing_paths = tuple((first, other) for other in self._others(first))
+        self._set_partition(_SCENARIO_PARTITION, outgoing_paths)
         self._write(*[first] * UNCOMMITTED_WRITES)
         started_at = self.scheduler.time.now
         second = yield from self._wait_for_new_leader(excluding=first)
         election_seconds = max(self.scheduler.time.now - started_at, WAIT_SECONDS)
-        self._set_partition("plot", paths_between([first], [second]))
-        # The voters go on hearing from the second, so none of them runs before the first does.
+        self._set_partition(_SCENARIO_PARTITION, paths_between([first], [second]))
+        # The new leader still reaches the voters, so the old leader starts the next election.
         for _ in range(UNCOMMITTED_WRITES - 2):
             self._write(second)
             with suppress(_NoLeaderError):
@@ -159,7 +172,7 @@ class LeaderNemesis(Nemesis):
                 return
 
     def _depose_leader(self, first: str) -> FaultScenario:
-        """Cut off the leader while answers are on their way to it. Clients go on asking it."""
+        """Isolate the leader while replies to it are in flight. Clients can still reach it."""
         self._write(*self._names)
         yield from self._withhold_replies(first)
         yield from self._write_with_stale_replies(first, reply_count=len(self._withheld_packets))
@@ -167,7 +180,7 @@ class LeaderNemesis(Nemesis):
         yield 2 * WAIT_SECONDS
 
     def _reinstate_leader(self, first: str) -> FaultScenario:
-        """Let a second leader replace the first one's open requests, and then hand back."""
+        """Let a new leader overwrite the old leader's uncommitted entries, and then hand back."""
         self._isolate(first)
         self._write(first, first)
         second = yield from self._wait_for_new_leader(excluding=first)
@@ -179,8 +192,8 @@ class LeaderNemesis(Nemesis):
         """
         Let two leaders take turns, each with entries that the other lacks.
 
-        This is figure 8 of the Raft paper. Later the first gets answers from an earlier turn, and
-        at last it leads again, so that clients see what it has applied.
+        This is figure 8 of the Raft paper. Later the first leader gets replies from an earlier
+        term. Finally it leads again, so that clients see what it has applied.
         """
         self.are_clients_paused = True
         self._isolate(first)
@@ -195,7 +208,7 @@ class LeaderNemesis(Nemesis):
             first, reply_count=len(self._withheld_packets) // 2
         )
         second = yield from self._wait_for_new_leader(excluding=first)
-        # No client has asked it for anything, so this was an election, and without the first.
+        # No client request prompted the new leader, so this was an election, without the old one.
         self._has_seen_election |= self._is_sole_broadcaster and len(self._others(first)) > 1
         first = yield from self._hand_over((second, first), (first, second))
         yield from self._write_with_stale_replies(first, reply_count=len(self._withheld_packets))
@@ -218,17 +231,20 @@ class LeaderNemesis(Nemesis):
                 seconds.append(fault.seconds)
         yield max(seconds)
 
-    # -- who leads ---------------------------------------------------------------------------------
+    # -- leader detection --------------------------------------------------------------------------
 
     def _find_leader(self) -> LeaderSearch:
-        """Watch the healed network, and let clients read what they wrote in earlier plots."""
+        """Observe the healed network, and read back the writes of earlier scenarios."""
         for _ in range(LEADER_POLLS_MAX):
             yield WAIT_SECONDS
             self._broadcasts.clear()
             self._workload.read_canaries(self.scheduler)
             yield 1.5 * WAIT_SECONDS
             self._workload.check()
-            counts = {key[:2]: self._broadcast_counts(*key[:2]) for key in self._broadcasts}
+            counts = {
+                (sender, kind): self._broadcast_counts(sender, kind)
+                for sender, kind, _receiver in self._broadcasts
+            }
             margins = {
                 key: sender_count - runner_up_count
                 for key, (sender_count, runner_up_count) in counts.items()
@@ -236,13 +252,14 @@ class LeaderNemesis(Nemesis):
             }
             if margins:
                 self._leader, self._leader_message_kind = max(margins, key=margins.__getitem__)
-                self._is_sole_broadcaster = not counts[self._leader, self._leader_message_kind][1]
+                _count, runner_up_count = counts[self._leader, self._leader_message_kind]
+                self._is_sole_broadcaster = not runner_up_count
                 return self._leader
         yield from self._inject_random_faults("")
         raise _NoLeaderError
 
     def _let_catch_up(self) -> FaultScenario:
-        """Keep the clients quiet until the nodes only repeat themselves: then none is behind."""
+        """Pause the clients until the nodes only repeat their messages: then no node is behind."""
         self.are_clients_paused = True
         for _ in range(CATCH_UP_POLLS_MAX):
             self._has_new_messages = False
@@ -252,7 +269,7 @@ class LeaderNemesis(Nemesis):
         self.are_clients_paused = False
 
     def _broadcast_counts(self, name: str, kind: str) -> tuple[int, int]:
-        """Return how many broadcasts of *kind* came from *name*, and at most from another node."""
+        """Return the number of broadcasts of *kind* by *name*, and by the busiest other node."""
 
         def count(sender: str) -> int:
             return min(self._broadcasts[sender, kind, peer] for peer in self._others(sender))
@@ -262,7 +279,7 @@ class LeaderNemesis(Nemesis):
     def _wait_for_new_leader(
         self, *, excluding: str, seconds: float = ELECTION_SECONDS_MAX
     ) -> LeaderSearch:
-        """Wait until another node begins to send what the leader sent. That has not arrived yet."""
+        """Wait until another node sends the leader's kind of message; resume before it arrives."""
         self._candidates = self._others(excluding)
         name = yield seconds
         if name is None:
@@ -271,31 +288,34 @@ class LeaderNemesis(Nemesis):
         return name
 
     def _send(self, packet: Packet) -> None:
-        sender, kind = packet.sender, packet.step.name
+        sender = packet.sender
+        kind = packet.step.name
         is_between_nodes = packet.message.src in self._names and sender != packet.receiver
         if is_between_nodes:
             self._broadcasts[sender, kind, packet.receiver] += 1
             body = packet.message.body | {"msg_id": None, "in_reply_to": None}
             self._has_new_messages |= body != self._latest_bodies.get((sender, packet.receiver))
             self._latest_bodies[sender, packet.receiver] = body
-            before, self._latest_kinds[sender] = self._latest_kinds.get(sender), kind
-            if sender in self._candidates and kind == self._leader_message_kind and kind != before:
+            is_new_kind = kind != self._latest_kinds.get(sender)
+            self._latest_kinds[sender] = kind
+            if sender in self._candidates and kind == self._leader_message_kind and is_new_kind:
                 self._resume_scenario(sender)
-        is_open = self.scheduler.network.wires.carry(sender, packet.receiver)
-        if is_between_nodes and is_open and packet.receiver in self._blocked_receivers:
+        is_reachable = self.scheduler.network.wires.carry(sender, packet.receiver)
+        if is_between_nodes and is_reachable and packet.receiver in self._blocked_receivers:
             self._withheld_packets.append(packet)
-        elif is_open and self.are_clients_paused:  # A lost vote would spoil the plot.
+        elif is_reachable and self.are_clients_paused:
+            # Deliver reliably, because a lost vote would spoil the scenario.
             self.scheduler.network.carry(packet, delay_seconds=DEFAULT_NETWORK.delay_seconds_min)
         else:
             self.scheduler.send(packet)
 
     def _resume_scenario(self, new_leader: str | None = None) -> None:
-        self._resume_timer.cancelled, self._candidates = True, ()
-        self._resume_timer = self.scheduler.time.call_later(
-            self._scenarios.send(new_leader), self._resume_scenario
-        )
+        self._resume_timer.cancelled = True
+        self._candidates = ()
+        wait_seconds = self._scenarios.send(new_leader)
+        self._resume_timer = self.scheduler.time.call_later(wait_seconds, self._resume_scenario)
 
-    # -- moves -------------------------------------------------------------------------------------
+    # -- actions -----------------------------------------------------------------------------------
 
     def _others(self, *names: str) -> list[str]:
         return [name for name in self._names if name not in names]
@@ -305,13 +325,12 @@ class LeaderNemesis(Nemesis):
             self._workload.write_canary(self.scheduler, name)
 
     def _isolate(self, *names: str) -> None:
-        self._set_partition("plot", paths_between(names, self._others(*names)))
+        self._set_partition(_SCENARIO_PARTITION, paths_between(names, self._others(*names)))
 
     def _hand_over(self, *paths: tuple[str, str]) -> LeaderSearch:
-        """Let the leader reach one node by *wires*, and cut it off: that node is ahead now."""
-        self._set_partition(
-            "plot", tuple(path for path in permutations(self._names, 2) if path not in paths)
-        )
+        """Open only *paths*, so that one follower gets ahead. Then isolate the leader."""
+        blocked_paths = tuple(path for path in permutations(self._names, 2) if path not in paths)
+        self._set_partition(_SCENARIO_PARTITION, blocked_paths)
         yield WAIT_SECONDS
         self._isolate(self._leader)
         return (yield from self._wait_for_new_leader(excluding=self._leader))
@@ -324,7 +343,7 @@ class LeaderNemesis(Nemesis):
         self._blocked_receivers = ()
 
     def _write_with_stale_replies(self, name: str, *, reply_count: int) -> FaultScenario:
-        """Cut off *name*, ask it to write, and give it *reply_count* that are about something else."""
+        """Isolate *name*, send it a write, and deliver *reply_count* replies to older messages."""
         self._isolate(name)
         self._write(name)
         yield WAIT_SECONDS / 10

@@ -1,4 +1,8 @@
-"""Nodes in lockstep: one event at a time, in virtual time, with a disk that survives crashes."""
+"""
+Runs a user's nodes in lockstep: one event at a time, in virtual time, with a simulated disk.
+
+Lockstep is an extension of Maelstrom's protocol that makes ``multipaxos attack`` reproducible.
+"""
 
 from bisect import bisect_left
 from collections.abc import Sequence
@@ -29,11 +33,12 @@ REUSED_LOG_BYTES_MAX = 8 * MIB
 
 
 def supports_lockstep(program: Program) -> bool:
-    """Tell whether *program* asks for lockstep. Raises Violation or CannotStartError."""
+    """Return whether *program* opts in to lockstep. Raises Violation or CannotStartError."""
     process = program.start()
     try:
         line = init_line("n1", Setup(workload="lin-kv", first=0).names)
-        return initialize(process, line, Services())[-1].body.get("lockstep") is True
+        init_ok = initialize(process, line, Services())[-1]
+        return init_ok.body.get("lockstep") is True
     finally:
         program.end(process)
 
@@ -52,7 +57,8 @@ def find_output_between_events(program: Program, inputs: Sequence[Body]) -> Viol
             initialize(process, inputs[0], None)
             for line in inputs[1:count]:
                 _run_event(process, line)
-            stray, kind = process.read_last(), format_json(inputs[count - 1]["body"].get("type"))
+            stray = process.read_last()
+            kind = format_json(inputs[count - 1]["body"].get("type"))
         except Violation:
             return None
         finally:
@@ -65,9 +71,10 @@ def find_output_between_events(program: Program, inputs: Sequence[Body]) -> Viol
 
     if not inputs or violation_after(len(inputs)) is None:
         return None
-    return violation_after(
-        bisect_left(range(len(inputs)), 1, lo=1, key=lambda n: bool(violation_after(n)))
+    shortest_prefix = bisect_left(
+        range(len(inputs)), 1, lo=1, key=lambda count: bool(violation_after(count))
     )
+    return violation_after(shortest_prefix)
 
 
 def _run_event(process: NodeProcess, line: Body) -> list[Message]:
@@ -75,7 +82,10 @@ def _run_event(process: NodeProcess, line: Body) -> list[Message]:
     kind = format_json(line["body"].get("type", "message"))
     process.write(line, awaited=f"finish the event {kind}")
     outputs = []
-    while (output := process.read()).dest != HARNESS_NAME or output.kind != "done":
+    while True:
+        output = process.read()
+        if output.dest == HARNESS_NAME and output.kind == "done":
+            break
         outputs.append(output)
     process.awaited = None
     return outputs
@@ -83,7 +93,7 @@ def _run_event(process: NodeProcess, line: Body) -> list[Message]:
 
 class LockstepCluster(Cluster):
     """
-    Waits for each node to finish its event, so that a run repeats.
+    Waits for each node to finish its event, so that a run is reproducible.
 
     A process that says it is reusable is not killed in a crash: a new ``init`` wipes its memory,
     which is far quicker.
@@ -124,10 +134,10 @@ class LockstepCluster(Cluster):
             self._record(step)
             self._boot(node)
         elif step.action is Action.TIMER and step.name in node.timers:
-            self._record(replace(step, at=max(step.at, node.timers.pop(step.name))))
-            self._send_to_process(
-                node, Message(HARNESS_NAME, node.name, {"type": "timer", "name": step.name})
-            )
+            due = node.timers.pop(step.name)
+            self._record(replace(step, at=max(step.at, due)))
+            timer = Message(HARNESS_NAME, node.name, {"type": "timer", "name": step.name})
+            self._send_to_process(node, timer)
         else:
             return super().take_step(step)
         return True
@@ -135,11 +145,13 @@ class LockstepCluster(Cluster):
     def _boot(self, node: Node) -> None:
         process = self.program.idle.pop() if self.program.idle else self.program.start()
         process.reuse()
-        node.process, node.starts = process, node.starts + 1
+        node.process = process
+        node.starts += 1
         line = init_line(node.name, self.setup.names)
         *early, answer = initialize(process, line, None)
         if early:
-            self.inputs.append(process.inputs)  # They may be left from its last life.
+            # In a reused process, the inputs from before this init may have caused the output.
+            self.inputs.append(process.inputs)
             raise process.violation(PROTOCOL, f"printed {format_json(early[0])} before init_ok")
         process.inputs = [line]
         self.inputs.append(process.inputs)
@@ -155,18 +167,19 @@ class LockstepCluster(Cluster):
     def _send_to_process(self, node: Node, message: Message) -> None:
         outputs = self._exchange(node, message)
         crash_point = None
-        if self.steps:  # The first start of a node is no step, so nothing can interrupt it.
+        if self.steps:  # The first start of a node is not a step, so nothing can interrupt it.
             step = self.steps[-1]
-            crash_point = (
-                self.choose_crash_point(node.name, outputs) if step.cut is None else step.cut
-            )
+            crash_point = step.cut  # The number of outputs that take effect before a crash.
+            if crash_point is None:
+                crash_point = self.choose_crash_point(node.name, outputs)
             if crash_point != step.cut:
                 self.steps[-1] = replace(step, cut=crash_point)
         for output in outputs[:crash_point]:
             self._handle_output(node, output)
         if crash_point is not None:
             self._crash_mid_event(node, outputs[crash_point:])
-        self.after_event(node.name, outputs[:crash_point] if self.steps else ())
+        step_outputs = outputs[:crash_point] if self.steps else ()
+        self.after_event(node.name, step_outputs)
 
     def _exchange(self, node: Node, message: Message) -> list[Message]:
         process = node.process
@@ -181,16 +194,18 @@ class LockstepCluster(Cluster):
     def _crash_mid_event(self, node: Node, unsent: list[Message]) -> None:
         self.events.append(Event("cut", self.time.now, node.name, message=next(iter(unsent), None)))
         for message in unsent:
+            if message.dest != HARNESS_NAME:
+                continue
             with suppress(ValueError):
-                if message.dest == HARNESS_NAME and isinstance(
-                    control_message := parse_control_message(message), Decided
-                ):
+                control_message = parse_control_message(message)
+                if isinstance(control_message, Decided):
                     self.checker.on_decided(node.name, control_message, lost_in_crash=True)
         self._crash(node)
 
     @override
     def _stop(self, node: Node) -> None:
-        process, node.process = node.process, None
+        process = node.process
+        node.process = None
         if process is None:
             return
         is_between_events = process in self._reusable and process.awaited is None

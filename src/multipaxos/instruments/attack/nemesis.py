@@ -1,8 +1,11 @@
 """
-Injects the faults of one run, by a tactic: which faults it uses, and how often.
+Injects the faults of one run of ``multipaxos attack``, which tests a user's server.
 
-A mistake in Paxos shows when rounds overlap and each reaches only some of the servers. Faults that
-are all drawn independently mostly get in each other's way, so each run follows one tactic.
+A bug in Paxos shows when rounds overlap and each reaches only some of the servers. Independently
+chosen faults mostly mask each other, so each run uses one coherent mix of faults. Faults that react
+to a node's output need lockstep mode, in which the nodes handle one event at a time.
+
+The string passed to ``RandomSource.choice`` only seeds that choice; changing it changes the runs.
 """
 
 from collections.abc import Callable, Sequence
@@ -29,7 +32,7 @@ PARTITION_FAULTS = (FaultKind.PARTITION, FaultKind.PARTITION, FaultKind.ONE_WAY,
 OUTAGE_SECONDS_MAX = 8.0
 CRASHES_MAX = 12
 DUPLICATE_CANDIDATES_MAX = 10
-"""A straggler is drawn from this many of the latest messages to a node."""
+"""A delayed duplicate is chosen from this many of the latest messages to a node."""
 
 LATE_DELIVERIES_MAX = 100
 MINORITY_DOWN_CHANCE = 0.25
@@ -38,42 +41,43 @@ DEFAULT_NETWORK = NetworkModel(delay_seconds_min=0.001, delay_seconds_max=0.01)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FaultMix:
-    """
-    How a run is disturbed. All chances are per event of a node.
-
-    *partitions* and *pauses* say how many of each occur, at random times. With a *bridge*, two
-    sides can only reach one node in the middle, and only that one crashes.
-
-    A broadcast may be *partial_broadcast_chance*: it is held for up to *hold_seconds*, and then reaches at most a bare
-    majority. A node may be *isolation_chance* when it reports a result, or get a *duplicate_chance*, a copy of an
-    old message. It may *crash_chance* after an event, or be *crash_at_save_chance* off at a save, for up to *down_seconds*.
-    """
+    """Which faults a run uses, and how often. All chances are per event of a node."""
 
     network: NetworkModel = DEFAULT_NETWORK
+    """Message loss, duplication and delay. Its *detour* is the chance of an extra delay."""
     partitions: int = 0
+    """The number of partitions, which begin at random times."""
     pauses: int = 0
+    """The number of process pauses, which begin at random times."""
     bridge: bool = False
+    """Whether two sides can reach only one node in the middle. Only that node crashes."""
     partial_broadcast_chance: float = 0.0
+    """The chance that a broadcast is delayed, and then reaches at most a bare majority."""
     hold_seconds: float = 0.0
+    """The longest delay of a partial broadcast."""
     isolation_chance: float = 0.0
+    """The chance that a node is isolated when it reports a result."""
     duplicate_chance: float = 0.0
+    """The chance that a node gets a copy of an old message."""
     crash_chance: float = 0.0
+    """The chance of a crash after an event."""
     crash_at_save_chance: float = 0.0
+    """The chance of a crash during an event, next to a disk write."""
     down_seconds: float = 0.0
+    """The longest time from a crash to the restart."""
 
     def restricted_to(self, faults: tuple[str, ...]) -> "FaultMix":
-        """Return this tactic without the kinds of fault that are not among *faults*."""
-        fault_mix, network = self, self.network
+        """Return this mix with only the kinds of fault that are named in *faults*."""
+        fault_mix = self
+        network = self.network
         if "delay" not in faults:
             network = replace(DEFAULT_NETWORK, loss=network.loss, duplication=network.duplication)
             fault_mix = replace(fault_mix, partial_broadcast_chance=0.0)
         if "loss" not in faults:
             network = replace(network, loss=0.0)
         if "duplicates" not in faults:
-            network, fault_mix = (
-                replace(network, duplication=0.0),
-                replace(fault_mix, duplicate_chance=0.0),
-            )
+            network = replace(network, duplication=0.0)
+            fault_mix = replace(fault_mix, duplicate_chance=0.0)
         if "partitions" not in faults:
             fault_mix = replace(fault_mix, partitions=0, bridge=False, isolation_chance=0.0)
         if "pauses" not in faults:
@@ -84,7 +88,7 @@ class FaultMix:
 
 
 def choose_fault_mix(source: RandomSource, seconds: float) -> FaultMix:
-    """Draw the tactic for a run whose clients ask for *seconds*."""
+    """Choose the fault mix for a run whose clients send requests for *seconds*."""
     build_mix = source.choice(
         "tactic", (_all_faults_mix, _bare_quorums_mix, _bare_quorums_mix, _bridge_mix)
     )
@@ -101,12 +105,13 @@ def choose_fault_mix(source: RandomSource, seconds: float) -> FaultMix:
 def _all_faults_mix(source: RandomSource, seconds: float) -> FaultMix:
     """Anything may happen to any message and any node."""
     distribution = source.choice("law", (DelayLaw.UNIFORM, DelayLaw.HEAVY_TAIL))
+    delay_seconds_max = DEFAULT_NETWORK.delay_seconds_max
+    if distribution is DelayLaw.HEAVY_TAIL:
+        delay_seconds_max = 0.5
     network = replace(
         DEFAULT_NETWORK,
         law=distribution,
-        delay_seconds_max=0.5
-        if distribution is DelayLaw.HEAVY_TAIL
-        else DEFAULT_NETWORK.delay_seconds_max,
+        delay_seconds_max=delay_seconds_max,
         loss=source.choice("loss", (0.0, 0.1, 0.3)),
         duplication=source.choice("duplication", (0.0, 0.3)),
         detour=source.choice("detour", (0.0, 0.1, 0.4)),
@@ -131,18 +136,17 @@ def _bare_quorums_mix(source: RandomSource, _seconds: float) -> FaultMix:
 
 
 def _bridge_mix(source: RandomSource, _seconds: float) -> FaultMix:
-    """Two quorums meet in a single node, so everything depends on what that one remembers."""
+    """Two quorums intersect in a single node, so safety depends on what that node has saved."""
+    extra_delay_seconds = source.choice("hold", (0.03, 0.1))
     return FaultMix(
-        network=replace(
-            DEFAULT_NETWORK, detour=1.0, detour_seconds_max=source.choice("hold", (0.03, 0.1))
-        ),
+        network=replace(DEFAULT_NETWORK, detour=1.0, detour_seconds_max=extra_delay_seconds),
         bridge=True,
         duplicate_chance=source.choice("straggler", (0.0, 0.3)),
     )
 
 
 class Nemesis:
-    """Disturbs *cluster* for about *seconds*, by a *fault_mix*. It lets the *workload* ask, too."""
+    """Injects *fault_mix* into *cluster* for about *seconds*, and triggers client requests."""
 
     def __init__(
         self, cluster: Cluster, workload: Workload, seconds: float, fault_mix: FaultMix
@@ -150,9 +154,11 @@ class Nemesis:
         source = RandomSource(cluster.setup.seed).child("faults")
         self.are_clients_paused = False
         """While this is true, the clients make no requests of their own."""
-        self._fault_mix = fault_mix = fault_mix.restricted_to(cluster.setup.faults)
+        fault_mix = fault_mix.restricted_to(cluster.setup.faults)
+        self._fault_mix = fault_mix
         self._cluster = cluster
-        self._names = self._crashable_nodes = cluster.setup.names
+        self._names = cluster.setup.names
+        self._crashable_nodes = self._names
         self._seconds = seconds
         self._workload = workload
         self._random = source.stream("moments")
@@ -166,10 +172,8 @@ class Nemesis:
         self.scheduler = Scheduler(cluster, model=fault_mix.network, seed=source.seed, now=0.0)
         if cluster.is_lockstep:
             cluster.on_send = self._unsent.append
-            cluster.after_event, cluster.choose_crash_point = (
-                self._after_event,
-                self._choose_crash_point,
-            )
+            cluster.after_event = self._after_event
+            cluster.choose_crash_point = self._choose_crash_point
         self._schedule_faults(fault_mix.partitions, PARTITION_FAULTS, self._partition)
         self._schedule_faults(fault_mix.pauses, (FaultKind.PAUSE,), self._pause)
         if fault_mix.bridge:
@@ -178,14 +182,16 @@ class Nemesis:
             self._set_partition("bridge", paths_between(others[::2], others[1::2]))
 
     def send_client_request(self) -> None:
-        """Let a client ask any node."""
+        """Send a client request to a random node, unless the clients are paused."""
         if not self.are_clients_paused:
             self._workload.send_request(self.scheduler)
 
     def stop(self) -> None:
         """End all faults. In some runs, a minority of the nodes is down from now on."""
-        cluster, faults = self._cluster, self._cluster.setup.faults
-        cluster.on_send, cluster.after_event = lambda _: None, lambda *_: None
+        cluster = self._cluster
+        faults = cluster.setup.faults
+        cluster.on_send = lambda _: None
+        cluster.after_event = lambda *_: None
         cluster.choose_crash_point = lambda *_: None
         for name, gate in self.scheduler.pause_gates.items():
             if gate.is_paused:
@@ -197,19 +203,19 @@ class Nemesis:
         if "delay" in faults and self._happens(0.5):
             self._deliver_late_messages()
         if "crashes" in faults and self._happens(MINORITY_DOWN_CHANCE):
-            for name in self._random.sample(self._names, (len(self._names) - 1) // 2):
+            minority = (len(self._names) - 1) // 2
+            for name in self._random.sample(self._names, minority):
                 cluster.take_step(ScheduleStep(Action.CRASH, name))
 
     def _happens(self, chance: float) -> bool:
         return chance > 0 and self._random.random() < chance
 
     def _after_event(self, name: str, outputs: Sequence[Message]) -> None:
-        """Send what the node *name* has just printed, and perhaps strike while that matters."""
+        """Send the messages that node *name* has just printed, and perhaps inject a fault."""
         fault_mix = self._fault_mix
         if self._happens(fault_mix.isolation_chance) and any(map(self._is_result, outputs)):
-            self._set_partition(
-                "isolated", paths_between([name], [n for n in self._names if n != name])
-            )
+            others = [other for other in self._names if other != name]
+            self._set_partition("isolated", paths_between([name], others))
         self._send_all()
         if outputs and self._happens(fault_mix.duplicate_chance):
             self._send_delayed_duplicates(name)
@@ -226,11 +232,9 @@ class Nemesis:
     # -- messages ----------------------------------------------------------------------------------
 
     def _is_result(self, output: Message) -> bool:
-        return (
-            output.kind == "decided"
-            if output.dest == HARNESS_NAME
-            else output.dest not in self._names
-        )
+        if output.dest == HARNESS_NAME:
+            return output.kind == "decided"
+        return output.dest not in self._names
 
     def _send_all(self) -> None:
         by_kind: dict[str, list[Packet]] = {}
@@ -247,7 +251,7 @@ class Nemesis:
                     self.scheduler.send(packet)
 
     def _broadcast_partially(self, broadcast: list[Packet]) -> None:
-        """Let *broadcast* reach a bare majority or fewer. The rest are leftovers."""
+        """Send *broadcast* to a bare majority or fewer. The rest may arrive when the faults end."""
         majority = len(self._names) // 2 + 1
         count = self._random.choice((1, majority, majority, majority))
         chosen = self._random.sample(self._names, count)
@@ -257,9 +261,11 @@ class Nemesis:
                 self.scheduler.time.call_later(held_seconds, partial(self.scheduler.send, packet))
 
     def _send_delayed_duplicates(self, name: str) -> None:
-        """Repeat an old message to *name*. A timer often begins a new round: then repeat many."""
-        latest, steps = self._sent[name][-DUPLICATE_CANDIDATES_MAX:], self._cluster.steps
-        count = len(latest) if steps and steps[-1].action is Action.TIMER else min(1, len(latest))
+        """Resend an old message to *name*; several after a timer, which often starts a round."""
+        latest = self._sent[name][-DUPLICATE_CANDIDATES_MAX:]
+        steps = self._cluster.steps
+        is_after_timer = bool(steps) and steps[-1].action is Action.TIMER
+        count = len(latest) if is_after_timer else min(1, len(latest))
         for packet in self._random.sample(latest, count):
             self.scheduler.network.carry(packet, delay_seconds=0.0)
 
@@ -274,17 +280,18 @@ class Nemesis:
     def _schedule_faults(
         self, count: int, kinds: Sequence[FaultKind], inject: Callable[[Fault], None]
     ) -> None:
-        rng, longest = self._random, min(self._seconds, OUTAGE_SECONDS_MAX)
+        rng = self._random
+        longest = min(self._seconds, OUTAGE_SECONDS_MAX)
         for number in range(count):
-            at, kind = rng.uniform(0, self._seconds), rng.choice(kinds)
+            at = rng.uniform(0, self._seconds)
+            kind = rng.choice(kinds)
             fault = random_fault(rng, at=at, kind=kind, outage_seconds_max=longest, number=number)
             self.scheduler.time.call_later(at, partial(inject, fault))
 
     def _partition(self, fault: Fault) -> None:
         self._set_partition(fault.number, fault.blocked_paths(self._names))
-        self.scheduler.time.call_later(
-            fault.seconds, partial(self._set_partition, fault.number, ())
-        )
+        heal = partial(self._set_partition, fault.number, ())
+        self.scheduler.time.call_later(fault.seconds, heal)
 
     def _set_partition(self, cause: object, pairs: tuple[SenderReceiver, ...]) -> None:
         self._partitions[cause] = pairs
@@ -310,11 +317,10 @@ class Nemesis:
     # -- crashes -----------------------------------------------------------------------------------
 
     def _should_crash(self, name: str, chance: float) -> bool:
-        should_crash = (
-            self._crashes_left > 0 and name in self._crashable_nodes and self._happens(chance)
-        )
-        self._crashes_left -= should_crash
-        return should_crash
+        if self._crashes_left > 0 and name in self._crashable_nodes and self._happens(chance):
+            self._crashes_left -= 1
+            return True
+        return False
 
     def _choose_crash_point(self, name: str, outputs: Sequence[Message]) -> int | None:
         """Sometimes let a node crash just before or just after one of its saves."""
@@ -323,7 +329,7 @@ class Nemesis:
             for i, output in enumerate(outputs)
             if (output.dest, output.kind) == (HARNESS_NAME, "save")
         ]
-        # A crash does the most harm where something has left before the save.
+        # A crash does the most harm if a message was sent before the save.
         saves_after_send = [
             i for i in saves if any(output.dest != HARNESS_NAME for output in outputs[:i])
         ]

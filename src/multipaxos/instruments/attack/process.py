@@ -1,4 +1,9 @@
-"""The processes of the program under attack, and what to say when one misbehaves."""
+"""
+Starts and supervises the processes of the user's program that ``multipaxos attack`` tests.
+
+Each process is one node, and speaks Maelstrom's protocol: JSON lines on standard input and output.
+A process that hangs, exits, floods its output or prints invalid lines is reported as a Violation.
+"""
 
 import json
 import math
@@ -39,10 +44,12 @@ TICK_SECONDS = 0.1
 FINAL_OUTPUT_SECONDS = 1.0
 MIB = 2**20
 LINE_BYTES_MAX = 4 * MIB
-OUTPUT_LINES_MAX, OUTPUT_BYTES_MAX = 20_000, 32 * MIB
-"""A process floods if it prints more than this without being sent anything."""
+OUTPUT_LINES_MAX = 20_000
+"""The most lines that a process may print without being sent anything."""
+OUTPUT_BYTES_MAX = 32 * MIB
+"""The most bytes that a process may print without being sent anything."""
 RUN_BYTES_MAX = 128 * MIB
-"""It also floods if it prints this much in one run; each line counts LINE_BYTES_EXTRA more."""
+"""The most that a process may print in one run. Each line is charged LINE_BYTES_EXTRA more."""
 LINE_BYTES_EXTRA = 200
 LOG_BYTES_MAX = 256 * MIB
 LOG_BYTES_READ = 64 * 1024
@@ -61,20 +68,23 @@ class NodeProcess:
     """
     One running copy of the program, as the node *name*.
 
-    Its standard error goes to a file, so that writing there never blocks it. While the attack
-    waits for it, *awaited* says for what, and :meth:`enforce_limits` counts the time. In lockstep,
-    *inputs* are the lines that it got since its last ``init``.
+    Its standard error goes to a file, so that writing there never blocks it.
     """
 
     def __init__(self, command: Sequence[str], *, folder: Path | None, log_path: Path) -> None:
         """Start *command* in *folder*. Raises OSError."""
         self.name = ""
         self.awaited: str | None = None
+        """What the harness is waiting for the process to do, such as "answer init"."""
         self.inputs: list[Body] = []
+        """The lines sent since the last ``init``. Only lockstep (virtual-time) runs record them."""
         self._last_message: Message | None = None
-        self._waited_seconds = self._line_seconds = 0.0
+        self._waited_seconds = 0.0
+        self._line_seconds = 0.0
         self._is_mid_line = False
-        self._lines = self._bytes = self._run_bytes = 0
+        self._lines = 0
+        self._bytes = 0
+        self._run_bytes = 0
         self._is_killed = False
         self._kill_reason: tuple[str, str] | None = None
         self._log_path = log_path
@@ -93,7 +103,8 @@ class NodeProcess:
             )
         assert self._child.stdin is not None
         assert self._child.stdout is not None
-        self._input, self.output = self._child.stdin, self._child.stdout
+        self._input = self._child.stdin
+        self.output = self._child.stdout
         self.pid = self._child.pid
 
     @property
@@ -102,11 +113,15 @@ class NodeProcess:
         return self._log_path.stat().st_size
 
     def write(self, message: object, *, awaited: str, is_new: bool = True) -> None:
-        """Send *message*. If it *is_new*, begin to wait for the reply that *awaited* names."""
+        """Send *message*. With *is_new*, restart the timeout, and set :attr:`awaited`."""
         if is_new:
-            self._waited_seconds, self.awaited, self._last_message = 0.0, awaited, None
-            self._lines = self._bytes = 0
-        # If it has died, reading finds out why.
+            # Reset the time first: the watchdog thread checks it as soon as awaited is set.
+            self._waited_seconds = 0.0
+            self.awaited = awaited
+            self._last_message = None
+            self._lines = 0
+            self._bytes = 0
+        # If the process has died, the next read reports why.
         with suppress(OSError):
             self._input.write(msgspec.json.encode(message) + b"\n")
             self._input.flush()
@@ -144,22 +159,24 @@ class NodeProcess:
             kill_timer.cancel()
 
     def read_new_log_lines(self) -> list[str]:
-        """Return the lines of standard error since the last call; of very many, the last."""
-        start, self._log_offset = self._log_offset, self.log_bytes
+        """Return the lines of standard error since the last call, up to the last LOG_BYTES_READ."""
+        start = self._log_offset
+        self._log_offset = self.log_bytes
         return self._log_between(start, self._log_offset)
 
     def reuse(self) -> None:
         """Forget what it has printed and logged so far."""
-        self._log_offset, self._run_bytes = self.log_bytes, 0
+        self._log_offset = self.log_bytes
+        self._run_bytes = 0
 
     def violation(self, rule: str, description: str) -> Violation:
-        """Return the violation of *rule* by what this node *description*, with its last lines of log."""
+        """Return a violation of *rule*, with the log's tail. *description* is what the node did."""
         log = self._log_between(0, self.log_bytes)[-LOG_TAIL_LINES:]
         return Violation(rule, f"{self.name} {description}.", log=log)
 
     def enforce_limits(self, timeout_seconds: float, *, is_overdue: bool) -> None:
-        """Kill it if it takes or logs too much. Another thread calls this at every tick."""
-        # Counting ticks leaves out the time in which the whole machine stood still.
+        """Kill the process if it is too slow or logs too much. The watchdog calls this per tick."""
+        # Counting ticks excludes any time during which the whole machine was suspended.
         self._waited_seconds += TICK_SECONDS
         self._line_seconds += TICK_SECONDS
         awaited = self.awaited
@@ -170,16 +187,11 @@ class NodeProcess:
         elif awaited is not None and is_overdue:
             self._kill_reason = TIME_LIMIT, "had not finished its runs when the time was up"
         elif awaited is not None and self._waited_seconds > timeout_seconds:
-            late = f"did not {awaited} within {timeout_seconds:g} s."
-            last = (
-                f" Its last line was {format_json(self._last_message)}."
-                if self._last_message
-                else ""
-            )
-            self._kill_reason = (
-                STUCK,
-                f"{late}{last} {LOCKSTEP_ADVICE if self.inputs else FLUSH_ADVICE}",
-            )
+            description = f"did not {awaited} within {timeout_seconds:g} s."
+            if self._last_message:
+                description += f" Its last line was {format_json(self._last_message)}."
+            advice = LOCKSTEP_ADVICE if self.inputs else FLUSH_ADVICE
+            self._kill_reason = STUCK, f"{description} {advice}"
         elif self._is_mid_line and self._line_seconds > max(timeout_seconds, TIMEOUT_SECONDS):
             self._kill_reason = STUCK, f"stopped in the middle of a line. {FLUSH_ADVICE}"
         if self._kill_reason:
@@ -192,7 +204,7 @@ class NodeProcess:
                 os.killpg(self.pid, signal.SIGSTOP if frozen else signal.SIGCONT)
 
     def kill(self) -> None:
-        """End it, and all that it has started."""
+        """Kill the process and its descendants."""
         if not self._is_killed:  # Its id may belong to another process by now.
             self._is_killed = True
             reaper.kill_tree(self.pid)
@@ -207,11 +219,13 @@ class NodeProcess:
     def _read_line(self) -> bytes:
         line = self.output.read(1)
         if line != b"\n":
-            self._line_seconds, self._is_mid_line = 0.0, True
+            self._line_seconds = 0.0
+            self._is_mid_line = True
             line += self.output.readline(LINE_BYTES_MAX - 1)
             self._is_mid_line = False
         if self._kill_reason and not line.endswith(b"\n"):  # It was killed, which ended the line.
-            if self._kill_reason[0] == STUCK and _begins_with_object(line):
+            rule, _ = self._kill_reason
+            if rule == STUCK and _begins_with_object(line):
                 description = (
                     f"printed {_printable_line(line)} and never ended the line. {NEWLINE_ADVICE}"
                 )
@@ -239,17 +253,18 @@ class NodeProcess:
         except subprocess.TimeoutExpired:
             exit_description = "closed its standard output"
         else:
-            exit_description = (
-                f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
-            )
+            if code >= 0:
+                exit_description = f"exited with code {code}"
+            else:
+                exit_description = f"was killed by signal {-code}"
         if self._kill_reason:
             return self.violation(*self._kill_reason)
         if self.awaited:
             exit_description = f"{exit_description} before it could {self.awaited}"
         exited_silently = self._child.returncode == 0 and not self._run_bytes
-        return self.violation(
-            DIED, f"{exit_description}. {LOOP_ADVICE}" if exited_silently else exit_description
-        )
+        if exited_silently:
+            exit_description = f"{exit_description}. {LOOP_ADVICE}"
+        return self.violation(DIED, exit_description)
 
     def _log_between(self, start: int, end: int) -> list[str]:
         if start == end:
@@ -262,9 +277,10 @@ class NodeProcess:
 
 def _begins_with_object(line: bytes) -> bool:
     try:
-        return isinstance(json.JSONDecoder().raw_decode(line.decode().lstrip())[0], dict)
+        value, _ = json.JSONDecoder().raw_decode(line.decode().lstrip())
     except (ValueError, RecursionError):
         return False
+    return isinstance(value, dict)
 
 
 def _printable_line(line: bytes) -> str:
@@ -274,9 +290,9 @@ def _printable_line(line: bytes) -> str:
 @dataclass(eq=False)
 class Program:
     """
-    The *command* under attack, as a context manager. None of its processes outlives the context.
+    The *command* under test, as a context manager. None of its processes outlives the context.
 
-    It runs in *folder*. An answer may take *timeout_seconds*, and all of them *seconds_max*.
+    It runs in *folder*. Each reply may take *timeout_seconds*, and all runs together *seconds_max*.
     """
 
     command: Sequence[str]
@@ -347,6 +363,7 @@ class Program:
             self.end(self.idle.pop())
 
     def _notify_reaper(self, number: int) -> None:
+        """Send a pid to the process that kills leftover nodes. A negated pid unregisters a node."""
         assert self._reaper.stdin is not None
         self._reaper.stdin.write(b"%d\n" % number)
 

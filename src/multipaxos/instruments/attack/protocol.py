@@ -1,8 +1,8 @@
 """
-What a node and the attack say to each other: one JSON object per line.
+The protocol between a node under test and the ``multipaxos attack`` harness: JSON lines.
 
-The envelope, ``init`` and the error codes are Maelstrom's. Notices, which a node addresses to
-``attack``, are our extension.
+The envelope, ``init`` and the error codes are Maelstrom's. Control messages, which a node addresses
+to ``attack``, are our extension.
 """
 
 from collections.abc import Sequence
@@ -15,9 +15,12 @@ from msgspec import Meta, Struct
 from multipaxos.trace import printable
 
 HARNESS_NAME = "attack"
-"""The sender of timers, and the receiver of notices."""
+"""The sender of timers, and the receiver of control messages."""
 
-NOT_SUPPORTED, MALFORMED_REQUEST, KEY_DOES_NOT_EXIST, PRECONDITION_FAILED = 10, 12, 20, 22
+NOT_SUPPORTED = 10
+MALFORMED_REQUEST = 12
+KEY_DOES_NOT_EXIST = 20
+PRECONDITION_FAILED = 22
 DEFINITE_ERRORS = frozenset({1, 10, 11, 12, 14, 20, 21, 22, 30})
 """The codes which promise that the request never takes effect."""
 
@@ -26,11 +29,19 @@ COMMANDS = {
     "write": ("SET", "key", "value"),
     "cas": ("CAS", "key", "from", "to"),
 }
-"""For each request of lin-kv: the name of our command for it, and then its fields."""
+"""For each request of Maelstrom's lin-kv workload: our equivalent command, and its fields."""
 
-AGREEMENT, VALIDITY, PROGRESS, SPEED = "Agreement", "Validity", "Progress", "Speed"
-LINEARIZABILITY, DETERMINISM, PROTOCOL = "Linearizability", "Determinism", "Protocol"
-DIED, STUCK, TIME_LIMIT = "The program died", "The program is stuck", "Time limit"
+# The rules that a Violation can name.
+AGREEMENT = "Agreement"
+VALIDITY = "Validity"
+PROGRESS = "Progress"
+SPEED = "Speed"
+LINEARIZABILITY = "Linearizability"
+DETERMINISM = "Determinism"
+PROTOCOL = "Protocol"
+DIED = "The program died"
+STUCK = "The program is stuck"
+TIME_LIMIT = "Time limit"
 
 DISPLAY_LENGTH_MAX = 200
 
@@ -38,12 +49,12 @@ Body: TypeAlias = dict[str, Any]
 
 
 @dataclass(eq=False)
-class Violation(Exception):  # noqa: N818 - it is one, and the name says so
+class Violation(Exception):  # noqa: N818 - the name already denotes an error
     """
     A program broke a *rule*; the *explanation* says how.
 
-    *log* holds its last lines of standard error, if they may help. What happened before the time
-    *since* does not matter, nor what came after the impossible *reply*.
+    *log* holds its last lines of standard error, if they may help. The report omits the events
+    before the time *since*, and those after the non-linearizable *reply*.
     """
 
     rule: str
@@ -101,7 +112,7 @@ class Decided(Struct, tag="decided"):
 
 
 class Show(Struct, tag="show"):
-    """Show the fields of *state* in the picture, until the node shows them again."""
+    """Show the fields of *state* in the run's diagram, until the node sends new values."""
 
     state: Body
 
@@ -116,13 +127,13 @@ decode = msgspec.json.Decoder(Message).decode
 
 
 def parse_control_message(message: Message) -> ControlMessage:
-    """Return the notice that *message* holds. Raises ValueError."""
+    """Return the control message in the body of *message*. Raises ValueError."""
     control_message: ControlMessage = msgspec.convert(message.body, ControlMessage)
     return control_message
 
 
 def to_redis_command(request: Body) -> tuple[str, ...]:
-    """Return the command of our own dictionary that does what a *request* of lin-kv asks."""
+    """Translate a lin-kv *request* into a command of our key-value state machine."""
     name, *fields = COMMANDS[request["type"]]
     return (name, *(canonical_json(request[field]) for field in fields))
 
@@ -133,5 +144,5 @@ def canonical_json(value: object) -> str:
 
 
 def format_json(value: object) -> str:
-    """Return *value* as JSON for a sentence: short, and safe for a terminal."""
+    """Return *value* as JSON for an error message: short, and safe for a terminal."""
     return printable(msgspec.json.encode(value).decode(), length_max=DISPLAY_LENGTH_MAX)

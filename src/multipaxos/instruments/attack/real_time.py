@@ -1,4 +1,8 @@
-"""Nodes as Maelstrom runs them: all at once, by their own clocks, and without a disk."""
+"""
+Runs the nodes under test as Maelstrom does: concurrently, on real clocks, and without a disk.
+
+``multipaxos attack`` uses this for programs that do not support its deterministic lockstep mode.
+"""
 
 import threading
 import time
@@ -13,7 +17,7 @@ from multipaxos.instruments.attack.steps import Event, Setup
 
 POLL_SECONDS = 0.002
 BACKLOG_MAX = 50_000
-"""A node floods if this many lines wait to be carried out."""
+"""A node is reported for flooding if this many output lines are waiting to be handled."""
 
 
 class RealTimeCluster(Cluster):
@@ -34,7 +38,8 @@ class RealTimeCluster(Cluster):
         for node in self.nodes.values():
             assert node.process is not None
             line = init_line(node.name, self.setup.names)
-            for message in initialize(node.process, line, self._services)[:-1]:
+            *early_outputs, _init_ok = initialize(node.process, line, self._services)
+            for message in early_outputs:
                 self._output_queue.put((node, message))
             reader = threading.Thread(target=self._read, args=(node, node.process), daemon=True)
             self._readers[node] = reader
@@ -43,7 +48,8 @@ class RealTimeCluster(Cluster):
 
     @override
     def _stop(self, node: Node) -> None:
-        process, node.process = node.process, None
+        process = node.process
+        node.process = None
         if process is not None:
             process.kill()
             if node in self._readers:
@@ -57,12 +63,13 @@ class RealTimeCluster(Cluster):
         except Empty:
             printed = None
         self.time.run_until(min(limit, time.monotonic() - self._started_at))
-        if printed is not None and printed[0].process is not None:
+        if printed is not None:
             node, output = printed
-            if isinstance(output, Violation):
-                raise output
-            self._collect_log(node)
-            self._handle_output(node, output)
+            if node.process is not None:  # Otherwise the node has crashed since.
+                if isinstance(output, Violation):
+                    raise output
+                self._collect_log(node)
+                self._handle_output(node, output)
         return self.time.now < limit
 
     @override

@@ -1,8 +1,8 @@
 """
-Ends the nodes that are left when the attack ends, even if it was killed.
+Kills leftover node processes when the ``multipaxos attack`` test harness exits or is killed.
 
-This runs as a script in a process of its own. The attack writes it a line for each node: its
-process id when it starts, and the negated id when it has ended.
+This runs as a script in a process of its own. The harness writes a line to its standard input with
+the process id of each node that starts, and the negated id of each node that has ended.
 """
 
 import os
@@ -14,7 +14,7 @@ from contextlib import suppress
 
 
 def kill_tree(pid: int) -> None:
-    """Kill the process *pid*, which leads a process group, and what it has started."""
+    """Kill the process *pid*, which leads a process group, and its descendants."""
     if sys.platform == "win32":
         with suppress(OSError):
             command = ["taskkill", "/F", "/T", "/PID", str(pid)]

@@ -1,4 +1,9 @@
-"""One run: faults first, drawn from a seed or given as steps; then calm, to check progress."""
+"""
+One test run of ``multipaxos attack``: a phase with faults, then a fault-free check of progress.
+
+The faults are generated from a seed, or replayed from recorded steps. Replay needs lockstep mode,
+in which the nodes handle one event at a time, in virtual time.
+"""
 
 import math
 from collections.abc import Callable, Iterable, Iterator
@@ -32,7 +37,7 @@ FAULT_DURATION_FACTOR = 1.5
 """The faults last this much longer than the requests, so that they hit the last one too."""
 
 REAL_TIME_SECONDS = 50.0
-"""Enough for most plots, even if an election takes three seconds."""
+"""Enough for most fault scenarios, even if an election takes three seconds."""
 
 REAL_TIME_REQUESTS_PER_SECOND = 30
 
@@ -42,12 +47,7 @@ CONSTANT_DELAY_NETWORK = replace(DEFAULT_NETWORK, delay_seconds_min=0.005, delay
 
 @dataclass(kw_only=True)
 class AttackRun:
-    """
-    What happened in a run, and the rule that it broke, if any.
-
-    *fault_free_from* is the number of steps before the calm; None if it did not get that far. *undecided*
-    is set if its history was too hard to check. *inputs* has the lines that each process was sent.
-    """
+    """What happened in a run, and the rule that it broke, if any."""
 
     setup: Setup
     is_lockstep: bool
@@ -55,18 +55,18 @@ class AttackRun:
     events: list[Event] = field(default_factory=list)
     violation: Violation | None = None
     fault_free_from: int | None = None
+    """The number of steps before the fault-free phase; None if the run did not get that far."""
     undecided: bool = False
+    """Whether the history was too hard to check."""
     summary: dict[str, int] = field(default_factory=dict)
     inputs: list[list[Body]] = field(default_factory=list)
+    """The lines that each process was sent."""
 
 
 def run_from_seed(program: Program, setup: Setup, *, lockstep: bool = True) -> AttackRun:
-    """Play the run that the seed of *setup* stands for."""
-    with _checked_run(program, setup, lockstep=lockstep, collects_logs=False) as (
-        run,
-        cluster,
-        workload,
-    ):
+    """Execute the run that the seed of *setup* determines."""
+    context = _checked_run(program, setup, lockstep=lockstep, collects_logs=False)
+    with context as (run, cluster, workload):
         _inject_faults(cluster, workload)
         _run_fault_free_phase(run, cluster, workload)
     return run
@@ -80,12 +80,9 @@ def replay(
     checks_progress: bool,
     collects_logs: bool = False,
 ) -> AttackRun:
-    """Take those of *steps* that are possible, in lockstep; if the run *checks_progress*, calm follows."""
-    with _checked_run(program, setup, lockstep=True, collects_logs=collects_logs) as (
-        run,
-        cluster,
-        workload,
-    ):
+    """Execute *steps*, skipping impossible ones. *checks_progress* adds the fault-free phase."""
+    context = _checked_run(program, setup, lockstep=True, collects_logs=collects_logs)
+    with context as (run, cluster, workload):
         cluster.start()
         for step in steps:
             cluster.take_step(_with_request(step, workload))
@@ -107,11 +104,11 @@ def _checked_run(
     program: Program, setup: Setup, *, lockstep: bool, collects_logs: bool
 ) -> Iterator[tuple[AttackRun, Cluster, Workload]]:
     workload = WORKLOADS[setup.workload](setup)
-    cluster = (
-        LockstepCluster(program, setup, workload, collects_logs=collects_logs)
-        if lockstep
-        else RealTimeCluster(program, setup, workload)
-    )
+    cluster: Cluster
+    if lockstep:
+        cluster = LockstepCluster(program, setup, workload, collects_logs=collects_logs)
+    else:
+        cluster = RealTimeCluster(program, setup, workload)
     run = AttackRun(setup=setup, is_lockstep=lockstep, steps=cluster.steps, events=cluster.events)
     run.inputs = cluster.inputs
     try:
@@ -129,12 +126,16 @@ def _checked_run(
             _truncate_after_reply(run, violation.reply)
     finally:
         cluster.close()
-    run.undecided, run.summary = workload.undecided, workload.summary()
+    run.undecided = workload.undecided
+    run.summary = workload.summary()
 
 
 def _truncate_after_reply(run: AttackRun, reply: Body) -> None:
     """Drop the events after *reply*, since a run in real time cannot be shrunk."""
-    while (message := run.events[-1].message) is None or message.body is not reply:
+    while True:
+        message = run.events[-1].message
+        if message is not None and message.body is reply:
+            return
         run.events.pop()
 
 
@@ -146,7 +147,8 @@ def _inject_faults(cluster: Cluster, workload: Workload) -> None:
         fault_mix = choose_fault_mix(RandomSource(setup.seed).child("faults"), seconds)
         nemesis = Nemesis(cluster, workload, seconds, fault_mix)
     else:
-        seconds, rate = setup.seconds or REAL_TIME_SECONDS, REAL_TIME_REQUESTS_PER_SECOND
+        seconds = setup.seconds or REAL_TIME_SECONDS
+        rate = REAL_TIME_REQUESTS_PER_SECOND
         times = [number / rate for number in range(round(seconds * rate))]
         nemesis = LeaderNemesis(cluster, workload, seconds)
     scheduler = nemesis.scheduler
@@ -157,16 +159,17 @@ def _inject_faults(cluster: Cluster, workload: Workload) -> None:
         return cluster.is_lockstep and len(cluster.steps) >= FAULTY_STEPS_MAX
 
     cluster.start()
-    scheduler.run(
-        seconds * FAULT_DURATION_FACTOR if cluster.is_lockstep else seconds, until=is_long_enough
-    )
+    fault_seconds = seconds * FAULT_DURATION_FACTOR if cluster.is_lockstep else seconds
+    scheduler.run(fault_seconds, until=is_long_enough)
     nemesis.stop()
 
 
 def _run_fault_free_phase(run: AttackRun, cluster: Cluster, workload: Workload) -> None:
-    """Go on without faults. A minority that is down stays down, and what is in flight is lost."""
+    """Continue without faults. A crashed minority stays down; messages in flight may be lost."""
     workload.check()
-    setup, source = cluster.setup, RandomSource(cluster.setup.seed).child("calm")
+    setup = cluster.setup
+    # In seeds and saved runs, "calm" labels this phase, and "weather" the network model.
+    source = RandomSource(setup.seed).child("calm")
     now = cluster.time.now
     if cluster.is_lockstep:
         now = cluster.steps[-1].at if cluster.steps else 0.0

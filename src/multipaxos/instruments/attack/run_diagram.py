@@ -1,4 +1,8 @@
-"""A run as a diagram. Nothing here knows what the messages mean."""
+"""
+Turns a test run of ``multipaxos attack`` into a sequence diagram, with a row for each event.
+
+The tested program's messages are opaque, so their labels simply list their fields.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -34,7 +38,7 @@ def build_scene(run: AttackRun) -> Scene:
     """
     Return the diagram of *run*. The *place* of each row is the number of steps taken so far.
 
-    A run that fails by its steps alone counts those; any other shows the time.
+    If the steps alone cause the failure, rows are labelled with step numbers; otherwise with times.
     """
     stepwise = run.is_lockstep and run.violation is not None and not is_liveness_failure(run)
     builder = _RowBuilder(run, stepwise=stepwise)
@@ -46,7 +50,8 @@ def build_scene(run: AttackRun) -> Scene:
     ends = {end for row in rows if isinstance(row, Arrow) for end in (row.start, row.end)}
     clients = ends - {*run.setup.names}
     if len(clients) > CLIENT_COLUMNS_MAX:
-        rows, clients = [_in_shared_column(row, clients) for row in rows], {SHARED_COLUMN_NAME}
+        rows = [_in_shared_column(row, clients) for row in rows]
+        clients = {SHARED_COLUMN_NAME}
     return Scene(
         servers=run.setup.names,
         clients=tuple(sorted(clients)),
@@ -59,16 +64,18 @@ def _in_shared_column(row: DiagramStep, clients: set[str]) -> DiagramStep:
     if not (isinstance(row, Arrow) and row.by_client):
         return row
     client = row.start if row.start in clients else row.end
-    start, end = (SHARED_COLUMN_NAME if name in clients else name for name in (row.start, row.end))
-    text, short = f"{client}: {row.words}", f"{client}: {row.short}"
-    return replace(row, start=start, end=end, words=text, short=short)
+    start = SHARED_COLUMN_NAME if row.start in clients else row.start
+    end = SHARED_COLUMN_NAME if row.end in clients else row.end
+    label = f"{client}: {row.words}"
+    short_label = f"{client}: {row.short}"
+    return replace(row, start=start, end=end, words=label, short=short_label)
 
 
 def excerpt(scene: Scene, *, since: float, rows_max: int, keeps_end: bool) -> Scene:
     """
-    Return at most *rows_max* rows of *scene* from the time *since*: the last, or the first.
+    Return the first *rows_max* rows of *scene* from the time *since*; with *keeps_end*, the last.
 
-    Of what the nodes have logged, only the last few lines stay, because it would hide the messages.
+    Only the last few log lines are kept, because more would crowd out the messages.
     """
     *rows, last = [row for row in scene.steps if row.seconds >= since] or scene.steps[-1:]
     logged = [id(row) for row in rows if isinstance(row, Note) and row.kind == "log"]
@@ -89,18 +96,27 @@ def excerpt(scene: Scene, *, since: float, rows_max: int, keeps_end: bool) -> Sc
 
 def clients_view(run: AttackRun) -> AttackRun:
     """Return *run* with only the faults, and the calls on the key that its last reply is about."""
-    requests = {_call_id(e.message): e.message for e in run.events if e.message and _is_request(e)}
+    requests = {
+        _call_id(event.message): event.message
+        for event in run.events
+        if event.message and _is_request(event)
+    }
 
     def key_of(event: Event) -> object:
         is_reply = event.kind == "output" and event.step is None
         request = requests.get(_call_id(event.message)) if event.message else None
-        return request.body.get("key") if request and (is_reply or _is_request(event)) else None
+        if request and (is_reply or _is_request(event)):
+            return request.body.get("key")
+        return None
 
     key = key_of(run.events[-1])
-    relevant_events = (
-        e for e in run.events if (key_of(e) == key if e.message else e.kind != "log")
-    )
-    return replace(run, events=[*relevant_events])
+
+    def is_relevant(event: Event) -> bool:
+        if event.message:
+            return key_of(event) == key
+        return event.kind != "log"
+
+    return replace(run, events=[event for event in run.events if is_relevant(event)])
 
 
 def _is_request(event: Event) -> bool:
@@ -133,11 +149,12 @@ def format_compact(value: object, depth: int = 0) -> str:
     if isinstance(value, list):
         return f"[{','.join(format_compact(item, depth + 1) for item in value)}]"
     if isinstance(value, dict):
-        return f"{{{','.join(f'{key}:{format_compact(value[key], depth + 1)}' for key in value)}}}"
+        items = ",".join(f"{key}:{format_compact(value[key], depth + 1)}" for key in value)
+        return f"{{{items}}}"
     is_word = isinstance(value, str) and value.isidentifier()
-    return (
-        str(value) if is_word and value not in ("null", "true", "false") else canonical_json(value)
-    )
+    if is_word and value not in ("null", "true", "false"):
+        return str(value)
+    return canonical_json(value)
 
 
 def _printable_label(text: str) -> str:
@@ -150,7 +167,8 @@ class _RowBuilder:
     def __init__(self, run: AttackRun, *, stepwise: bool) -> None:
         self.rows: list[DiagramStep] = []
         self._stepwise = stepwise
-        self._step_count, self._seconds = 0, 0.0
+        self._step_count = 0
+        self._seconds = 0.0
         self._node_states = dict.fromkeys(run.setup.names, ServerStatus.UP)
         """The condition of each node, such as up or down."""
         self._disks: dict[str, Body] = defaultdict(dict)
@@ -161,8 +179,8 @@ class _RowBuilder:
         self._replies: dict[tuple[str, str], list[int]] = {}
         """The rows of the replies to each request."""
         self._current_row: int | None = None
-        """The row of the event in progress, which a save marks."""
-        # Messages that never arrive matter only where something fails to happen.
+        """The row of the event in progress, which is marked if the node writes to its disk."""
+        # Undelivered messages are relevant only to liveness failures.
         self._lost = _never_delivered(run.events) if is_liveness_failure(run) else set()
 
     def add(self, event: Event) -> None:
@@ -175,11 +193,11 @@ class _RowBuilder:
                 self._current_row = len(self.rows) - 1
             case "output":
                 self._add_output(event)
-            case "cut":
+            case "cut":  # A crash in the middle of an event.
                 self._add_crash(event.node, _describe_crash(event.message))
             case "log":
                 self._add_note(event.node, f"logs: {event.text}", "log")
-            case "wires" | "calm":
+            case "wires" | "calm":  # A change of partitions, or the end of all faults.
                 self.rows.append(self.banner(event.text, BannerKind.PARTITION))
             case "pause" | "resume":
                 node_state = ServerStatus.PAUSED if event.kind == "pause" else ServerStatus.UP
@@ -206,20 +224,16 @@ class _RowBuilder:
         else:
             tip = ArrowTip.LOST if step.action is Action.LOSE else ArrowTip.ARRIVES
             sent_in_step = self._sent_in_step.get(step.packet_id)
-            self._add_arrow(
-                step.sender,
-                event.message,
-                tip,
-                sent_in_step,
-                is_repeat=step.action is Action.REPEAT,
-            )
+            is_repeat = step.action is Action.REPEAT
+            self._add_arrow(step.sender, event.message, tip, sent_in_step, is_repeat=is_repeat)
 
     def _add_request(self, request: Message) -> None:
         """Draw *request*. If it is a retry, the client did not get the replies so far."""
         call = _call_id(request)
         self._add_arrow(request.src, request, ArrowTip.ARRIVES, is_repeat=call in self._replies)
         for index in self._replies.setdefault(call, []):
-            if isinstance(row := self.rows[index], Arrow):
+            row = self.rows[index]
+            if isinstance(row, Arrow):
                 self.rows[index] = replace(row, tip=ArrowTip.LOST)
 
     def _add_output(self, event: Event) -> None:
@@ -239,8 +253,10 @@ class _RowBuilder:
         match body:
             case {"type": "save", "key": str(key), "value": value}:
                 self._disks[node][key] = value
-                row = None if self._current_row is None else self.rows[self._current_row]
-                if isinstance(row, Arrow | Note) and self._current_row is not None:
+                if self._current_row is None:
+                    return
+                row = self.rows[self._current_row]
+                if isinstance(row, Arrow | Note):
                     self.rows[self._current_row] = replace(row, saved=True)
             case {"type": "decided", "slot": slot, "value": value}:
                 text = f"decides slot {format_compact(slot)}: {format_compact(value)}"
@@ -267,10 +283,13 @@ class _RowBuilder:
         is_stale = sent_in_step is not None and sent_in_step <= self._crashed_at.get(sender, -1)
         origin = f"from step {sent_in_step}: " if is_stale and self._stepwise else ""
         if sender == message.dest:
-            suffix = ", lost" if tip is ArrowTip.LOST else ", again" if is_repeat else ""
-            self._add_note(
-                sender, f"to itself{suffix}: {origin}{message_label(message)}", "message"
-            )
+            suffix = ""
+            if tip is ArrowTip.LOST:
+                suffix = ", lost"
+            elif is_repeat:
+                suffix = ", again"
+            text = f"to itself{suffix}: {origin}{message_label(message)}"
+            self._add_note(sender, text, "message")
             return
         is_between_nodes = sender in self._node_states and message.dest in self._node_states
         self.rows.append(
@@ -294,14 +313,16 @@ class _RowBuilder:
         self.rows.append(Note(**self._row_position(), server=node, words=text, kind=kind))
 
     def _row_position(self) -> dict[str, Any]:
+        """Return the fields of every row: time, step count (*place*) and node states (*lives*)."""
         seconds = self._step_count if self._stepwise else self._seconds
         return {"seconds": seconds, "place": self._step_count, "lives": self._node_states}
 
 
 def _never_delivered(events: Sequence[Event]) -> set[PacketID]:
-    """Return the messages that were sent before the calm, and that no step is about."""
+    """Return the messages that were sent before the fault-free phase, and appear in no step."""
     fault_free_from = next(index for index, event in enumerate(events) if event.kind == "calm")
-    return {*_packet_ids(events[:fault_free_from], "output")} - {*_packet_ids(events, "step")}
+    sent = set(_packet_ids(events[:fault_free_from], "output"))
+    return sent - set(_packet_ids(events, "step"))
 
 
 def _packet_ids(events: Sequence[Event], kind: str) -> Iterator[PacketID]:

@@ -1,4 +1,8 @@
-"""Decides which step comes next, by the simulator's clock and network."""
+"""
+Schedules the deliveries and timers of a ``multipaxos attack`` test run on the simulated network.
+
+It serves both modes: real time, and lockstep (one event at a time, in virtual time).
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -22,26 +26,29 @@ class Scheduler:
 
     def __init__(self, cluster: Cluster, *, model: NetworkModel, seed: str, now: float) -> None:
         self.cluster = cluster
-        self.time = cluster.time = VirtualTime()
+        self.time = VirtualTime()
+        cluster.time = self.time
         self.time.now = now
         self.pause_gates = {name: PauseGate() for name in cluster.nodes}
-        """A gate for each node, which is closed while the node is paused."""
+        """For each node, the gate that defers its events while it is paused."""
         self.network = SimulatedNetwork[Packet](
             self.time,
             seed=seed,
             weather=model,
             deliver=self._arrive,
-            postal=self,
+            postal=self,  # The observer whose dropped() and duplicated() the network calls.
         )
         self._steps_max = len(cluster.steps) + STEPS_MAX
-        cluster.on_send, cluster.on_timer = self.send, self._schedule_timer
+        cluster.on_send = self.send
+        cluster.on_timer = self._schedule_timer
         for node in cluster.nodes.values():
             for name, due in node.timers.items():
                 self._schedule_timer(node.name, name, due)
 
     def run(self, seconds: float, until: Callable[[], object] = lambda: False) -> bool:
         """Run for *seconds*, or *until* the condition holds; return whether it does."""
-        limit, cluster = self.time.now + seconds, self.cluster
+        limit = self.time.now + seconds
+        cluster = self.cluster
         while not until():
             if cluster.is_lockstep and len(cluster.steps) > self._steps_max:
                 explanation = f"the nodes have taken {STEPS_MAX:,} steps, and still do not finish."
@@ -59,7 +66,7 @@ class Scheduler:
             self.network.send(packet)
         else:
             # A service's reply, or a client's request that a node passes on. As in Maelstrom,
-            # neither may arrive twice.
+            # neither may arrive twice, so use carry(), which never duplicates.
             self.network.carry(packet)
 
     def dropped(self, envelope: Packet, reason: str) -> None:  # noqa: ARG002 - the network's call
@@ -75,6 +82,7 @@ class Scheduler:
         return True
 
     def _deliver(self, packet: Packet) -> None:
+        # REPEAT permits a duplicate. The cluster records a first arrival as DELIVER.
         self.cluster.take_step(replace(packet.step, action=Action.REPEAT))
 
     def _schedule_timer(self, node: str, name: str, due: float) -> None:

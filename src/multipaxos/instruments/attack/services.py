@@ -1,5 +1,5 @@
 """
-The services that Maelstrom offers to nodes.
+Maelstrom's built-in services, reimplemented for the nodes that ``multipaxos attack`` tests.
 
 All three key-value stores are linearizable here, which the two weaker ones are allowed to be.
 """
@@ -31,11 +31,10 @@ class Services:
     def call(self, request: Message) -> Body:
         """Return the reply to *request*."""
         try:
-            reply = (
-                self._serve_timestamp(request)
-                if request.dest == "lin-tso"
-                else self._serve_key_value(request)
-            )
+            if request.dest == "lin-tso":
+                reply = self._serve_timestamp(request)
+            else:
+                reply = self._serve_key_value(request)
         except KeyError as error:
             reply = _error(MALFORMED_REQUEST, f"the request has no {error}")
         return {"type": f"{request.kind}_ok", **reply, "in_reply_to": request.body.get("msg_id")}
@@ -49,7 +48,8 @@ class Services:
     def _serve_key_value(self, request: Message) -> Body:
         if request.kind not in ("read", "write", "cas"):
             return _error(NOT_SUPPORTED, "this service only knows read, write and cas")
-        body, values = request.body, self._values
+        body = request.body
+        values = self._values
         key = (request.dest, canonical_json(body["key"]))
         if request.kind == "write":
             values[key] = body["value"]

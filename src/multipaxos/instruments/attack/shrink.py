@@ -1,4 +1,4 @@
-"""Shrinks a failing run in lockstep, for as long as it still breaks the same rule."""
+"""Shrinks a failing test run of ``multipaxos attack``, as long as it still breaks the same rule."""
 
 import dataclasses
 from collections.abc import Callable, Hashable, Sequence
@@ -35,20 +35,23 @@ GROUPINGS: Sequence[Callable[[ScheduleStep], Hashable]] = (
 
 
 def is_liveness_failure(run: AttackRun) -> bool:
-    """Tell whether *run* fails by what does not happen after its steps, not by the steps."""
+    """Return whether *run* fails by being stuck or slow after the faults have ended."""
     is_slow = run.violation is not None and run.violation.rule in (PROGRESS, SPEED)
     return is_slow and run.fault_free_from is not None
 
 
 def steps_to_reproduce(run: AttackRun) -> tuple[ScheduleStep, ...]:
     """Return the steps that replay the failure of *run*."""
-    return tuple(run.steps[: run.fault_free_from] if is_liveness_failure(run) else run.steps)
+    if is_liveness_failure(run):
+        return tuple(run.steps[: run.fault_free_from])
+    return tuple(run.steps)
 
 
 def shrink(program: Program, run: AttackRun) -> AttackRun:
     """Return the shortest run found that fails as *run* does."""
     if run.violation is not None and run.violation.rule == PROGRESS and is_liveness_failure(run):
-        # Each attempt that fails waits out the patience, so try with less and confirm at the end.
+        # Each failing attempt waits for the request timeout (patience_seconds). So shrink with a
+        # shorter timeout, and confirm the result with the original.
         short_timeout_setup = replace(run.setup, patience_seconds=SHORT_TIMEOUT_SECONDS)
         short = _Shrinker(program, dataclasses.replace(run, setup=short_timeout_setup)).shortest()
         setup = replace(short.setup, patience_seconds=run.setup.patience_seconds)
@@ -66,7 +69,7 @@ class _Shrinker:
         self.run = run
         """The shortest failing run so far."""
         self.cost = 0
-        """The effort that the search has spent."""
+        """The work done so far, in steps."""
         self._program = program
         self._rule = run.violation.rule
         self._checks_progress = is_liveness_failure(run)
@@ -78,7 +81,8 @@ class _Shrinker:
     @property
     def is_exhausted(self) -> bool:
         is_long = len(self.steps) > READABLE_STEPS_MAX
-        return self.cost >= (LONG_RUN_COST_MAX if is_long else COST_MAX)
+        cost_max = LONG_RUN_COST_MAX if is_long else COST_MAX
+        return self.cost >= cost_max
 
     def shortest(self) -> AttackRun:
         """Try all ways to make the run shorter, again and again, until none helps."""
@@ -128,15 +132,15 @@ class _Shrinker:
         minimize(tuple(step.number for step in self.steps if step.action is action), still_fails)
 
     def _remove_mid_event_crashes(self) -> None:
-        """Try whole events instead of interrupted ones."""
+        """Try to remove each step's *cut*: the point in its event at which the node crashes."""
         for step in self.steps:
             if step.cut is not None:
-                self._adopt_if_still_failing(
-                    [replace(other, cut=None) if other == step else other for other in self.steps]
-                )
+                whole_step = replace(step, cut=None)
+                steps = [whole_step if other == step else other for other in self.steps]
+                self._adopt_if_still_failing(steps)
 
     def _try_fewer_nodes(self) -> None:
-        """Try each subset of the nodes, under the first names."""
+        """Try each subset of the nodes, renumbered without gaps."""
         setup = self.run.setup
         for size in range(NODES_MIN, setup.nodes):
             for kept in combinations(setup.names, size):

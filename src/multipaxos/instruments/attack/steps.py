@@ -1,4 +1,8 @@
-"""A run as data: its setup, the steps that the attack took, and the events that followed."""
+"""
+A test run of ``multipaxos attack`` as data: its setup, the harness's steps, and resulting events.
+
+These structs are stored in the file that replays a failure.
+"""
 
 from enum import StrEnum
 from typing import Annotated, Literal, TypeAlias
@@ -15,26 +19,24 @@ DEFAULT_FAULTS = FAULTS[:-1]
 WorkloadName: TypeAlias = Literal["consensus", "log", "lin-kv", "leader"]
 
 PacketID: TypeAlias = tuple[str, str, str, int, int]
-"""Names one message of a run: its sender, receiver, kind, *sent_in* and *nth*."""
+"""Identifies a message: sender, receiver, kind, and :class:`ScheduleStep`'s *sent_in* and *nth*."""
 
 
 class Setup(Struct, frozen=True, kw_only=True):
-    """
-    What a run is drawn from.
-
-    *services* says whether nodes may use Maelstrom's key-value services. *seconds* is how long the
-    faults last; by default that is drawn too. Once they stop, a request may take
-    *patience_seconds*. The nodes are numbered from *first*.
-    """
+    """The parameters from which a run is generated."""
 
     workload: WorkloadName
     nodes: Annotated[int, Meta(ge=1, le=SERVERS_MAX)] = 3
     seed: str = "1"
     faults: tuple[str, ...] = DEFAULT_FAULTS
     services: bool = True
+    """Whether nodes may use Maelstrom's key-value services."""
     seconds: float | None = None
+    """How long the faults last; by default, a random time."""
     patience_seconds: Annotated[float, Meta(ge=1, le=3600)] = 30.0
+    """The timeout of a request once the faults have stopped."""
     first: Literal[0, 1] = 1
+    """The number in the first node's name."""
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -48,7 +50,7 @@ class Setup(Struct, frozen=True, kw_only=True):
 
 
 class Action(StrEnum):
-    """What the attack can do to a node."""
+    """What the harness can do to a node."""
 
     DELIVER = "deliver"
     REPEAT = "repeat"
@@ -87,15 +89,17 @@ class ScheduleStep(Struct, frozen=True, omit_defaults=True):
 
 class Event(Struct, frozen=True, omit_defaults=True):
     """
-    Something that happened at a *node*, for the picture and for comparing runs.
+    Something that happened at a *node*, recorded for the diagram and for comparing runs.
 
-    | kind | has |
-    |---|---|
-    | step | the *step*, and the *message* that it delivers or loses |
-    | output | the *message*; if it is for a node, the *step* that would deliver it |
-    | cut | the first *message* that a crash kept the node from printing, if any |
-    | log, wires, calm | a *text* |
-    | pause, resume | nothing else |
+    | kind | meaning | fields |
+    |---|---|---|
+    | step | the harness acted | the *step*, and the *message* that it delivers or loses |
+    | output | the node printed | the *message*; if for a node, the *step* that would deliver it |
+    | cut | a crash during an event | the first *message* that the crash suppressed, if any |
+    | log | a line of standard error | *text* |
+    | wires | the partitions changed | *text* |
+    | calm | the fault-free phase began | *text* |
+    | pause, resume | the process was stopped or continued | none |
     """
 
     kind: Literal["step", "output", "cut", "log", "wires", "calm", "pause", "resume"]

@@ -1,6 +1,6 @@
 """
 The benchmark: workloads, load generators and the analysis of their results.
 
-Reading order: plan, requests, histogram, tally; connection, generator, load_process; child_process,
-runner, measurement.
+Reading order: plan, requests, histogram, reply_stats; connection, generator, load_process;
+child_process, runner, measurement.
 """

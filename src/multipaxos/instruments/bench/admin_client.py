@@ -1,4 +1,4 @@
-"""One-off commands to a Redis-compatible server, outside the measured load."""
+"""The benchmark's one-off commands to a Redis-compatible server, outside the measured load."""
 
 import json
 from collections.abc import Iterable, Iterator
@@ -26,7 +26,8 @@ class AdminClient(AbstractContextManager["AdminClient"]):
 
     def __init__(self, endpoint: Endpoint, credentials: BenchCredentials = NO_CREDENTIALS) -> None:
         """Connect to *endpoint*, or raise BenchError."""
-        self.name = f"the server at {endpoint[0]}:{endpoint[1]}"
+        host, port = endpoint
+        self.name = f"the server at {host}:{port}"
         self._io_backend = BlockingBackend(
             lambda address, seconds: credentials.handshake(
                 connect_with_timeout(address, seconds), address[0]
@@ -69,20 +70,21 @@ def find_master(
     endpoints: Iterable[Endpoint], credentials: BenchCredentials = NO_CREDENTIALS
 ) -> Endpoint | None:
     """Return the first of *endpoints* whose ROLE is master, or None."""
-    roles = _replies(endpoints, credentials, b"ROLE")
-    masters = (
-        address for address, role in roles if isinstance(role, list) and role[:1] == [b"master"]
-    )
-    return next(masters, None)
+    for endpoint, role in _replies(endpoints, credentials, b"ROLE"):
+        if isinstance(role, list) and role[:1] == [b"master"]:
+            return endpoint
+    return None
 
 
 def find_lease_holder(
     endpoints: Iterable[Endpoint], credentials: BenchCredentials = NO_CREDENTIALS
 ) -> Endpoint | None:
     """Return the first of *endpoints* that holds the master lease, or None."""
-    statuses = _replies(endpoints, credentials, b"MULTIPAXOS", b"STATUS")
-    leases = ((address, json.loads(status)["lease"]) for address, status in statuses)
-    return next((address for address, lease in leases if lease and lease["kind"] == "held"), None)
+    for endpoint, status in _replies(endpoints, credentials, b"MULTIPAXOS", b"STATUS"):
+        lease = json.loads(status)["lease"]
+        if lease and lease["kind"] == "held":
+            return endpoint
+    return None
 
 
 def _replies(

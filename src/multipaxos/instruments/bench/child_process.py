@@ -1,4 +1,4 @@
-"""Starts and controls load processes."""
+"""Starts and controls the child processes that generate a benchmark's load."""
 
 import json
 import os
@@ -30,7 +30,7 @@ class LoadProcess(AbstractContextManager["LoadProcess"]):
     def __init__(self, plan: LoadPlan, program: Sequence[str] = PROGRAM) -> None:
         """Start the process and send it the *plan*."""
         self.answers = 0
-        """The number of answers that the child has reported so far."""
+        """The number of server replies that the child has reported so far."""
         self.errors = 0
         """The number of errors that the child has reported so far."""
         self.result: LoadResult | None = None
@@ -105,4 +105,5 @@ class LoadProcess(AbstractContextManager["LoadProcess"]):
         elif "ready" in report:
             self._ready.set()
         else:
-            self.answers, self.errors = report["answers"], report["errors"]
+            self.answers = report["answers"]
+            self.errors = report["errors"]

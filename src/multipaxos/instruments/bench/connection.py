@@ -48,9 +48,9 @@ def resolve_address(endpoint: Endpoint) -> Address:
 
 class Connection:
     """
-    A client that sends the next entry of its *batches* when the last one is answered.
+    A client that sends the next of its request *batches* when the previous batch is answered.
 
-    Normally an entry costs one ``recv``, one comparison and one ``send``.
+    Normally a batch costs one ``recv``, one comparison and one ``send``.
     """
 
     def __init__(
@@ -65,9 +65,9 @@ class Connection:
         """Create client *number*, which determines its first address and *batches* position."""
         self.number = number
         self.batch: RequestBatch | None = None
-        """The entry in flight, if any."""
+        """The batch in flight, if any."""
         self.replies_received = 0
-        """How many replies to that entry have arrived."""
+        """How many replies to the batch in flight have arrived."""
         self.is_open = False
         self._addresses = islice(cycle(addresses), number % len(addresses), None)
         # Each client starts at a different position and wraps around.
@@ -81,7 +81,7 @@ class Connection:
         self._host = ""
         self._reader: hiredis.Reader = hiredis.Reader()
         self._sent_at_ns = 0
-        """When the entry in flight was sent."""
+        """When the batch in flight was sent."""
         largest = max(len(batch.expected or b"") for batch in batches)
         self._receive_bytes = min(max(largest, RECEIVE_BYTES_MIN), RECEIVE_BYTES_MAX)
 
@@ -130,7 +130,7 @@ class Connection:
     # -- requests ----------------------------------------------------------------------------------
 
     def send_next(self, now: int) -> None:
-        """Send the next entry; OSError if the connection is gone."""
+        """Send the next batch. Raises OSError if the connection is lost."""
         self.batch = batch = next(self._batches)
         self.replies_received = 0
         self._sent_at_ns = now
@@ -154,7 +154,7 @@ class Connection:
             self._poller.modify(self._socket, READABLE)
 
     def receive(self) -> int:
-        """Read replies; return the current time if the entry is complete, otherwise 0."""
+        """Read replies; return the current time if the batch is complete, otherwise 0."""
         try:
             data = self._socket.recv(self._receive_bytes)
         except BlockingIOError:
@@ -200,7 +200,7 @@ class Connection:
         if isinstance(reply, hiredis.ReplyError):
             self._stats.record_error(str(reply))
             return False
-        if batch.replies is None:
+        if batch.replies is None:  # A batch of INCRs, whose replies are not known in advance.
             self._stats.increments_by_client[self.number] += 1
         elif reply != batch.replies[index]:
             self._stats.record_error(

@@ -35,7 +35,8 @@ class BenchCredentials:
             if self.tls is not None:
                 sock = _tls_context(self.tls).wrap_socket(sock, server_hostname=host)
             if self.password is not None:
-                _send_expecting_ok(sock, "AUTH", *filter(None, [self.user]), self.password)
+                user_arguments = [self.user] if self.user else []
+                _send_expecting_ok(sock, "AUTH", *user_arguments, self.password)
             if self.database:
                 _send_expecting_ok(sock, "SELECT", str(self.database))
         except (OSError, ConfigError) as error:

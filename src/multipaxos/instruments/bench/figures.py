@@ -1,5 +1,6 @@
-"""Plots of the results: throughput against latency, and latency over time. Needs matplotlib."""
+"""Plots benchmark results with matplotlib: throughput against latency, and latency over time."""
 
+import math
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -33,7 +34,8 @@ def write_plots(directory: Path, measurements: Sequence[Measurement]) -> list[Pa
         for file_format in FORMATS:
             path = directory / f"{name}.{file_format}"
             # Omitting the date makes the file reproducible.
-            figure.savefig(path, metadata={"Date": None} if file_format == "svg" else None, dpi=120)
+            metadata = {"Date": None} if file_format == "svg" else None
+            figure.savefig(path, metadata=metadata, dpi=120)
             written.append(path)
             # Reuse the first format's layout for the next.
             figure.set_layout_engine(None)
@@ -70,9 +72,10 @@ def throughput_figure(measurements: Sequence[Measurement]) -> Figure:
 def over_time_figure(measurements: Sequence[Measurement], *, columns: int = COLUMNS) -> Figure:
     """Plot latency over time, one plot for each load, with the failover if there was one."""
     columns = min(columns, len(measurements))
-    rows = -(-len(measurements) // columns)
+    rows = math.ceil(len(measurements) / columns)
     width = 10.0 if columns == 1 else 5.0 * columns
-    figure = Figure(figsize=(width, (4.5 if columns == 1 else 3.0) * rows), layout="constrained")
+    row_height = 4.5 if columns == 1 else 3.0
+    figure = Figure(figsize=(width, row_height * rows), layout="constrained")
     for index, measurement in enumerate(measurements):
         _plot_over_time(figure.add_subplot(rows, columns, index + 1), measurement)
     return figure
@@ -98,7 +101,8 @@ def _plot_over_time(axes: Axes, measurement: Measurement) -> None:
         label = "max" if name == "longest" else name
         axes.plot(seconds, latencies, ".-", color=colour, linewidth=1, markersize=3, label=label)
     if measurement.failover is not None:
-        gap_start, gap = measurement.failover.gap_began_seconds, measurement.failover.gap_seconds
+        gap_start = measurement.failover.gap_began_seconds
+        gap = measurement.failover.gap_seconds
         axes.axvline(
             measurement.failover.killed_seconds,
             color=KILL_COLOUR,
@@ -132,9 +136,8 @@ def _group_into_series(measurements: Sequence[Measurement]) -> dict[str, list[Me
     lines: dict[str, list[Measurement]] = {}
     for measurement in sorted(measurements, key=lambda measurement: measurement.load.clients):
         servers = "" if measurement.servers is None else f"{measurement.servers} servers, "
-        title = (
-            f"{servers}{measurement.load.reads:.0%} reads, {measurement.load.pipeline} at a time"
-        )
+        load = measurement.load
+        title = f"{servers}{load.reads:.0%} reads, {load.pipeline} at a time"
         lines.setdefault(title, []).append(measurement)
     return lines
 

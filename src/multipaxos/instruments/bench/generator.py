@@ -1,4 +1,4 @@
-"""The load itself: many clients in one loop, as cheap as Python allows."""
+"""The benchmark's load generator: many Redis clients in one poll loop, with minimal overhead."""
 
 import os
 import random
@@ -33,36 +33,36 @@ class LoadGenerator:
         """
         Create the clients of *plan*, unconnected. Raises OSError if a host cannot be resolved.
 
-        *report* periodically gets the numbers of answers and errors, and returns whether to go on.
+        *report* periodically gets the numbers of replies and errors; False from it ends the run.
         """
         self.plan = plan
         self.stats = ReplyStats()
         self._report = report
-        self._poller, self._poll_timeout = make_poller(
-            THINK_TIME_POLL_SECONDS if plan.rest_seconds else POLL_SECONDS_MAX
-        )
+        has_think_time = bool(plan.rest_seconds)
+        poll_seconds = THINK_TIME_POLL_SECONDS if has_think_time else POLL_SECONDS_MAX
+        self._poller, self._poll_timeout = make_poller(poll_seconds)
         self._by_descriptor: dict[int, Connection] = {}
         self._reconnect_queue: deque[tuple[int, Connection]] = deque()
-        """The connections that wait to reconnect, each with the time at which it may."""
+        """The connections that wait to reconnect, as (due time, client)."""
         self._sleeping_clients: list[tuple[int, int, Connection]] = []
-        """
-        A heap of the clients that pause between two requests, by the time at which they go on.
-        """
+        """A heap of the clients in their think time, as (due time, client number, client)."""
         self._is_sending = False
         self._last_error = ""
         """The last connection error."""
         self._requests_left = plan.requests_max
         addresses = [resolve_address(endpoint) for endpoint in plan.addresses]
-        rng = self._rng = random.Random(plan.seed)
-        batches = [] if plan.content.counting else generate_batches(plan.load, plan.content, rng)
+        self._rng = random.Random(plan.seed)
+        data_set = plan.content
+        # With counting, the clients share no batches: each increments a key of its own.
+        batches = [] if data_set.counting else generate_batches(plan.load, data_set, self._rng)
         self._clients = [
             Connection(
                 number,
                 addresses,
-                batches or [increment_batch(plan.load.pipeline, plan.content.key(number))],
+                batches or [increment_batch(plan.load.pipeline, data_set.key(number))],
                 self.stats,
                 self._poller,
-                plan.access,
+                credentials=plan.access,
             )
             for number in range(plan.first_client, plan.first_client + plan.load.clients)
         ]
@@ -121,7 +121,7 @@ class LoadGenerator:
             return False
         return all(client.batch is None for client in self._clients)
 
-    # -- one turn of the loop ----------------------------------------------------------------------
+    # -- one iteration of the loop -----------------------------------------------------------------
 
     def _poll_once(self) -> None:
         clients = self._by_descriptor
@@ -137,13 +137,18 @@ class LoadGenerator:
             except OSError as error:
                 self._schedule_reconnect(client, error)
         while self._reconnect_queue and self._reconnect_queue[0][0] <= monotonic_ns():
-            self._open(self._reconnect_queue.popleft()[1])
+            _, client = self._reconnect_queue.popleft()
+            self._open(client)
         if self._sleeping_clients:
             self._wake_sleeping_clients()
 
     def _wake_sleeping_clients(self) -> None:
-        while self._sleeping_clients and self._sleeping_clients[0][0] <= (now := monotonic_ns()):
-            client = heappop(self._sleeping_clients)[2]
+        while self._sleeping_clients:
+            due_ns, _, client = self._sleeping_clients[0]
+            now = monotonic_ns()
+            if due_ns > now:
+                return
+            heappop(self._sleeping_clients)
             try:
                 # It may have lost its connection meanwhile.
                 if client.is_open and client.batch is None:

@@ -11,13 +11,14 @@ MANTISSA_BITS = 8
 def bucket_of(nanoseconds: int) -> int:
     """Return the bucket of a time; later buckets hold longer times."""
     shift = max(0, nanoseconds.bit_length() - MANTISSA_BITS)
-    return shift << MANTISSA_BITS | nanoseconds >> shift
+    mantissa = nanoseconds >> shift
+    return (shift << MANTISSA_BITS) | mantissa
 
 
 def bucket_upper_bound(bucket: int) -> int:
     """Return the longest time of *bucket*, in nanoseconds."""
     shift, mantissa = divmod(bucket, 1 << MANTISSA_BITS)
-    return (mantissa + 1 << shift) - 1
+    return ((mantissa + 1) << shift) - 1
 
 
 @dataclass(slots=True)

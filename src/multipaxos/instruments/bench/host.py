@@ -15,15 +15,17 @@ def file_system_in_mounts(directory: Path, mounts: str) -> str:
 
     *mounts* is the text of ``/proc/self/mounts``.
     """
-    best_mount_point = kind = ""
+    best_mount_point = ""
+    best_type = ""
     resolved = directory.resolve()
     for line in mounts.splitlines():
         _, escaped_path, mount_type, *_ = line.split()
         mount_point = escaped_path.replace("\\040", " ")
         # A later mount hides an earlier one at the same path.
         if resolved.is_relative_to(mount_point) and len(mount_point) >= len(best_mount_point):
-            best_mount_point, kind = mount_point, mount_type
-    return kind
+            best_mount_point = mount_point
+            best_type = mount_type
+    return best_type
 
 
 def file_system_type(directory: Path) -> str:
@@ -96,5 +98,6 @@ def read_process_usage(pid: int, proc: Path = Path("/proc")) -> ProcessUsage | N
         return None
     # The program name is in parentheses, and may contain any character.
     fields = stat.rpartition(")")[2].split()
-    user, system = int(fields[11]), int(fields[12])
-    return ProcessUsage((user + system) / TICKS_PER_SECOND, int(pages) * PAGE_BYTES)
+    user_ticks = int(fields[11])
+    system_ticks = int(fields[12])
+    return ProcessUsage((user_ticks + system_ticks) / TICKS_PER_SECOND, int(pages) * PAGE_BYTES)

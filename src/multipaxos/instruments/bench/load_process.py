@@ -1,5 +1,5 @@
 """
-A load process: ``python -m multipaxos.instruments.bench.load_process``.
+A benchmark's load generator process: ``python -m multipaxos.instruments.bench.load_process``.
 
 It reads a plan from standard input as one line of JSON, connects, and reports ``ready``. A second
 line starts the load. It then reports its progress and its result as JSON lines.
@@ -44,9 +44,10 @@ def _raise_file_limit(clients: int) -> None:
 
 
 def _report(answers: int, errors: int) -> bool:
-    """Tell the progress; return False once the parent has exited or closed our standard input."""
+    """Report progress; return False once the parent has exited or closed our standard input."""
     _send_to_parent({"answers": answers, "errors": errors})
-    return not select.select([sys.stdin], [], [], 0)[0]
+    readable, _, _ = select.select([sys.stdin], [], [], 0)
+    return not readable
 
 
 def _send_to_parent(report: dict[str, object]) -> None:

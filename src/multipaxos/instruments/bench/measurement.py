@@ -1,4 +1,4 @@
-"""The results of one load, for tables, files and plots."""
+"""Combines the client and server figures of one benchmark run, for tables, files and plots."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -43,9 +43,10 @@ class TimeSlice:
     @classmethod
     def from_histogram(cls, index: int, histogram: Histogram) -> "TimeSlice":
         """Summarize the *histogram* of the slice at *index*."""
-        second, rate = round(index * SLICE_SECONDS, 6), histogram.total / SLICE_SECONDS
         return cls(
-            second=second, requests_per_second=rate, latency=Latency.from_histogram(histogram)
+            second=round(index * SLICE_SECONDS, 6),
+            requests_per_second=histogram.total / SLICE_SECONDS,
+            latency=Latency.from_histogram(histogram),
         )
 
 
@@ -76,13 +77,7 @@ class Failover:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Measurement:
-    """
-    The results of a *load* on a number of *servers*; None means unknown.
-
-    *seen* counts the replies that the clients received, and *counted* those that the servers
-    reported. Both cover the whole run, not just the measured *seconds*. *unknown* counts requests
-    whose connection broke. *faults* describes any failed correctness checks.
-    """
+    """The results of a *load* on a number of *servers*; None means unknown."""
 
     load: Load
     servers: int | None
@@ -90,11 +85,16 @@ class Measurement:
     requests_per_second: float
     latency: Latency
     seen: int
+    """The replies that the clients received in the whole run, not just the measured *seconds*."""
     counted: int | None
+    """The replies that the servers' metrics report for the whole run."""
     errors: Mapping[str, int]
     unknown: int
+    """The requests whose connection broke."""
     uses: Sequence[ServerUsage]
+    """The resource usage of each server."""
     saves_per_write: float | None
+    """Writes to disk per client write."""
     messages_per_write: float | None
     writes_per_link: float | None
     cpu_seconds_per_request: float | None
@@ -102,6 +102,7 @@ class Measurement:
     slices: Sequence[TimeSlice]
     failover: Failover | None = None
     faults: Sequence[str] = field(default=())
+    """A description of each failed correctness check."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,6 +140,10 @@ def build_measurement(
     usages = _server_usages(observed)
     saves, messages, per_link = _costs_per_write(writes, observed.servers or 0, counts)
     rate = overall.total / seconds
+    cpu_seconds_per_request = None
+    if usages and rate:
+        cpu_seconds_per_request = sum(usage.cpu for usage in usages) / rate
+    load_cpu_seconds = sum(result.cpu_seconds for result in results)
     return Measurement(
         load=load,
         servers=observed.servers,
@@ -153,11 +158,8 @@ def build_measurement(
         saves_per_write=saves,
         messages_per_write=messages,
         writes_per_link=per_link,
-        cpu_seconds_per_request=sum(usage.cpu for usage in usages) / rate
-        if usages and rate
-        else None,
-        load_cpu_seconds_per_request=sum(result.cpu_seconds for result in results)
-        / max(1, reply_count),
+        cpu_seconds_per_request=cpu_seconds_per_request,
+        load_cpu_seconds_per_request=load_cpu_seconds / max(1, reply_count),
         slices=[
             TimeSlice.from_histogram(index, histogram) for index, histogram in enumerate(slices)
         ],

@@ -1,4 +1,4 @@
-"""The servers' own counters, read from their metrics."""
+"""Reads the counters that the benchmark needs from the servers' Prometheus metrics."""
 
 from collections import Counter
 from http.client import HTTPConnection, HTTPException
@@ -12,14 +12,14 @@ REPLY_SECONDS_MAX = 10.0
 
 
 Counts: TypeAlias = Counter[str]
-"""The servers' counters by their names in COUNTED, since startup or over an interval."""
+"""The servers' counters by their names in COUNTER_NAMES, since startup or over an interval."""
 COUNTER_NAMES = {
     ("multipaxos_requests_total", "chosen"): "answers",
     ("multipaxos_save_seconds_count", None): "saves",
     ("multipaxos_messages_sent_total", None): "messages",
     ("multipaxos_links_resolved_total", None): "links",
 }
-"""What the samples count, by their name and their outcome."""
+"""The benchmark's name for each counter, by the sample's name and its ``outcome`` label."""
 
 
 def parse_counts(text: str) -> Counts:
@@ -34,11 +34,12 @@ def parse_counts(text: str) -> Counts:
 
 def fetch_counts(endpoint: Endpoint) -> Counts:
     """Fetch the counters from the metrics at *endpoint*, or raise BenchError."""
-    connection = HTTPConnection(*endpoint, timeout=REPLY_SECONDS_MAX)
+    host, port = endpoint
+    connection = HTTPConnection(host, port, timeout=REPLY_SECONDS_MAX)
     try:
         connection.request("GET", "/metrics")
         return parse_counts(connection.getresponse().read().decode())
     except (OSError, HTTPException, ValueError) as error:
-        raise BenchError(f"no metrics at {endpoint[0]}:{endpoint[1]}: {error}") from error
+        raise BenchError(f"no metrics at {host}:{port}: {error}") from error
     finally:
         connection.close()

@@ -1,4 +1,4 @@
-"""The definition of a workload."""
+"""The definition of a benchmark's workload: its clients, data set and duration."""
 
 from dataclasses import dataclass
 from random import Random
@@ -20,7 +20,7 @@ class Load:
     """
     A workload's variables: the number of *clients*, each with *pipeline* requests in flight.
 
-    *reads* is the share of the requests that read; the others write.
+    *reads* is the fraction of the requests that read; the others write.
     """
 
     clients: int = 1
@@ -32,7 +32,9 @@ class Load:
         """A one-line description."""
         clients = "1 client" if self.clients == 1 else f"{self.clients} clients"
         mix = {0.0: "writes", 1.0: "reads"}.get(self.reads, f"{self.reads:.0%} reads")
-        return f"{clients}, {mix}" + (f", {self.pipeline} at a time" * (self.pipeline > 1))
+        if self.pipeline > 1:
+            return f"{clients}, {mix}, {self.pipeline} at a time"
+        return f"{clients}, {mix}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,7 +54,8 @@ class DataSet:
 
     def key(self, number: int) -> bytes:
         """Return key *number*; counting clients use a separate namespace."""
-        return f"{KEY_PREFIX}{'count:' * self.counting}{number}".encode()
+        namespace = "count:" if self.counting else ""
+        return f"{KEY_PREFIX}{namespace}{number}".encode()
 
     def value(self, number: int) -> bytes:
         """Return the value for key *number*. It is fixed, so replies can be checked."""
@@ -60,7 +63,8 @@ class DataSet:
             number = 0
         if self.are_random:
             return Random(number).randbytes(self.value_bytes)
-        return (b"%d." % number * self.value_bytes)[: self.value_bytes]
+        pattern = b"%d." % number
+        return (pattern * self.value_bytes)[: self.value_bytes]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,7 +75,7 @@ class LoadPlan:
     Clients are assigned to *addresses* round-robin, and move to the next when a connection breaks.
     The first *warm_up_seconds* are not measured. The run ends *seconds* later, or after
     *requests_max* requests if that is sooner. *seed* chooses the keys. After each reply, a client
-    rests for a random time whose mean is *rest_seconds*.
+    waits for a random think time whose mean is *rest_seconds*.
     """
 
     addresses: tuple[Endpoint, ...]

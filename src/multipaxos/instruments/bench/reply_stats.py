@@ -1,4 +1,4 @@
-"""Records a load process's replies, and summarizes them at the end."""
+"""Records the replies that a benchmark's load generator receives, and summarizes them."""
 
 from array import array
 from collections import Counter
@@ -14,34 +14,34 @@ ERRORS_MAX = 20
 
 @dataclass(slots=True, kw_only=True)
 class LoadResult:
-    """
-    The result of one load process.
-
-    *slices* holds the latencies of each measured tenth of a second, and *answers* is their total
-    count. *reads* and *writes* count all correct replies, including warm-up and drain. *errors*
-    counts incorrect replies, and *unknown* the requests whose connection broke. *counted* has each
-    counting client's acknowledged increments. *gap_seconds* is the longest time without an answer,
-    starting *gap_began_seconds* into the measurement.
-    """
+    """The result of one load generator process."""
 
     seconds: float
     answers: int
+    """The number of correct replies in the measured interval."""
     reads: int
+    """The number of successful reads, including warm-up and drain."""
     writes: int
+    """The number of successful writes, including warm-up and drain."""
     unknown: int
+    """The number of requests whose connection broke."""
     errors: dict[str, int]
+    """The number of incorrect replies, by error message."""
     slices: list[Histogram]
+    """The latencies of each measured tenth of a second."""
     gap_seconds: float
+    """The longest time without a reply."""
     gap_began_seconds: float
+    """When the longest gap began, from the start of the measurement."""
     cpu_seconds: float
     counted: dict[int, int] = field(default_factory=dict)
+    """The acknowledged increments of each client, if the clients send INCR."""
 
 
 class ReplyStats:
     """Records replies as cheaply as possible."""
 
     def __init__(self) -> None:
-        """Start empty."""
         self.times = array("q")
         """When each batch of replies arrived, in nanoseconds."""
         self.latencies = array("q")
@@ -61,13 +61,16 @@ class ReplyStats:
 
     def record_error(self, text: str) -> None:
         """Count an error."""
-        kind = text if text in self.errors or len(self.errors) < ERRORS_MAX else "other errors"
-        self.errors[kind] += 1
+        if text in self.errors or len(self.errors) < ERRORS_MAX:
+            self.errors[text] += 1
+        else:
+            self.errors["other errors"] += 1
 
     def result(self, *, start_ns: int, end_ns: int, cpu_seconds: float) -> LoadResult:
         """Summarize the interval from *start_ns* to *end_ns*, both in nanoseconds."""
         slice_ns = round(SLICE_SECONDS * 1e9)
-        slices = [Histogram() for _ in range(max(1, -(-(end_ns - start_ns) // slice_ns)))]
+        slice_count = (end_ns - start_ns + slice_ns - 1) // slice_ns  # Rounded up.
+        slices = [Histogram() for _ in range(max(1, slice_count))]
         measured = [start_ns]
         for time, latency, size in zip(self.times, self.latencies, self.sizes, strict=True):
             if start_ns <= time < end_ns:

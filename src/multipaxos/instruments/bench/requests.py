@@ -1,4 +1,4 @@
-"""Redis requests and their expected replies, encoded before the load starts."""
+"""The benchmark's Redis requests and their expected replies, encoded before the load starts."""
 
 import random
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ class RequestBatch(NamedTuple):
     """
     One batch of requests, with the expected replies.
 
-    *replies* is *expected* in parsed form. Both are None for counting clients, whose replies are
+    *replies* is *expected* in parsed form. Both are None for a batch of INCRs, whose replies are
     not known in advance.
     """
 
@@ -34,7 +34,7 @@ class RequestBatch(NamedTuple):
 
 
 def generate_batches(load: Load, data_set: DataSet, rng: random.Random) -> list[RequestBatch]:
-    """Return the entries that the clients of *load* cycle through, drawn from *rng*."""
+    """Return the random batches that the clients of *load* cycle through."""
     batches_that_fit = ALL_BATCHES_BYTES_MAX // max(1, data_set.value_bytes * load.pipeline)
     length = max(4, min(BATCHES_MAX, batches_that_fit))
     return [_random_batch(load, data_set, rng) for _ in range(length)]
@@ -42,12 +42,13 @@ def generate_batches(load: Load, data_set: DataSet, rng: random.Random) -> list[
 
 def increment_batch(pipeline: int, key: bytes) -> RequestBatch:
     """Return *pipeline* increments of *key*."""
-    return RequestBatch(encode_resp(b"INCR", key) * pipeline, None, None, 0, pipeline)
+    request = encode_resp(b"INCR", key) * pipeline
+    return RequestBatch(request, expected=None, replies=None, reads=0, writes=pipeline)
 
 
 def preload_commands(data_set: DataSet, bytes_max: int = 1 << 19) -> Iterator[tuple[bytes, ...]]:
     """Yield the commands that write every key once, in batches."""
-    if data_set.state == "register":
+    if data_set.state == "register":  # This state machine holds a single value, without a key.
         yield (b"SET", data_set.value(0))
         return
     keys_per_command = max(1, bytes_max // (data_set.value_bytes + 64))
@@ -58,7 +59,10 @@ def preload_commands(data_set: DataSet, bytes_max: int = 1 << 19) -> Iterator[tu
 
 
 def _random_batch(load: Load, data_set: DataSet, rng: random.Random) -> RequestBatch:
-    requests, expected, replies, reads = [], [], [], 0
+    requests = []
+    expected = []
+    replies = []
+    reads = 0
     for _ in range(load.pipeline):
         number = rng.randrange(data_set.keys)
         target = () if data_set.state == "register" else (data_set.key(number),)

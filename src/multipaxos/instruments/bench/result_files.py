@@ -1,4 +1,4 @@
-"""The results as files: complete in JSON, and as CSV for spreadsheets."""
+"""Writes benchmark results to files: complete in JSON, and as CSV for spreadsheets."""
 
 import csv
 from collections.abc import Mapping, Sequence
@@ -54,18 +54,20 @@ def _slice_cells(measurement: Measurement, time_slice: TimeSlice) -> dict[str, o
 
 
 def _load_cells(measurement: Measurement) -> dict[str, object]:
-    master = next((usage for usage in measurement.uses if usage.is_master), None)
+    usages = measurement.uses
+    master = next((usage for usage in usages if usage.is_master), None)
+    total_cpu = sum(usage.cpu for usage in usages) if usages else None
     return {
         **_parameter_cells(measurement),
         **_performance_cells(measurement),
         "errors": sum(measurement.errors.values()),
-        "unknown": measurement.unknown,
-        "seen": measurement.seen,
-        "counted": measurement.counted,
+        "unknown": measurement.unknown,  # Requests whose connection broke.
+        "seen": measurement.seen,  # Replies, as counted by the clients.
+        "counted": measurement.counted,  # Replies, as counted by the servers.
         "cpu_of_master": master and master.cpu,
-        "cpu_of_all": sum(usage.cpu for usage in measurement.uses) if measurement.uses else None,
+        "cpu_of_all": total_cpu,
         "memory_bytes_of_master": master and master.memory_bytes,
-        "memory_bytes_max": max((usage.memory_bytes for usage in measurement.uses), default=None),
+        "memory_bytes_max": max((usage.memory_bytes for usage in usages), default=None),
         "saves_per_write": measurement.saves_per_write,
         "messages_per_write": measurement.messages_per_write,
         "writes_per_link": measurement.writes_per_link,

@@ -1,4 +1,4 @@
-"""Runs one load: starts the load processes, monitors them and collects their results."""
+"""Runs one benchmark: starts the load generator processes, and collects their results."""
 
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -72,7 +72,7 @@ def measure(
     """
     Run *plan* against *target* from a number of *processes*, and return the results.
 
-    *on_progress* receives the answers per second and the errors so far. Raises BenchError.
+    *on_progress* receives the replies per second and the errors so far. Raises BenchError.
     """
     # A killed server's counters are lost.
     counts = None if kill is not None else target.counts()
@@ -95,19 +95,22 @@ def split_plan(plan: LoadPlan, processes: int) -> list[LoadPlan]:
     clients = plan.load.clients
     processes = min(processes, clients)
     requests = plan.requests_max
-    parts, first = [], 0
+    parts = []
+    first_client = 0
     for index in range(processes):
-        process_clients = clients // processes + (index < clients % processes)
-        parts.append(
-            replace(
-                plan,
-                load=replace(plan.load, clients=process_clients),
-                seed=plan.seed + index,
-                first_client=first,
-                requests_max=None if requests is None else requests * process_clients // clients,
-            )
+        process_clients = clients // processes
+        if index < clients % processes:
+            process_clients += 1
+        requests_max = None if requests is None else requests * process_clients // clients
+        part = replace(
+            plan,
+            load=replace(plan.load, clients=process_clients),
+            seed=plan.seed + index,
+            first_client=first_client,
+            requests_max=requests_max,
         )
-        first += process_clients
+        parts.append(part)
+        first_client += process_clients
     return parts
 
 
@@ -127,18 +130,21 @@ class _LoadRun:
             load.begin()
         measure_from = time.monotonic() + self.plan.warm_up_seconds
         self._wait_until(measure_from)
-        before, first = self.target.usage(), time.monotonic()
+        before = self.target.usage()
+        started_at = time.monotonic()
         killed = None
         if kill is not None:
             self._wait_until(measure_from + kill.after_seconds)
-            killed = kill.kill(), time.monotonic() - measure_from
+            killed_name = kill.kill()
+            killed = (killed_name, time.monotonic() - measure_from)
         self._wait_until(measure_from + self.plan.seconds)
-        after, last = self.target.usage(), time.monotonic()
+        after = self.target.usage()
+        ended_at = time.monotonic()
         observed = ServerObservation(
             servers=self.target.servers,
             before=before,
             after=after,
-            seconds=last - first,
+            seconds=ended_at - started_at,
             master=self.target.master,
             killed=killed,
         )
@@ -152,12 +158,16 @@ class _LoadRun:
             self._report_progress()
 
     def _report_progress(self) -> None:
-        now, answers = time.monotonic(), sum(load.answers for load in self.loads)
-        if self._last_progress is not None and answers > self._last_progress[1]:
-            speed = (answers - self._last_progress[1]) / (now - self._last_progress[0])
-            self.on_progress(speed, sum(load.errors for load in self.loads))
-        if self._last_progress is None or answers != self._last_progress[1]:
-            self._last_progress = now, answers
+        now = time.monotonic()
+        replies = sum(load.answers for load in self.loads)
+        if self._last_progress is not None:
+            last_time, last_replies = self._last_progress
+            if replies == last_replies:
+                return
+            if replies > last_replies:
+                rate = (replies - last_replies) / (now - last_time)
+                self.on_progress(rate, sum(load.errors for load in self.loads))
+        self._last_progress = (now, replies)
 
     def _results(self) -> list[LoadResult]:
         if not all(load.wait(RESULT_SECONDS_MAX) for load in self.loads):

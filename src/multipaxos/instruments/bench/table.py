@@ -1,4 +1,4 @@
-"""The results as table rows."""
+"""Formats benchmark results as table rows."""
 
 from collections.abc import Iterator, Sequence
 from typing import TypeAlias
@@ -55,18 +55,14 @@ def cost_rows(measurements: Sequence[Measurement]) -> Iterator[Row]:
         base = min(group, key=lambda measurement: measurement.servers or 0)
         for measurement in group:
             servers, *others = _load_cells(measurement)
+            cpu_seconds = measurement.cpu_seconds_per_request
             yield [
                 *others,
                 servers,
                 ("messages/write", _format_number(measurement.messages_per_write)),
                 ("times", _format_ratio(measurement.messages_per_write, base.messages_per_write)),
-                ("CPU us/request", _format_number(measurement.cpu_seconds_per_request, 1e6)),
-                (
-                    "times",
-                    _format_ratio(
-                        measurement.cpu_seconds_per_request, base.cpu_seconds_per_request
-                    ),
-                ),
+                ("CPU us/request", _format_number(cpu_seconds, 1e6)),
+                ("times", _format_ratio(cpu_seconds, base.cpu_seconds_per_request)),
             ]
 
 
@@ -80,7 +76,8 @@ def _format_number(value: float | None, factor: float = 1) -> str:
         return UNKNOWN
     value *= factor
     before_point = len(str(int(value)))
-    return f"{value:,.{max(0, DIGITS - before_point)}f}"
+    decimals = max(0, DIGITS - before_point)
+    return f"{value:,.{decimals}f}"
 
 
 def _format_ratio(value: float | None, base: float | None) -> str:

@@ -1,5 +1,5 @@
 """
-Wrong on purpose: the classic mistakes, each a few lines over the correct code.
+Deliberate bugs: the classic mistakes, each a small override of the correct code.
 
 They teach, and they test the tests: each of them must be caught. A bug is switched on by its name.
 """

@@ -1,4 +1,10 @@
-"""Acceptors that are wrong on purpose."""
+"""
+Acceptors that are wrong on purpose.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it. *shortest* gives,
+per invariant, the shortest counterexample's steps and the states searched. Class docstrings are
+shown to users; "Met" says where the mistake occurs in practice.
+"""
 
 from dataclasses import dataclass, replace
 

@@ -1,10 +1,14 @@
-"""The bugs for beginners, each with a short script that goes on until the harm is done."""
+"""
+The deliberate bugs for beginners, each with a short simulator script that ends in a violation.
+
+A, B, C and D are servers, x and y are values, and 2.C is proposal number 2 of server C.
+"""
 
 from typing import NamedTuple
 
 
 class BugDemo(NamedTuple):
-    """What goes wrong, in *description*, when servers with the bug play the scenario *script*."""
+    """A scenario *script*, and a *description* of what goes wrong when buggy servers run it."""
 
     description: str
     script: str
@@ -73,4 +77,4 @@ BEGINNER_DEMOS = {
         read A""",
     ),
 }
-"""By the name of the bug, in the order in which to study them."""
+"""The demos by bug name, in the order in which to study them."""

@@ -1,8 +1,12 @@
 """
-Client ports that are wrong on purpose.
+Deliberate bugs in how a server's Redis port serves blocked clients and subscribers.
 
-Each is planted in the node of a simulated process. Only such runs import a port, so these classes
-cannot inherit from its parts.
+Each ``plant`` method injects its bug by patching a simulated server. These classes cannot inherit
+from the port's classes, because only simulations with Redis clients import the port.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it. ONE_TAKER means
+that each removed or delivered element goes to exactly one client. Class docstrings are shown to
+users; "Met" says where the mistake occurs in practice.
 """
 
 from dataclasses import replace
@@ -25,13 +29,13 @@ client_port_bug = partial(
 
 
 def answer_from_own_state(prefix: str, node: Any) -> None:
-    """Have *node* answer its waiters' commands that begin with *prefix*, and then submit them."""
+    """Make *node* answer blocked clients locally, for commands that begin with *prefix*."""
     submit = node.requests.submit
 
     def answer_first(
         request_id: RequestID, command: Command, on_outcome: Any, **options: Any
     ) -> None:
-        # A server makes the requests for its waiting clients under names that begin with "pop".
+        # A server submits requests for blocked clients under client ids that begin with "pop".
         if not (request_id.client.startswith("pop") and command[0].startswith(prefix)):
             submit(request_id, command, on_outcome, **options)
             return
@@ -84,9 +88,8 @@ class PopsForNobody:
         def never_put_back(
             request_id: RequestID, command: Command, on_outcome: Any, **options: Any
         ) -> None:
-            if not (
-                request_id.client.startswith("pop") and command[0] in ("LPUSH", "RPUSH", "ZADD")
-            ):
+            is_for_blocked_client = request_id.client.startswith("pop")
+            if not (is_for_blocked_client and command[0] in ("LPUSH", "RPUSH", "ZADD")):
                 submit(request_id, command, on_outcome, **options)
 
         node.requests.submit = never_put_back
@@ -107,7 +110,7 @@ class KeepsSubscribersPastASnapshot:
 
     @staticmethod
     def plant(node: Any) -> None:
-        """Let the port hear only of the links that are applied one by one."""
+        """Notify the port only of the links that are applied one by one."""
         original_callback = node.back_end._on_link_applied  # noqa: SLF001 - a bug knows the code that it breaks
 
         def ignore_skipped_links(change: object, keys: object) -> None:
@@ -136,14 +139,14 @@ class TakesHearingForHealth:
 
     @staticmethod
     def plant(node: Any) -> None:
-        """Take any message for an answer."""
+        """Treat any message from a peer as the reply to a probe."""
         original_callback = node.record_peer_message
 
         def treat_as_probe_reply(envelope: Envelope) -> None:
             original_callback(envelope)
-            charter = node.replica.snapshot.charter
+            charter = node.replica.snapshot.charter  # The cluster's membership.
             if member := charter and charter.member(envelope.sender):
-                # Only an answer to a probe shows that a peer hears this server. Make one up.
+                # Only a probe reply proves two-way contact. Fake one. A birth is an incarnation id.
                 answer = IAmAt(
                     asked_in=node.replica.birth,
                     asked_at=node.clock.seconds(),

@@ -1,4 +1,8 @@
-"""The description of a bug, and where it plugs in."""
+"""
+The ``@bug`` decorator, which registers a deliberate bug and says how to inject and find it.
+
+Two engines search for the bugs: the randomized simulator, and the explorer (a model checker).
+"""
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
@@ -42,35 +46,36 @@ class Counterexample:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bug:
-    """
-    One mistake, to be switched on by its *name*.
-
-    *culprit* is the small class that makes the mistake; its docstring describes it. It plugs in as
-    the *roles* of single-decree Paxos, as a *mixin* over all strategies, or as the servers'
-    *quorums*; or it can *plant* itself in a simulated server's client port. *breaks* names the
-    invariants it can violate. A bug with *master* needs the strategies that elect one.
-
-    *plan* holds the simulator arguments that find it quickly, and *bounds* the same for the
-    explorer's *model*; commands use them as defaults. *unexplored* are strategies that the explorer
-    omits because they would hide it. *not_simulated* and *not_explored* say why that engine cannot
-    find it, and are empty if it can. *shortest* are the shortest known counterexamples.
-    """
+    """One deliberate mistake, to be switched on by its *name*."""
 
     name: str
     culprit: type
+    """The small class that makes the mistake. Its docstring is shown to users."""
     breaks: tuple[str, ...]
+    """The invariants that the bug can violate."""
     roles: type[PaxosInstance] | None = None
+    """Replaces the proposer, acceptor and learner of single-decree Paxos."""
     mixin: type[BaseReplicatedValue] | None = None
+    """Overrides the strategies: the mixins from which a server's class is composed."""
     quorums: Callable[[Collection[PeerID]], Quorums] | None = None
+    """Replaces the servers' quorums."""
     plant: Callable[[Any], None] | None = None
+    """Injects the bug by patching a simulated server or proxy."""
     master: bool = False
+    """Whether the bug needs the strategies that elect a master."""
     plan: Mapping[str, int | float | str | bool | tuple[str, ...]] = field(default_factory=dict)
+    """Simulator arguments that find the bug quickly. Commands use them as defaults."""
     model: Model = Model.CHAIN
     bounds: Mapping[str, int] = field(default_factory=dict)
+    """Bounds for the explorer's *model* that find the bug quickly; also used as defaults."""
     unexplored: tuple[str, ...] = ()
+    """Strategies that the explorer omits because they would hide the bug."""
     not_simulated: str = ""
+    """Why the simulator cannot find the bug; empty if it can."""
     not_explored: str = ""
+    """Why the explorer cannot find the bug; empty if it can."""
     shortest: tuple[Counterexample, ...] = ()
+    """The shortest known counterexamples."""
 
     @property
     def needs(self) -> tuple[str, ...]:
@@ -111,7 +116,7 @@ class Bug:
         return [" ".join(paragraph.split()) for paragraph in docstring.split("\n\n")]
 
     def _paragraph(self, heading: str) -> str:
-        (text,) = [p for p in self._paragraphs() if p.startswith(heading)]
+        (text,) = [paragraph for paragraph in self._paragraphs() if paragraph.startswith(heading)]
         return text.removeprefix(heading)
 
 
@@ -123,7 +128,7 @@ def bug(
     name: str, *, shortest: Mapping[str, tuple[int, int]] | None = None, **fields: Any
 ) -> Callable[[C], C]:
     """
-    Declare a class to be the culprit of the Bug *name*. Its base decides where it plugs in.
+    Register the decorated class as the bug *name*. Its base class determines how it is injected.
 
     *shortest* holds the steps and the states searched of each counterexample, by invariant. These
     invariants are what it *breaks*, unless that is given.
@@ -152,21 +157,21 @@ def _injection_fields(buggy_class: Any) -> dict[str, Any]:
 
 
 def redis_clients_plan(fault_profile: str, **overrides: Any) -> dict[str, Any]:
-    """Return the plan of a bug that shows in runs with this *fault_profile*, and any other *changes*."""
+    """Return simulator arguments for a run with Redis clients, *fault_profile* and *overrides*."""
     plan = {
         "focus": fault_profile,
         "state": "dictionary",
-        "founded": True,
+        "founded": True,  # Start with a bootstrapped cluster.
         "seconds": 2.0,
         "rate": 100.0,
     }
     return plan | overrides
 
 
-# Bugs of one kind are looked for in the same way.
 SPEED_STRATEGIES = ("brevity", "group-commit")
-"""These add many states, but no new way to win or lose a lease."""
+"""Distinguished learner and group commit add many states, but no way to win or lose a lease."""
 
+# Bugs of one kind share their search settings. "firings" bounds how often timers fire.
 durability_bug = partial(bug, bounds={"writes": 1}, shortest={SAVED_BEFORE_SENT: (1, 2)})
 lease_bug = partial(
     bug,

@@ -1,4 +1,10 @@
-"""Catch-up that is wrong on purpose."""
+"""
+Catch-up that is wrong on purpose.
+
+The decorator registers the bug. *plan* holds simulator arguments that expose it ("variety": swarm
+seed; "founded": already bootstrapped). Class docstrings are shown to users; "Met" says where the
+mistake occurs in practice.
+"""
 
 from typing_extensions import override
 
@@ -12,7 +18,7 @@ from multipaxos.speed.parts import ChunkedSnapshots, FetchPart
     "mixed-snapshots",
     breaks=(APPLIED_ONCE,),
     master=True,
-    # In this variety, a part has a single entry, and servers often fall behind.
+    # With this swarm seed, a snapshot chunk has a single entry, and servers often fall behind.
     plan={
         "variety": 348,
         "founded": True,

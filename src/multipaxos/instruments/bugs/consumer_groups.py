@@ -1,4 +1,10 @@
-"""Client ports that serve streams wrongly on purpose. They are planted as in ``blocked_clients.py``."""
+"""
+Deliberate bugs in serving Redis streams. Each ``plant`` method patches a simulated server.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it. ONE_TAKER means
+that each removed or delivered element goes to exactly one client. Class docstrings are shown to
+users; "Met" says where the mistake occurs in practice.
+"""
 
 from functools import partial
 from typing import Any
@@ -70,6 +76,6 @@ class TellsIdleTimesAlone:
     @staticmethod
     def plant(node: Any) -> None:
         """Let the master read idle times like anything else."""
-        # takes_link tells whether even a master must put a read into a link.
+        # takes_link returns whether even a master must put a read into a link.
         takes_link = node.replica.takes_link
         node.replica.takes_link = lambda read: takes_link(read) and not reports_idle_times(read)

@@ -1,4 +1,16 @@
-"""Pipelining that is wrong on purpose: each class drops one rule of conditional votes."""
+"""
+Deliberate bugs in pipelining: each class drops one rule of early votes.
+
+The master proposes a window of links before their predecessors are decided. A vote on such a link
+is an early vote. It is valid on the condition that the previous link is decided as proposed.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it ("focus": fault
+profile; "founded": already bootstrapped). *bounds* limits the explorer, our model checker
+("firings": timer expirations; "swaps": conditional writes). *shortest* gives, per invariant, the
+shortest counterexample's steps and the states searched. ONE_READER means that at most one server
+relies on a lease. Class docstrings are shown to users; "Met" says where the mistake occurs in
+practice.
+"""
 
 from dataclasses import replace
 from functools import partial
@@ -67,7 +79,7 @@ class CountsVotesWithoutTheirCondition(Pipelining):
 
     @override
     def is_window_valid(self, first: EarlyVote, snapshot: Snapshot) -> bool:
-        """Keep the window, without super()'s look at the condition."""
+        """Keep the window, without super()'s check of the condition."""
         return True
 
 

@@ -1,4 +1,9 @@
-"""Time that is wrong on purpose: keys expire early, or come back."""
+"""
+Deliberate bugs in the replicated clock, which links advance: keys expire early, or come back.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it. Class docstrings
+are shown to users; "Met" says where the mistake occurs in practice.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace

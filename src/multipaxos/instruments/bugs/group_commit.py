@@ -1,4 +1,15 @@
-"""Group commits that are wrong on purpose: they send too soon, or save too late."""
+"""
+Deliberate bugs in group commit: servers send too soon, or save to disk too late.
+
+Proposal number 1 is reserved for the master, and skips phase 1. A bid is a proposal to become
+master, a life is one run of a server's process, and ``wish`` is the proposer's own value.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it ("variety": swarm
+seed; "founded": already bootstrapped). *bounds* limits the explorer, our model checker ("firings":
+timer expirations). *shortest* gives, per invariant, the shortest counterexample's steps and the
+states searched. ONE_READER means that at most one server relies on a lease. Class docstrings are
+shown to users; "Met" says where the mistake occurs in practice.
+"""
 
 from typing_extensions import override
 
@@ -148,7 +159,7 @@ class UsesNumberOneOfAnEarlierLife(BaseReplicatedValue):
 
     @override
     def start_round(self) -> None:
-        """Use number 1 as master, without super()'s check of which life was elected."""
+        """Use number 1 as master, without super()'s check for an election since the restart."""
         if self.master == self.uid and self.paxos.state.promised_id == LOWEST:
             number_one = ProposalID(MASTERS_NUMBER, self.uid)
             self.send_accept(self.paxos.skip_prepare(number_one, self.paxos.wish))
@@ -184,10 +195,9 @@ class TakesItsValueForDecided(BaseReplicatedValue):
         """Resolve with what was accepted here, without super()'s check of its number."""
         acceptor = self.paxos.state
         if envelope.instance == self.instance + 1 and acceptor.accepted_id > LOWEST:
-            self.resolve(
-                Resolution(
-                    proposal_id=acceptor.accepted_id,
-                    value=acceptor.accepted_value,
-                    acceptors=frozenset(),
-                )
+            resolution = Resolution(
+                proposal_id=acceptor.accepted_id,
+                value=acceptor.accepted_value,
+                acceptors=frozenset(),
             )
+            self.resolve(resolution)

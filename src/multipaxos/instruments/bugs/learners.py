@@ -1,4 +1,11 @@
-"""Learners that are wrong on purpose."""
+"""
+Learners that are wrong on purpose.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it ("variety": swarm
+seed; "founded": already bootstrapped). *shortest* gives, per invariant, the shortest
+counterexample's steps and the states searched. ONE_READER means that at most one server relies on a
+lease. Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
+"""
 
 from typing_extensions import override
 
@@ -43,7 +50,7 @@ class ResolvesAtOnce(PaxosInstance):
     model=Model.CHAIN,
     breaks=(ONE_VALUE_PER_NUMBER, RESOLVED_MEANS_CHOSEN, AGREEMENT, ONE_READER),
     master=True,
-    # In this variety, votes arrive late and proposers do not wait for them.
+    # With this swarm seed, votes arrive late and proposers do not wait for them.
     plan={
         "variety": 61,
         "founded": True,

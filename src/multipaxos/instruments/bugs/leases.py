@@ -1,4 +1,14 @@
-"""Leases that are wrong on purpose: two servers trust one at the same instant."""
+"""
+Deliberate bugs in master leases: two servers rely on a lease at the same instant.
+
+A server obtains or renews the lease with a bid: the proposal of a ``NewMaster`` link.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it ("variety": swarm
+seed; "founded": already bootstrapped). *bounds* limits the explorer, our model checker ("firings":
+timer expirations). *shortest* gives, per invariant, the shortest counterexample's steps and the
+states searched. ONE_READER means that at most one server relies on a lease. Class docstrings are
+shown to users; "Met" says where the mistake occurs in practice.
+"""
 
 from typing import Any
 
@@ -101,7 +111,7 @@ class CountsFromCatchUp(BaseReplicatedValue):
 
 @lease_bug(
     "lease-not-given-up",
-    # With brevity the old master is usually the first to learn the link.
+    # With a distinguished learner, the old master is usually the first to learn the link.
     plan={"operations": True, "without": ("brevity",)},
     bounds={"servers": 3, "links": 3, "elected": 1, "handovers": 1, "firings": 0},
     shortest={ONE_READER: (9, 17_357)},
@@ -202,7 +212,6 @@ class RespectsFromPrepare(BaseReplicatedValue):
     """
 
     def __init__(self, **arguments: Any) -> None:
-        """Start with no request seen."""
         super().__init__(**arguments)
         self._last_prepare: tuple[int, PeerID] | None = None
         """The instance in which a server last asked for promises, and that server."""
@@ -212,22 +221,18 @@ class RespectsFromPrepare(BaseReplicatedValue):
     @override
     def receive_prepare(self, message: Prepare) -> None:
         super().receive_prepare(message)
-        link_and_proposer = (self.instance, message.proposal_id.uid)
-        if (
-            self.master is None
-            and link_and_proposer[1] != self.uid
-            and link_and_proposer != self._last_prepare
-        ):
-            self._last_prepare, self._has_lease_expired = link_and_proposer, False
+        proposer = message.proposal_id.uid
+        is_new_request = (self.instance, proposer) != self._last_prepare
+        if self.master is None and proposer != self.uid and is_new_request:
+            self._last_prepare = (self.instance, proposer)
+            self._has_lease_expired = False
             self.set_timer(Timer.FOREIGN_LEASE, self.settings.lease_seconds)
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
-        if isinstance(learned, NewMaster) and self._last_prepare == (
-            self.instance - 1,
-            learned.uid,
-        ):
+        decided_link = self.instance - 1
+        if isinstance(learned, NewMaster) and self._last_prepare == (decided_link, learned.uid):
             # Discard the timer that super() set, so that the Prepare's timer keeps running.
             self.outbox.timers.pop(Timer.FOREIGN_LEASE, None)
             if self._has_lease_expired:

@@ -1,4 +1,14 @@
-"""Masters that are wrong on purpose: what they skip is what kept the log safe."""
+"""
+Deliberate bugs in which a server skips phase 1 when that is not safe.
+
+Only the master may skip it, once per link, with proposal number 1. ``wish`` is the proposer's own
+value, and ``founding`` is None until the cluster is bootstrapped.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it. *bounds* limits the
+explorer, our model checker ("firings": timer expirations). *shortest* gives, per invariant, the
+shortest counterexample's steps and the states searched. Class docstrings are shown to users; "Met"
+says where the mistake occurs in practice.
+"""
 
 from typing_extensions import override
 

@@ -1,4 +1,14 @@
-"""Members that are wrong on purpose: who votes, and from which link on."""
+"""
+Deliberate bugs in membership changes and disaster recovery.
+
+The charter is the replicated cluster configuration: its members, users and shared settings (rules).
+A member's birth is its incarnation id, which the charter records when a link admits the server.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it. *bounds* limits the
+explorer, our model checker ("firings": timer expirations). *shortest* gives, per invariant, the
+shortest counterexample's steps and the states searched. Class docstrings are shown to users; "Met"
+says where the mistake occurs in practice.
+"""
 
 from dataclasses import replace
 
@@ -58,8 +68,7 @@ class ChangesAtOnce(BaseReplicatedValue):
         super().receive_accept(message)
 
     def _adopt_proposed_members(self, link: Link) -> None:
-        # Work out the members that the proposed link would leave, and let them vote on that link
-        # itself. The charter holds the list of members.
+        # Compute the membership after the proposed link, and let it vote on that link itself.
         after = apply_link(
             self.snapshot,
             self.instance,
@@ -205,8 +214,8 @@ class RecoversWithoutUsers(BaseReplicatedValue):
 
     @override
     def go_on_alone(self) -> None:
-        # This method is the recovery. super() copies the shared users into the new chain, so erase
-        # them first.
+        # This method forces a new cluster. super() copies the shared users into the new chain, so
+        # erase them first.
         if (charter := self.snapshot.charter) is not None:
             self.snapshot = replace(self.snapshot, charter=replace(charter, users=None))
         super().go_on_alone()

@@ -1,4 +1,9 @@
-"""Servers that are safe but make no progress, on purpose."""
+"""
+Deliberate liveness bugs: the servers stay safe, but make no progress.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it. Class docstrings
+are shown to users; "Met" says where the mistake occurs in practice.
+"""
 
 from typing_extensions import override
 
@@ -86,14 +91,16 @@ class WaitsForCompany(BaseReplicatedValue):
     def next_link(self) -> Link | None:
         link = super().next_link()
         # Here a batch counts as full with two updates. A single one is held back, with no timer.
-        return None if isinstance(link, Updates) and len(self.queue) == 1 else link
+        if isinstance(link, Updates) and len(self.queue) == 1:
+            return None
+        return link
 
 
 @liveness_bug(
     "window-full-of-bids",
     master=True,
-    # This variety has distant servers, of which one stays deaf when the other faults end. A deaf
-    # master keeps proposing only while it has expired keys to remove, which this focus provides.
+    # With this swarm seed, latency is high, and one server still cannot receive after the other
+    # faults end. Such a master proposes only to remove expired keys, which this profile provides.
     plan=redis_clients_plan("scripts", extra=("pipelining",), seconds=0.5, rate=100.0, variety=144),
 )
 class BidsAgainAndAgain(MasterLease):
@@ -113,5 +120,5 @@ class BidsAgainAndAgain(MasterLease):
     @override
     def _has_bid_in_flight(self) -> bool:
         """Leave out super(), which counts expired bids too."""
-        # self.bid is None once the bid has expired, even if its link is still in flight.
+        # self.bid, the proposal for a lease, is None once it has expired, even if still in flight.
         return self.bid in self.links_in_flight()

@@ -1,4 +1,11 @@
-"""Proposers that are wrong on purpose."""
+"""
+Proposers that are wrong on purpose.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it ("focus": fault
+profile; "founded": already bootstrapped). *bounds* limits the explorer, our model checker.
+*shortest* gives, per invariant, the shortest counterexample's steps and the states searched. Class
+docstrings are shown to users; "Met" says where the mistake occurs in practice.
+"""
 
 from dataclasses import replace
 from typing import Any
@@ -104,15 +111,15 @@ class ForgetsItsNumbers(PaxosInstance):
     @override
     def receive_prepare(self, message: Prepare) -> Promise | Nack:
         # Refusing its own requests keeps their numbers off the disk, as if the proposer had none.
-        is_own_request = message.proposal_id.uid == self.uid
-        return (
-            self.nack(message.proposal_id) if is_own_request else super().receive_prepare(message)
-        )
+        if message.proposal_id.uid == self.uid:
+            return self.nack(message.proposal_id)
+        return super().receive_prepare(message)
 
     @override
     def receive_accept(self, message: Accept) -> Accepted | Nack:
-        is_own_request = message.proposal_id.uid == self.uid
-        return self.nack(message.proposal_id) if is_own_request else super().receive_accept(message)
+        if message.proposal_id.uid == self.uid:
+            return self.nack(message.proposal_id)
+        return super().receive_accept(message)
 
 
 @bug(

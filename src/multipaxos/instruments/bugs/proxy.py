@@ -1,4 +1,12 @@
-"""Proxies that are wrong on purpose. Each is planted in the account of a simulated proxy."""
+"""
+Deliberate bugs in the proxy that forwards Redis clients' commands to the cluster.
+
+Each ``plant`` method injects its bug by patching the per-login state of a simulated proxy.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it. ONE_TAKER means
+that each removed or delivered element goes to exactly one client. Class docstrings are shown to
+users; "Met" says where the mistake occurs in practice.
+"""
 
 from functools import partial
 from typing import Any
@@ -34,12 +42,13 @@ class RetriesUnderANewID:
     @staticmethod
     def plant(login_context: Any) -> None:
         """Give a request a new id whenever it is sent."""
-        sessions, submit = login_context.requests.sessions, login_context.requests.sessions.submit
+        sessions = login_context.requests.sessions
+        submit = sessions.submit
 
         def submit_with_new_id(submission: Any) -> None:
             submit(submission)
-            # make builds the message for each attempt, and normally reuses the first id. _named
-            # takes a new id each time.
+            # build_message is called for each attempt, and normally reuses the first id.
+            # _new_submit_message takes a new id each time.
             submission.call.build_message = partial(
                 sessions._new_submit_message, command=submission.command
             )
@@ -63,21 +72,22 @@ class TimesOutDuringAPop:
     @staticmethod
     def plant(login_context: Any) -> None:
         """Give each waiter a timer that abandons its pop."""
-        waiters, add = login_context.blocked_clients, login_context.blocked_clients.add
+        waiters = login_context.blocked_clients
+        add = waiters.add
 
         def on_timeout(waiter: Any) -> None:
             if waiter.pop is not None and waiter.pop.on_outcome is not None:
-                # Ignore the outcome of the pop that is under way, and reply nil to the client.
-                waiter.pop.on_outcome, waiter.pop = lambda _outcome: None, None
+                # Ignore the outcome of the pop in flight, and reply nil to the client.
+                waiter.pop.on_outcome = lambda _outcome: None
+                waiter.pop = None
                 waiters.remove(waiter)
                 waiter.on_outcome(None)
 
         def add_with_timer(waiter: Any) -> None:
             add(waiter)
-            if waiter.wait.timeout_seconds:
-                login_context.port.clock.callLater(
-                    waiter.wait.timeout_seconds, partial(on_timeout, waiter)
-                )
+            seconds = waiter.wait.timeout_seconds
+            if seconds:
+                login_context.port.clock.callLater(seconds, partial(on_timeout, waiter))
 
         waiters.add = add_with_timer
 
@@ -98,9 +108,10 @@ class ResumesOneLinkLate:
     @staticmethod
     def plant(login_context: Any) -> None:
         """Advance the position at each change of server."""
-        # The proxy calls tell_all when it changes servers. feed.after is the last link whose
-        # messages it has, so adding 1 skips a link.
-        feed, resubscribe = login_context.pubsub_feed, login_context.pubsub_feed.resend_all_counts
+        # The proxy calls resend_all_counts when it changes servers. fetched_link is the last link
+        # whose messages it has, so adding 1 skips a link.
+        feed = login_context.pubsub_feed
+        resubscribe = feed.resend_all_counts
 
         def resume_late() -> None:
             resubscribe()

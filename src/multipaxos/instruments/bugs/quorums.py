@@ -1,4 +1,11 @@
-"""Quorums that are wrong on purpose: two of them may have no acceptor in common."""
+"""
+Quorums that are wrong on purpose: two of them may have no acceptor in common.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it. *bounds* limits the
+explorer, our model checker. *shortest* gives, per invariant, the shortest counterexample's steps
+and the states searched. Class docstrings are shown to users; "Met" says where the mistake occurs in
+practice.
+"""
 
 from collections.abc import Collection
 from typing import Self
@@ -15,7 +22,7 @@ class UncheckedQuorums(Quorums):
 
     @override
     def __post_init__(self) -> None:
-        """Refuse nothing."""
+        """Skip the check that the quorums intersect."""
 
 
 @bug("one-promise-of-three", shortest={QUORUMS_INTERSECT: (0, 1), AGREEMENT: (4, 141)})

@@ -1,4 +1,12 @@
-"""Reads that are wrong on purpose: they return stale values."""
+"""
+Reads that are wrong on purpose: they return stale values.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it ("focus": fault
+profile; "founded": already bootstrapped). *bounds* limits the explorer, our model checker
+("firings": timer expirations). *shortest* gives, per invariant, the shortest counterexample's steps
+and the states searched. Class docstrings are shown to users; "Met" says where the mistake occurs in
+practice.
+"""
 
 from typing_extensions import override
 
@@ -43,7 +51,7 @@ class ReadsWithoutSecondLook(BaseReplicatedValue):
 @bug(
     "read-past-a-link",
     master=True,
-    # With brevity the proposer is the first to learn what was chosen, nearly always.
+    # With a distinguished learner, the proposer is nearly always the first to learn a decision.
     plan={"faults": "rough", "rate": 30.0, "without": ("brevity",)},
     bounds={"writes": 1, "reads": 1, "firings": 0, "elected": 1},
     unexplored=SPEED_STRATEGIES,
@@ -100,6 +108,7 @@ class ReadsFromAnybody(BaseReplicatedValue):
     @override
     def take_update(self, update: Update, *, origin: PeerID) -> None:
         """Answer a read at once, without super()'s queue."""
+        # A memoryless server has no state yet.
         if self.memoryless or not self.machine.is_read(update.command):
             super().take_update(update, origin=origin)
             return
@@ -132,4 +141,6 @@ class ReadsBeforeApplying(BaseReplicatedValue):
     def last_link_ahead_of(self, read: Command) -> int:
         """Wait for nothing while a link is being applied."""
         # A read waits for the link that this method returns. The previous link is applied already.
-        return self.instance - 1 if self.is_applying else super().last_link_ahead_of(read)
+        if self.is_applying:
+            return self.instance - 1
+        return super().last_link_ahead_of(read)

@@ -1,4 +1,4 @@
-"""Finds a bug by name, and composes a server class with it."""
+"""Finds a deliberate bug by name, and composes a server class from it and the strategy mixins."""
 
 from collections.abc import Sequence
 from difflib import get_close_matches
@@ -35,10 +35,15 @@ for module in chain(*TOPICS.values()):
 def bugs_by_topic() -> dict[str, list[Bug]]:
     """Return the bugs for beginners, and then the others by topic."""
     others = [bug for bug in BUGS.values() if bug.name not in BEGINNER_DEMOS]
-    return {"To begin with": [BUGS[name] for name in BEGINNER_DEMOS]} | {
-        topic: [bug for bug in others if bug.culprit.__module__.rpartition(".")[2] in modules]
-        for topic, modules in TOPICS.items()
-    }
+    by_topic = {"To begin with": [BUGS[name] for name in BEGINNER_DEMOS]}
+    for topic, modules in TOPICS.items():
+        by_topic[topic] = [bug for bug in others if _module_name(bug) in modules]
+    return by_topic
+
+
+def _module_name(bug: Bug) -> str:
+    buggy_class = bug.culprit
+    return buggy_class.__module__.rpartition(".")[2]
 
 
 def find_bug(name: str) -> Bug:
@@ -46,9 +51,9 @@ def find_bug(name: str) -> Bug:
     bug = BUGS.get(name)
     if bug is None:
         close_matches = get_close_matches(name, BUGS, n=1)
-        hint = (
-            f"did you mean {close_matches[0]!r}?" if close_matches else "multipaxos bugs lists them"
-        )
+        hint = "multipaxos bugs lists them"
+        if close_matches:
+            hint = f"did you mean {close_matches[0]!r}?"
         msg = f"there is no bug called {name!r}; {hint}"
         raise UnknownBugError(msg)
     return bug

@@ -1,4 +1,12 @@
-"""Heartbeats that are wrong on purpose: each class drops one rule of renewals without a link."""
+"""
+Deliberate bugs in heartbeats, with which a master renews its lease without proposing a link.
+
+The lease is first won by a bid (a proposal to become master). A quorum must grant each renewal.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it ("focus": fault
+profile; "founded": already bootstrapped). Class docstrings are shown to users; "Met" says where the
+mistake occurs in practice.
+"""
 
 from functools import partial
 
@@ -63,7 +71,7 @@ class GrantsDespitePromise(Heartbeats):
     def _may_grant_renewal(self) -> bool:
         # super() also requires that this server has promised no rival in this instance, and that
         # the master has made a new bid since this server started.
-        return self.snapshot.charter is not None
+        return self.snapshot.charter is not None  # The membership is known.
 
 
 @_heartbeat_bug("master-helps-rival")
@@ -123,10 +131,11 @@ class RenewsAloneWhileApplying(Heartbeats):
     @override
     def _ask_for_grants(self) -> None:
         super()._ask_for_grants()
-        # While it applies a long link of its own, the master counts a grant from every peer,
+        # While it applies a slow link of its own, the master counts a grant from every peer,
         # without waiting for any reply.
-        for uid in self.peers if self.awaits_own_link else ():
-            self._count_grant(uid)
+        if self.awaits_own_link:
+            for uid in self.peers:
+                self._count_grant(uid)
 
 
 @liveness_bug("renewal-granted-again", master=True, plan=_IDLE_CLUSTER_PLAN)

@@ -1,4 +1,11 @@
-"""Request handling that is wrong on purpose."""
+"""
+Deliberate bugs in the deduplication of client requests: a retry is applied a second time.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it. *bounds* limits the
+explorer, our model checker. *shortest* gives, per invariant, the shortest counterexample's steps
+and the states searched. Class docstrings are shown to users; "Met" says where the mistake occurs in
+practice.
+"""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -50,13 +57,12 @@ class IgnoresRequestIDs(BaseReplicatedValue):
                 for update in resolution.value.updates
                 if not self.machine.is_read(update.command)
             }
-            sessions = self.snapshot.sessions.items()
-            self.snapshot = replace(
-                self.snapshot,
-                sessions={
-                    client: session for client, session in sessions if client not in writing_clients
-                },
-            )
+            sessions = {
+                client: session
+                for client, session in self.snapshot.sessions.items()
+                if client not in writing_clients
+            }
+            self.snapshot = replace(self.snapshot, sessions=sessions)
         super().resolve(resolution)
 
 
@@ -113,7 +119,8 @@ class ForgetsTheNewestClient(BaseReplicatedValue):
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
-        before, after = self.snapshot.sessions, snapshot.sessions
+        before = self.snapshot.sessions
+        after = snapshot.sessions
         evicted = {client: before[client] for client in before if client not in after}
         # The correct code has already evicted the oldest clients from *snapshot*. Put them back,
         # and drop as many of the newest instead. Sessions are ordered from oldest to newest.

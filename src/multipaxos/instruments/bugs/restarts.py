@@ -1,4 +1,11 @@
-"""Restarts that are wrong on purpose: a server forgets what it must remember."""
+"""
+Restarts that are wrong on purpose: a server forgets what it must remember.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it. *bounds* limits the
+explorer, our model checker ("firings": timer expirations; "losses": disk losses). *shortest* gives,
+per invariant, the shortest counterexample's steps and the states searched. Class docstrings are
+shown to users; "Met" says where the mistake occurs in practice.
+"""
 
 from dataclasses import replace
 from typing import Any
@@ -95,5 +102,5 @@ class VotesAtOnce(BaseReplicatedValue):
         charter = self.snapshot.charter
         if charter is not None:
             # The charter lists the members. super() also compares the server's birth, a random id
-            # that is drawn anew when the state file is lost. This test compares only the name.
+            # that changes when the state file is lost. This test compares only the name.
             self.is_member = charter.member(self.uid) is not None

@@ -1,4 +1,10 @@
-"""Saves that are wrong on purpose."""
+"""
+Deliberate bugs in how a server saves its state to disk.
+
+Each decorator registers a bug. *bounds* limits the explorer, our model checker. *shortest* gives,
+per invariant, the shortest counterexample's steps and the states searched. Class docstrings are
+shown to users; "Met" says where the mistake occurs in practice.
+"""
 
 from dataclasses import replace
 
@@ -32,7 +38,8 @@ class SavesAfterSending(BaseReplicatedValue):
         outbox = super().take_outbox()
         # The outbox holds the save and the messages of one event. Hold the save back until the
         # next event, so that the messages leave without it.
-        delayed_save, self._delayed_save = self._delayed_save, outbox.save
+        delayed_save = self._delayed_save
+        self._delayed_save = outbox.save
         return replace(outbox, save=delayed_save)
 
 

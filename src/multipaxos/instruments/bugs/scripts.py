@@ -1,4 +1,11 @@
-"""Scripts and watches that are judged wrongly on purpose, by a state that is out of date."""
+"""
+Deliberate bugs that evaluate Lua scripts or WATCH against a stale state.
+
+A ``plant`` method injects its bug by patching a simulated server.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it. Class docstrings
+are shown to users; "Met" says where the mistake occurs in practice.
+"""
 
 from collections.abc import Sequence
 from typing import Any
@@ -42,8 +49,9 @@ class KeepsEffectsOfScripts(BaseReplicatedValue):
         # super() runs the scripts and puts their writes into the link. It leaves the scripts in the
         # queue, to be run again if another link is chosen.
         link = super().evaluated(link, after)
-        for update in () if link is None else updates_in(link):
-            self.queue[update.request_id] = update
+        if link is not None:
+            for update in updates_in(link):
+                self.queue[update.request_id] = update
         return link
 
 
@@ -97,5 +105,5 @@ class TrustsTheAskedServer(BaseReplicatedValue):
     def is_unwritten(
         self, in_flight: Sequence[LinkEffect], link: int, names: Sequence[str]
     ) -> bool:
-        """Report that no watched key was written, without super()'s look at the newer links."""
+        """Report that no watched key was written, without super()'s check of the newer links."""
         return True

@@ -1,4 +1,4 @@
-"""Where the simulator begins its search for a bug that few runs show, or few show clearly."""
+"""The simulator's first seed for each deliberate bug that few runs show, or few show clearly."""
 
 FIRST_SEEDS = {
     "age-of-newest-try": 6,
@@ -41,7 +41,7 @@ FIRST_SEEDS = {
     "window-full-of-bids": 29,
 }
 """
-For each such bug, a seed that has shown it in a run of the bug's own plan.
+By bug name, a seed that has exposed the bug with the bug's default simulator arguments.
 
-If a change to the simulator makes a seed stale, the search goes on, and only takes longer.
+If a change to the simulator makes a seed stale, the search continues, and only takes longer.
 """

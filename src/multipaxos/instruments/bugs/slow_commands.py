@@ -1,4 +1,11 @@
-"""Long work that harms other clients on purpose."""
+"""
+Deliberate bugs in the handling of slow Lua scripts, and of long links (those slow to apply).
+
+A ``plant`` method injects its bug by patching a simulated server.
+
+Each decorator registers a bug. *plan* holds simulator arguments that expose it. Class docstrings
+are shown to users; "Met" says where the mistake occurs in practice.
+"""
 
 from collections.abc import Iterable
 from typing import Any
@@ -59,7 +66,7 @@ class CountsHeldRequests(BaseReplicatedValue):
 
     @override
     def mark_held(self, request_ids: Iterable[RequestID]) -> None:
-        """Mark no request as held, so that all of them count against the queue's limit."""
+        """Mark no request as blocked by the script, so that all count against the queue's limit."""
 
 
 @client_port_bug(

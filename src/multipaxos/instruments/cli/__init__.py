@@ -1,1 +1,1 @@
-"""The instruments' commands, each in a module of the same name."""
+"""The CLI commands for testing, teaching and benchmarking, each in a module of the same name."""

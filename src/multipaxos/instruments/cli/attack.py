@@ -81,7 +81,7 @@ WRONG_WORKLOAD_HINT = (
 )
 
 SETUP_OPTIONS = ("workload", "nodes", "faults", "seconds")
-"""The options that a milestone or a saved run settles by itself."""
+"""The options that a course milestone or a saved run already determines."""
 
 
 @click.command(context_settings={"allow_interspersed_args": False})
@@ -159,7 +159,10 @@ def attack(command: tuple[str, ...], **options: Any) -> None:
     saved = None if options["replay_path"] is None else _read_saved_run(options["replay_path"])
     with Program(command, timeout_seconds=options["timeout_seconds"]) as program:
         try:
-            run, exit_code = _attack(program, options) if saved is None else _replay(program, saved)
+            if saved is None:
+                run, exit_code = _attack(program, options)
+            else:
+                run, exit_code = _replay(program, saved)
         except CannotStartError as error:
             raise BadInputError(str(error)) from error
         if options["lab"] and run.events:
@@ -173,9 +176,8 @@ def attack(command: tuple[str, ...], **options: Any) -> None:
 def _read_saved_run(path: Path) -> SavedFailure:
     description = "a run that an attack saved"
     try:
-        return msgspec.json.decode(
-            read_user_text(path, description, length_max=FILE_LENGTH_MAX), type=SavedFailure
-        )
+        contents = read_user_text(path, description, length_max=FILE_LENGTH_MAX)
+        return msgspec.json.decode(contents, type=SavedFailure)
     except (msgspec.DecodeError, RecursionError) as error:
         raise BadInputError(f"{path} is not {description}: {error}.") from error
 
@@ -193,7 +195,7 @@ def _parse_faults(option_value: str | None) -> tuple[str, ...]:
 
 
 def _attack(program: Program, options: dict[str, Any]) -> tuple[AttackRun, int]:
-    """Return the run to look at, and the exit code."""
+    """Run the campaign and print its result. Return the last run, and the exit code."""
     console = open_console()
     console.print(
         f"Attacking {_format_command(program.command)}. It runs unconfined, with all your rights."
@@ -207,7 +209,8 @@ def _attack(program: Program, options: dict[str, Any]) -> tuple[AttackRun, int]:
     run = outcome.last_run
     if run.violation is None:
         print_success(console, outcome, options["milestone"], options["runs"])
-        return run, EXIT_UNDECIDED if outcome.undecided else 0
+        exit_code = EXIT_UNDECIDED if outcome.undecided else 0
+        return run, exit_code
     print_failure(console, run)
     if outcome.runs == 1 and options["milestone"] is None and _may_be_for_another_workload(run):
         console.print(textwrap.fill(WRONG_WORKLOAD_HINT, WIDTH))
@@ -237,15 +240,22 @@ def _generate_setups(options: dict[str, Any], *, is_lockstep: bool) -> Iterable[
     if options["milestone"] is not None:
         milestone = MILESTONES[options["milestone"] - 1]
         return milestone.setups(options["seed"], options["runs"], is_lockstep=is_lockstep)
+    default_seconds = None if is_lockstep else REAL_TIME_SECONDS
     base = Setup(
         workload=options["workload"],
         seed=options["seed"],
         faults=options["faults"],
-        seconds=options["seconds"] or (None if is_lockstep else REAL_TIME_SECONDS),
+        seconds=options["seconds"] or default_seconds,
     )
-    sizes = CLUSTER_SIZES if is_lockstep else (base.nodes,)
-    runs = options["runs"] or (DEFAULT_RUNS if is_lockstep else 1)
-    return generate_setups(base, runs, sizes=(options["nodes"],) if options["nodes"] else sizes)
+    sizes: Sequence[int]
+    if options["nodes"]:
+        sizes = (options["nodes"],)
+    elif is_lockstep:
+        sizes = CLUSTER_SIZES
+    else:
+        sizes = (base.nodes,)
+    default_runs = DEFAULT_RUNS if is_lockstep else 1
+    return generate_setups(base, options["runs"] or default_runs, sizes=sizes)
 
 
 def _save_failure(program: Program, outcome: CampaignResult) -> None:
@@ -267,8 +277,8 @@ def _replay(program: Program, saved: SavedFailure) -> tuple[AttackRun, int]:
         print_failure(open_console(), run)
         return run, EXIT_FAILED
     click.echo(
-        f"This run breaks no rule now; {run.fault_free_from} of its {len(saved.steps)} steps were still "
-        "possible. Attack again, to try other runs."
+        f"This run breaks no rule now; {run.fault_free_from} of its {len(saved.steps)} steps were "
+        "still possible. Attack again, to try other runs."
     )
     return run, 0
 
@@ -305,17 +315,18 @@ def print_success(
 
 
 def describe_discovery(outcome: CampaignResult) -> str:
-    """Say when the failure was found, and how far it was shrunk."""
+    """Describe when the failure was found, and how far it was shrunk."""
     steps = len(steps_to_reproduce(outcome.last_run))
     if not outcome.last_run.is_lockstep or steps >= outcome.steps_before_shrinking:
         return f"Found in run {outcome.runs}."
     if not steps:
         return f"Found in run {outcome.runs}. It fails even without faults."
-    return f"Found in run {outcome.runs}, and shrunk from {outcome.steps_before_shrinking} steps to {steps}."
+    original_steps = outcome.steps_before_shrinking
+    return f"Found in run {outcome.runs}, and shrunk from {original_steps} steps to {steps}."
 
 
 def print_failure(console: Console, run: AttackRun) -> None:
-    """Print the picture of *run*, the node's last log lines if they help, and what went wrong."""
+    """Print the diagram of *run*, the node's last log lines if they help, and what went wrong."""
     violation = run.violation
     assert violation is not None
     width = min(console.width, WIDTH_MAX) if sys.stdout.isatty() else WIDTH
@@ -323,7 +334,8 @@ def print_failure(console: Console, run: AttackRun) -> None:
     if has_steps and violation.rule not in (STUCK, DETERMINISM):
         keeps_end = violation.rule != PROGRESS and not (run.is_lockstep and violation.since)
         is_about_a_key = violation.rule == LINEARIZABILITY and not run.is_lockstep
-        scene = build_scene(clients_view(run) if is_about_a_key else run)
+        shown_run = clients_view(run) if is_about_a_key else run
+        scene = build_scene(shown_run)
         scene = excerpt(scene, since=violation.since, rows_max=ROWS_MAX, keeps_end=keeps_end)
         console.print(draw_with_legend(scene, width=width, wraps=True), end="\n\n")
     if violation.log:
@@ -331,10 +343,10 @@ def print_failure(console: Console, run: AttackRun) -> None:
         console.print(textwrap.indent("\n".join(violation.log), "  "), end="\n\n")
     for line in map(printable, str(violation).splitlines()):
         is_quotation = line.startswith(" ")
-        console.print(line if is_quotation else textwrap.fill(line, width), style=f"bold {RED}")
+        wrapped = line if is_quotation else textwrap.fill(line, width)
+        console.print(wrapped, style=f"bold {RED}")
     if cause := likely_cause(run):
-        console.print(f"\n{textwrap.fill(f'Likely cause: {cause}', width)}")
-    if not run.is_lockstep and any(
-        event.step and event.step.action is Action.REPEAT for event in run.events
-    ):
+        console.print("\n" + textwrap.fill(f"Likely cause: {cause}", width))
+    actions = (event.step.action for event in run.events if event.step)
+    if not run.is_lockstep and Action.REPEAT in actions:
         console.print("Some messages arrived twice, which Maelstrom never does; see --faults.")

@@ -76,9 +76,11 @@ def setting_assignment(text: str, name: str) -> tuple[str, str]:
     match = re.fullmatch(r"([a-z_]{1,64})=(-?[0-9.]{1,64}(?:e-?[0-9]{1,9})?)", text)
     with suppress(ValueError):
         if match is not None:
-            # TOML has no .5 and no 007.
-            is_integer = match[2].removeprefix("-").isdigit()
-            return match[1], repr(int(match[2]) if is_integer else float(match[2]))
+            setting, literal = match.groups()
+            # Normalize the number, because TOML allows neither .5 nor 007.
+            is_integer = literal.removeprefix("-").isdigit()
+            number = int(literal) if is_integer else float(literal)
+            return setting, repr(number)
     raise invalid_value_error(name, "a name and a number, as in lease_seconds=2", text)
 
 
@@ -180,7 +182,7 @@ def shell_arguments(text: str, name: str) -> tuple[str, ...]:
     help="The number of processes that run the clients.",
 )
 @directory_option("--output", help="Write the results to DIR, as JSON, CSV and plots.")
-def bench(via: ParsedAddresses | None, **given: Any) -> None:
+def bench(via: ParsedAddresses | None, **options: Any) -> None:
     """
     Measure throughput, latency, and what a write costs the servers.
 
@@ -194,22 +196,26 @@ def bench(via: ParsedAddresses | None, **given: Any) -> None:
             "{option} configures the servers that this command starts, but --via names running "
             "ones: leave out one of the two.",
         )
-    cluster_sizes = given.pop("servers") or (3,)
-    if given["failover"]:
-        _check_failover(cluster_sizes, via, given["state"])
-    combinations = product(given.pop("reads"), given.pop("pipeline"), given.pop("clients"))
+    cluster_sizes = options.pop("servers") or (3,)
+    if options["failover"]:
+        _check_failover(cluster_sizes, via, options["state"])
+    combinations = product(options.pop("reads"), options.pop("pipeline"), options.pop("clients"))
+    loads = tuple(
+        Load(clients=clients, pipeline=depth, reads=reads) for reads, depth, clients in combinations
+    )
+    data_set = DataSet(
+        state=options.pop("state"), keys=options.pop("keys"), value_bytes=options.pop("value_bytes")
+    )
+    external_servers = () if via is None else via.endpoints()
     benchmark = Benchmark(
-        loads=tuple(
-            Load(clients=clients, pipeline=depth, reads=reads)
-            for reads, depth, clients in combinations
-        ),
-        content=DataSet(**{name: given.pop(name) for name in ("state", "keys", "value_bytes")}),
+        loads=loads,
+        content=data_set,
         cluster_sizes=cluster_sizes,
-        external_servers=() if via is None else via.endpoints(),
+        external_servers=external_servers,
         credentials=_credentials(via),
-        settings=dict(given.pop("settings")),
-        server_options=given.pop("server_options") or (),
-        **given,
+        settings=dict(options.pop("settings")),
+        server_options=options.pop("server_options") or (),
+        **options,
     )
     sys.exit(benchmark.run())
 
@@ -223,7 +229,9 @@ def _credentials(via: ParsedAddresses | None) -> BenchCredentials:
             )
         return NO_CREDENTIALS
     config = client_config(None)
-    tls = config.tls or (TlsFiles() if via.uses_tls else None)
+    tls = config.tls
+    if tls is None and via.uses_tls:
+        tls = TlsFiles()
     return BenchCredentials(
         tls=tls,
         user=config.client_user or via.user,
@@ -241,8 +249,8 @@ def _check_failover(
         )
     if min(cluster_sizes) < FAILOVER_SERVERS_MIN:
         raise BadInputError(
-            f"--failover needs at least {FAILOVER_SERVERS_MIN} servers: {min(cluster_sizes)} cannot lose "
-            "one."
+            f"--failover needs at least {FAILOVER_SERVERS_MIN} servers: {min(cluster_sizes)} "
+            "cannot lose one."
         )
     if machine_kind != "dictionary":
         raise BadInputError("--failover needs a dictionary: leave out --state-machine.")
