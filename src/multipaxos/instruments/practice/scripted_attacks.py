@@ -1,7 +1,8 @@
 """
-Play lab scripts with a solution, up to the point where it does harm.
+Runs scripted failure scenarios against a student's solution, up to the point where it fails.
 
-However a mistake was found, it is replayed here on the real servers, as the lab will play it.
+However a bug was found, its script is replayed here on a ``Stage``: a simulated cluster that runs
+the real server code. The lab (the simulator's browser interface) runs scripts in the same way.
 """
 
 from collections.abc import Sequence
@@ -20,17 +21,17 @@ from multipaxos.trace import TraceEvent
 EXPECT = "expect"
 EVENTS_MAX = 5_000
 LIVELOCK_EVENTS_SHOWN = 100
-"""So much of an endless command is shown."""
+"""How many events to show of a command that never finishes."""
 LIVELOCK_DESCRIPTION = "the servers never come to rest, and flood each other with messages"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailingRun:
     """
-    A run that shows a mistake.
+    A run that exposes a bug in the solution.
 
-    *description* says what happened, and *hint* where to look. *commands* reproduce it up to the mistake,
-    and *events* is its trace.
+    *description* says what happened, and *hint* where to look. *commands* reproduce the run up to
+    the failure, and *events* is its trace.
     """
 
     description: str
@@ -40,27 +41,25 @@ class FailingRun:
 
 
 def run_scripted_attack(setup_lines: Sequence[str], attack: Run) -> FailingRun | None:
-    """Return the harm that is done in *attack*, the shortest of all seeds; None if there is none."""
-    failing_runs = [
-        failing_run
-        for seed in range(attack.seeds)
-        if (
-            failing_run := _run_script(
-                [*setup_lines, *[f"seed {seed}"] * (attack.seeds > 1)], attack
-            )
-        )
-        is not None
-    ]
+    """Run *attack* with each of its seeds; return the shortest failing run, or None."""
+    failing_runs = []
+    for seed in range(attack.seeds):
+        lines = list(setup_lines)
+        if attack.seeds > 1:
+            lines.append(f"seed {seed}")
+        failing_run = _run_script(lines, attack)
+        if failing_run is not None:
+            failing_runs.append(failing_run)
     return min(failing_runs, key=lambda failing_run: len(failing_run.events), default=None)
 
 
 def replay(failing_run: FailingRun) -> None:
-    """Play the script of *failing_run* again, as far as it goes."""
+    """Run the script of *failing_run* again."""
     _run_script(failing_run.commands, Run(script="", hint=failing_run.hint))
 
 
 def describe_last_violation(stage: Stage) -> str:
-    """Return which invariant broke last on *stage*, in words; nothing if none did."""
+    """Describe the last invariant violation on *stage*; return "" if there was none."""
     violated_names = [violation.name for violation in stage.cluster.violations.values()]
     return CONSEQUENCES[violated_names[-1]] if violated_names else ""
 
@@ -92,7 +91,7 @@ def _run_script(setup_lines: Sequence[str], attack: Run) -> FailingRun | None:
             )
         kinds = [event.kind for event in stage.events] if stage.begun else []
         if "violated" in kinds[first_event:]:
-            # One violation may lead to another that is more telling.
+            # Keep running, because this violation may lead to a more instructive one.
             violation_index = kinds.index("violated", first_event)
             failing_run = _make_failing_run(
                 attack, describe_last_violation(stage), performed, stage, violation_index + 1
@@ -113,9 +112,10 @@ def _check_length(stage: Stage) -> None:
 def _make_failing_run(
     attack: Run, description: str, performed: Sequence[str], stage: Stage, event_count: int
 ) -> FailingRun:
-    """Return the lines *performed*, and as much of the next command as leads to *event_count* events."""
+    """Build a run from the lines *performed* and the next command, cut at *event_count* events."""
     prefix = truncate_script(stage, event_count)
-    commands = [*performed, *prefix.commands[len(stage.performed) - 1 :]]
+    last_command_index = len(stage.performed) - 1
+    commands = [*performed, *prefix.commands[last_command_index:]]
     actions = [command for command in commands if not command.startswith(EXPECT)]
     return FailingRun(
         description=description,

@@ -1,4 +1,4 @@
-"""Load and call a reader's solution, and find the lines that gave an answer or an error."""
+"""Loads and calls a student's solution, and finds the lines behind a result or an error."""
 
 import ast
 import sys
@@ -19,20 +19,19 @@ MODULE_NAME = "multipaxos_solution"
 
 
 class SolutionError(BadCommandError):
-    """A solution cannot be used, or went wrong; the message says how, and in which *line*."""
+    """A solution is invalid or has failed. *line* is the line at fault, if there is one."""
 
     def __init__(self, message: str, line: int | None = None) -> None:
-        """Report *message*; *line* is None if no line of the solution is to blame."""
         super().__init__(message)
         self.line = line
 
 
 class UnwrittenError(SolutionError):
-    """A function still raises NotImplementedError, as in the skeleton."""
+    """A function still raises NotImplementedError, as in the exercise's starter code."""
 
 
 class OutOfTimeError(BaseException):
-    """Raised inside an endless solution. ``except Exception`` does not catch it."""
+    """Interrupts a solution that does not terminate. ``except Exception`` does not catch it."""
 
 
 def watchdog(filename: str) -> Callable[[int, FrameType | None], None]:
@@ -79,10 +78,10 @@ class Solution:
         self, function: str, *arguments: object, gives: type | tuple[type, ...] = object
     ) -> Any:
         """
-        Call *function* with *arguments*, and return what it *gives*.
+        Call *function* with *arguments*, and return its result, which must be of type *gives*.
 
-        Raises SolutionError if it fails or returns anything else, UnwrittenError if it is not there
-        yet.
+        Raises SolutionError if the function fails or returns another type, and UnwrittenError if
+        it is not implemented yet.
         """
         with self._translate_errors(function):
             result = self._functions[function](*arguments)  # type: ignore[misc]
@@ -121,22 +120,22 @@ class Solution:
             error.line = error.line or self._error_line(error)
             raise
         except NotImplementedError as error:
-            raise UnwrittenError(
-                *self._locate_error(error, f"{subject} is not written yet")
-            ) from error
+            message, line = self._locate_error(error, f"{subject} is not written yet")
+            raise UnwrittenError(message, line) from error
         except SyntaxError as error:
             location = f", in line {error.lineno}" if error.lineno else ""
             message = f"{self.filename} is not valid Python: {error.msg}{location}"
             raise SolutionError(message, error.lineno) from error
         except (Exception, SystemExit, OutOfTimeError) as error:
-            raise SolutionError(
-                *self._locate_error(error, f"{subject} {_describe_error(error)}")
-            ) from error
+            message, line = self._locate_error(error, f"{subject} {_describe_error(error)}")
+            raise SolutionError(message, line) from error
 
     def _locate_error(self, error: BaseException, text: str) -> tuple[str, int | None]:
-        """Return *text* with the line of *error* in it, and that line."""
+        """Return *text* prefixed with the location of *error*, and the line number."""
         line = self._error_line(error)
-        return f"in line {line} of {self.filename}, {text}" if line else text, line
+        if line:
+            text = f"in line {line} of {self.filename}, {text}"
+        return text, line
 
     def _error_line(self, error: BaseException) -> int | None:
         """Return the innermost line of the file that *error* came through."""
@@ -175,7 +174,7 @@ def last_statements(solution: Solution, call: Callable[[], object]) -> dict[int,
     """
     Return the last statements of *solution* that *call* executes: their text, by line number.
 
-    They come from the last function that it asks, or from both if it asks just two.
+    They come from the last call into the solution, or from both calls if there are exactly two.
     """
     lines_by_call: list[list[int]] = []
     starts = _statement_starts(solution.source)
@@ -195,11 +194,11 @@ def last_statements(solution: Solution, call: Callable[[], object]) -> dict[int,
         call()
     finally:
         sys.settrace(previous_tracer)
-    executed = [
-        line
-        for lines in (lines_by_call[-1:] if lines_by_call[2:] else lines_by_call)
-        for line in lines
-    ]
+    shown_calls = lines_by_call
+    has_third_call = bool(lines_by_call[2:])
+    if has_third_call:
+        shown_calls = lines_by_call[-1:]
+    executed = [line for lines in shown_calls for line in lines]
     newest = list(dict.fromkeys(reversed(executed)))[:STATEMENTS_SHOWN_MAX]
     source_lines = solution.source.split("\n")
     return {number: source_lines[number - 1] for number in sorted(newest)}

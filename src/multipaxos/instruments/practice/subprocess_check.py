@@ -1,4 +1,4 @@
-"""Check a solution in a separate process, since it may be untrusted."""
+"""Checks a student's solution to an exercise in a separate process, since it is untrusted."""
 
 import json
 import os
@@ -34,15 +34,15 @@ def check_in_subprocess(name: str, source: str) -> tuple[Assessment, str]:
         (Path(folder) / f"{name}.py").write_text(source, encoding="utf-8")
         output_path = Path(folder) / "printed.txt"
         exit_code = _run(name, Path(folder), output_path)
-        assessment = _read_verdict(Path(folder) / "verdict.json") or Assessment(
-            outcome=Outcome.FAILED, said=_describe_abnormal_exit(exit_code)
-        )
+        assessment = _read_verdict(Path(folder) / "verdict.json")
+        if assessment is None:
+            assessment = Assessment(outcome=Outcome.FAILED, said=_describe_abnormal_exit(exit_code))
         with output_path.open(encoding="utf-8", errors="replace") as file:
             return assessment, file.read(OUTPUT_LENGTH_MAX)
 
 
 def _run(name: str, folder: Path, output_path: Path) -> int | None:
-    """Run the check in *folder*; return its exit code, None if it did not end."""
+    """Run the check in *folder*; return its exit code, or None if it timed out."""
     working_directory = Path.cwd()
     paths = [path for path in sys.path if path and Path(path) != working_directory]
     extra_exercises = os.environ.get(EXERCISES_VARIABLE)
@@ -78,11 +78,11 @@ def _read_verdict(path: Path) -> Assessment | None:
         assessment = Assessment(**{**document, "outcome": Outcome(document["outcome"])})
     except (OSError, ValueError, TypeError, LookupError):
         return None
-    field_types = {field.name: int if field.type is int else str for field in fields(Assessment)}
-    has_valid_types = all(
-        isinstance(getattr(assessment, name), kind) for name, kind in field_types.items()
-    )
-    return assessment if has_valid_types else None
+    for field in fields(Assessment):
+        expected_type = int if field.type is int else str
+        if not isinstance(getattr(assessment, field.name), expected_type):
+            return None
+    return assessment
 
 
 def _describe_abnormal_exit(exit_code: int | None) -> str:

@@ -1,4 +1,4 @@
-"""Detect a solution that modifies imported modules, which the checks rely on."""
+"""Detects a student's solution that modifies imported modules, which the grading relies on."""
 
 import builtins
 import sys
@@ -15,7 +15,6 @@ class TamperDetector:
     """A snapshot of the attributes of our modules, their classes, and the builtins."""
 
     def __init__(self) -> None:
-        """Take the snapshot."""
         self._snapshots = [
             (name, vars(owner), vars(owner).copy()) for name, owner in _watched_namespaces()
         ]
@@ -26,10 +25,12 @@ class TamperDetector:
             if len(current) == len(original) and all(map(is_, current.values(), original.values())):
                 continue
             for key, value in current.items():
-                is_new = key not in original
-                if isinstance(value, ModuleType) if is_new else value is original[key]:
-                    continue
-                if not key.startswith("__"):
+                if key in original:
+                    is_harmless = value is original[key]
+                else:
+                    # Importing a submodule adds it to its package's attributes.
+                    is_harmless = isinstance(value, ModuleType)
+                if not is_harmless and not key.startswith("__"):
                     raise SolutionError(
                         f"the solution changes {name}.{key}, which it imports: the checks depend "
                         "on it. Leave imported modules as they are"

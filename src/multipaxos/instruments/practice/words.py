@@ -1,4 +1,4 @@
-"""Describe expected and actual answers."""
+"""Formats Paxos values and messages, to show a student the expected and the actual result."""
 
 from composable_paxos import LOWEST, AcceptorState, Message, ProposalID
 from multipaxos.trace import plain, printable
@@ -8,7 +8,7 @@ LENGTH_MAX = 300
 
 
 def in_words(value: object) -> str:
-    """Return *value* as a reader would write it: ``Promise 2.A  nothing accepted``."""
+    """Format *value* for a student, such as ``Promise 2.A  nothing accepted``."""
     return printable(_describe(value), length_max=LENGTH_MAX)
 
 

@@ -1,8 +1,8 @@
 """
-The reader's solutions as strategies, by the names of their exercises.
+Exposes a student's solutions as strategies (server mixins), under the names of their exercises.
 
-``with multipaxos.instruments.practice.yours:promise`` in a script of the lab mixes in the file
-``promise.py`` of the current folder into each server, in the place of the right code.
+In a simulator script, ``with multipaxos.instruments.practice.yours:promise`` makes each server use
+the file ``promise.py`` of the current folder instead of the built-in implementation.
 """
 
 from collections.abc import Callable, Collection
@@ -22,7 +22,7 @@ SOURCE_LENGTH_MAX = 100_000
 
 
 def __getattr__(name: str) -> type[BaseReplicatedValue]:
-    """Return the strategy that the solution of the exercise *name* makes."""
+    """Return a strategy built from the solution of the exercise *name*."""
     if name.startswith("__"):
         raise AttributeError(name)
     try:
@@ -56,7 +56,7 @@ def make_strategy(name: str, solution: Solution) -> type[BaseReplicatedValue]:
     namespace: dict[str, object] = {
         "__doc__": f"{exercise.title}, as written in {solution.filename}.",
         "solution": solution,
-        "_has_injected_bug": True,  # A learner's mistake must show its harm.
+        "_has_injected_bug": True,  # Let a student's bug run on until its effect is visible.
     }
     if exercise.mixin is not None:
         return type(exercise.mixin.__name__, (exercise.mixin,), namespace)
@@ -69,9 +69,10 @@ def make_strategy(name: str, solution: Solution) -> type[BaseReplicatedValue]:
 def make_roles_and_quorums(
     exercise: Exercise, solution: Solution
 ) -> tuple[type[PaxosInstance], Callable[[Collection[PeerID]], Quorums]]:
-    """Return the standard roles and quorums, with *solution* in place of its part."""
-    roles, quorums = exercise.roles, exercise.quorums
-    return (
-        PaxosInstance if roles is None else type(roles.__name__, (roles,), {"solution": solution}),
-        Quorums.majority if quorums is None else partial(quorums, solution),
-    )
+    """Return the Paxos class and the quorum factory, with *solution* plugged into them."""
+    roles: type[PaxosInstance] = PaxosInstance
+    if exercise.roles is not None:
+        roles = type(exercise.roles.__name__, (exercise.roles,), {"solution": solution})
+    if exercise.quorums is None:
+        return roles, Quorums.majority
+    return roles, partial(exercise.quorums, solution)

@@ -1,9 +1,8 @@
 """
 A simulated clock, network and disk, and a whole cluster that runs on them in one process.
 
-Its *charter* lists the members and their rules. A server's *life* lasts until it loses its disk,
-however often it restarts. *True time* is the simulator's own, as opposed to a server's drifting
-clock. A *wire* is the one-way path from one server to another. Codes such as I12 name the
+*Virtual time* is the simulator's global time, as opposed to a server's drifting clock. A server's
+*incarnation* lasts until it loses its disk, however often it restarts. Codes such as I12 name the
 invariants in docs/reference/invariants.md.
 
 The simulator runs the same protocol classes as a real server. It also uses the same *driver*, the
@@ -13,7 +12,7 @@ Reading order:
 
 - the cluster: clock, network, manual_network, disks, servers, cluster
 - what happens to it: random_source, workloads, nemesis, operations, recipes
-- a run: plan, random_run, statistics, situations
+- a run: plan, random_run, statistics, rare_states
 - many runs: campaigns
 - scripts: stage, scenario
 """

@@ -1,8 +1,8 @@
 """
 Virtual time, and the drifting clocks of simulated servers.
 
-*True time* is the simulator's own time, as opposed to a drifting clock's. A *stall* is a pause of a
-server in the middle of handling an event.
+Virtual time is the simulator's global time, and does not drift. A *stall* is a pause of a server in
+the middle of handling an event.
 """
 
 import itertools
@@ -38,13 +38,12 @@ class TooManyStepsError(Exception):
 
 class VirtualTime:
     """
-    True time, in seconds since the run began; it moves from one planned action to the next.
+    The simulator's time, in seconds since the run began. It jumps from one action to the next.
 
-    Invariant: no action runs before its time, and none is passed over.
+    Invariant: no action runs before its time, and none is skipped.
     """
 
     def __init__(self) -> None:
-        """Begin at zero, with nothing planned."""
         self.now = 0.0
         self.steps = 0
         self.steps_max = math.inf
@@ -54,13 +53,15 @@ class VirtualTime:
         self._sequence_numbers = itertools.count()
 
     def call_at(self, at: float, action: Action) -> ScheduledCall:
-        """Plan *action* for the true time *at*; setting *cancelled* on the result cancels it."""
+        """Schedule *action* for the time *at*; setting *cancelled* on the result cancels it."""
         return self.schedule(at, ScheduledCall(operator.call, action))
 
     def schedule(self, at: float, scheduled: ScheduledCall) -> ScheduledCall:
-        """Schedule a call for the true time *at*, or for now if that time has passed."""
+        """Schedule a call for the virtual time *at*, or for now if that time has passed."""
         now = self.now
-        heappush(self._heap, (now if at < now else at, next(self._sequence_numbers), scheduled))  # noqa: FURB136 - max() is slow
+        if at < now:  # noqa: PLR1730 - max() is slow
+            at = now
+        heappush(self._heap, (at, next(self._sequence_numbers), scheduled))
         return scheduled
 
     def call_later(self, seconds: float, action: Action) -> ScheduledCall:
@@ -68,7 +69,7 @@ class VirtualTime:
         return self.schedule(self.now + seconds, ScheduledCall(operator.call, action))
 
     def step(self, limit: float = math.inf) -> bool:
-        """Run the next planned action; return False if none is due by the true time *limit*."""
+        """Run the next scheduled action; return False if none is due by the time *limit*."""
         heap = self._heap
         while heap and heap[0][0] <= limit:
             at, _, scheduled = heappop(heap)
@@ -83,11 +84,11 @@ class VirtualTime:
         return False
 
     def pending(self) -> list[ScheduledCall]:
-        """Return what is planned, in the order in which it will run."""
+        """Return the scheduled calls, in the order in which they will run."""
         return [scheduled for _, _, scheduled in sorted(self._heap) if not scheduled.cancelled]
 
     def run_until(self, end: float) -> None:
-        """Run every action that is due by the true time *end*; then advance the time to *end*."""
+        """Run every action that is due by the time *end*; then advance the time to *end*."""
         while self.step(end):
             pass
         self.now = max(self.now, end)
@@ -132,7 +133,7 @@ class PauseGate:
         self._external_events.rotate(count)
 
     def resume(self) -> None:
-        """Run the queued events; any of them may close the gate again."""
+        """Run the queued events; any of them may pause the server again."""
         self.is_paused = False
         for queue in (self._external_events, self._timers):
             while queue and not self.is_paused:
@@ -149,7 +150,7 @@ class SimulatedClock:
     """
     One server's clock: it has its own starting value, runs at its own *rate*, and never jumps.
 
-    With a rate of 1.01, it advances by 101 seconds in 100 seconds of true time. Change the rate
+    With a rate of 1.01, it advances by 101 seconds in 100 seconds of virtual time. Change the rate
     only through :meth:`set_rate`. The clock's timers fire through *gate*, which holds them back
     while the server is paused.
     """
@@ -188,7 +189,7 @@ class SimulatedClock:
         return self._local_origin + (self._time.now - self._virtual_origin) * self.rate
 
     def to_virtual_time(self, reading: float) -> float:
-        """Return the true time at which the clock shows *reading*, by its present rate."""
+        """Return the virtual time at which the clock shows *reading*, by its present rate."""
         return self._time.now + (reading - self.peek()) / self.rate
 
     def seconds(self) -> float:
@@ -215,7 +216,9 @@ class SimulatedClock:
         """Schedule ``action(key)`` for *deadline*, and cancel any pending call for *key*."""
         self.cancel(key)
         now = self.seconds()
-        call_id = self._call_id_by_key[key] = self.last_call_id = self.last_call_id + 1
+        self.last_call_id += 1
+        call_id = self.last_call_id
+        self._call_id_by_key[key] = call_id
         self._schedule(call_id, now + (deadline - now), partial(action, key))
 
     def cancel(self, key: Hashable) -> None:
@@ -256,7 +259,8 @@ class SimulatedClock:
 
     def _cancel(self, call_id: int) -> None:
         if call_id in self._calls:
-            self._calls.pop(call_id)[1].cancelled = True
+            _, scheduled, _ = self._calls.pop(call_id)
+            scheduled.cancelled = True
 
     def _count_reading(self) -> None:
         due = [stall for count, stall in self._stalls if count == 1]
@@ -266,6 +270,8 @@ class SimulatedClock:
 
 
 def random_clock_rates(seed: int, uids: Sequence[PeerID], drift_max: float) -> dict[PeerID, float]:
-    """Return a random speed for each server's clock, 1 +/- *drift_max*; empty if *drift_max* is zero."""
+    """Return a random rate of 1 +/- *drift_max* for each server; empty if there is no drift."""
+    if not drift_max:
+        return {}
     rng = Random(f"{seed}/rates")
-    return {uid: 1.0 + rng.uniform(-drift_max, drift_max) for uid in uids} if drift_max else {}
+    return {uid: 1.0 + rng.uniform(-drift_max, drift_max) for uid in uids}

@@ -1,8 +1,8 @@
 """
 A whole cluster in one process, with a simulated network and disks, driven by one seed.
 
-A new chain is *founded* when its first members agree on link 0. *True time* is the simulator's own
-time, as opposed to a drifting clock's.
+Each server has a ``replica`` (the protocol's state), a ``driver`` that performs its I/O and is None
+while the server is down, and a ``gate`` that queues its events while it is paused.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -32,8 +32,8 @@ class SimulatedCluster(Processes):
     """
     Servers, network, disks and clocks, with fault injection and invariant checks.
 
-    By default the servers start with empty disks and create a new chain. If *founded* is true, link
-    0 is already on their disks. The same arguments and calls give the same run.
+    By default the servers start with empty disks and bootstrap a new chain. If *founded* is true,
+    link 0 is already on their disks. The same arguments and calls give the same run.
 
     This class adds the methods that drive a run: they make requests, let time pass, and inject
     faults into disks, clocks and the network.
@@ -110,7 +110,7 @@ class SimulatedCluster(Processes):
             server.gate.run(lambda: driver.submit(call.request_id, call.command, call.since))
 
     def was_read_locally(self, call: ClientCall) -> bool:
-        """Tell whether a master answered *call* from its own state, without adding it to a link."""
+        """Return whether a master answered *call* from its own state, bypassing the chain."""
         if not (isinstance(call.outcome, Chosen) and self.machine.is_read(call.command)):
             return False
         if self.has_real_requests and call.command[0] in SCANNING_COMMANDS:
@@ -126,7 +126,7 @@ class SimulatedCluster(Processes):
     # -- time --------------------------------------------------------------------------------------
 
     def run_for(self, seconds: float) -> None:
-        """Run all that happens in the next *seconds* of true time."""
+        """Run all that happens in the next *seconds* of virtual time."""
         self.time.run_until(self.time.now + seconds)
 
     def run_until(self, condition: Callable[[], bool], *, limit_seconds: float) -> bool:
@@ -148,7 +148,7 @@ class SimulatedCluster(Processes):
     # -- disks and clocks --------------------------------------------------------------------------
 
     def wipe(self, uid: PeerID) -> None:
-        """Lose the state file of *uid*, which must be down."""
+        """Delete the state file of *uid*, which must be down."""
         server = self.servers[uid]
         server.disk.wipe()
         server.backup = None
@@ -156,16 +156,17 @@ class SimulatedCluster(Processes):
 
     def put_back(self, uid: PeerID, state: DurableState, saves: int = 1) -> None:
         """
-        Replace the disk of *uid*, which must be down, with an old copy that holds *state*.
+        Roll back the disk of *uid*, which must be down, to an image that holds *state*.
 
-        *saves* is the number of saves that the disk had counted when it was copied.
+        *saves* is the disk's save count at the time of the image.
         """
         self.wipe(uid)
         disk = self.servers[uid].disk
         storage = disk.open()
         storage.save(Save(state=state))
         storage.close()
-        disk.recent_images[-1], disk.rollback = DiskImage(state, saves), Rollback(state.birth)
+        disk.recent_images[-1] = DiskImage(state, saves)
+        disk.rollback = Rollback(incarnation_id=state.birth)
 
     def set_clock_rate(self, uid: PeerID, rate: float) -> None:
         """Let the clock of *uid* run at *rate* from now on."""
@@ -183,14 +184,16 @@ class SimulatedCluster(Processes):
         power.
         """
         server = self.servers[uid]
-        server.disk.crash_point, server.disk.written_fraction = cut, amount
+        server.disk.crash_point = cut
+        server.disk.written_fraction = amount
         server.loses_power = power
         server.note_outboxes()
 
     def fail_next_save(self, uid: PeerID, *, amount: float = 0.5) -> None:
-        """Let the next save of *uid* fail once, with an error of the disk."""
+        """Make the next save of *uid* fail with an I/O error, after the fraction *amount*."""
         server = self.servers[uid]
-        server.disk.fails_next_save, server.disk.written_fraction = True, amount
+        server.disk.fails_next_save = True
+        server.disk.written_fraction = amount
         server.trace.record("disk", {"fault": "failing"})
         server.note_outboxes()
 
@@ -225,16 +228,17 @@ class SimulatedCluster(Processes):
         self.servers[uid].disk.before_next_save = None
         self.servers[uid].clock.cancel_stalls()
 
-    # -- disasters ---------------------------------------------------------------------------------
+    # -- disaster recovery -------------------------------------------------------------------------
 
     def recover(self, uid: PeerID, chain_id: str = "") -> None:
         """
         Force *uid* to start a new chain from its present state, as the only member.
 
-        Nothing happens if *uid* is down, or if it holds a chain other than *chain_id*. That is the
-        current chain by default.
+        Nothing happens if *uid* is down, or if it holds a chain other than *chain_id*, which
+        defaults to the current chain.
         """
-        server, chain = self.servers[uid], self.chains.by_name.get(chain_id, self.chains.current)
+        server = self.servers[uid]
+        chain = self.chains.by_name.get(chain_id, self.chains.current)
 
         def force_new_cluster() -> None:
             replica = server.replica
@@ -253,21 +257,22 @@ class SimulatedCluster(Processes):
         """
         Give server *uid* a backup of *state*, from which it will start a new chain.
 
-        The disks of all servers must be empty. If the chain *is_copy*, only that of *uid* must be.
+        The disks of all servers must be empty. If *is_copy* is true, the new chain is a clone that
+        runs beside the original, and only the disk of *uid* must be empty.
         """
-        snapshot, first_link = (
-            state.snapshot,
-            first_link_after(state.instance, self._wall_microseconds()),
-        )
+        snapshot = state.snapshot
+        first_link = first_link_after(state.instance, self._wall_microseconds())
         assert snapshot.charter is not None, "a backup holds the chain's rules"
-        value = self.machine.upgraded_from(snapshot.charter.rules.machine_version, snapshot.value)
-        backup = self.servers[uid].backup = Backup(
+        replicated_settings = snapshot.charter.rules
+        value = self.machine.upgraded_from(replicated_settings.machine_version, snapshot.value)
+        backup = Backup(
             chain_id=state.chain_id,
             instance=first_link,
-            sessions_max=snapshot.charter.rules.sessions_max,
+            sessions_max=replicated_settings.sessions_max,
             snapshot=Snapshot(value=value, forgotten_before=first_link, time=snapshot.time),
             is_copy=is_copy,
         )
+        self.servers[uid].backup = backup
         predecessor = self.chains.lookup(uid, state.chain_id)
         branch = BranchPoint(predecessor=predecessor, instance=state.instance, at=self.time.now)
         self.chains.expect_restore(backup, None if is_copy else branch)
@@ -283,7 +288,7 @@ class SimulatedCluster(Processes):
         self._trace_blocked_paths()
 
     def block(self, sender: PeerID, receiver: PeerID) -> None:
-        """Let nothing through from *sender* to *receiver*; the other way stays open."""
+        """Block messages from *sender* to *receiver*; the opposite direction stays open."""
         self.network.wires.block(sender, receiver)
         self._trace_blocked_paths()
 

@@ -10,9 +10,9 @@ def minimize(items: tuple[T, ...], still_fails: Callable[[tuple[T, ...]], bool])
     """
     Try to shorten *items* by leaving out chunks: first all of it, then halves, quarters and so on.
 
-    *still_fails* is called with each shorter sequence. If it returns true, the search continues from
-    that sequence. Nothing is returned: *still_fails* must itself record the last sequence that it
-    accepted.
+    *still_fails* is called with each shorter sequence. If it returns true, the search continues
+    from that sequence. Nothing is returned: *still_fails* must itself record the last sequence that
+    it accepted.
     """
     chunk_size = len(items)
     while chunk_size > 0:

@@ -20,7 +20,7 @@ from multipaxos.machines import find_machine
 from multipaxos.machines.state_machine import Command, apply_safely, digest_after
 
 HASH_SEEDS = range(1, 9)
-"""A choice between only two keys is the same under all of these once in 128 times."""
+"""With eight seeds, a dependence on the order of two keys is missed once in 128 times."""
 COMMAND_COUNT = 300
 READ_FRACTION = 0.3
 
@@ -37,7 +37,7 @@ class Observation(NamedTuple):
     state: int
     """A checksum."""
     changes: list[object]
-    """The keys that watchers are told about, in their order."""
+    """The changed keys that are reported to watchers, in order."""
 
 
 class Difference(NamedTuple):
@@ -50,7 +50,7 @@ class Difference(NamedTuple):
 
 def first_difference(machine_name: str, seed: int) -> Difference | None:
     """
-    Apply commands that are drawn from *seed* to the machine *machine_name*, under each hash seed.
+    Apply random commands to a state machine under each hash seed; return the first difference.
 
     Raises CalledProcessError if a process fails.
     """
@@ -60,11 +60,12 @@ def first_difference(machine_name: str, seed: int) -> Difference | None:
         generator.generate(n, is_read=rng.random() < READ_FRACTION) for n in range(COMMAND_COUNT)
     ]
     runs = [_observe_in_subprocess(machine_name, commands, hash_seed) for hash_seed in HASH_SEEDS]
-    for command, (first, *others) in zip([(), *commands], zip(*runs, strict=True), strict=True):
+    observations_by_command = zip(*runs, strict=True)
+    # The first observation is of the initial state, which has no command.
+    for command, (first, *others) in zip([(), *commands], observations_by_command, strict=True):
         for other in others:
-            for aspect, first_value, other_value in zip(
-                Observation._fields, first, other, strict=True
-            ):
+            comparisons = zip(Observation._fields, first, other, strict=True)
+            for aspect, first_value, other_value in comparisons:
                 if first_value != other_value:
                     return Difference(command, aspect, (first, other))
     return None
@@ -96,7 +97,8 @@ def _apply_and_observe(machine_name: str, commands: Sequence[Command]) -> Iterat
     state = machine.initial()
     yield Observation(None, digest_after(0, state, None, machine), [])
     for command in commands:
-        before, (state, result) = state, apply_safely(machine, state, command)
+        before = state
+        state, result = apply_safely(machine, state, command)
         keys: list[object] = [key for key, _ in machine.changes(before, state, command)]
         command_keys = machine.keys_of_all([command])
         yield Observation(result, digest_after(0, state, command_keys, machine), keys)

@@ -22,15 +22,15 @@ class ManualNetwork:
     """
     Lets a script or a person deliver, drop, duplicate and delay single messages.
 
-    An undelivered message is either *held*, waiting to be delivered by hand, or travelling in
-    *network*. A partition does not drop held messages, but they cannot be delivered until it ends.
+    An undelivered message is either *held* for manual delivery, or in transit in *network*. A
+    partition does not drop held messages, but they cannot be delivered until it ends.
     """
 
     network: SimulatedNetwork[Envelope]
     number: Callable[[Envelope], int]
     """A function that returns the number by which the run's trace identifies an envelope."""
     held: list[Envelope] = field(default_factory=list)
-    """The messages that wait to be delivered by hand, in the order in which they were sent."""
+    """The messages that await manual delivery, in the order in which they were sent."""
 
     def undelivered(self) -> list[Envelope]:
         """Return all undelivered messages: first those held here, then those in the network."""
@@ -46,7 +46,7 @@ class ManualNetwork:
         )
 
     def find_by_number(self, number: int) -> Envelope:
-        """Return the undelivered message numbered *number*, whether held or still travelling."""
+        """Return the undelivered message numbered *number*, whether held or in transit."""
         for envelope in self.undelivered():
             if self.number(envelope) == number:
                 return envelope
@@ -59,12 +59,13 @@ class ManualNetwork:
         )
 
     def describe(self) -> str:
-        """Return a text that lists the held messages, oldest first."""
+        """Return a string that lists the held messages, oldest first."""
         return ", ".join(map(describe_envelope, self.held)) or "nothing"
 
     def deliver(self, envelope: Envelope) -> None:
-        """Deliver *envelope* now. Raises NoSuchMessageError if a partition is in the way."""
-        if not self.network.wires.carry(envelope.sender, envelope.receiver):
+        """Deliver *envelope* now. Raises NoSuchMessageError if a partition blocks it."""
+        is_reachable = self.network.wires.carry(envelope.sender, envelope.receiver)
+        if not is_reachable:
             raise NoSuchMessageError(
                 f"a partition keeps {envelope.sender} from reaching {envelope.receiver}"
             )
@@ -72,31 +73,33 @@ class ManualNetwork:
         self.network.arrive(envelope)
 
     def drop(self, envelope: Envelope) -> None:
-        """Lose *envelope*."""
+        """Drop *envelope*."""
         self._remove(envelope)
         self.network.observer.dropped(envelope, LostBecause.LOSS)
 
     def duplicate(self, envelope: Envelope) -> None:
-        """Let *envelope* arrive once more; if it is held, the copy is held right behind it."""
+        """Duplicate *envelope*; if it is held, the copy is held right behind it."""
         self.network.observer.duplicated(envelope)
-        if (index := self._held_index(envelope)) is None:
+        index = self._held_index(envelope)
+        if index is None:
             self.network.carry(envelope)
         else:
             self.held.insert(index + 1, envelope)
 
     def delay(self, envelope: Envelope, seconds: float | None = None) -> None:
-        """Let *envelope* arrive in *seconds*; by default the network model sets the delay."""
+        """Deliver *envelope* in *seconds*; by default the network model sets the delay."""
         self._remove(envelope)
         self.network.carry(envelope, delay_seconds=seconds)
 
     def hold_all(self) -> None:
-        """Take all travelling messages off the network, and keep them for delivery by hand."""
+        """Take all messages in transit off the network, and hold them for manual delivery."""
         for envelope in self.network.under_way():
             self.network.take(envelope)
             self.held.append(envelope)
 
     def _remove(self, envelope: Envelope) -> None:
-        if (index := self._held_index(envelope)) is None:
+        index = self._held_index(envelope)
+        if index is None:
             self.network.take(envelope)
         else:
             del self.held[index]

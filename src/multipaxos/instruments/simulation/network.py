@@ -1,11 +1,9 @@
 """
 The network between simulated servers, with every fault that UDP has.
 
-Faults are drawn from a seed, so they are reproducible. Delays are drawn with additions,
-multiplications and divisions only. Those are exact to the last bit on every machine; logarithms and
-powers are not.
-
-A *wire* is the one-way network path from one server to another.
+Faults are generated from a seed, so they are reproducible. Delays are computed with additions,
+multiplications and divisions only. These operations are exact to the last bit on every machine;
+logarithms and powers are not.
 """
 
 from collections.abc import Callable, Mapping
@@ -36,7 +34,7 @@ DirectedPath: TypeAlias = tuple[PeerID, PeerID]
 """A sender and a receiver."""
 
 RandomFraction: TypeAlias = Callable[[], float]
-"""Draws a number from [0, 1)."""
+"""Returns a uniform random number from [0, 1)."""
 
 
 class DelayLaw(StrEnum):
@@ -52,7 +50,8 @@ class DelayLaw(StrEnum):
 
 # These enum members are copied into module constants for speed: looking one up on its class takes
 # as long as a function call.
-_BURSTS, _HEAVY_TAIL = DelayLaw.BURSTS, DelayLaw.HEAVY_TAIL
+_BURSTS = DelayLaw.BURSTS
+_HEAVY_TAIL = DelayLaw.HEAVY_TAIL
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,9 +62,8 @@ class MessageFaults:
     *detour* is the probability that a single message gets an extra delay. Such delays hardly slow
     Paxos down, since it waits only for the quickest answers.
 
-    To slow Paxos down, there are *jams*: periods in which all messages of the kind are held up.
-    Each period lasts up to *detour_seconds_max*. The field *congested_fraction* is the fraction of the time that
-    is spent in jams.
+    Congestion does slow Paxos down: it holds up all messages of the kind, for periods of up to
+    *detour_seconds_max*. *congested_fraction* is the fraction of the time spent in such periods.
     """
 
     loss: float
@@ -100,25 +98,29 @@ class NetworkModel:
     """Overrides the probabilities for some kinds of message."""
 
     def draw_delay(self, chance: Callable[[], float]) -> float:
-        """Return the seconds that a message takes; *chance* draws evenly from [0, 1)."""
-        shortest, longest = self.delay_seconds_min, self.delay_seconds_max
+        """Sample a message's delay in seconds; *chance* returns uniform numbers from [0, 1)."""
+        shortest = self.delay_seconds_min
+        longest = self.delay_seconds_max
         if self.law is _HEAVY_TAIL:
-            # The delay exceeds x with a probability of about least / x (a bounded Pareto
+            # The delay exceeds x with a probability of about shortest / x (a bounded Pareto
             # distribution).
             return shortest / (1.0 - chance() * (1.0 - shortest / longest))
-        return shortest if shortest == longest else shortest + (longest - shortest) * chance()
+        if shortest == longest:
+            return shortest
+        return shortest + (longest - shortest) * chance()
 
 
 NONE = NetworkModel(delay_seconds_min=0.001, delay_seconds_max=0.001)
 """The network model without randomness: every message takes one millisecond."""
 
+# The models with no faults, some faults and many faults.
 CALM = NetworkModel()
 ROUGH = NetworkModel(loss=0.05, duplication=0.05, detour=0.1, detour_seconds_max=0.3)
 CRUEL = NetworkModel(loss=0.2, duplication=0.2, detour=0.2, detour_seconds_max=4.0)
 
 
 def skew_toward_zero(fraction: float, maximum: float) -> float:
-    """Turn *fraction*, uniform in [0, 1), into a number from 0 to *maximum* whose mean is *maximum* / 3."""
+    """Map *fraction*, uniform in [0, 1), to [0, *maximum*) with a mean of *maximum* / 3."""
     return maximum * fraction * fraction
 
 
@@ -148,7 +150,7 @@ class Addressed(Protocol):
 
     @property
     def message(self) -> object:
-        """What it holds."""
+        """The payload."""
 
 
 E = TypeVar("E", bound=Addressed)
@@ -156,7 +158,7 @@ E_contra = TypeVar("E_contra", bound=Addressed, contravariant=True)
 
 
 class NetworkObserver(Protocol[E_contra]):
-    """Sees what the network does to messages; changes nothing."""
+    """Is notified of dropped and duplicated messages. It must not affect the run."""
 
     def dropped(self, envelope: E_contra, reason: str) -> None:
         """Report that *envelope* was dropped."""
@@ -171,19 +173,18 @@ Weather = NetworkModel
 
 
 class Wires:
-    """Which servers can reach which. A *wire* is one direction between two servers."""
+    """The one-way network paths between servers, each of which can be blocked."""
 
     def __init__(self) -> None:
-        """Begin with every server reaching every other."""
         self.blocked: dict[tuple[PeerID, PeerID], None] = {}
         """The blocked (sender, receiver) pairs, as an ordered set."""
 
     def block(self, sender: PeerID, receiver: PeerID) -> None:
-        """Let nothing through from *sender* to *receiver*."""
+        """Block messages from *sender* to *receiver*."""
         self.blocked[sender, receiver] = None
 
     def cut(self, one: PeerID, other: PeerID) -> None:
-        """Let nothing through between two servers."""
+        """Block messages between two servers, in both directions."""
         self.block(one, other)
         self.block(other, one)
 
@@ -194,24 +195,24 @@ class Wires:
             self.blocked |= dict.fromkeys(product(group, other))
 
     def heal(self) -> None:
-        """Let everything through."""
+        """Unblock all paths."""
         self.blocked.clear()
 
     def carry(self, sender: PeerID, receiver: PeerID) -> bool:
-        """Tell whether a message from *sender* reaches *receiver* now."""
+        """Return whether a message from *sender* reaches *receiver* now."""
         return (sender, receiver) not in self.blocked
 
 
 class SimulatedNetwork(Generic[E]):
     """
-    Carries envelopes after a delay, or loses, duplicates and reorders them.
+    Delivers envelopes after a delay, or loses, duplicates and reorders them.
 
     *weather* is the network model, which may change at any time. *postal* is an observer that is
-    told of lost and duplicated envelopes. *deliver* hands an envelope to its receiver and returns
-    False if the receiver is down.
+    notified of lost and duplicated envelopes. *deliver* hands an envelope to its receiver and
+    returns False if the receiver is down.
 
-    Partitions are checked on departure and on arrival. Each wire has its own random source, derived
-    from *seed*, so traffic on one wire does not affect another.
+    Partitions are checked on departure and on arrival. Each path has its own random source, derived
+    from *seed*, so traffic on one path does not affect another.
     """
 
     def __init__(
@@ -223,7 +224,6 @@ class SimulatedNetwork(Generic[E]):
         deliver: Callable[[E], bool],
         postal: NetworkObserver[E],
     ) -> None:
-        """Start with no message in flight."""
         self.weather = weather
         self.wires = Wires()
         self.in_flight = 0
@@ -236,9 +236,9 @@ class SimulatedNetwork(Generic[E]):
         """For each (sender, receiver) pair, the time at which its latest stall ends."""
         self._congestion_periods: dict[type, tuple[float, bool]] = {}
         """
-        For each kind of message, time is divided into random periods. In a *jammed* period, all
+        For each kind of message, time is divided into random periods. In a congested period, all
         messages of that kind are held up. This maps each kind to a pair: when the current period
-        ends, and whether it is jammed.
+        ends, and whether it is congested.
         """
         self._congestion_random = Random(f"{seed}/jams").random
 
@@ -261,22 +261,21 @@ class SimulatedNetwork(Generic[E]):
         """Deliver *envelope* after *delay_seconds*; by default the network model sets the delay."""
         kind = type(envelope.message)
         if delay_seconds is None:
-            path, faults = (envelope.sender, envelope.receiver), self.weather.hindrances.get(kind)
-            self._schedule_arrival(
-                envelope, path, self._random_for_path(path), faults or self.weather
-            )
+            path = (envelope.sender, envelope.receiver)
+            faults = self.weather.hindrances.get(kind) or self.weather
+            self._schedule_arrival(envelope, path, self._random_for_path(path), faults)
         else:
             self.in_flight += 1
             arrives_at = self._time.now + delay_seconds + self._congestion_seconds_left(kind)
             self._time.schedule(arrives_at, ScheduledCall(self._arrive, envelope))
 
     def repeat(self, envelope: E, *, delay_seconds: float | None = None) -> None:
-        """Carry one more copy of *envelope*."""
+        """Send a duplicate of *envelope*."""
         self.observer.duplicated(envelope)
         self.carry(envelope, delay_seconds=delay_seconds)
 
     def send(self, envelope: E) -> None:
-        """Send *envelope* on its way, or lose it."""
+        """Send *envelope*, subject to partitions and random faults."""
         path = (envelope.sender, envelope.receiver)
         if path in self.wires.blocked:
             self.observer.dropped(envelope, LostBecause.PARTITION)
@@ -310,8 +309,8 @@ class SimulatedNetwork(Generic[E]):
         if faults.detour:
             sample = random_fraction()
             if sample < faults.detour:
-                # Given that luck is below own.detour, luck / own.detour is uniform in [0, 1). So it
-                # also serves as the draw for the length of the delay.
+                # In this branch, sample / faults.detour is uniform in [0, 1). So the same sample
+                # also determines the length of the delay.
                 arrives_at += faults.detour_seconds_max * (sample / faults.detour)
         if faults is not model:
             arrives_at += self._congestion_seconds_left(type(envelope.message))
@@ -322,7 +321,8 @@ class SimulatedNetwork(Generic[E]):
 
     def _congestion_seconds_left(self, kind: type) -> float:
         """Return for how much longer all messages of this *kind* are held up."""
-        faults, now = self.weather.hindrances.get(kind), self._time.now
+        faults = self.weather.hindrances.get(kind)
+        now = self._time.now
         if faults is None or not faults.congested_fraction:
             return 0.0
         until, is_congested = self._congestion_periods.get(kind, (0.0, False))

@@ -1,10 +1,8 @@
 """
 The plan of a random simulation run: every input of the run, and a command line that repeats it.
 
-A *strategy* is a mixin that adds one feature to the servers' protocol. The *machine* is the
-replicated state machine, whose commands change with its *version*. A *focus* aims a run's faults at
-one part of the protocol. An *operator* is a simulated administrator, who carries out one procedure,
-or *step*, at a time.
+A *strategy* is a mixin that adds one feature to the servers' protocol. The *operator* is a
+simulated administrator, who carries out one procedure, or *step*, at a time.
 """
 
 import re
@@ -105,7 +103,7 @@ class RunPlan:
     seconds: float = 60.0
     """The number of simulated seconds for which faults are injected, from the start of the run."""
     faults: str = "rough"
-    """The fault level; one of LEVELS."""
+    """The fault level; one of FAULT_LEVELS."""
     master: bool = False
     without: tuple[str, ...] = ()
     """The names of the protocol features (strategies) to remove from the servers' default set."""
@@ -128,7 +126,9 @@ class RunPlan:
     """
     clients: int = DEFAULT_CLIENTS
     rate: float = 1.0
+    """Requests per second."""
     reads: float = 0.4
+    """The fraction of requests that are reads."""
     kept_faults: tuple[int, ...] | None = None
     """
     The numbers of the scheduled faults to keep in the run; None keeps all.
@@ -138,14 +138,14 @@ class RunPlan:
     kept_requests: tuple[int, ...] | None = None
     """The numbers of the requests to keep; None keeps all."""
     switched_off: tuple[str, ...] = ()
-    """The names of the kinds of fault that are disabled, such as "loss". PARTS lists the names."""
+    """The disabled kinds of fault, such as "loss"; see SWITCHABLE_FAULTS."""
     settings: Settings = field(default_factory=Settings)
     chances: FaultPlan | None = None
-    """Fault probabilities to use instead of those drawn for the fault level."""
+    """Fault probabilities to use instead of those generated for the fault level."""
     traced: bool = False
     variety: int | None = None
     """
-    The seed from which the run's unusual conditions, such as tight limits, are drawn.
+    The seed from which the run's unusual conditions, such as tight limits, are generated.
 
     If this field and the field ``focus`` are both None, the run has no unusual conditions. The
     module ``nemesis.swarm`` describes the conditions.
@@ -154,10 +154,10 @@ class RunPlan:
     """The number of extra servers, which an operator adds and removes at random."""
     focus: str | None = None
     """
-    The part of the protocol at which the run's faults are aimed: a key of FOCUSES, or None.
+    The fault profile, which targets one part of the protocol: a key of FAULT_PROFILES, or None.
 
-    Setting it also gives the run unusual conditions, such as tight limits. Those are drawn from the
-    field ``variety``, or from ``seed`` if ``variety`` is None.
+    Setting it also gives the run unusual conditions, such as tight limits. Those are generated from
+    the field ``variety``, or from ``seed`` if ``variety`` is None.
     """
     operations: bool = False
     """
@@ -169,7 +169,9 @@ class RunPlan:
         """Validate the plan."""
         spares_max = SERVERS_MAX - self.servers
         sessions = 1 if self.sessions is None else self.sessions
-        for value, is_valid, requirement in (
+        profile_names = ", ".join(FAULT_PROFILES)
+        fault_names = ", ".join(SWITCHABLE_FAULTS)
+        checks: list[tuple[object, bool, str]] = [
             (self.servers, 1 <= self.servers <= SERVERS_MAX, f"1 to {SERVERS_MAX} servers"),
             (self.spares, 0 <= self.spares <= spares_max, f"0 to {spares_max} spares"),
             (self.seconds, 0 <= self.seconds < float("inf"), "seconds, zero or more"),
@@ -178,21 +180,13 @@ class RunPlan:
             (self.reads, 0 <= self.reads <= 1, "a share of reads from 0 to 1"),
             (self.faults, self.faults in FAULT_LEVELS, f"one of {', '.join(FAULT_LEVELS)}"),
             (self.storage, self.storage in STORAGES, f"one of {', '.join(STORAGES)}"),
-            (
-                self.focus,
-                self.focus in (None, *FAULT_PROFILES),
-                f"one of {', '.join(FAULT_PROFILES)}",
-            ),
+            (self.focus, self.focus in (None, *FAULT_PROFILES), f"one of {profile_names}"),
             (sessions, 1 <= sessions <= SESSIONS_MAX, f"1 to {SESSIONS_MAX} sessions"),
-            *(
-                (
-                    fault_name,
-                    fault_name in SWITCHABLE_FAULTS,
-                    f"one of {', '.join(SWITCHABLE_FAULTS)}",
-                )
-                for fault_name in self.switched_off
-            ),
-        ):
+        ]
+        checks += [
+            (name, name in SWITCHABLE_FAULTS, f"one of {fault_names}") for name in self.switched_off
+        ]
+        for value, is_valid, requirement in checks:
             if not is_valid:
                 raise PlanError(f"a run needs {requirement}, not {value!r}")
         try:
@@ -262,7 +256,7 @@ class RunPlan:
 
     @property
     def wants_redis_clients(self) -> bool:
-        """Whether ``self.focus`` names a kind of run that calls for Redis clients."""
+        """Whether the fault profile calls for Redis clients."""
         return self.focus is not None and FAULT_PROFILES[self.focus].has_redis_clients
 
     @property
@@ -270,7 +264,7 @@ class RunPlan:
         """Whether Redis clients are both wanted and possible, with this plan on this computer."""
         is_possible = self.state == Dictionary.kind and not (self.inherited or self.changes_members)
         # A Redis client never switches servers, so its server must be able to forward requests to
-        # the master.
+        # the master, if necessary through another peer ("detours").
         can_forward = not (self.master and {"forwarding", "detours"} & {*self.without})
         return (
             self.wants_redis_clients
@@ -288,7 +282,9 @@ class RunPlan:
         """
         is_possible = self.has_redis_clients and self.founded and self.focus == "service"
         versions_behind = RandomSource(f"{self.seed}/plan").choice("version", VERSIONS_BEHIND)
-        return self.machine.version - versions_behind if is_possible and versions_behind else None
+        if is_possible and versions_behind:
+            return self.machine.version - versions_behind
+        return None
 
     @property
     def demands_progress(self) -> bool:
@@ -303,21 +299,20 @@ class RunPlan:
     @property
     def possible_steps(self) -> tuple[str, ...]:
         """The steps of the formal specification (in spec/) that this run is able to take."""
-        features = (
-            {*self.strategies, FAULTS} if self.faults in LEVELS_WITH_FAULTS else {*self.strategies}
-        )
+        features = set(self.strategies)
+        if self.faults in LEVELS_WITH_FAULTS:
+            features.add(FAULTS)
         return tuple(step for step, needs in PREREQUISITES.items() if features.issuperset(needs))
 
     def fault_plan(self) -> FaultPlan:
         """Return this run's fault probabilities."""
         plan = self.chances or random_fault_plan(self.seed, self.faults)
         if self.focus is not None and self.faults in LEVELS_WITH_FAULTS and self.chances is None:
-            # This run aims its faults at one part of the protocol. The ordinary random faults last
-            # for seconds, and would keep that part from running at all. So keep the ordinary faults
-            # only if the run makes them shorter (tempo > 1).
-            probabilities = (
-                plan.probabilities if FAULT_PROFILES[self.focus].fault_speedup > 1 else {}
-            )
+            # This run stresses one part of the protocol. The ordinary random faults last for
+            # seconds, and would keep that part from running at all. So keep the ordinary faults
+            # only if the profile shortens them.
+            shortens_faults = FAULT_PROFILES[self.focus].fault_speedup > 1
+            probabilities = plan.probabilities if shortens_faults else {}
             plan = replace(plan, network=CALM, probabilities=probabilities)
         swarm = self.swarm
         plan = replace(plan, network=swarm.network_model(plan.network))
@@ -339,16 +334,11 @@ class RunPlan:
                     replay_interval_seconds=swarm.replay_interval_seconds,
                     permanent_failure=PermanentFailure.DEAD,
                 )
-            plan = replace(
-                plan, permanent_failure=swarm.permanent_failure or plan.permanent_failure
-            )
+            if swarm.permanent_failure:
+                plan = replace(plan, permanent_failure=swarm.permanent_failure)
             if self.has_redis_clients:
-                plan = replace(
-                    plan,
-                    lost_reply_probability=LOST_REPLY_PROBABILITIES[
-                        self.seed % len(LOST_REPLY_PROBABILITIES)
-                    ],
-                )
+                index = self.seed % len(LOST_REPLY_PROBABILITIES)
+                plan = replace(plan, lost_reply_probability=LOST_REPLY_PROBABILITIES[index])
         return plan.without(*self.switched_off)
 
     @property
@@ -368,9 +358,8 @@ class RunPlan:
         number = self.seed if self.variety is None else self.variety
         swarm = random_swarm_config(number, self.uids, self.strategies)
         if self.focus is not None:
-            swarm = apply_fault_profile(
-                swarm, FAULT_PROFILES[self.focus], RandomSource(f"{number}/focus")
-            )
+            source = RandomSource(f"{number}/focus")
+            swarm = apply_fault_profile(swarm, FAULT_PROFILES[self.focus], source)
         if self.has_redis_clients:
             # Switch off the conditions that only the simple, non-Redis clients support.
             swarm = replace(
@@ -392,15 +381,15 @@ class RunPlan:
         if "duplication" in self.switched_off:
             swarm = replace(swarm, duplicate_delay_seconds=0.0)
         # A server may never be able to answer its clients if it lacks one of two features:
-        # "forwarding" (passing requests to the leader) or "courtesy" (using plain Paxos messages
+        # "forwarding" (passing requests to the master) or "courtesy" (using plain Paxos messages
         # with peers that need them). In that case, make clients retry at other servers.
         if not self._all_servers_have(swarm, "forwarding", "courtesy"):
             swarm = replace(swarm, has_sticky_clients=False)
-        # `swarm.shifted` makes the quorum of one Paxos phase larger than a majority, and that of
+        # `quorum_shift` makes the quorum of one Paxos phase larger than a majority, and that of
         # the other phase smaller. Go back to plain majorities in two cases:
         # 1. The membership changes during the run. Too few members may remain for a larger quorum.
-        # 2. The phase 2 quorum is the larger one (shifted < 0), and some server does not forward
-        #    requests to the leader. That server could not gather so large a quorum while the leader
+        # 2. The phase 2 quorum is the larger one (shift < 0), and some server does not forward
+        #    requests to the master. That server could not gather so large a quorum while the master
         #    holds a lease.
         all_forward = self._all_servers_have(swarm, "forwarding")
         can_shift = not self.changes_members and (swarm.quorum_shift >= 0 or all_forward)
@@ -408,12 +397,16 @@ class RunPlan:
 
     def _all_servers_have(self, swarm: SwarmConfig, *strategies: str) -> bool:
         """
-        Tell whether every server has all of the protocol features named in *strategies*.
+        Return whether every server has all of the protocol features named in *strategies*.
 
-        If the run elects no leader, return True without checking.
+        If the run elects no master, return True without checking.
         """
-        missing_by_server = [server.missing_strategies for server in swarm.servers.values()]
-        return not self.master or set(self.without).union(*missing_by_server).isdisjoint(strategies)
+        if not self.master:
+            return True
+        missing = set(self.without)
+        for server in swarm.servers.values():
+            missing.update(server.missing_strategies)
+        return missing.isdisjoint(strategies)
 
     def fault_schedule(self) -> tuple[Fault, ...]:
         """Return the run's faults, except those that *kept_faults* leaves out."""
@@ -450,13 +443,12 @@ class RunPlan:
             # This is imported late, because only Redis clients need the libraries of a real server.
             from multipaxos.instruments.simulation.workloads.redis import client_operations  # noqa: PLC0415
 
-            requests = tuple(
-                client_operations.generate_operations(
-                    requests, self.seed, client_operations.WORKLOAD_PROFILES[self.focus]
-                )
-            )
+            profile = client_operations.WORKLOAD_PROFILES[self.focus]
+            requests = tuple(client_operations.generate_operations(requests, self.seed, profile))
             return _filter_by_number(requests, self.kept_requests)
-        swarm, machine, client_machine = self.swarm, self.machine, self.asked_machine
+        swarm = self.swarm
+        machine = self.machine
+        client_machine = self.asked_machine
         if swarm.rewrites_extra_keys:
             requests = tuple(
                 replace_with_mset(request, machine, swarm.extra_keys) for request in requests
@@ -465,9 +457,8 @@ class RunPlan:
             requests = tuple(
                 maybe_replace_with_flushdb(request, client_machine) for request in requests
             )
-        kept_requests = _filter_by_number(
-            (*populate_requests(machine, swarm.extra_keys), *requests), self.kept_requests
-        )
+        requests = (*populate_requests(machine, swarm.extra_keys), *requests)
+        kept_requests = _filter_by_number(requests, self.kept_requests)
         if swarm.retry_interval_factor == 1:
             return kept_requests
         return tuple(
@@ -480,35 +471,40 @@ class RunPlan:
         arguments = ["multipaxos simulate", f"--seed {self.seed}"]
         arguments.append(f"--servers {self.servers} --seconds {_format_float(self.seconds)}")
         arguments.append(f"--faults {self.faults}")
-        arguments.extend(["--elect-master"] if self.master else [])
+        if self.master:
+            arguments.append("--elect-master")
         arguments.extend(f"--with {name}" for name in self.extra)
         arguments.extend(f"--without {name}" for name in self.without)
-        arguments.extend([] if self.state == Register.kind else [f"--state-machine {self.state}"])
-        arguments.extend([] if self.sessions is None else [f"--sessions {self.sessions}"])
-        arguments.extend([] if self.bug is None else [f"--bug {self.bug}"])
-        arguments.extend([] if self.storage == "simulated" else [f"--storage {self.storage}"])
-        arguments.extend([] if self.clients == DEFAULT_CLIENTS else [f"--clients {self.clients}"])
-        arguments.extend([] if self.rate == 1 else [f"--rate {_format_float(self.rate)}"])
-        arguments.extend(["--founded"] if self.founded else [])
-        arguments.extend(["--inherited"] if self.inherited else [])
-        arguments.extend([f"--spares {self.spares}"] if self.spares else [])
-        arguments.extend(["--operations"] if self.operations else [])
-        arguments.extend([] if self.variety is None else [f"--variety {self.variety}"])
-        arguments.extend([] if self.focus is None else [f"--focus {self.focus}"])
-        for option, numbers in (
-            ("--keep-faults", self.kept_faults),
-            ("--keep-requests", self.kept_requests),
-        ):
-            arguments.extend([] if numbers is None else [f"{option} {render_numbers(numbers)}"])
-        arguments.extend(f"--switch-off {part}" for part in self.switched_off)
+        optional_arguments = (
+            (self.state != Register.kind, f"--state-machine {self.state}"),
+            (self.sessions is not None, f"--sessions {self.sessions}"),
+            (self.bug is not None, f"--bug {self.bug}"),
+            (self.storage != "simulated", f"--storage {self.storage}"),
+            (self.clients != DEFAULT_CLIENTS, f"--clients {self.clients}"),
+            (self.rate != 1, f"--rate {_format_float(self.rate)}"),
+            (self.founded, "--founded"),
+            (self.inherited, "--inherited"),
+            (self.spares > 0, f"--spares {self.spares}"),
+            (self.operations, "--operations"),
+            (self.variety is not None, f"--variety {self.variety}"),
+            (self.focus is not None, f"--focus {self.focus}"),
+        )
+        arguments.extend(argument for is_needed, argument in optional_arguments if is_needed)
+        if self.kept_faults is not None:
+            arguments.append(f"--keep-faults {render_numbers(self.kept_faults)}")
+        if self.kept_requests is not None:
+            arguments.append(f"--keep-requests {render_numbers(self.kept_requests)}")
+        arguments.extend(f"--switch-off {name}" for name in self.switched_off)
         return " ".join(arguments)
 
 
 def _filter_by_number(
     items: tuple[Numbered, ...], numbers: Sequence[int] | None
 ) -> tuple[Numbered, ...]:
-    wanted = set(numbers or ())
-    return tuple(item for item in items if numbers is None or item.number in wanted)
+    if numbers is None:
+        return items
+    wanted = set(numbers)
+    return tuple(item for item in items if item.number in wanted)
 
 
 def render_numbers(numbers: Sequence[int]) -> str:
@@ -519,7 +515,12 @@ def render_numbers(numbers: Sequence[int]) -> str:
             groups[-1].append(number)
         else:
             groups.append([number])
-    spans = [f"{group[0]}" if len(group) == 1 else f"{group[0]}-{group[-1]}" for group in groups]
+    spans = []
+    for group in groups:
+        if len(group) == 1:
+            spans.append(f"{group[0]}")
+        else:
+            spans.append(f"{group[0]}-{group[-1]}")
     return ",".join(spans) or "none"
 
 
@@ -538,7 +539,8 @@ def parse_numbers(text: str) -> tuple[int, ...]:
         match = re.fullmatch("0*([0-9]+)(?:-0*([0-9]+))?", span)
         if match is None:
             raise PlanError(f"{_quote(text)} is not a list of numbers: write 1-3,7, or none")
-        first, last = match[1], match[2] or match[1]
+        first = match[1]
+        last = match[2] or match[1]
         for digits in (first, last):
             if len(digits) > len(str(NUMBER_MAX)) or int(digits) > NUMBER_MAX:
                 raise PlanError(f"no run has as many as {_quote(digits)}")

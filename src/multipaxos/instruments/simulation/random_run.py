@@ -6,9 +6,9 @@ In the first phase (the *safety phase*), the invariants must hold whatever happe
 must be answered (invariant I12 in docs/reference/invariants.md). At the end, what the clients saw
 must be linearizable (I11).
 
-The *nemesis* injects the faults. A *swarm configuration* gives a run unusual conditions, such as
-*listeners*: extra clients that read at every server right after each write. An *operator* is a
-simulated administrator.
+The swarm configuration, seeded by ``plan.variety``, gives a run unusual conditions such as tight
+limits. A run starts with empty disks, unless the plan says that the cluster is already bootstrapped
+(``founded``) or was created by an older release (``inherited``).
 """
 
 from collections import Counter
@@ -123,7 +123,7 @@ class RunResult:
     failed_conditions: int
     """The number of conditional requests, such as compare-and-set, whose condition was false."""
     local_reads: int
-    """The number of reads that the leader answered directly from its own state."""
+    """The number of reads that the master answered directly from its own state."""
     delivered: int
     """The messages that were delivered."""
     steps: int
@@ -154,7 +154,7 @@ class RandomRun:
     One run of a simulated cluster with clients and faults, fully determined by *plan*.
 
     *replica_class* is the class that implements a server's protocol. *driver_class* is the class
-    that saves, sends and sets timers for the protocol. A test can pass its own, to plant bugs.
+    that saves, sends and sets timers for the protocol. A test can pass its own, to inject bugs.
 
     *disks* is a function that creates a server's disk. The objects in *observers* see every event.
 
@@ -176,7 +176,6 @@ class RandomRun:
         audited: bool = True,
         messengers: MessengerFactory | None = None,
     ) -> None:
-        """Build the cluster, its clients and its faults."""
         self.plan = plan
         self.machine_error: str | None = None
         """The traceback of the first error in a user's state machine."""
@@ -212,13 +211,12 @@ class RandomRun:
         self.cluster.expects_stray_chains = plan.changes_members
         self.cluster.has_real_requests = True
         self.cluster.gathers_requests = swarm.batches_requests
+        reads_after_pauses = swarm.servers and not plan.has_redis_clients
         self.nemesis = Nemesis(
             self.cluster,
             self.faults,
             clock_error=plan.clock_error,
-            generate_read=self._generate_read
-            if swarm.servers and not plan.has_redis_clients
-            else None,
+            generate_read=self._generate_read if reads_after_pauses else None,
         )
         self.redis = self._make_redis_run() if plan.has_redis_clients else None
         make_client = partial(
@@ -235,6 +233,7 @@ class RandomRun:
         self.listeners = [
             SimulatedClient(self.cluster, f"listener-{uid}", ()) for uid in self.cluster.uids
         ]
+        """Extra clients, one per server, that can read right after each write."""
         self.operator = self.runbook = None
         if plan.operations:
             self.runbook = Runbook(
@@ -247,22 +246,7 @@ class RandomRun:
             self.operator = RandomOperator(
                 self.cluster, seed=plan.seed, permits=self.nemesis.permits
             )
-        if conditions := [fault.condition for fault in self.faults if fault.condition is not None]:
-            self.cluster.watch(TriggerWatcher(self.cluster, conditions, self.nemesis.on_trigger))
-        if plan.changes_members:
-            self.cluster.watch(OnCallOperator(self.cluster, is_strict=plan.operations))
-        if duplicate_delay := swarm.duplicate_delay_seconds:
-            self.cluster.watch(
-                DelayedDuplicates(
-                    self.cluster, delay_seconds_max=duplicate_delay, until=plan.seconds
-                )
-            )
-        if probability := self.fault_plan.stale_vote_probability:
-            self.cluster.watch(StaleVoteInjector(self.nemesis, probability=probability))
-        if apply_seconds := swarm.apply_seconds_max:
-            self.cluster.watch(
-                SlowApplyInjector(self.cluster, seconds_max=apply_seconds, until=plan.seconds)
-            )
+        self._add_fault_observers()
         self.replays = None
         if interval := self.fault_plan.replay_interval_seconds:
             self.replays = MessageReplayer(self.cluster, interval_seconds=interval)
@@ -272,6 +256,21 @@ class RandomRun:
         self.undecided: str | None = None
         """The reason why the linearizability check gave up, if it did."""
         self._rollback_violation: str | None = None
+
+    def _add_fault_observers(self) -> None:
+        cluster = self.cluster
+        plan = self.plan
+        conditions = [fault.condition for fault in self.faults if fault.condition is not None]
+        if conditions:
+            cluster.watch(TriggerWatcher(cluster, conditions, self.nemesis.on_trigger))
+        if plan.changes_members:
+            cluster.watch(OnCallOperator(cluster, is_strict=plan.operations))
+        if delay := self.swarm.duplicate_delay_seconds:
+            cluster.watch(DelayedDuplicates(cluster, delay_seconds_max=delay, until=plan.seconds))
+        if probability := self.fault_plan.stale_vote_probability:
+            cluster.watch(StaleVoteInjector(self.nemesis, probability=probability))
+        if apply_seconds := self.swarm.apply_seconds_max:
+            cluster.watch(SlowApplyInjector(cluster, seconds_max=apply_seconds, until=plan.seconds))
 
     def play(self) -> RunResult:
         """
@@ -301,7 +300,7 @@ class RandomRun:
         return self.result()
 
     def violation(self) -> InvariantViolation | None:
-        """Play the run; return the violation that ends it, if any."""
+        """Run the simulation; return the violation that ends it, if any."""
         try:
             self.play()
         except InvariantViolation as violation:
@@ -317,6 +316,8 @@ class RandomRun:
             chain.spec_checker for chain in cluster.chains.by_name.values() if chain.spec_checker
         ]
         redis_counts = Counter[str]() if self.redis is None else self.redis.outcome_counts()
+        covered_steps = {step for checker in spec_checkers for step in checker.covered_steps}
+        is_check_abandoned = any(checker.abandoned_reason for checker in spec_checkers)
 
         def count(kind: type[Outcome]) -> int:
             return sum(isinstance(call.outcome, kind) for call in calls)
@@ -339,13 +340,8 @@ class RandomRun:
             old_copies=self.nemesis.rollbacks.counts(),
             harm=self._rollback_violation,
             could_take=self.plan.possible_steps,
-            took=tuple(
-                step
-                for step in PREREQUISITES
-                if any(step in steps.covered_steps for steps in spec_checkers)
-            ),
-            stopped_early=self._rollback_violation is not None
-            or any(steps.abandoned_reason for steps in spec_checkers),
+            took=tuple(step for step in PREREQUISITES if step in covered_steps),
+            stopped_early=self._rollback_violation is not None or is_check_abandoned,
         )
 
     def _make_redis_run(self) -> "RedisRun":
@@ -384,7 +380,8 @@ class RandomRun:
         self.cluster.run_for(self.plan.seconds)
 
     def _start_servers(self) -> None:
-        cluster, swarm = self.cluster, self.swarm
+        cluster = self.cluster
+        swarm = self.swarm
         for uid in cluster.uids:
             starts_at = swarm.servers[uid].starts_at if swarm.servers else 0.0
             if starts_at:
@@ -415,15 +412,13 @@ class RandomRun:
         if not self.swarm.late_retry_fraction:
             return None
         rng = Random(f"{self.plan.variety}/echo/{request.number}")
-        return (
-            rng.uniform(0.0, LATE_RETRY_SECONDS_MAX)
-            if rng.random() < self.swarm.late_retry_fraction
-            else None
-        )
+        if rng.random() < self.swarm.late_retry_fraction:
+            return rng.uniform(0.0, LATE_RETRY_SECONDS_MAX)
+        return None
 
     def _should_stick_to(self, uid: PeerID) -> bool:
         """
-        Tell whether a client should wait for the server *uid* instead of retrying elsewhere.
+        Return whether a client should wait for the server *uid* instead of retrying elsewhere.
 
         The client should wait only if all of these are true:
 
@@ -456,9 +451,8 @@ class RandomRun:
         read = self._read_generator.generate(request.number, is_read=True)
         for index, reader in enumerate(self.listeners):
             read_request = replace(request, command=read, server_selector=index)
-            self.cluster.time.call_later(
-                READ_AFTER_WRITE_SECONDS, partial(reader.send_now, read_request)
-            )
+            send_read = partial(reader.send_now, read_request)
+            self.cluster.time.call_later(READ_AFTER_WRITE_SECONDS, send_read)
 
     def _run_liveness_phase(self) -> None:
         """
@@ -473,10 +467,8 @@ class RandomRun:
             self._complete_operator_step(self.runbook)
         if self.operator is not None:
             self.operator.stop()
-            if (
-                self.operator.request_count
-                and self.fault_plan.permanent_failure is not PermanentFailure.NONE
-            ):
+            has_permanent_failure = self.fault_plan.permanent_failure is not PermanentFailure.NONE
+            if self.operator.request_count and has_permanent_failure:
                 # Some servers are about to be made permanently unavailable. Let pending membership
                 # changes finish first, or one of those servers might become a member afterwards.
                 self.nemesis.stop()
@@ -502,7 +494,7 @@ class RandomRun:
     def _complete_operator_step(self, runbook: Runbook) -> None:
         """Stop the faults, and check that the operator then completes its current procedure."""
         runbook.stop()
-        # In a quiet period they have stopped already, and a partition is the operator's own.
+        # If the operator has suspended the faults, any partition is deliberate and must stay.
         if not self.nemesis.stopped:
             self.nemesis.stop()
         self._wait_until(
@@ -521,7 +513,7 @@ class RandomRun:
         Run the simulation until *condition* holds.
 
         Raises InvariantViolation after *seconds_max* seconds, or sooner if a server is in a
-        livelock. The error's message begins with the text that ``tell_missing()`` returns.
+        livelock. The error's message begins with the result of ``describe_failure()``.
         """
         cluster = self.cluster
         deadline = cluster.time.now + seconds_max
@@ -530,7 +522,8 @@ class RandomRun:
         while cluster.time.now < deadline:
             if cluster.run_until(condition, limit_seconds=POLL_SECONDS):
                 return
-            before, rounds = rounds, self._proposal_numbers()
+            before = rounds
+            rounds = self._proposal_numbers()
             # For each server and log entry, count the consecutive checks at which the server's
             # Paxos proposal number has grown by more than ROUNDS_MAX. One such jump is normal: the
             # server skips rounds that it missed. Repeated jumps mean a livelock.
@@ -550,11 +543,14 @@ class RandomRun:
         return not any(client.is_waiting for client in (*self.clients, *self.listeners))
 
     def _proposal_numbers(self) -> dict[tuple[PeerID, int], int]:
-        """Return each server's current Paxos proposal number, keyed by (server, log position)."""
-        # Leave out servers that are at log position 0. There, every round raises the proposal
-        # number by thousands, which would look like a livelock.
+        """Return each server's current Paxos proposal number, keyed by (server, link)."""
+        # Leave out servers that are at link 0. There, every round raises the proposal number by
+        # thousands, which would look like a livelock.
         replicas = [server.replica for server in self.cluster.live() if server.replica.instance]
-        return {(r.uid, r.instance): r.paxos.proposal_id.number for r in replicas}
+        return {
+            (replica.uid, replica.instance): replica.paxos.proposal_id.number
+            for replica in replicas
+        }
 
     def _lagging_servers(self, newest_link: int) -> list[PeerID]:
         """Return the servers that should have the log entry numbered *newest_link*, but do not."""
@@ -571,41 +567,44 @@ class RandomRun:
 
     def _may_never_catch_up(self, replica: BaseReplicatedValue) -> bool:
         """
-        Tell whether the server *replica* is a non-voter that may never learn of new log entries.
+        Return whether the server *replica* is a non-voter that may never learn of new links.
 
         A non-voter is in that position in any of these cases:
 
-        - It is not a member, so nobody sends it anything.
+        - It is not a member, so no server sends it anything.
         - It was newly added, and its configuration lists no reachable member.
         - It was a member before, and still holds a different replicated log from that time.
         - The run simulates network addresses, so it may know only outdated ones.
         - Its disk was rolled back to a time when it was the only member, so it asks nobody.
         """
-        cluster, membership = self.cluster, self.cluster.charter
+        cluster = self.cluster
+        membership = self.cluster.charter
         if membership is None or replica.uid in membership.voters:
             return False
         if membership.member(replica.uid) is None:
             return True
         if cluster.addresses.are_enabled or self._is_on_other_chain(replica):
             return True
-        if cluster.servers[replica.uid].disk.has_undetected_rollback and replica.voters == (
-            replica.uid,
-        ):
+        is_rolled_back = cluster.servers[replica.uid].disk.has_undetected_rollback
+        if is_rolled_back and replica.voters == (replica.uid,):
             return replica.is_member
         reachable = {*cluster.listed_by(replica.uid)} - {*self.nemesis.failed_servers}
-        return replica.founding is None and all(membership.member(uid) is None for uid in reachable)
+        has_no_chain = replica.founding is None
+        return has_no_chain and all(membership.member(uid) is None for uid in reachable)
 
     def _describe_unanswered(self) -> str:
         open_calls = [str(call.request_id) for call in self.cluster.unanswered]
-        return f"{', '.join(open_calls)} {'were' if open_calls[1:] else 'was'} not answered"
+        verb = "were" if len(open_calls) > 1 else "was"
+        return f"{', '.join(open_calls)} {verb} not answered"
 
     def _describe_lagging(self, newest_link: int) -> str:
-        servers = self.cluster.servers
-        positions = [
-            f"{uid} stays at link {servers[uid].replica.instance}"
-            + (" of another chain" if self._is_on_other_chain(servers[uid].replica) else "")
-            for uid in self._lagging_servers(newest_link)
-        ]
+        positions = []
+        for uid in self._lagging_servers(newest_link):
+            replica = self.cluster.servers[uid].replica
+            position = f"{uid} stays at link {replica.instance}"
+            if self._is_on_other_chain(replica):
+                position += " of another chain"
+            positions.append(position)
         return f"link {newest_link} is chosen, and {', '.join(positions)}"
 
     def _check_results(self) -> None:

@@ -11,17 +11,18 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class RandomSource:
-    """A source of random values. Each depends only on *seed* and the name passed in to draw it."""
+    """A source of random values. Each value depends only on *seed* and the name it is given."""
 
     seed: str
 
     def child(self, name: str) -> "RandomSource":
-        """Return an independent source for all draws that belong to *name*."""
+        """Return an independent source for the namespace *name*."""
         return RandomSource(f"{self.seed}/{name}")
 
     def fraction(self, name: str) -> float:
-        """Draw a number from [0, 1)."""
-        return int.from_bytes(sha256(f"{self.seed}/{name}".encode()).digest()[:6]) / 2**48
+        """Return a uniform random number from [0, 1)."""
+        digest = sha256(f"{self.seed}/{name}".encode()).digest()
+        return int.from_bytes(digest[:6]) / 2**48
 
     def happens(self, name: str, probability: float) -> bool:
         """
@@ -32,7 +33,7 @@ class RandomSource:
         return self.fraction(f"{name}?") < probability
 
     def choice(self, name: str, options: Sequence[T]) -> T:
-        """Draw one of *options*."""
+        """Return a random element of *options*."""
         return options[int(self.fraction(name) * len(options))]
 
     def stream(self, name: str) -> Random:

@@ -1,9 +1,8 @@
 """
-Rare situations: they are legal, few runs reach them, and many bugs show only there.
+Detects rare states in a simulation: they are legal, few runs reach them, and many bugs need them.
 
 They are detected from messages and events, with no particular bug in mind. Their counts show what a
-campaign of many runs has tested, and where it should look next. A *snapshot* is a copy of the
-replicated state, which a lagging server fetches from another server, possibly in several *parts*.
+batch of runs has tested, and guide the choice of further runs.
 """
 
 from dataclasses import dataclass
@@ -22,7 +21,7 @@ LOST_VOTE_REASONS = {Reason.NO_MEMBER, Reason.VOTES_FROM}
 
 
 class RareState(StrEnum):
-    """The rare situations, each with its description."""
+    """The rare states, each with its description."""
 
     DIED_BEFORE_SENDING = "a server dies between a save and the message about it"
     PROPOSED_AGAIN_AFTER_CRASH = "a proposer asks about a link that it asked about before a crash"
@@ -42,19 +41,15 @@ class RareState(StrEnum):
 @dataclass(frozen=True, slots=True)
 class _SnapshotFetch:
     """
-    A snapshot that a server is fetching in parts.
+    A snapshot that a server is fetching in chunks.
 
-    *sender* is the server that sends the parts. *link* is the snapshot's position in the log.
+    *sender* is the server that sends the chunks. *link* is the snapshot's position in the chain.
     """
 
     link: int
     sender: PeerID
     start_count: int
-    """
-    How many times the fetching server had started when it last asked for a part.
-
-    The count is used to detect a restart during the transfer.
-    """
+    """How many times the server had started when it last requested a chunk; detects restarts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,10 +63,9 @@ class _ProposerRequest:
 
 
 class RareStateDetector:
-    """Watches *cluster*, and counts how often it reaches each situation."""
+    """Watches *cluster*, and counts how often it reaches each rare state."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
-        """Begin at zero."""
         self.cluster = cluster
         self.counts = dict.fromkeys(RareState, 0)
         self._requests: dict[PeerID, _ProposerRequest] = {}
@@ -86,7 +80,7 @@ class RareStateDetector:
         server's uid and by how often that server has started.
         """
         self._fetches: dict[PeerID, _SnapshotFetch] = {}
-        """The snapshot that each server is fetching in parts."""
+        """The snapshot that each server is fetching in chunks."""
         self._bootstrap_groups: set[object] = set()
         """Each set of servers that has tried to create a new chain."""
 
@@ -95,20 +89,20 @@ class RareStateDetector:
         self._check_pending_sender()
         if outbox.send:
             uid = outbox.send[0].sender
-            self._pending_sender = (
-                uid,
-                self._start_count(uid) if self.cluster.servers[uid].up else 0,
-            )
+            start_count = self._start_count(uid) if self.cluster.servers[uid].up else 0
+            self._pending_sender = (uid, start_count)
 
     def _check_pending_sender(self) -> None:
         if self._pending_sender is not None:
-            (uid, start_count), self._pending_sender = self._pending_sender, None
+            uid, start_count = self._pending_sender
+            self._pending_sender = None
             is_alive = self.cluster.servers[uid].up and self._start_count(uid) == start_count
-            self.counts[RareState.DIED_BEFORE_SENDING] += not is_alive
+            if not is_alive:
+                self.counts[RareState.DIED_BEFORE_SENDING] += 1
 
     def sent(self, envelope: Envelope) -> None:
         """
-        Look for rare situations in a sent Prepare or Accept, and record any snapshot request.
+        Look for rare states in a sent Prepare or Accept, and record any snapshot request.
 
         A message that is broadcast to several servers is inspected only once.
         """
@@ -120,14 +114,14 @@ class RareStateDetector:
                 self._inspect_request(envelope, message, previous)
         elif type(message) is FetchPart:
             uid = envelope.sender
-            self._fetches[uid] = _SnapshotFetch(
-                message.at, envelope.receiver, self._start_count(uid)
-            )
+            start_count = self._start_count(uid)
+            self._fetches[uid] = _SnapshotFetch(message.at, envelope.receiver, start_count)
 
     def _inspect_request(
         self, envelope: Envelope, message: Prepare | Accept, previous: _ProposerRequest | None
     ) -> None:
-        uid, instance = envelope.sender, envelope.instance
+        uid = envelope.sender
+        instance = envelope.instance
         start_count = self._start_count(uid)
         self._requests[uid] = _ProposerRequest(instance, message, start_count)
         if previous is None:
@@ -136,14 +130,16 @@ class RareStateDetector:
             self._before_crash[uid] = previous
         if previous.instance != instance:
             return
-        self.counts[RareState.PROPOSED_AGAIN_AFTER_CRASH] += previous.start_count != start_count
+        if previous.start_count != start_count:
+            self.counts[RareState.PROPOSED_AGAIN_AFTER_CRASH] += 1
         chosen = self.cluster.invariants.chosen.get(instance)
         if chosen is not None and chosen.proposal_id == previous.message.proposal_id:
             self.counts[RareState.CHOSEN_UNNOTICED] += message.proposal_id > chosen.proposal_id
 
     def delivered(self, envelope: Envelope) -> None:
-        """Look for rare situations in a delivered Accepted message or snapshot part."""
-        message, uid = envelope.message, envelope.receiver
+        """Look for rare states in a delivered Accepted message or snapshot chunk."""
+        message = envelope.message
+        uid = envelope.receiver
         if type(message) is Accepted and message.proposal_id.uid == uid:
             self._inspect_vote(uid, envelope.instance, message)
         elif type(message) is SnapshotPart:
@@ -165,7 +161,7 @@ class RareStateDetector:
             self.counts[RareState.QUORUM_AFTER_CRASH] += was_proposed
 
     def happened(self, event: Event) -> None:
-        """Inspect a protocol event."""
+        """Inspect a protocol event of the server that is running now (``cluster.acting``)."""
         details = event.details
         match event.kind:
             case EventKind.ROUND_LOST:
@@ -176,13 +172,11 @@ class RareStateDetector:
                 is_lost = won == self._abandoned_rounds.get(self.cluster.acting)
                 self.counts[RareState.ABANDONED_ROUND_WON] += is_lost
             case EventKind.LEASE_ENDED:
-                self.counts[RareState.LEASE_ENDED_MID_PROPOSAL] += self._last_request_was_for(
-                    event, 0
-                )
+                was_proposing = self._last_request_was_for(event, links_ago=0)
+                self.counts[RareState.LEASE_ENDED_MID_PROPOSAL] += was_proposing
             case EventKind.FOREIGN_LEASE:
-                self.counts[RareState.PREEMPTED_BY_NEW_MASTER] += self._last_request_was_for(
-                    event, 1
-                )
+                was_proposing = self._last_request_was_for(event, links_ago=1)
+                self.counts[RareState.PREEMPTED_BY_NEW_MASTER] += was_proposing
             case EventKind.CAUGHT_UP:
                 fetch = self._current_fetch(self.cluster.acting)
                 if fetch is not None:
@@ -198,14 +192,16 @@ class RareStateDetector:
     def _current_fetch(self, uid: PeerID) -> _SnapshotFetch | None:
         """Return the snapshot that the present process of *uid* is fetching, if any."""
         fetch = self._fetches.get(uid)
-        return fetch if fetch is not None and fetch.start_count == self._start_count(uid) else None
+        if fetch is None or fetch.start_count != self._start_count(uid):
+            return None
+        return fetch
 
     def _start_count(self, uid: PeerID) -> int:
         return self.cluster.servers[uid].starts
 
     def _last_request_was_for(self, event: Event, links_ago: int) -> bool:
         """
-        Tell whether the acting server's last Prepare or Accept was for a particular link.
+        Return whether the acting server's last Prepare or Accept was for a particular link.
 
         That link's number is the link number in *event*, minus *links_ago*.
         """

@@ -1,11 +1,20 @@
 """
 A campaign: many seeded simulation runs, at all fault levels and with various protocol features.
 
-A *strategy* is a mixin that adds one feature to the servers' protocol.
-
-A campaign plays the same runs and gives the same totals with any number of processes. Runs are
-played in batches, called *generations*. Each run depends only on the campaign's seed, the run's
+A campaign executes the same runs and gives the same totals with any number of processes. Runs are
+executed in batches, called *generations*. Each run depends only on the campaign's seed, the run's
 number, and the results of earlier generations.
+
+Each run is described by a ``RunPlan``. These of its fields are set here, among others:
+
+- ``without``: the disabled strategies (mixins that each add one protocol feature).
+- ``variety``: the seed for swarm testing, which randomizes settings and limits.
+- ``focus``: the fault profile, a set of faults that target one part of the protocol.
+- ``founded``: whether the cluster starts out bootstrapped.
+- ``inherited``: whether an older release created the cluster.
+- ``operations``: whether a simulated operator follows the manual's procedures.
+
+The strings passed to ``RandomSource`` only seed the choices. Changing them would change the runs.
 """
 
 import traceback
@@ -52,44 +61,33 @@ is the default. At the fourth rate, servers compete for the same log entry.
 """
 
 SWARM_RUN_FRACTION = 0.75
-"""
-The fraction of runs that are *varied*. A varied run gets random settings and unusual conditions,
-such as tight limits; see ``nemesis.swarm``.
-"""
+"""The fraction of runs that get random settings and limits; see ``nemesis.swarm``."""
 
 DURATIONS_AND_RATES = ((30.0, 0.3), (20.0, 1.0), (12.0, 4.0), (5.0, 15.0), (2.0, 50.0))
-"""The choices for a varied run's length in seconds and its requests per second."""
+"""The choices for a swarm run's length in seconds and its requests per second."""
 
 FAULT_FREE_DURATION_FACTOR = 0.25
-"""
-The factor by which a varied run is shortened if it has no faults, since it soon repeats itself.
-"""
+"""The factor by which a swarm run without faults is shortened, since it soon repeats itself."""
 
 FAULT_PROFILE_PROBABILITY = 0.85
-"""
-The probability that a run which would have no faults is given a *focus*. A focus is a set of faults
-aimed at one part of the protocol; see ``nemesis.focus``.
-"""
+"""The probability that a run which would have no faults is given a fault profile."""
 FAULT_PROFILE_FIELDS = ("focus", "variety", "seconds")
-"""
-The fields of a run's plan that are determined by a *focus* (faults aimed at one part of the
-protocol). If the user has set any of these fields, the campaign gives no run a focus.
-"""
+"""The plan fields that a fault profile sets. If the user has set any, no profile is added."""
 
 REDIS_RUN_PROBABILITY = 0.45
 """
-The probability that an eligible run is a *service* run: simulated Redis clients talk to the real
-server and proxy code, instead of simple clients calling the protocol directly.
+The probability that an eligible run has simulated Redis clients, which talk to the real server and
+proxy code. Other runs have simple clients that call the protocol directly.
 """
 REDIS_RUN_FIELDS = (*FAULT_PROFILE_FIELDS, "clients", "spares", "inherited", "extra", "bug")
 """
-Names of fields of a run's plan. If the user has set any of these fields, the campaign adds Redis
-clients to no run. (Runs with Redis clients take ten times as long as others.)
+If the user has set any of these plan fields, the campaign adds no Redis clients. Runs with Redis
+clients take ten times as long as others.
 """
 
 STATE_MACHINES = ("register", "dictionary", "dictionary", "dictionary")
 """
-The choices for a varied run's state machine. The dictionary is favoured, because ordinary runs
+The choices for a swarm run's state machine. The dictionary is favoured, because ordinary runs
 already cover the register, which holds a single value.
 """
 
@@ -107,13 +105,13 @@ remember (None means all), and the number of clients.
 
 STORAGES = (*["simulated"] * 6, "log", "json")
 """
-The choices for a varied run's storage. The real formats, "log" and "json", are rarer because they
+The choices for a swarm run's storage. The real formats, "log" and "json", are rarer because they
 are slower to simulate.
 """
 
 SPARE_SERVER_COUNTS = (0, 0, 0, 1, 2)
 """
-The choices for the number of spare servers in a varied run. If there are any, a simulated operator
+The choices for the number of spare servers in a swarm run. If there are any, a simulated operator
 adds and removes members.
 """
 
@@ -123,14 +121,11 @@ The fraction of runs in which a simulated operator follows the manual's procedur
 Runs of the fault level "none" are never picked for this.
 """
 OPERATOR_RUN_FIELDS = ("focus", "seconds", "spares", "storage")
-"""
-Names of fields of a run's plan. If the user has set any of these fields, the campaign does not add
-a simulated administrator (an *operator*) who follows the manual's procedures.
-"""
+"""If the user has set any of these plan fields, the campaign adds no simulated operator."""
 OPERATOR_RUN_SECONDS = 40.0
 INITIAL_CLUSTER_SIZES = (1, 1, 1, 2, 3, 3)
 """
-The choices for the initial size of a cluster to which a simulated administrator will add servers.
+The choices for the initial size of a cluster to which a simulated operator will add servers.
 Small sizes are favoured, so that the original members soon become a minority as the cluster grows.
 """
 OPERATOR_RUN_HOSTS = 5
@@ -154,8 +149,8 @@ _DEFAULT_PLAN = RunPlan(seed=0)
 
 COVERAGE_CHECK_RUNS_MIN = 500
 """
-A campaign with at least this many runs fails unless it sees every event in ``CoverageEvent``. Shorter
-campaigns are exempt, because they may miss some events by chance.
+A campaign with at least this many runs fails unless it sees every event in ``CoverageEvent``.
+Shorter campaigns are exempt, because they may miss some events by chance.
 """
 
 
@@ -168,7 +163,7 @@ class Combination:
     without: tuple[str, ...] = ()
 
     def has_master_with(self, *strategies: str) -> bool:
-        """Tell whether this combination has a master (a leader) and all the given *strategies*."""
+        """Return whether this combination has a master and all the given *strategies*."""
         return self.master and not {*strategies} & {*self.without}
 
     @property
@@ -203,8 +198,8 @@ class CampaignPlan:
     *pattern* is the template for each run's plan. The fault level, the combination of strategies
     and the request rate differ from run to run.
 
-    Most runs also get a random value for each field in FREE that the user has not set. A field
-    counts as set if its value in *pattern* is not the default, or if *settled* lists it.
+    Most runs also get a random value for each of the RANDOMIZED_FIELDS that the user has not set. A
+    field counts as set if its value in *pattern* is not the default, or if *settled* lists it.
     """
 
     seed: int
@@ -217,22 +212,25 @@ class CampaignPlan:
     has_service: bool = True
     """Whether some runs may have Redis clients, which exercise the real server and proxy code."""
     first_seed: int | None = None
-    """The seed of the first run, if it is not to be drawn like the others."""
+    """A fixed seed for the first run; None to generate it like the others."""
 
     def plan_run(self, number: int, search: GuidedSearch | None = None) -> "CampaignRun":
         """
         Return the run with the given *number*, counting from zero.
 
-        If *search* is given, it may make the run imitate an earlier one that hit a rare situation.
+        If *search* is given, it may make the run imitate an earlier one that hit a rare state.
         """
         source = RandomSource(f"{self.seed}/campaign/{number}")
         quotient, level_index = divmod(number, len(self.levels))
         quotient, combination_index = divmod(quotient, len(self.combinations))
         combination = self.combinations[combination_index]
-        fixed_seed = self.first_seed if number == 0 else None
+        if number == 0 and self.first_seed is not None:
+            seed = self.first_seed
+        else:
+            seed = source.choice("seed", range(SEED_COUNT))
         plan = replace(
             self.pattern,
-            seed=source.choice("seed", range(SEED_COUNT)) if fixed_seed is None else fixed_seed,
+            seed=seed,
             faults=self.levels[level_index],
             servers=combination.servers,
             master=combination.master,
@@ -250,10 +248,7 @@ class CampaignPlan:
             plan = self._with_random_fields(plan, source)
         if search is not None and not (plan.operations or plan.has_redis_clients):
             plan = search.choose_plan(number, plan, source.stream("search"))
-        combination = Combination(servers=plan.servers, master=plan.master, without=plan.without)
-        name = "with an operator" if plan.operations else combination.name
-        name = "with Redis clients" if plan.has_redis_clients else name
-        return CampaignRun(number=number, combination=name, plan=plan)
+        return CampaignRun(number=number, combination=_totals_label(plan), plan=plan)
 
     def _should_add_operator(self, plan: RunPlan, source: RandomSource) -> bool:
         if plan.operations:
@@ -267,15 +262,13 @@ class CampaignPlan:
 
     def _with_operator(self, plan: RunPlan, source: RandomSource) -> RunPlan:
         """
-        Return *plan* with a simulated administrator (an *operator*) added.
+        Return *plan* with a simulated operator added.
 
         Also choose suitable servers, storage and duration, unless the user has set them.
         """
-        servers = (
-            source.choice("founders", INITIAL_CLUSTER_SIZES)
-            if self._is_unset("servers")
-            else plan.servers
-        )
+        servers = plan.servers
+        if self._is_unset("servers"):
+            servers = source.choice("founders", INITIAL_CLUSTER_SIZES)
         random_values: dict[str, Any] = {
             "servers": servers,
             "spares": min(max(1, OPERATOR_RUN_HOSTS - servers), SERVERS_MAX - servers),
@@ -321,7 +314,7 @@ class CampaignPlan:
         Return a copy of *plan* whose list of disabled protocol features (``without``) is empty.
 
         The copy is made only if the campaign tests clusters of this size that have an elected
-        leader and no feature disabled. Otherwise, return *plan* unchanged.
+        master and no feature disabled. Otherwise, return *plan* unchanged.
         """
         is_allowed = Combination(servers=plan.servers, master=True) in self.combinations
         return replace(plan, without=()) if is_allowed else plan
@@ -330,11 +323,11 @@ class CampaignPlan:
         """Return *plan* with random values in the fields that the user has not set."""
         seconds, rate = source.choice("pace", DURATIONS_AND_RATES)
         sessions, clients = source.choice("crowd", SESSION_AND_CLIENT_COUNTS)
+        if plan.faults not in LEVELS_WITH_FAULTS:
+            seconds *= FAULT_FREE_DURATION_FACTOR
         random_values: dict[str, Any] = {
             "variety": source.choice("variety", range(SWARM_SEED_MAX + 1)),
-            "seconds": seconds
-            if plan.faults in LEVELS_WITH_FAULTS
-            else FAULT_FREE_DURATION_FACTOR * seconds,
+            "seconds": seconds,
             "rate": rate,
             "sessions": sessions,
             "clients": clients,
@@ -361,9 +354,9 @@ class CampaignPlan:
 
     def _with_fault_profile(self, plan: RunPlan, source: RandomSource) -> RunPlan:
         """
-        Return *plan* with a *focus* added: faults that are aimed at one part of the protocol.
+        Return *plan* with a random fault profile added.
 
-        Return *plan* unchanged if it already has faults, or if the user's options forbid a focus.
+        Return *plan* unchanged if it already has faults, or if the user's options forbid a profile.
         """
         faulty_levels = [level for level in self.levels if level in LEVELS_WITH_FAULTS]
         if (
@@ -373,21 +366,20 @@ class CampaignPlan:
         ):
             return plan
         enabled_strategies = set(plan.strategies)
-        names = [
-            name
-            for name, focus in FAULT_PROFILES.items()
-            if enabled_strategies.issuperset(focus.strategies)
-        ]
-        names = [name for name in names for _ in range(FAULT_PROFILES[name].weight)]
-        focus = source.choice("focus", names)
-        if FAULT_PROFILES[focus].needs_all_strategies:
+        weighted_names: list[str] = []
+        for name, profile in FAULT_PROFILES.items():
+            if enabled_strategies.issuperset(profile.strategies):
+                weighted_names += [name] * profile.weight
+        profile_name = source.choice("focus", weighted_names)
+        if FAULT_PROFILES[profile_name].needs_all_strategies:
             plan = self._with_all_strategies(plan)
-        return replace(plan, faults=faulty_levels[0], focus=focus, founded=True)
+        return replace(plan, faults=faulty_levels[0], focus=profile_name, founded=True)
 
     def _is_unset(self, name: str) -> bool:
-        return name not in self.settled and getattr(self.pattern, name) == getattr(
-            _DEFAULT_PLAN, name
-        )
+        if name in self.settled:
+            return False
+        is_default: bool = getattr(self.pattern, name) == getattr(_DEFAULT_PLAN, name)
+        return is_default
 
     def generations(
         self, search: GuidedSearch, first: int = 0
@@ -395,9 +387,8 @@ class CampaignPlan:
         """
         Yield the runs one generation at a time, starting with run number *first*.
 
-        A *generation* is a group of runs that may be played in parallel. *search* makes some runs
-        imitate those of earlier generations. So report the results of a whole generation to
-        *search* before requesting the next generation.
+        *search* makes some runs imitate runs of earlier generations. So report the results of a
+        whole generation to *search* before requesting the next generation.
         """
         while first < self.runs:
             end = min(generation_of(first).stop, self.runs)
@@ -415,17 +406,17 @@ class CampaignPlan:
             for combination in self.combinations
             if combination.servers >= COVERAGE_CHECK_SERVERS_MIN
         ]
+        has_leases = any(
+            combination.has_master_with(*MASTER_ONLY) for combination in large_combinations
+        )
+        has_forwarding = any(
+            combination.has_master_with("forwarding", "master")
+            for combination in large_combinations
+        )
         possible = {
-            CoverageEvent.LEASE_LOSS: any(
-                combination.has_master_with(*MASTER_ONLY) for combination in large_combinations
-            ),
-            CoverageEvent.LOCAL_READ: any(
-                combination.has_master_with(*MASTER_ONLY) for combination in large_combinations
-            ),
-            CoverageEvent.FORWARDED: any(
-                combination.has_master_with("forwarding", "master")
-                for combination in large_combinations
-            ),
+            CoverageEvent.LEASE_LOSS: has_leases,
+            CoverageEvent.LOCAL_READ: has_leases,
+            CoverageEvent.FORWARDED: has_forwarding,
             # Demand a failed conditional command only from the built-in state machines, because a
             # custom one may have no conditional commands.
             CoverageEvent.FAILED_CONDITION: self.pattern.state in MACHINES,
@@ -433,6 +424,14 @@ class CampaignPlan:
         return tuple(
             event for event in CoverageEvent if large_combinations and possible.get(event, True)
         )
+
+
+def _totals_label(plan: RunPlan) -> str:
+    if plan.has_redis_clients:
+        return "with Redis clients"
+    if plan.operations:
+        return "with an operator"
+    return Combination(servers=plan.servers, master=plan.master, without=plan.without).name
 
 
 COVERAGE_CHECK_SERVERS_MIN = 3
@@ -463,7 +462,7 @@ class RunReport:
     run: CampaignRun
     statistics: Statistics
     rare_states: tuple[RareState, ...] = ()
-    """The rare situations that the run reached."""
+    """The rare states that the run reached."""
     violation: InvariantViolation | None = None
     """The invariant that the run broke, if any."""
     exception_traceback: str | None = None
@@ -475,7 +474,7 @@ class RunReport:
 
     @property
     def failed(self) -> bool:
-        """Whether anything was wrong."""
+        """Whether the run violated an invariant or raised an exception."""
         return self.violation is not None or self.exception_traceback is not None
 
 
@@ -487,11 +486,11 @@ def execute_run(
     messengers: MessengerFactory | None = None,
 ) -> RunReport:
     """
-    Play *run* and report on it. Campaign workers call this.
+    Execute *run* and report on it. Campaign workers call this.
 
-    *disk_factory_for* takes a plan and returns a factory for the servers' disks. *messengers* is a factory
-    for the servers' real message encoders and address books. It is used only in runs that have a
-    simulated administrator.
+    *disk_factory_for* takes a plan and returns a factory for the servers' disks. *messengers* is a
+    factory for the servers' real message encoders and address books. It is used only in runs that
+    have a simulated administrator.
     """
     collector = StatisticsCollector()
     random_run = RandomRun(
@@ -547,7 +546,8 @@ class CampaignTotals:
         """Add one run."""
         statistics = report.statistics
         self.total += statistics
-        self.inconclusive_runs += report.inconclusive_reason is not None
+        if report.inconclusive_reason is not None:
+            self.inconclusive_runs += 1
         self.machine_error = self.machine_error or report.machine_error
         for sums, key in (
             (self.by_level, report.run.plan.faults),

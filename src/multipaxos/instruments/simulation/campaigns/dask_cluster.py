@@ -36,7 +36,7 @@ def run_on_dask(
     Each of *batches* is a group of tasks. The next group is requested only once all results of
     the previous group are consumed.
 
-    Raises ClusterError if the cluster is unusable from the start, and WorkerLostError if a task
+    Raises DaskClusterError if the cluster is unusable from the start, and WorkerLostError if a task
     fails or is lost.
     """
     distributed = _import_dask()
@@ -49,9 +49,8 @@ def run_on_dask(
             window = TASKS_PER_THREAD * sum(client.nthreads().values())
             # The futures are not kept in a list, so that Dask can free each report once it is
             # fetched.
-            done = distributed.as_completed(
-                map(submit, islice(pending_tasks, window)), loop=client.loop
-            )
+            first_futures = map(submit, islice(pending_tasks, window))
+            done = distributed.as_completed(first_futures, loop=client.loop)
             for future in done:
                 report = _fetch_report(future, address)
                 done.update([submit(task) for task in islice(pending_tasks, 1)])
@@ -92,13 +91,14 @@ def _check_workers(client: Any, address: str) -> None:
         worker_versions = client.run(installed_version)
     except Exception as error:
         raise DaskClusterError(
-            f"a worker of {address} cannot run it ({error}): install multipaxos {local_version} there"
+            f"a worker of {address} cannot run it ({error}): "
+            f"install multipaxos {local_version} there"
         ) from error
     for worker, installed in worker_versions.items():
         if installed != local_version:
             raise DaskClusterError(
-                f"worker {worker} has multipaxos {installed}, but this is {local_version}: a seed may mean "
-                "something else there"
+                f"worker {worker} has multipaxos {installed}, but this is {local_version}: "
+                "a seed may mean something else there"
             )
 
 

@@ -1,11 +1,11 @@
 """
-Steers a campaign (many simulated runs) toward runs like those that reached a rare situation.
+Steers a campaign (many simulated runs) toward runs like those that reached a rare state.
 
 Half of the runs are purely random. Each of the others imitates an earlier run that reached one of
-the rarest situations. It copies most of that run's settings (its *traits*), such as the number of
-servers, the limits and the kinds of faults. The individual requests, faults and delays are new.
+the rarest states. It copies most of that run's plan, such as the number of servers, the limits and
+the kinds of faults. The individual requests, faults and delays are new.
 
-Runs are played in batches, called *generations*.
+Runs are executed in batches, called *generations*.
 """
 
 from collections.abc import Iterable, Mapping
@@ -21,7 +21,7 @@ IMITATION_FRACTION = 0.5
 MUTATION_PROBABILITY = 0.15
 """The probability that a run picks a setting at random, rather than from the run it imitates."""
 EXAMPLES_MAX = 12
-"""The number of example runs kept per situation. A situation with this many is not rare."""
+"""The number of example runs kept per state. A state with this many no longer counts as rare."""
 MESSAGES_MAX = 1_000
 """
 The most messages that a run may deliver and still be imitated. Several short runs find more bugs
@@ -30,28 +30,27 @@ than one long run in the same time.
 FIRST_GENERATION_SIZE = 28
 
 COPIED_FIELD_GROUPS = (
-    ("servers", "master", "without"),
+    ("servers", "master", "without"),  # "without" lists the disabled protocol features.
     ("faults",),
-    ("variety",),
-    ("seconds", "rate", "focus", "spares"),
+    ("variety",),  # The seed for random settings and limits.
+    ("seconds", "rate", "focus", "spares"),  # "focus" names the fault profile.
     ("sessions", "clients"),
-    ("state",),
-    ("founded",),
+    ("state",),  # The state machine.
+    ("founded",),  # Whether the cluster starts out bootstrapped.
 )
 """The fields that a run may copy from another, in groups that are copied together."""
 
 
 class GuidedSearch:
-    """The situations that a campaign has reached so far."""
+    """The rare states that a campaign has reached so far."""
 
     def __init__(self) -> None:
-        """Begin without any run."""
         self.counts = dict.fromkeys(RareState, 0)
-        """The number of runs that reached each situation."""
+        """The number of runs that reached each rare state."""
         self.examples: dict[RareState, list[tuple[int, Mapping[str, Any]]]] = {
             rare_state: [] for rare_state in RareState
         }
-        """For each situation, the numbers and traits of the first short runs that reached it."""
+        """For each rare state, the number and plan fields of the first short runs to reach it."""
 
     def record_run(
         self, number: int, plan: RunPlan, rare_states: Iterable[RareState], *, messages: int
@@ -66,7 +65,7 @@ class GuidedSearch:
 
     def choose_plan(self, number: int, plan: RunPlan, rng: Random) -> RunPlan:
         """
-        Return the plan for run *number*: the drawn *plan*, or an imitation of an earlier run.
+        Return the plan for run *number*: the random *plan*, or an imitation of an earlier run.
 
         Only runs of earlier generations are imitated (see :func:`generation_of`). Those runs have
         all finished, so the result does not depend on the number of workers.
@@ -77,16 +76,14 @@ class GuidedSearch:
         rarity = [1.0 / len(examples) for examples in example_lists]
         (examples,) = rng.choices(example_lists, rarity)
         plan_fields = rng.choice(examples)
-        copied_fields = [
-            name
-            for names in COPIED_FIELD_GROUPS
-            if rng.random() >= MUTATION_PROBABILITY
-            for name in names
-        ]
+        copied_fields: list[str] = []
+        for names in COPIED_FIELD_GROUPS:
+            if rng.random() >= MUTATION_PROBABILITY:
+                copied_fields.extend(names)
         return replace(plan, **{name: plan_fields[name] for name in copied_fields})
 
     def to_json(self) -> dict[str, Any]:
-        """Return the state as plain data, for a campaign that goes on later."""
+        """Return the state as JSON data, so that the campaign can be resumed."""
         return {
             rare_state: {"runs": count, "examples": self.examples[rare_state]}
             for rare_state, count in self.counts.items()
@@ -116,9 +113,11 @@ def generation_of(number: int) -> range:
     """
     Return the numbers of the runs in the same generation as run *number*.
 
-    The runs of a generation are played in parallel, so they cannot imitate each other.
+    The runs of a generation are executed in parallel, so they cannot imitate each other.
     """
-    first, end = 0, FIRST_GENERATION_SIZE
+    first = 0
+    end = FIRST_GENERATION_SIZE
     while end <= number:
-        first, end = end, end + max(FIRST_GENERATION_SIZE, end // 4)
+        first = end
+        end += max(FIRST_GENERATION_SIZE, end // 4)
     return range(first, end)

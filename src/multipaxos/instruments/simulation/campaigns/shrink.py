@@ -1,7 +1,7 @@
 """
-Shrinks a failing run for as long as it still violates the same invariant.
+Shrinks a failing simulation run for as long as it still violates the same invariant.
 
-Faults and requests are drawn before the run, so removing one leaves the others unchanged. Each
+Faults and requests are generated before the run, so removing one leaves the others unchanged. Each
 attempt is a whole run, and the number of attempts is limited.
 """
 
@@ -20,15 +20,15 @@ from multipaxos.instruments.simulation.workloads.schedule import Request
 ATTEMPTS_MAX = 400
 HALVINGS_MAX = 6
 SERVERS_MIN = 3
-"""With fewer servers, a majority is all of them, so most broken rules could do no harm."""
+"""With fewer servers, a majority is all of them, which hides most protocol bugs."""
 PASSING_SAMPLES_MAX = 50
-"""The search among random selections of requests ends after this many in a row have passed."""
+"""Random sampling of the requests stops after this many consecutive samples have passed."""
 SAMPLED_REQUESTS_MIN = 3
-"""That search also ends when no more than this many requests are left."""
+"""Random sampling stops when no more than this many requests are left."""
 DROP_KINDS_PROBABILITY = 0.8
-"""The fraction of those selections that leave out whole kinds of requests, if that is possible."""
+"""The probability that a sample leaves out whole kinds of requests, where possible."""
 RARE_REQUESTS_MAX = 5
-"""A kind with at most this many requests, such as an operator's, is never left out as a whole."""
+"""A kind with at most this many requests, such as admin commands, is never left out as a whole."""
 
 
 @dataclass
@@ -36,7 +36,7 @@ class Shrinker:
     """
     Searches for a smaller *plan* that still violates the invariant called *invariant_name*.
 
-    It plays at most *attempts_max* runs. Before each run it calls *on_attempt*, passing the number
+    It tries at most *attempts_max* runs. Before each run it calls *on_attempt*, passing the number
     of runs so far and the smallest failing plan so far.
     """
 
@@ -48,7 +48,7 @@ class Shrinker:
     attempts: int = 0
 
     def shrink(self) -> RunPlan:
-        """Try all ways to make the plan smaller, again and again, until none helps."""
+        """Apply all reductions repeatedly, until none makes the plan smaller."""
         before = None
         while self.plan != before and self.attempts < self.attempts_max:
             before = self.plan
@@ -94,17 +94,16 @@ class Shrinker:
                 too_short = seconds
 
     def _reduce_servers(self) -> None:
-        while self.plan.servers > SERVERS_MIN and self._keep_if_failing(
-            servers=self.plan.servers - 1
-        ):
-            pass
+        while self.plan.servers > SERVERS_MIN:
+            if not self._keep_if_failing(servers=self.plan.servers - 1):
+                break
 
     def _disable_features(self) -> None:
         """
         Try to simplify the run in three ways.
 
         Switch off each kind of fault (such as message loss), start from a cluster that is already
-        set up, and use only one client.
+        bootstrapped (``founded``), and use only one client.
         """
         for feature in SWITCHABLE_FAULTS:
             if feature not in self.plan.switched_off:
@@ -127,14 +126,17 @@ class Shrinker:
         changes the timing of the others. So a selection that passes once may still hold the cause.
         Another rate moves all requests by some milliseconds, and gives the race another chance.
         """
-        rng, rate, passing_samples = Random(self.attempts), self.plan.rate, 0
+        rng = Random(self.attempts)
+        rate = self.plan.rate
+        passing_samples = 0
         requests = self.plan.request_schedule()
         while len(requests) > SAMPLED_REQUESTS_MIN and passing_samples < PASSING_SAMPLES_MAX:
             kept_numbers = tuple(request.number for request in _sample_requests(requests, rng))
-            if self._keep_if_failing(
-                kept_requests=kept_numbers, rate=float(f"{rate * rng.uniform(0.98, 1):.4g}")
-            ):
-                requests, passing_samples = self.plan.request_schedule(), 0
+            jittered_rate = rate * rng.uniform(0.98, 1)
+            rounded_rate = float(f"{jittered_rate:.4g}")
+            if self._keep_if_failing(kept_requests=kept_numbers, rate=rounded_rate):
+                requests = self.plan.request_schedule()
+                passing_samples = 0
             else:
                 passing_samples += 1
 
@@ -155,4 +157,5 @@ def _sample_requests(requests: Sequence[Request], rng: Random) -> list[Request]:
     if len(common) > 1 and rng.random() < DROP_KINDS_PROBABILITY:
         left_out = rng.sample(common, max(1, len(common) * 2 // 3))
         return [request for request in requests if request.command[0] not in left_out]
-    return sorted(rng.sample(requests, len(requests) * 2 // 3), key=lambda request: request.number)
+    sample = rng.sample(requests, len(requests) * 2 // 3)
+    return sorted(sample, key=lambda request: request.number)

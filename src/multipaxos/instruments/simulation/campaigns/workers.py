@@ -92,10 +92,8 @@ class WorkerPool(Generic[Task, Report]):
         except (EOFError, ConnectionResetError):
             process = self._processes[connection]
             process.join()
-            exit_description, task = (
-                describe_exit(process.exitcode),
-                self._running_tasks[connection],
-            )
+            exit_description = describe_exit(process.exitcode)
+            task = self._running_tasks[connection]
             raise WorkerLostError(f"a process {exit_description} while playing {task}") from None
         return report
 
@@ -125,7 +123,7 @@ def _worker_loop(work: Callable[[Task], Report], connection: Connection) -> None
 
 
 def describe_exit(exit_code: int | None) -> str:
-    """Say how a process has ended; a negative *exit_code* is a signal."""
+    """Describe how a process has exited; a negative *exit_code* is a signal."""
     if exit_code is not None and exit_code < 0:
         return f"was killed by {signal.Signals(-exit_code).name}"
     return f"ended with exit code {exit_code}"

@@ -1,12 +1,11 @@
 """
-A disk that keeps what was synced, and may lose or tear what was not.
+A simulated disk that keeps what was synced, and may lose or tear what was not.
 
-A write goes to the system's cache, and a sync moves it to the platter sector by sector. The cache
-survives a process crash. After a power failure the platter may hold none, all or some of the
-unsynced sectors; the last case is a torn write.
+A write goes to the page cache, and a sync moves it to the disk sector by sector. The cache survives
+a process crash. After a power failure the disk may hold none, all or some of the unsynced sectors;
+the last case is a torn write.
 
-A server's *life* lasts until it loses its disk, however often it restarts. An *outbox* holds all
-effects of one event of a server: what it saves, and what it then sends.
+An ``Outbox`` holds all effects of one event of a server: what it saves, and what it then sends.
 """
 
 from collections import deque
@@ -50,7 +49,7 @@ class DiskImage(NamedTuple):
 
 @dataclass(slots=True)
 class Rollback:
-    """Tracks what happens after a server's disk has been replaced with an old copy of itself."""
+    """Tracks what happens after a server's disk has been replaced with an older image."""
 
     incarnation_id: str
     """The random id that the server had when the copy was made. It changes with a new identity."""
@@ -64,19 +63,20 @@ class SimulatedDisk:
     """
     A server's durable storage and its faults.
 
-    It models a file with one record per save. The attribute *platter* holds the newest durable
-    record. The attribute *cache* holds a record that is written but not yet synced. A record with
-    missing sectors is torn, and is ignored when the state is loaded.
+    It models a file with one record per save. *synced_state* holds the newest durable record, and
+    *unsynced_state* a record that is written but not yet synced. A record with missing sectors is
+    torn, and is ignored when the state is loaded.
     """
 
     def __init__(self, state: DurableState | None = None) -> None:
         """Begin with *state* on the disk, or without a file."""
-        self.state = self.synced_state = state
-        """*state* is what the last completed save wrote. It must survive every fault."""
+        self.state = state
+        """What the last completed save wrote. It must survive every fault."""
+        self.synced_state = state
         self.unsynced_state: DurableState | None = None
         self.history: list[DecidedLink] = []
         self.life = 0
-        """The number of times that the server has lost its disk or taken a new identity."""
+        """The incarnation number: how often the server has lost its disk or changed identity."""
         self.rollback: Rollback | None = None
         """The record of the rollback, if the disk was replaced by an old copy."""
         self.recent_images: deque[DiskImage] = deque(maxlen=RECENT_SAVES_MAX)
@@ -99,15 +99,9 @@ class SimulatedDisk:
         self.before_next_save: Callable[[], None] | None = None
         """Called before the next save, to pause the process there."""
         self.in_flight_outbox: Outbox | None = None
-        """
-        The outbox of the save in progress, or None if unknown. An outbox holds the data to save and
-        the messages to send afterwards.
-        """
+        """The outbox of the save in progress, or None if unknown."""
         self.recovered_outbox: Outbox | None = None
-        """
-        The outbox (data to save and messages to send) of an interrupted save. It is set only if
-        the data reached the disk despite the interruption, and was loaded at a restart.
-        """
+        """The outbox of an interrupted save whose data survived, and was loaded at a restart."""
         self._crash_is_due = False
         self._lock_holder: object | None = None
         """The storage that holds the lock on the file, if any."""
@@ -136,7 +130,7 @@ class SimulatedDisk:
         self._crash_is_due = False
 
     def wipe(self) -> None:
-        """Lose the file."""
+        """Delete the file."""
         assert self._lock_holder is None, "the file of a running server cannot be lost"
         self.state = self.synced_state = self.unsynced_state = None
         self.history = []
@@ -148,13 +142,15 @@ class SimulatedDisk:
     def load(self) -> DurableState | None:
         """Return the stored state. Raises InvariantViolation if a completed save was lost."""
         loaded = self._load()
-        interrupted, self.in_flight_outbox = self.in_flight_outbox, None
+        interrupted = self.in_flight_outbox
+        self.in_flight_outbox = None
         if loaded != self.state:
             save = interrupted.save if interrupted is not None else None
             if save is None or save.state != loaded:
+                link = None if self.state is None else self.state.instance
                 raise InvariantViolation(
                     SAVED_BEFORE_SENT,
-                    None if self.state is None else self.state.instance,
+                    link,
                     f"a save of {self.state} returned; after a crash {loaded} is on the disk",
                 )
             self._record_save(save)
@@ -165,7 +161,7 @@ class SimulatedDisk:
         """
         Store *save*. *holder* must be the storage that holds the lock on the file.
 
-        If a fault is due, raise StorageError or PowerCut.
+        If a fault is due, raise StorageError or SimulatedCrash.
         """
         assert holder is self._lock_holder, "OneProcessOneFile: written without the lock"
         self.busy_seconds += self.save_seconds
@@ -177,34 +173,37 @@ class SimulatedDisk:
         self._record_save(save)
 
     def _write_with_faults(self, save: Save) -> None:
-        stall, self.before_next_save = self.before_next_save, None
+        stall = self.before_next_save
+        self.before_next_save = None
         if stall is not None:
             stall()
-        crash_point, self.crash_point = self.crash_point, None
-        fails, self.fails_next_save = self.fails_next_save, False
-        if crash_point is CrashPoint.BEFORE_SAVE or (
-            crash_point is CrashPoint.IN_SAVE and self.in_flight_outbox is None
-        ):
+        crash_point = self.crash_point
+        self.crash_point = None
+        fails = self.fails_next_save
+        self.fails_next_save = False
+        if crash_point is CrashPoint.BEFORE_SAVE:
+            raise SimulatedCrash
+        if crash_point is CrashPoint.IN_SAVE and self.in_flight_outbox is None:
             raise SimulatedCrash
         if self.is_full:
             self.in_flight_outbox = None
         elif fails and self.in_flight_outbox is None:
             # Fail without writing anything. Otherwise the written state could turn up after a
             # restart. The invariant checkers could not account for that state, because there is no
-            # record (*in_flight*) of the event that produced it.
+            # record (``in_flight_outbox``) of the event that produced it.
             raise StorageError("the disk reports an error: mend it and start the server again")
         self._write(save, dies=crash_point is CrashPoint.IN_SAVE, fails=fails)
         self._crash_is_due = crash_point is CrashPoint.AFTER_SAVE
 
     def crash_if_due(self) -> None:
-        """Raise PowerCut if a crash was scheduled for right after the save that just finished."""
+        """Raise SimulatedCrash if a crash is due right after the save that just finished."""
         if self._crash_is_due:
             self._crash_is_due = False
             raise SimulatedCrash
 
     def lose_power(self, surviving_fraction: float) -> str:
         """
-        Simulate a power failure. *surviving_fraction* is the fraction of the unsynced data that survives.
+        Simulate a power failure, which keeps *surviving_fraction* of the unsynced data.
 
         The process must be dead already. Return a description of the damage: "lost writes", "torn
         write", or an empty string if there is none.
@@ -234,27 +233,31 @@ class SimulatedDisk:
         self._sync()
 
     def _sync(self) -> None:
-        self.synced_state, self.unsynced_state = self.unsynced_state or self.synced_state, None
+        self.synced_state = self.unsynced_state or self.synced_state
+        self.unsynced_state = None
 
     def _record_save(self, save: Save) -> None:
-        before, self.state = self.state, save.state
+        before = self.state
+        self.state = save.state
         if before and before.birth != save.state.birth and before.founding == save.state.founding:
-            # The server has dropped its Paxos promises and acceptances, and rejoins the cluster as
-            # if it had lost its disk. So this counts as a new life too.
+            # The incarnation id (``birth``) has changed within the same cluster (``founding``). The
+            # server has dropped its Paxos promises and acceptances, and rejoins as if it had lost
+            # its disk.
             self.life += 1
         self.history.extend(save.decided)
         self.saves += 1
         self.recent_images.append(DiskImage(save.state, self.file_saves + 1))
         if self.rollback is not None:
-            self.rollback.has_run_undetected |= save.state.birth == self.rollback.incarnation_id
-            self.rollback.is_detected |= save.state.birth != self.rollback.incarnation_id
+            if save.state.birth == self.rollback.incarnation_id:
+                self.rollback.has_run_undetected = True
+            else:
+                self.rollback.is_detected = True
 
 
 class SimulatedStorage:
     """One process's handle on a disk; it stands in for a storage of :mod:`multipaxos.runtime`."""
 
     def __init__(self, disk: SimulatedDisk) -> None:
-        """Write to *disk*."""
         self._disk = disk
 
     @property
@@ -267,7 +270,7 @@ class SimulatedStorage:
         return self._disk.load()
 
     def note_slow_link(self, seconds: float) -> None:
-        """Do nothing, because this storage replays no link."""
+        """Ignore that a link was slow to apply, since this storage replays no links on load."""
 
     def save(self, save: Save) -> None:
         """Store *save*. Raises StorageError if the disk is full or fails."""

@@ -23,7 +23,7 @@ FAULTY_OPERATION_NUMBERS = range(1, 9)
 """
 The choices for which file operation of a save is hit by a fault, counting from 1.
 
-If the save has fewer operations than the number drawn, the fault does not happen.
+If the save has fewer operations than the chosen number, the fault does not happen.
 """
 
 
@@ -44,8 +44,8 @@ class FileDisk(SimulatedDisk):
         """
         Create an empty disk for server *uid*.
 
-        A save consists of several file operations, numbered from 1. *faulty_operations* lists the numbers of
-        those at which an injected fault may strike.
+        A save consists of several file operations, numbered from 1. *faulty_operations* lists the
+        numbers of those at which an injected fault may occur.
         """
         super().__init__()
         self.files = SimulatedFileSystem()
@@ -99,17 +99,16 @@ class FileDisk(SimulatedDisk):
     @override
     def release(self) -> None:
         super().release()
-        storage, self._storage = self._storage, None
+        storage = self._storage
+        self._storage = None
         if storage is not None:
             storage.close()
         self.files.release_locks()
 
     def _make_fault_hook(self, *, dies: bool, fails: bool) -> Callable[[], None]:
         """Return a hook to call before each file operation, which raises when a fault is due."""
-        faulty_operation = (
-            self.files.operation_count
-            + self._faulty_operations[int(self.written_fraction * len(self._faulty_operations))]
-        )
+        index = int(self.written_fraction * len(self._faulty_operations))
+        faulty_operation = self.files.operation_count + self._faulty_operations[index]
 
         def before_operation() -> None:
             if self.is_full:

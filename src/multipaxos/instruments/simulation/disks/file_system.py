@@ -56,7 +56,7 @@ class _Content:
         """
         Simulate a power cut, and return a description of the loss (empty if there is none).
 
-        If the file has unsynced changes, it is truncated. *surviving_fraction* is the fraction that remains.
+        A file with unsynced changes is truncated to *surviving_fraction* of its length.
         """
         self.has_failed_sync = False
         if self.cached == self.durable:
@@ -82,17 +82,14 @@ class _LogContent(_Content):
             return ""
         rng = Random(surviving_fraction)
         size = rng.choice([len(self.cached), rng.randint(len(self.durable), len(self.cached))])
-        old, survival_probability = (
-            self.durable.ljust(size, b"\0"),
-            rng.choice([0.0, 0.5, 0.9, 1.0]),
-        )
-        sectors = (
-            (self.cached if rng.random() < survival_probability else old)[
-                offset : offset + SECTOR_BYTES
-            ]
-            for offset in range(0, size, SECTOR_BYTES)
-        )
-        intact, self.cached = self.cached, b"".join(sectors)[:size]
+        old = self.durable.ljust(size, b"\0")
+        survival_probability = rng.choice([0.0, 0.5, 0.9, 1.0])
+        sectors = []
+        for offset in range(0, size, SECTOR_BYTES):
+            source = self.cached if rng.random() < survival_probability else old
+            sectors.append(source[offset : offset + SECTOR_BYTES])
+        intact = self.cached
+        self.cached = b"".join(sectors)[:size]
         self.durable = self.cached
         if self.cached == old:
             return "lost writes"
@@ -103,7 +100,6 @@ class SimulatedFileSystem:
     """The files of one simulated disk, by path."""
 
     def __init__(self) -> None:
-        """Begin without files."""
         self.before_operation: Callable[[], None] = lambda: None
         """Called before each change and each sync. It may raise an error or kill the process."""
         self.operation_count = 0
@@ -131,7 +127,7 @@ class SimulatedFileSystem:
         return SimulatedFile(content, close=lambda: self._locked_paths.discard(path))
 
     def exists(self, path: Path) -> bool:
-        """Tell whether there is a file at *path*."""
+        """Return whether there is a file at *path*."""
         return path in self._files
 
     def resolve_symlink(self, path: Path) -> Path:
@@ -164,7 +160,8 @@ class SimulatedFileSystem:
         if path in self._files:
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
         self._begin_operation()
-        self._change_entry(path, content := _LogContent())
+        content = _LogContent()
+        self._change_entry(path, content)
         return SimulatedFile(content, before_operation=self._begin_operation)
 
     def rename(self, old: Path, new: Path) -> None:
@@ -208,8 +205,8 @@ class SimulatedFileSystem:
         """
         Simulate a power cut, and return a description of the loss (empty if there is none).
 
-        *surviving_fraction*, from 0 to 1, is the fraction of the unsynced directory changes that survives. It
-        also determines what survives of each file's unsynced data.
+        *surviving_fraction*, from 0 to 1, is the fraction of the unsynced directory changes that
+        survives. It also determines what survives of each file's unsynced data.
         """
         surviving_count = int(surviving_fraction * (len(self._unsynced_entries) + 1))
         damage = "lost writes" if surviving_count < len(self._unsynced_entries) else ""
@@ -231,7 +228,7 @@ class SimulatedFileSystem:
         return copy
 
     def wipe(self) -> None:
-        """Lose all files."""
+        """Delete all files."""
         self._files.clear()
         self._durable_files.clear()
         self._unsynced_entries.clear()
@@ -248,7 +245,7 @@ class SimulatedFileSystem:
 
     def _drop_unsynced_entries(self, directory: Path) -> None:
         self._unsynced_entries = [
-            change for change in self._unsynced_entries if change[0].parent != directory
+            (path, content) for path, content in self._unsynced_entries if path.parent != directory
         ]
 
     def _begin_operation(self) -> None:
@@ -261,8 +258,8 @@ class SimulatedFile:
     """
     An open file with this *content*. No other program moves, deletes or writes it.
 
-    *before_operation* is a hook that is called before each write and each sync. Closing the file does not sync
-    it.
+    *before_operation* is a hook that is called before each write and each sync. Closing the file
+    does not sync it.
     """
 
     content: _Content

@@ -1,6 +1,6 @@
 """
-The fault injector, called the *nemesis*: it decides which faults a run suffers, and injects them.
+The simulator's nemesis: it decides which faults a run has, and injects them.
 
 Read the modules ``fault_plan``, ``schedule`` and ``injector`` first. Then read ``triggers``,
-``swarm`` and ``fault_profiles``, which make rare situations common.
+``swarm`` and ``fault_profiles``, which make rare states common.
 """

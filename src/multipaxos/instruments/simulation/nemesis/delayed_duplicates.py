@@ -1,20 +1,18 @@
 """
-Sends *stragglers*: copies of messages that arrive when they are out of date.
+A simulated network fault: duplicates of messages that arrive when they are out of date.
 
-By then their Paxos round may be over, or their sender may be gone. Or they may belong to a finished
-transfer, in which the data was sent to a lagging server in numbered *parts*.
+By then their Paxos round may be over, or their sender may be down. Or they may belong to a finished
+snapshot transfer, which is sent in numbered chunks (``SnapshotPart``).
 
-Copies arrive at three kinds of moment:
+Duplicates arrive at three kinds of moment:
 
 - After a random delay.
-- Just ahead of a *lookalike*, when they are easiest to mistake. A lookalike is a newer message that
-  has the same sender, receiver, kind, and proposal or part number, but is about another log entry.
+- Just ahead of a newer message for which they are easily mistaken: it has the same sender,
+  receiver, kind, and proposal or chunk number, but is about another link.
 - When a proposer begins another round. The votes of its earlier rounds may then all arrive again.
 
 Random faults treat all messages alike, so they mostly hit common kinds. Here the n-th message of
-each kind is copied with probability ALWAYS_COPIED / n, so that rare kinds are copied too.
-
-A *wire* is the one-way network path from one server to another.
+each kind is copied with probability ALWAYS_DUPLICATED_COUNT / n, so that rare kinds are copied too.
 """
 
 from collections import Counter
@@ -45,27 +43,29 @@ class DelayedDuplicates:
         """How many messages of each kind could have been copied so far."""
         self._latest: dict[object, tuple[int, Envelope]] = {}
         """
-        The latest message of each group, with the number of the log entry that it is about. The
-        messages in a group have the same sender, receiver, kind, and proposal or part number.
+        The latest message of each group, with its link number. The messages in a group have the
+        same sender, receiver, kind, and proposal or chunk number.
         """
         self._votes: dict[tuple[PeerID, int], list[Envelope]] = {}
         """The Promise and Accepted messages sent to proposers, by (proposer, log entry number)."""
 
     def sent(self, envelope: Envelope) -> None:
         """Perhaps send a late copy of *envelope*, or resend older messages just ahead of it."""
-        network, message = self.cluster.network, envelope.message
+        network = self.cluster.network
+        message = envelope.message
         path = (envelope.sender, envelope.receiver)
         if self.cluster.time.now >= self._until or not network.wires.carry(*path):
             return
-        kind, link = type(message).__name__, envelope.instance
+        kind = type(message).__name__
+        link = envelope.instance
         if self._should_duplicate(kind):
             extra_seconds = skew_toward_zero(self._rng.random(), self._delay_seconds_max)
-            network.repeat(
-                envelope, delay_seconds=network.weather.delay_seconds_min + extra_seconds
-            )
+            delay_seconds = network.weather.delay_seconds_min + extra_seconds
+            network.repeat(envelope, delay_seconds=delay_seconds)
         self._resend_old_votes(envelope)
         if isinstance(message, (FetchPart, SnapshotPart)):
-            kind, link = f"{kind} {message.number}", message.at
+            kind = f"{kind} {message.number}"
+            link = message.at
         group = (path, kind, getattr(message, "proposal_id", None))
         older_link, older = self._latest.get(group, (link, envelope))
         self._latest[group] = (link, envelope)

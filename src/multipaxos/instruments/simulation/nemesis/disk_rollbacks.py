@@ -1,8 +1,9 @@
 """
-Rolls disks back to old copies, whether or not the other servers are able to notice.
+Rolls simulated disks back to old images, whether or not the other servers are able to notice.
 
-A server with an old copy has forgotten some of its Paxos votes. A server's *life* lasts until it
-loses its disk, however often it restarts.
+After a rollback, a server has forgotten some of its Paxos votes. A state's ``birth`` is the
+server's incarnation id, which changes when it loses its disk. Its ``early_votes`` are pipelined
+votes on links after the current link (``instance``).
 """
 
 from collections import Counter
@@ -27,27 +28,25 @@ class _LostVotes:
 
 
 class DiskRollbacks:
-    """Copies of the disks of a *cluster*, to be put back when a disk is lost."""
+    """Keeps images of the disks of a *cluster*, and restores them in place of lost disks."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
-        """Begin without any copies."""
         self._cluster = cluster
         self._images: dict[PeerID, DiskImage] = {}
-        """The copy that is kept of each disk."""
         self._lost_votes: list[_LostVotes] = []
-        """What was lost each time that a copy was put back."""
+        """The votes lost in each rollback."""
 
     def save_image(self, uid: PeerID) -> None:
-        """Copy the disk of *uid*, unless an older copy is kept."""
+        """Take an image of the disk of *uid*, unless there already is an older image."""
         recent = self._cluster.servers[uid].disk.recent_images
         if recent:
             self._images.setdefault(uid, recent[-1])
 
     def roll_back(self, uid: PeerID, random_number: int) -> bool:
         """
-        Roll back the disk of *uid* to the copy made by :meth:`save_image`, or else to a recent save.
+        Roll back the disk of *uid* to the image from :meth:`save_image`, or else to a recent save.
 
-        *random_number* is a random number that selects the recent save.
+        *random_number* selects the recent save.
 
         Return whether the disk was rolled back; if it was not, the caller wipes it. The disk is not
         rolled back in any of these cases:
@@ -66,12 +65,8 @@ class DiskRollbacks:
             return False
         *earlier, current_image = disk.recent_images
         image = self._images.pop(uid, current_image)
-        if image is current_image:
-            image = (
-                earlier[random_number // 2 % len(earlier)]
-                if earlier and random_number % 2
-                else current_image
-            )
+        if image is current_image and earlier and random_number % 2:
+            image = earlier[random_number // 2 % len(earlier)]
         if image is current_image:
             return False
         self._cluster.put_back(uid, *image)
@@ -80,30 +75,20 @@ class DiskRollbacks:
         # since the copy was made, its current disk may not show that entry. In that case, take the
         # highest entry on any server's disk.
         is_earlier_incarnation = image.state.birth != current_image.state.birth
-        disks = (
-            [one.disk for one in self._cluster.servers.values()]
-            if is_earlier_incarnation
-            else [disk]
-        )
-        states = [
-            current_image.state,
-            *(
-                other_disk.recent_images[-1].state
-                for other_disk in disks
-                if other_disk.recent_images
-            ),
-        ]
-        last_voted_link = max(
-            max([one.instance, *(vote.link for vote in one.early_votes)]) for one in states
-        )
-        self._lost_votes.append(
-            _LostVotes(disk.rollback, range(image.state.instance, last_voted_link + 1))
-        )
+        disks = [disk]
+        if is_earlier_incarnation:
+            disks = [server.disk for server in self._cluster.servers.values()]
+        states = [current_image.state]
+        states += [other.recent_images[-1].state for other in disks if other.recent_images]
+        voted_links = [state.instance for state in states]
+        voted_links += [vote.link for state in states for vote in state.early_votes]
+        affected_links = range(image.state.instance, max(voted_links) + 1)
+        self._lost_votes.append(_LostVotes(disk.rollback, affected_links))
         return True
 
     def explains(self, violation: InvariantViolation) -> bool:
         """
-        Tell whether a disk rollback explains *violation*.
+        Return whether a disk rollback explains *violation*.
 
         It does if two things hold. The rollback may have erased a server's votes on the log entry
         that the violation concerns. And that server then took part in the protocol without having
@@ -130,10 +115,13 @@ class DiskRollbacks:
 
         "in time" is before the server acted on the old copy, "late" is after, "missed" is never.
         """
-        return Counter(
-            ("late" if rollback.has_run_undetected else "in time")
-            if rollback.is_detected
-            else "missed"
-            for rollback in (loss.rollback for loss in self._lost_votes)
-            if rollback.has_run_undetected or rollback.is_detected
-        )
+        counts = Counter[str]()
+        for loss in self._lost_votes:
+            rollback = loss.rollback
+            if rollback.is_detected and rollback.has_run_undetected:
+                counts["late"] += 1
+            elif rollback.is_detected:
+                counts["in time"] += 1
+            elif rollback.has_run_undetected:
+                counts["missed"] += 1
+        return counts

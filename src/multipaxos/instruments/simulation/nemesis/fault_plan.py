@@ -1,8 +1,11 @@
 """
-The probabilities of a run's faults, drawn from its seed and printed before it starts.
+The fault probabilities of a simulation run, generated from its seed and printed before it starts.
 
 Each run gets a random subset of the fault kinds, each with its own probability. Varying the kinds
 from run to run finds more bugs than putting all kinds into one run.
+
+In a ``NetworkModel``, ``law`` is the delay distribution, ``detour`` is the probability of an extra
+delay, and ``hindrances`` overrides the probabilities for some message types.
 """
 
 from collections.abc import Mapping
@@ -25,7 +28,7 @@ SWITCHABLE_FAULTS = (
     *("loss", "duplication", "detour", "delay", "clocks", "gone"),
     *("replays", "hand-overs", "stale-votes", "lost-replies"),
 )
-"""The names of the features of a fault plan that ``FaultPlan.without`` can switch off."""
+"""The faults that ``FaultPlan.without`` can switch off. "gone" is the permanent failure."""
 
 
 class FaultKind(StrEnum):
@@ -33,17 +36,17 @@ class FaultKind(StrEnum):
 
     CRASH = "crash"
     CRASH_IN_SAVE = "crash in save"
-    POWER_FAILURE = "power failure"
+    POWER_FAILURE = "power failure"  # One server loses power.
     LOST_DISK = "lost disk"
-    POWER_CUT = "power cut"
+    POWER_CUT = "power cut"  # All servers lose power.
     FULL_DISK = "full disk"
     FAILING_WRITE = "failing write"
     PAUSE = "pause"
-    STALL = "stall"
+    STALL = "stall"  # A pause in the middle of handling an event.
     PARTITION = "partition"
     ONE_WAY = "one-way"
-    BRIDGE = "bridge"
-    CLOCK = "clock"
+    BRIDGE = "bridge"  # A partition in which both sides reach one server.
+    CLOCK = "clock"  # A clock changes its rate.
 
 
 class PermanentFailure(StrEnum):
@@ -75,24 +78,24 @@ class FaultPlan:
     replay_interval_seconds: float = 0.0
     """The interval in seconds at which recorded old messages are sent again; 0 for never."""
     hand_over_count: int = 0
-    """How many times an operator asks the master (the leader) to hand over to another server."""
+    """How many times an operator asks the master to hand over to another server."""
     stale_vote_probability: float = 0.0
     """
     The fraction of Paxos Accept messages that reach only a minority of the servers. That minority
     is then cut off from the others.
     """
     lost_reply_probability: float = 0.0
-    """The probability that a fault strikes while a server's reply is on its way to a proxy."""
+    """The probability that a fault occurs while a server's reply is on its way to a proxy."""
 
     def without(self, *fault_names: str) -> "FaultPlan":
-        """Return a copy without the faults named in *parts*; :data:`SWITCHABLE_FAULTS` lists the names."""
-        network, fault_free = self.network, CALM
+        """Return a copy without *fault_names*, which are among :data:`SWITCHABLE_FAULTS`."""
+        network = self.network
         network_changes = {
             name: 0.0 for name in ("loss", "duplication", "detour") if name in fault_names
         }
-        message_changes = network_changes | (
-            {"congested_fraction": 0.0} if "delay" in fault_names else {}
-        )
+        message_changes = dict(network_changes)
+        if "delay" in fault_names:
+            message_changes["congested_fraction"] = 0.0
         message_faults = {
             kind: replace(faults, **message_changes) for kind, faults in network.hindrances.items()
         }
@@ -101,40 +104,39 @@ class FaultPlan:
             network = replace(
                 network,
                 law=DelayLaw.UNIFORM,
-                delay_seconds_min=fault_free.delay_seconds_min,
-                delay_seconds_max=fault_free.delay_seconds_max,
+                delay_seconds_min=CALM.delay_seconds_min,
+                delay_seconds_max=CALM.delay_seconds_max,
             )
-        return replace(
-            self,
-            network=network,
-            clock_error=0.0 if "clocks" in fault_names else self.clock_error,
-            permanent_failure=PermanentFailure.NONE
-            if "gone" in fault_names
-            else self.permanent_failure,
-            replay_interval_seconds=0.0
-            if "replays" in fault_names
-            else self.replay_interval_seconds,
-            hand_over_count=0 if "hand-overs" in fault_names else self.hand_over_count,
-            stale_vote_probability=0.0
-            if "stale-votes" in fault_names
-            else self.stale_vote_probability,
-            lost_reply_probability=0.0
-            if "lost-replies" in fault_names
-            else self.lost_reply_probability,
-        )
+        plan = self._without_non_network_faults(fault_names)
+        return replace(plan, network=network)
+
+    def _without_non_network_faults(self, fault_names: tuple[str, ...]) -> "FaultPlan":
+        plan = self
+        if "clocks" in fault_names:
+            plan = replace(plan, clock_error=0.0)
+        if "gone" in fault_names:
+            plan = replace(plan, permanent_failure=PermanentFailure.NONE)
+        if "replays" in fault_names:
+            plan = replace(plan, replay_interval_seconds=0.0)
+        if "hand-overs" in fault_names:
+            plan = replace(plan, hand_over_count=0)
+        if "stale-votes" in fault_names:
+            plan = replace(plan, stale_vote_probability=0.0)
+        if "lost-replies" in fault_names:
+            plan = replace(plan, lost_reply_probability=0.0)
+        return plan
 
     def describe(self) -> list[str]:
-        """Return the plan in words, a line for each concern."""
+        """Return a description of the plan, one line per group of faults."""
         network = self.network
         lines = [f"delays: {_describe_delays(network)}"]
+        message_faults = (
+            (network.loss, "lost"),
+            (network.duplication, "doubled"),
+            (network.detour, f"up to {network.detour_seconds_max:g} s late, out of order"),
+        )
         per_message = [
-            f"{probability:.1%} {label}"
-            for probability, label in (
-                (network.loss, "lost"),
-                (network.duplication, "doubled"),
-                (network.detour, f"up to {network.detour_seconds_max:g} s late, out of order"),
-            )
-            if probability
+            f"{probability:.1%} {label}" for probability, label in message_faults if probability
         ]
         if per_message:
             lines.append(f"messages: {', '.join(per_message)}")
@@ -164,7 +166,8 @@ class FaultPlan:
             )
         if self.replay_interval_seconds:
             lines.append(
-                f"replays: every {self.replay_interval_seconds:g} s, also when the faults have ended"
+                f"replays: every {self.replay_interval_seconds:g} s, "
+                "also when the faults have ended"
             )
         if self.permanent_failure is not PermanentFailure.NONE:
             lines.append(f"in the end: a minority stays {self.permanent_failure}")
@@ -173,9 +176,10 @@ class FaultPlan:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _LevelBounds:
-    """A fault level's upper bounds. *enable_probability* is the chance that a run has a given fault kind."""
+    """A fault level's upper bounds."""
 
     enable_probability: float
+    """The probability that a run has any given kind of fault."""
     loss: float
     duplication: float
     extra_delay: float
@@ -232,10 +236,17 @@ _BOUNDS_BY_LEVEL = {
     ),
 }
 
+_PERMANENT_FAILURE_CHOICES = (
+    PermanentFailure.NONE,
+    PermanentFailure.NONE,
+    PermanentFailure.DEAD,
+    PermanentFailure.CUT_OFF,
+)
+
 
 def random_fault_plan(seed: int, level: str) -> FaultPlan:
     """
-    Draw the fault plan for *seed* at *level*, one of :data:`FAULT_LEVELS`.
+    Generate the fault plan for *seed* at *level*, one of :data:`FAULT_LEVELS`.
 
     All numbers are rounded, so that the printed plan is exact.
     """
@@ -250,32 +261,27 @@ def random_fault_plan(seed: int, level: str) -> FaultPlan:
         probabilities=_random_probabilities(rng, bounds),
         outage_seconds_max=bounds.outage_seconds,
         clock_error=round(rng.random(), 2),
-        permanent_failure=rng.choice(
-            (
-                PermanentFailure.NONE,
-                PermanentFailure.NONE,
-                PermanentFailure.DEAD,
-                PermanentFailure.CUT_OFF,
-            )
-        ),
+        permanent_failure=rng.choice(_PERMANENT_FAILURE_CHOICES),
     )
 
 
 def _random_network_model(rng: Random, bounds: _LevelBounds) -> NetworkModel:
     def probability(maximum: float) -> float:
-        is_enabled, value = rng.random() < bounds.enable_probability, rng.uniform(0.0, maximum)
+        is_enabled = rng.random() < bounds.enable_probability
+        value = rng.uniform(0.0, maximum)
         return round(value, 3) if is_enabled else 0.0
 
     distribution = rng.choice(tuple(DelayLaw))
+    delay_seconds_max = CALM.delay_seconds_max
+    if distribution is DelayLaw.HEAVY_TAIL:
+        delay_seconds_max = bounds.delay_seconds
     return NetworkModel(
         loss=probability(bounds.loss),
         duplication=probability(bounds.duplication),
         detour=probability(bounds.extra_delay),
         detour_seconds_max=round(rng.uniform(0.05, bounds.extra_delay_seconds), 2),
         law=distribution,
-        delay_seconds_max=(
-            bounds.delay_seconds if distribution is DelayLaw.HEAVY_TAIL else CALM.delay_seconds_max
-        ),
+        delay_seconds_max=delay_seconds_max,
         burst=round(rng.uniform(0.002, bounds.burst), 3),
         burst_seconds_max=round(rng.uniform(0.1, bounds.burst_seconds), 1),
     )
@@ -284,17 +290,16 @@ def _random_network_model(rng: Random, bounds: _LevelBounds) -> NetworkModel:
 def _random_probabilities(rng: Random, bounds: _LevelBounds) -> dict[FaultKind, float]:
     probabilities = {}
     for kind, maximum in bounds.probabilities.items():
-        is_enabled, probability = (
-            rng.random() < bounds.enable_probability,
-            round(rng.uniform(0.002, maximum), 3),
-        )
+        is_enabled = rng.random() < bounds.enable_probability
+        probability = round(rng.uniform(0.002, maximum), 3)
         if is_enabled:
             probabilities[kind] = probability
     return probabilities
 
 
 def _describe_delays(network: NetworkModel) -> str:
-    minimum, maximum = network.delay_seconds_min * 1000, network.delay_seconds_max * 1000
+    minimum = network.delay_seconds_min * 1000
+    maximum = network.delay_seconds_max * 1000
     if minimum == maximum:
         return f"{minimum:g} ms each"
     description = f"{minimum:g} to {maximum:g} ms, {network.law}"

@@ -1,15 +1,18 @@
 """
-A *focus* makes a short run keep one part of the protocol busy, and aims the faults at that part.
+A fault profile makes a short simulation stress one part of the protocol, and targets faults at it.
 
-Swarm testing (see the module ``swarm``) draws each condition of a run independently, so conditions
-seldom coincide. For example, few runs have all three of these: a lagging server that needs a copy
-of the data, a copy so large that it takes several messages, and a fault during the transfer.
+Swarm testing (see the module ``swarm``) samples each condition of a run independently, so
+conditions seldom coincide. For example, few runs have all three of these: a lagging server that
+needs a snapshot, a snapshot that takes several chunks, and a fault during the transfer.
 
-A focus draws such conditions together. It lists the messages, triggers and limits that matter to
-its part of the protocol, and adds no check of its own.
+A profile, selected with ``--focus``, sets such conditions together. It lists the messages, triggers
+and limits that matter to its part of the protocol, and adds no check of its own.
 
-A *trigger* is a protocol event, such as the sending of a Prepare, that can set off a fault. A
-*strategy* is a mixin that adds one feature to the servers' protocol.
+A *trigger* is a protocol event that can set off a fault. For example, a server proposes itself as
+master (BIDS), starts to honour another server's lease (RESPECTS), or forwards a request
+(HANDS_OVER). A *strategy* is a mixin that adds one feature to the servers' protocol.
+
+The strings passed to ``RandomSource`` only seed the choices. Changing them would change the runs.
 """
 
 from collections.abc import Iterator, Mapping
@@ -35,7 +38,7 @@ from multipaxos.speed.pipelining import AcceptEarly, AcceptedEarly
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FaultProfile:
-    """The conditions that keep one part of the protocol busy, and the faults to aim at it."""
+    """The conditions that stress one part of the protocol, and the faults that target it."""
 
     settings: Mapping[str, float]
     """Settings for all servers."""
@@ -56,39 +59,39 @@ class FaultProfile:
     faulty_messages: tuple[type, ...]
     """The kinds of message that may be lost, duplicated or delayed."""
     delay_seconds: float
-    """The longest extra delay, in seconds, for the kinds of message listed in *messages*."""
+    """The longest extra delay for the *faulty_messages*."""
     latencies_seconds: tuple[float, ...] = (0.0,)
     """The choices for the time that a message takes between servers, in seconds."""
     trigger_probability: float = 1.0
-    """The probability, for each event in *triggers*, that a run aims a fault at that event."""
+    """The probability, for each event in *triggers*, that a run attaches a fault to it."""
     target_source_probability: float = 0.7
     """
-    The probability that a triggered fault strikes the server that caused the trigger. Otherwise it
-    strikes a random server.
+    The probability that a triggered fault hits the server that caused the trigger. Otherwise it
+    hits a random server.
     """
     needs_all_strategies: bool = False
     """
     Whether every server has all the optional protocol features and uses majority quorums. The
-    servers' optimized code path ("express") runs only under these two conditions.
+    servers' fast path runs only under these two conditions.
     """
     weight: int = 1
-    """How often this focus is picked for a batch of random runs, relative to the other focuses."""
+    """How often this profile is picked in a batch of random runs, relative to the others."""
     sends_flushdb: bool = False
     """Whether many writes are FLUSHDB."""
     stale_vote_probability: float = 0.0
     """
     The fraction of Paxos Accept messages that reach only a minority of the servers. See the module
-    ``nemesis.stale_vote_probability``.
+    ``stale_votes``.
     """
     apply_seconds_max: float = 0.0
     """The longest time that a server takes to apply one entry of the replicated log."""
     permanent_failures: tuple[PermanentFailure | None, ...] = (None,)
     """
     The ways in which a minority of the servers may stay unavailable after all other faults end.
-    Each run draws one. If it draws None, the run's fault plan decides.
+    Each run picks one. If it picks None, the run's fault plan decides.
     """
     trigger_intervals: tuple[int, ...] = (3, 5, 8)
-    """The choices for n, where a fault strikes at every n-th occurrence of its trigger."""
+    """The choices for n, where a fault occurs at every n-th occurrence of its trigger."""
     fault_speedup: int = 1
     """
     How many times faster than usual the run's ordinary random faults come and go. The default, 1,
@@ -96,13 +99,13 @@ class FaultProfile:
     """
     has_redis_clients: bool = False
     triggers: tuple[Trigger, ...]
-    """The events at which faults may strike repeatedly."""
+    """The events at which faults may occur repeatedly."""
     faults: tuple[FaultKind, ...]
-    """The kinds of fault to draw from."""
+    """The kinds of fault to choose from."""
     outages_seconds: tuple[float, ...]
-    """The lengths of faults to draw from, in seconds."""
+    """The lengths of faults to choose from, in seconds."""
     plan_overrides: Mapping[str, Any]
-    """Values for fields of the RunPlan, used when this focus is picked for a batch of runs."""
+    """Values for fields of the RunPlan, used when this profile is picked in a batch of runs."""
 
 
 _SHORT_LEASES = {
@@ -146,6 +149,7 @@ _REDIS_PROFILE = FaultProfile(
 )
 
 FAULT_PROFILES: Final[Mapping[str, FaultProfile]] = {
+    # Chunked snapshot transfers.
     "transfers": FaultProfile(
         settings={"retransmit_seconds": 0.02, "catch_up_seconds": 0.02, "rejoin_seconds": 0.02},
         limits={"part_characters": 1, "kept_links_max": 0},
@@ -199,6 +203,7 @@ FAULT_PROFILES: Final[Mapping[str, FaultProfile]] = {
         outages_seconds=(),
         plan_overrides={"seconds": 5.0, "rate": 25.0, "clients": 3},
     ),
+    # Pipelining, with several links in flight (``AcceptEarly``).
     "windows": FaultProfile(
         settings={**_SHORT_TIMEOUTS, "catch_up_seconds": 0.05},
         limits={"kept_links_max": 1},
@@ -233,6 +238,7 @@ FAULT_PROFILES: Final[Mapping[str, FaultProfile]] = {
     **dict.fromkeys(
         ("service", "scripts", "collections", "waiting", "groups", "proxy"), _REDIS_PROFILE
     ),
+    # A mostly idle cluster, whose master renews its lease with heartbeats.
     "rest": FaultProfile(
         settings=_SHORT_LEASES,
         strategies=("heartbeats",),
@@ -261,10 +267,9 @@ FAULT_PROFILES: Final[Mapping[str, FaultProfile]] = {
         plan_overrides={"state": "dictionary", "seconds": 1.2, "rate": 120.0, "clients": 8},
     ),
 }
-"""The focuses by name."""
 
 MESSAGE_FAULT_PROBABILITY = 0.7
-"""The probability that any given kind in ``FaultProfile.messages`` gets its own loss and delay rates."""
+"""The probability that each of a profile's ``faulty_messages`` gets its own fault rates."""
 LOSS_PROBABILITIES = (0.0, 0.0, 0.3)
 DUPLICATION_PROBABILITIES = (0.0, 0.5)
 EXTRA_DELAY_PROBABILITIES = (0.0, 0.3)
@@ -280,15 +285,15 @@ seconds, one lost request would keep a client waiting for the whole run.
 """
 
 MIXED_CLUSTER_FRACTION = 0.3
-"""The fraction of runs in which one server lacks one of the mixins in ``FaultProfile.strategies``."""
+"""The fraction of runs in which one server lacks one of the profile's ``strategies``."""
 DISABLE_COMPETING_PROBABILITY = 0.9
-"""The probability that a given server runs without a given mixin from ``FaultProfile.rivals``."""
+"""The probability that a server lacks any given one of a profile's ``competing_strategies``."""
 
 
 def apply_fault_profile(
     swarm: SwarmConfig, profile: FaultProfile, source: RandomSource
 ) -> SwarmConfig:
-    """Return a copy of *swarm*, a run's randomly drawn conditions, adjusted to fit *profile*."""
+    """Return a copy of *swarm*, a run's random conditions, adjusted to fit *profile*."""
     return replace(
         swarm,
         limits={**swarm.limits, **profile.limits},
@@ -339,20 +344,19 @@ def _random_triggered_faults(profile: FaultProfile, source: RandomSource) -> Ite
     ]
     for number, trigger in enumerate(triggers):
         child_source = source.child(trigger.name)
-        count, targets_source = (
-            child_source.choice("count", profile.trigger_intervals),
-            child_source.happens("hits", profile.target_source_probability),
-        )
+        count = child_source.choice("count", profile.trigger_intervals)
+        targets_source = child_source.happens("hits", profile.target_source_probability)
         outage_seconds = child_source.choice("outage", profile.outages_seconds)
+        condition = TriggerCondition(
+            trigger, count=count, targets_source=targets_source, repeats=True
+        )
         fault = random_fault(
             child_source.stream("fault"),
             number=FIRST_TRIGGERED_FAULT_NUMBER + number,
             at=child_source.choice("delay", TRIGGER_DELAYS_SECONDS),
             kind=child_source.choice("kind", profile.faults),
             outage_seconds_max=outage_seconds,
-            condition=TriggerCondition(
-                trigger, count=count, targets_source=targets_source, repeats=True
-            ),
+            condition=condition,
         )
         yield replace(fault, seconds=outage_seconds)
 

@@ -1,9 +1,4 @@
-"""
-Injects scheduled faults into a cluster, and repairs each when its time is up.
-
-The *nemesis* is the fault injector. A *stall* is a pause of a server in the middle of an event. A
-*wire* is the one-way network path from one server to another.
-"""
+"""Injects scheduled faults into a simulated cluster, and repairs each when its time is up."""
 
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -36,15 +31,15 @@ clock a few times in each event.
 
 READS_AFTER_PAUSE = 6
 """
-The number of client reads that are sent to the master (the leader) as it wakes from a pause. It
+The number of client reads that are sent to the master as it wakes from a pause. It
 handles them before any message from another server. This tests that a master whose lease ran out
 during the pause does not answer reads from its own state.
 """
 
 MAJORITY_SAMPLES_MAX = 8
 """
-The limit on repetitions of a random draw. The draw picks the servers that stay available at the end
-of a run. Some runs repeat it until the master (the leader) is not among those servers.
+How often to resample the quorum that stays available at the end of a run, in order to find a quorum
+without the master.
 """
 
 POLL_SECONDS = 0.02
@@ -71,13 +66,10 @@ class Nemesis:
     def __post_init__(self) -> None:
         self.stopped = False
         """True between :meth:`stop` and :meth:`resume`."""
-        self.preserves_disks = self.targets_master = False
-        """
-        *spares_disks* forbids lost disks. It is set while a simulated operator relies on the disks.
-
-        *hunts_master* makes it likely that the master (the leader) is among the servers that remain
-        unavailable after :meth:`stop`.
-        """
+        self.preserves_disks = False
+        """Whether disk losses are suspended, because a simulated operator relies on the disks."""
+        self.targets_master = False
+        """Whether the master should be among the servers that stay unavailable at the end."""
         self._stop_count = 0
         self._permitted_changes: list[Command] = []
         """The membership changes that a simulated operator was permitted to make."""
@@ -93,19 +85,19 @@ class Nemesis:
         self.rollbacks = DiskRollbacks(self.cluster)
 
     def start(self) -> None:
-        """Schedule the faults that have a fixed time. Those with an *aim* wait for an event."""
+        """Schedule the faults that have a fixed time. The others wait for :meth:`on_trigger`."""
         for fault in self.faults:
             if fault.condition is None:
                 self.cluster.time.call_at(fault.at, partial(self.inject, fault))
 
     def on_trigger(self, uid: PeerID, condition: TriggerCondition) -> None:
         """
-        Schedule the faults that wait for the protocol event *condition*, which server *uid* just caused.
+        Schedule the faults that wait for *condition*, which an event of server *uid* has just met.
 
         A CRASH_IN_SAVE fault without a delay is set up at once, so that the crash can hit the save
         that the server makes for this very event.
 
-        All other faults strike after the server has finished handling the event.
+        All other faults occur after the server has finished handling the event.
         """
         for fault in self.faults:
             if fault.condition is condition:
@@ -119,21 +111,21 @@ class Nemesis:
         """
         Stop injecting faults, restart the servers that are down, and heal the network.
 
-        Unless *permanent_failure* is NOBODY, a minority of the servers stays unavailable. *permanent_failure* says how: those
-        servers may be dead or cut off, for example.
+        Unless *permanent_failure* is NONE, a minority of the servers stays unavailable in the given
+        way: dead or cut off, for example.
         """
         self.stopped = True
         self._stop_count += 1
         cluster = self.cluster
-        victims = self.failed_servers = (
-            self._choose_victims() if permanent_failure is not PermanentFailure.NONE else ()
-        )
+        victims: tuple[PeerID, ...] = ()
+        if permanent_failure is not PermanentFailure.NONE:
+            victims = self._choose_victims()
+        self.failed_servers = victims
         self._blocked_paths.clear()
-        paths = paths_between(victims, [uid for uid in cluster.uids if uid not in victims])
-        self.set_blocked_paths(
-            permanent_failure,
-            tuple(path for path in paths if self._stays_blocked(path, permanent_failure)),
-        )
+        survivors = [uid for uid in cluster.uids if uid not in victims]
+        paths = paths_between(victims, survivors)
+        blocked = tuple(path for path in paths if self._stays_blocked(path, permanent_failure))
+        self.set_blocked_paths(permanent_failure, blocked)
         for server in cluster.servers.values():
             cluster.mend_disk(server.uid)
             cluster.cancel_stalls(server.uid)
@@ -147,26 +139,27 @@ class Nemesis:
     def _stays_blocked(self, path: SenderReceiver, permanent_failure: PermanentFailure) -> bool:
         if permanent_failure is PermanentFailure.PARTLY_CUT_OFF:
             return self.cluster.rng.choice((False, True))
-        return permanent_failure in (
-            PermanentFailure.CUT_OFF,
-            PermanentFailure.CANNOT_SEND
-            if path[0] in self.failed_servers
-            else PermanentFailure.CANNOT_RECEIVE,
-        )
+        if permanent_failure is PermanentFailure.CUT_OFF:
+            return True
+        sender, _ = path
+        if sender in self.failed_servers:
+            return permanent_failure is PermanentFailure.CANNOT_SEND
+        return permanent_failure is PermanentFailure.CANNOT_RECEIVE
 
     def resume(self) -> None:
-        """Go on with the faults that are still to come."""
+        """Resume injecting the remaining faults."""
         self.stopped = False
 
     def _choose_victims(self) -> tuple[PeerID, ...]:
         """
-        Draw the servers that are to stay unavailable: as many as the cluster can do without.
+        Choose the servers that are to stay unavailable: as many as the cluster tolerates.
 
         A server that lost its disk and cannot vote yet is always among them, since it already
         counts as one of the failures that the cluster tolerates.
         """
         cluster = self.cluster
-        master = cluster.invariants.applied.model.prefixes[-1].master
+        latest_state = cluster.invariants.applied.model.prefixes[-1]
+        master = latest_state.master
         majority = random_minimal_quorum(cluster, cluster.rng)
         for _ in range(MAJORITY_SAMPLES_MAX):
             if self.targets_master and master is not None and master.uid in majority:
@@ -187,13 +180,14 @@ class Nemesis:
 
     def permits(self, change: Command) -> bool:
         """
-        Tell whether the members with intact disks would be a quorum after a membership *change*.
+        Return whether the members with intact disks would be a quorum after a membership *change*.
 
         The real command for changing members makes the same check. If the answer is yes, remember
         the change, so that no later fault destroys a disk that this quorum needs.
         """
         is_safe = can_decide_after_change(self.cluster, self.cluster.enabled(), change)
-        self._permitted_changes += [change] if is_safe else []
+        if is_safe:
+            self._permitted_changes.append(change)
         return is_safe
 
     def _schedule_repair(self, fault: Fault, repair: Callable[[], None]) -> None:
@@ -221,20 +215,17 @@ class Nemesis:
         cluster = self.cluster
         if not cluster.servers[uid].up:
             return False
-        crash_point_index, power = divmod(
-            fault.selector // len(cluster.uids) % (2 * len(CrashPoint)), 2
-        )
-        cluster.cut_at_save(
-            uid, tuple(CrashPoint)[crash_point_index], amount=fault.magnitude, power=power == 1
-        )
+        choice = fault.selector // len(cluster.uids) % (2 * len(CrashPoint))
+        crash_point = tuple(CrashPoint)[choice // 2]
+        loses_power = choice % 2 == 1
+        cluster.cut_at_save(uid, crash_point, amount=fault.magnitude, power=loses_power)
 
         def restart() -> None:
             # A fault that was triggered by an event may end before the server has saved, and so
             # before it has crashed. In that case, try the restart again later.
             if fault.condition is not None and cluster.servers[uid].disk.crash_point is not None:
-                self._schedule_repair(
-                    replace(fault, seconds=max(fault.seconds, POLL_SECONDS)), restart
-                )
+                retry_seconds = max(fault.seconds, POLL_SECONDS)
+                self._schedule_repair(replace(fault, seconds=retry_seconds), restart)
             cluster.start(uid)
 
         self._schedule_repair(fault, restart)
@@ -262,7 +253,8 @@ class Nemesis:
         others = [other for other in cluster.enabled() if other != uid]
         if self.preserves_disks or not (can_decide(cluster, others) or self._can_bootstrap(others)):
             return False
-        lost, membership = self._lost_disks | {uid}, cluster.charter
+        lost = self._lost_disks | {uid}
+        membership = cluster.charter
         if not all(
             can_decide_after_promotion(cluster, others, lost_uid, membership) for lost_uid in lost
         ):
@@ -319,7 +311,8 @@ class Nemesis:
             cluster.resume(uid)
 
         cluster.pause(uid)
-        if fault.on_target_side[0]:
+        pauses_whole_machine = fault.on_target_side[0]  # Serves only as a random flag here.
+        if pauses_whole_machine:
             inbound_paths = tuple((other, uid) for other in cluster.uids if other != uid)
             self._block_temporarily(fault, inbound_paths)
         self._schedule_repair(fault, resume)
@@ -359,12 +352,12 @@ class Nemesis:
         self._apply_blocked_paths()
 
     def _apply_blocked_paths(self) -> None:
-        """Block every wire that an active partition cuts."""
+        """Block the network paths of all active partitions."""
         self.cluster.set_blocked(pair for pairs in self._blocked_paths.values() for pair in pairs)
 
     def _can_bootstrap(self, uids: Sequence[PeerID]) -> bool:
         """
-        Tell whether the cluster is still bootstrapping and will then have a quorum among *uids*.
+        Return whether the cluster is still bootstrapping and will then have a quorum among *uids*.
 
         Only servers that have never lost a disk count toward that quorum. The reason is that the
         first log entry lists each member with the random id of its disk. If a server has lost a
@@ -373,15 +366,16 @@ class Nemesis:
         disks = {uid: self.cluster.servers[uid].disk for uid in self.cluster.uids}
         if any(disk.state is None or disk.state.founding is not None for disk in disks.values()):
             return False
+        # ``life`` counts a server's disk losses.
         with_original_disk = [uid for uid in uids if disks[uid].life == 0]
         cluster = self.cluster
-        rules = throwaway_server(
-            cluster.replica_class, cluster.founders, cluster.settings, cluster.machine
-        ).first_rules()
+        initial_members = cluster.founders
+        server = throwaway_server(
+            cluster.replica_class, initial_members, cluster.settings, cluster.machine
+        )
+        initial_settings = server.first_rules()
+        bootstrap_quorums = cluster.invariants.quorums.for_membership(None)
+        later_quorums = quorums_of(initial_members, initial_settings)
         return all(
-            quorums.can_decide(with_original_disk)
-            for quorums in (
-                cluster.invariants.quorums.for_membership(None),
-                quorums_of(cluster.founders, rules),
-            )
+            quorums.can_decide(with_original_disk) for quorums in (bootstrap_quorums, later_quorums)
         )

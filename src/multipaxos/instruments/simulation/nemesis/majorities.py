@@ -1,9 +1,8 @@
 """
-Computes which sets of servers can form a quorum, from their disks and the replicated log.
+Computes which simulated servers can form a quorum, so that faults leave the cluster able to decide.
 
-A *charter* is the list of the cluster's members with their shared settings (the *rules*). It is
-stored in that log, the *chain*. A server's *life* lasts until it loses its disk, however often it
-restarts.
+The membership is stored in the chain as a ``Charter``, whose ``since`` is the link that last
+changed it. It lists each member's incarnation id (``birth``), which is lost with the disk.
 """
 
 from collections.abc import Collection, Iterator
@@ -16,7 +15,7 @@ from multipaxos.machines.state_machine import Command
 
 
 def is_listed_as_voter(cluster: SimulatedCluster, uid: PeerID, membership: Charter | None) -> bool:
-    """Tell whether the member list *membership* names *uid*, with its current disk, as a voter."""
+    """Return whether *membership* lists the current incarnation of *uid* as a voter."""
     state = cluster.servers[uid].disk.state
     if state is None or membership is None or state.chain_id != cluster.chains.current.name:
         return False
@@ -24,7 +23,7 @@ def is_listed_as_voter(cluster: SimulatedCluster, uid: PeerID, membership: Chart
 
 
 def is_reliable_voter(cluster: SimulatedCluster, uid: PeerID, membership: Charter | None) -> bool:
-    """Tell whether *uid* can be relied on to vote. It cannot if its disk is an old copy."""
+    """Return whether *uid* can be relied on to vote. It cannot if its disk was rolled back."""
     return (
         is_listed_as_voter(cluster, uid, membership)
         and not cluster.servers[uid].disk.has_undetected_rollback
@@ -33,30 +32,29 @@ def is_reliable_voter(cluster: SimulatedCluster, uid: PeerID, membership: Charte
 
 def can_decide(cluster: SimulatedCluster, uids: Collection[PeerID]) -> bool:
     """
-    Tell whether the servers *uids* can decide log entries without any other server.
+    Return whether the servers *uids* can decide log entries without any other server.
 
     They may have missed some membership changes. They must then decide each missed change again,
     under the membership that preceded it. So they need a quorum under the last membership that any
     of them knows of, and under every membership since.
     """
-    return all(
-        cluster.invariants.quorums.for_membership(membership).can_decide(
-            [uid for uid in uids if is_reliable_voter(cluster, uid, membership)]
-        )
-        for membership in _memberships_to_catch_up(cluster, uids)
-    )
+    for membership in _memberships_to_catch_up(cluster, uids):
+        quorums = cluster.invariants.quorums.for_membership(membership)
+        reliable_voters = [uid for uid in uids if is_reliable_voter(cluster, uid, membership)]
+        if not quorums.can_decide(reliable_voters):
+            return False
+    return True
 
 
 def can_decide_if_newcomer_fails(
     cluster: SimulatedCluster, uids: Collection[PeerID], newcomer: PeerID, *, replaces: PeerID
 ) -> bool:
-    """Tell whether *uids* are still a majority if *newcomer* becomes a voter and then fails."""
+    """Return whether *uids* are still a majority if *newcomer* becomes a voter and then fails."""
     membership = cluster.charter
     assert membership is not None, "only a chain that knows its members admits one"
     voters = {*membership.voters, newcomer} - {replaces}
-    return Quorums.majority(voters).can_decide(
-        [uid for uid in uids if is_reliable_voter(cluster, uid, membership)]
-    )
+    reliable_voters = [uid for uid in uids if is_reliable_voter(cluster, uid, membership)]
+    return Quorums.majority(voters).can_decide(reliable_voters)
 
 
 def can_decide_after_promotion(
@@ -66,14 +64,16 @@ def can_decide_after_promotion(
     membership: Charter | None,
 ) -> bool:
     """
-    Tell whether *uids* are still a majority if *newcomer* is promoted to a voter.
+    Return whether *uids* are still a majority if *newcomer* is promoted to a voter.
 
     The promotion may be decided after the newcomer has lost its disk. The newcomer then counts
     toward the cluster's size, but cannot vote. Return True if no promotion is pending, that is, if
     the member list *membership* does not have the newcomer as a non-voting member.
     """
-    member = None if membership is None else membership.member(newcomer)
-    if membership is None or member is None or newcomer in membership.voters:
+    if membership is None:
+        return True
+    member = membership.member(newcomer)
+    if member is None or newcomer in membership.voters:
         return True
     return can_decide_if_newcomer_fails(cluster, uids, newcomer, replaces=member.replaces)
 
@@ -81,9 +81,11 @@ def can_decide_after_promotion(
 def can_decide_after_change(
     cluster: SimulatedCluster, uids: Collection[PeerID], change: Command
 ) -> bool:
-    """Tell whether *uids* are still a quorum if an operator's *change* is applied now."""
+    """Return whether *uids* are still a quorum if an operator's *change* is applied now."""
     before = cluster.charter
-    after = None if before is None else apply_charter_command(before, before.since + 1, change)[0]
+    if before is None:
+        return True
+    after, _ = apply_charter_command(before, before.since + 1, change)
     if after is None or after is before:
         return True
     rolled_back = [
@@ -104,7 +106,8 @@ def random_minimal_quorum(cluster: SimulatedCluster, rng: Random) -> list[PeerID
     if can_decide(cluster, quorum):
         for uid in rng.sample(quorum, len(quorum)):
             smaller = [other for other in quorum if other != uid]
-            quorum = smaller if can_decide(cluster, smaller) else quorum
+            if can_decide(cluster, smaller):
+                quorum = smaller
     return quorum
 
 
@@ -116,7 +119,8 @@ def _memberships_to_catch_up(
 
     Stop after yielding a list that at least one voter in *uids* has already applied.
     """
-    model, membership = cluster.invariants.applied.model, cluster.charter
+    model = cluster.invariants.applied.model
+    membership = cluster.charter
     while True:
         yield membership
         if membership is None or membership.since < max(1, model.first_link):

@@ -12,11 +12,10 @@ class MessageReplayer:
     """
     Watches *cluster*, and sends old messages again.
 
-    Unlike other faults, this one never ends: the cluster must make progress even while it goes on.
+    Unlike other faults, replays never end: the cluster must make progress despite them.
     """
 
     def __init__(self, cluster: SimulatedCluster, *, interval_seconds: float) -> None:
-        """Begin with nothing recorded."""
         self._cluster = cluster
         self._interval_seconds = interval_seconds
         self._rng = Random(f"{cluster.seed}/replays")
@@ -42,11 +41,9 @@ class MessageReplayer:
         cluster.time.call_later(
             self._interval_seconds, lambda: self.replay_periodically(failed_servers)
         )
-        replayed = [
-            last_sent
-            for uid in failed_servers()
-            for last_sent in self._last_sent.get(uid, {}).values()
-        ]
+        replayed: list[Envelope] = []
+        for uid in failed_servers():
+            replayed.extend(self._last_sent.get(uid, {}).values())
         replayed += self._rng.sample(self._recorded, min(1, len(self._recorded)))
         for envelope in replayed:
             cluster.network.repeat(envelope)

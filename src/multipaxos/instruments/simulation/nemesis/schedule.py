@@ -1,5 +1,5 @@
 """
-The schedule of a run's faults. Every fault is drawn from the seed before the run starts.
+The schedule of a simulation run's faults, which is generated from the seed before the run starts.
 
 A failing run can therefore be shrunk, that is, simplified by leaving out single faults. A fault
 does not name its server; it holds a number that selects one in a cluster of any size.
@@ -17,7 +17,7 @@ from multipaxos.instruments.simulation.network import skew_toward_zero
 
 SELECTOR_RANGE = 2520
 """
-The exclusive upper bound of ``Fault.draw``. It is divisible by every cluster size up to ten, so
+The exclusive upper bound of ``Fault.selector``. It is divisible by every cluster size up to ten, so
 that each server is picked equally often.
 """
 
@@ -38,8 +38,8 @@ class Fault:
     """The fault's id, by which it is kept or left out when a failing run is simplified."""
     at: float
     """
-    When the fault strikes, in seconds from the start of the run. If the fault waits for a protocol
-    event (see *aim*), the seconds count from that event.
+    When the fault occurs, in seconds from the start of the run. If the fault waits for a protocol
+    event (see *condition*), the seconds count from that event.
     """
     kind: FaultKind
     selector: int
@@ -54,10 +54,14 @@ class Fault:
     """The protocol event (*trigger*) that the fault waits for; None if it has a fixed time."""
 
     def triggered_by(self, uid: PeerID, uids: Sequence[PeerID]) -> "Fault":
-        """Return this fault aimed at *uid* if ``aim.hits`` is true, or else at a random server."""
+        """Return this fault with its target set: *uid* or a random server, as *condition* says."""
         assert self.condition is not None
-        index = uids.index(uid) + (0 if self.condition.targets_source else self.selector)
-        return replace(self, selector=self.selector - self.selector % len(uids) + index % len(uids))
+        index = uids.index(uid)
+        if not self.condition.targets_source:
+            index += self.selector
+        # The selector's remainder picks the target. Keep its quotient, which picks other details.
+        base = self.selector - self.selector % len(uids)
+        return replace(self, selector=base + index % len(uids))
 
     def target(self, uids: Sequence[PeerID]) -> PeerID:
         """Return the target among *uids*."""
@@ -94,34 +98,33 @@ class Fault:
         if self.kind is FaultKind.BRIDGE:
             return paths_between(*self.bridge_sides(uids))
         if self.kind is FaultKind.ONE_WAY:
-            return ((self.target(uids), self.other_server(uids)),) if len(uids) > 1 else ()
+            if len(uids) <= 1:
+                return ()
+            return ((self.target(uids), self.other_server(uids)),)
         group = self.target_side(uids)
         return paths_between(group, [uid for uid in uids if uid not in group])
 
 
 def paths_between(left: Sequence[PeerID], right: Sequence[PeerID]) -> tuple[SenderReceiver, ...]:
     """Return all (sender, receiver) pairs between two groups of servers, in both directions."""
-    return tuple(
-        pair
-        for left_uid in left
-        for right_uid in right
-        for pair in ((left_uid, right_uid), (right_uid, left_uid))
-    )
+    paths = []
+    for left_uid in left:
+        for right_uid in right:
+            paths.append((left_uid, right_uid))
+            paths.append((right_uid, left_uid))
+    return tuple(paths)
 
 
 def generate_faults(seed: int, plan: FaultPlan, seconds: float) -> tuple[Fault, ...]:
     """
-    Draw the faults for a run of *seconds* from *plan*, in time order.
+    Generate the faults for a run of *seconds* from *plan*, in time order.
 
-    Each kind is drawn independently. A longer run begins with the same faults as a shorter one.
+    Each kind is generated independently. A longer run begins with the same faults as a shorter one.
     """
-    faults = [
-        fault
-        for kind, probability in plan.probabilities.items()
-        for fault in _generate_faults_of_kind(
-            Random(f"{seed}/{kind}"), kind, probability, plan, seconds
-        )
-    ]
+    faults: list[Fault] = []
+    for kind, probability in plan.probabilities.items():
+        rng = Random(f"{seed}/{kind}")
+        faults.extend(_generate_faults_of_kind(rng, kind, probability, plan, seconds))
     faults.sort(key=lambda fault: (fault.at, fault.kind))
     return tuple(replace(fault, number=number) for number, fault in enumerate(faults, 1))
 
@@ -147,7 +150,7 @@ def random_fault(
     number: int = 0,
     condition: TriggerCondition | None = None,
 ) -> Fault:
-    """Return a fault whose remaining fields are drawn from *rng*."""
+    """Return a fault whose remaining fields are generated from *rng*."""
     return Fault(
         number=number,
         at=at,

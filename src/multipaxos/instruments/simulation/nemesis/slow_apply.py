@@ -1,7 +1,7 @@
 """
-Makes some links slow to apply.
+A simulated fault that makes some links slow to apply to the state machine.
 
-Each server draws at random for itself which links are slow.
+The slow links are chosen at random, independently for each server.
 """
 
 from collections.abc import Callable, Iterable
@@ -24,8 +24,8 @@ class SimulatedApplyThread:
     """
     Simulates the background thread in which a server applies slow log entries.
 
-    It implements :class:`~multipaxos.chain.evaluation.BackgroundApplier`. *apply_seconds_for* is a function that is
-    given the updates in one log entry, and returns how long they take to apply.
+    It implements :class:`~multipaxos.chain.evaluation.BackgroundApplier`. *apply_seconds_for* is a
+    function that is given the updates in one log entry, and returns how long they take to apply.
     """
 
     server: SimulatedServer
@@ -34,7 +34,7 @@ class SimulatedApplyThread:
 
     def try_inline(self, work: Callable[[], T], updates: Iterable[Update]) -> T | None:
         """
-        Draw how long *updates* take to apply. *work* is the function that applies them.
+        Determine how long *updates* take to apply. *work* is the function that applies them.
 
         If they take no time, call *work* and return its result. Otherwise return None.
         """
@@ -42,7 +42,7 @@ class SimulatedApplyThread:
         return None if self._last_seconds else work()
 
     def begin(self, work: Callable[[], T], event: Callable[[Callable[[], T]], None]) -> None:
-        """Run *event* after the delay that the last call of :meth:`try_inline` drew."""
+        """Run *event* after the delay that the last call of :meth:`try_inline` determined."""
         assert self.server.driver is not None
         self.server.driver.expect_slow_save()
         finish = partial(self.server.driver.finish_slow_link, event, work)
@@ -50,11 +50,12 @@ class SimulatedApplyThread:
 
 
 class SlowApplyInjector:
-    """Makes some links take up to *seconds_max* to apply. *until* is the time when that stops."""
+    """Makes some links take up to *seconds_max* to apply, before the time *until*."""
 
     def __init__(self, cluster: SimulatedCluster, *, seconds_max: float, until: float) -> None:
-        """Seed the random choice of slow links with the cluster's seed."""
-        self._time, self._seconds_max, self._until = cluster.time, seconds_max, until
+        self._time = cluster.time
+        self._seconds_max = seconds_max
+        self._until = until
         self._rng = Random(f"{cluster.seed}/long links")
 
     def process_began(self, server: SimulatedServer) -> None:
@@ -63,4 +64,6 @@ class SlowApplyInjector:
 
     def _random_apply_seconds(self, _updates: Iterable[Update]) -> float:
         is_slow = self._time.now < self._until and self._rng.random() < SLOW_APPLY_PROBABILITY
-        return self._seconds_max * self._rng.random() ** 3 if is_slow else 0.0
+        if not is_slow:
+            return 0.0
+        return self._seconds_max * self._rng.random() ** 3

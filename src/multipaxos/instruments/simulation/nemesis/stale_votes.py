@@ -1,7 +1,5 @@
 """
-Leaves servers with *stale votes*: they have accepted a value in a Paxos round that then failed.
-
-A *trap* is a partition that is set up to cause stale votes.
+Leaves simulated servers with *stale votes*: values accepted in a Paxos round that then failed.
 
 Some messages omit a link's value, and give only the proposal number under which it was chosen or
 accepted. A server that receives one must notice if its own vote has a different proposal number.
@@ -28,7 +26,7 @@ from multipaxos.speed.pipelining import AcceptEarly
 PROPOSER_CRASH_PROBABILITY = 0.8
 """
 The probability that the proposer crashes when a partition is set up to cause stale votes. The
-proposer usually restarts soon, while the servers with stale votes still honour its leader's lease.
+proposer usually restarts soon, while the servers with stale votes still honour its master's lease.
 """
 RESTART_PROBABILITY = 0.2
 """
@@ -41,6 +39,7 @@ The choices for how long servers with a stale vote stay cut off, counted in log 
 can end the partition only if it is about an entry at least this far past the stale vote.
 """
 VOTE_CHECKING_MESSAGES = (Accept, Accepted, AcceptEarly, Sync)
+"""``AcceptEarly`` is a pipelined Accept, and ``Sync`` reports a server's position in the chain."""
 HEALING_MESSAGE_CHOICES = (
     VOTE_CHECKING_MESSAGES,
     VOTE_CHECKING_MESSAGES,
@@ -50,13 +49,13 @@ HEALING_MESSAGE_CHOICES = (
 )
 """
 The choices for which kinds of message end the partition around the servers with stale votes. The
-kinds in HINTS are favoured, because they make the receiver look at its stale vote. Most other kinds
-would only make it catch up.
+VOTE_CHECKING_MESSAGES are favoured, because they make the receiver check its stale vote. Most other
+kinds would only make it catch up.
 """
 LATE_DELIVERY_FRACTION = 0.3
 """The fraction of the messages blocked by a partition that are delivered after it has ended."""
 PARTITION_LEASES_MAX = 2.0
-"""The longest that servers are cut off to cause stale votes, in periods of the leader's lease."""
+"""The longest that servers are cut off to cause stale votes, in periods of the master's lease."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -73,20 +72,19 @@ class _TargetedPartition:
     healing_messages: tuple[type, ...]
     """The kinds of message that can end the partition."""
     blocked_messages: list[Envelope] = field(default_factory=list)
-    """The messages that the trap has blocked."""
 
 
 class StaleVoteInjector:
     """
     Causes stale votes by cutting off a minority of the servers just as an Accept is sent.
 
-    *probability* is the probability that an Accept sets off such a partition, called a *trap*. There is
-    only one trap at a time. The cluster to watch is that of *nemesis*, the fault injector.
+    Each Accept sets off such a partition with the given *probability*. There is only one such
+    partition at a time.
     """
 
     def __init__(self, nemesis: Nemesis, *, probability: float) -> None:
-        """Begin with no server cut off."""
-        self._nemesis, self._cluster = nemesis, nemesis.cluster
+        self._nemesis = nemesis
+        self._cluster = nemesis.cluster
         self._probability = probability
         self._rng = Random(f"{self._cluster.seed}/stale votes")
         self._partition: _TargetedPartition | None = None
@@ -94,7 +92,8 @@ class StaleVoteInjector:
 
     def sent(self, envelope: Envelope) -> None:
         """Inspect an outgoing message, which may start a partition, end it, or be blocked by it."""
-        partition, message = self._partition, envelope.message
+        partition = self._partition
+        message = envelope.message
         if self._nemesis.stopped:
             self._partition = None
         elif partition is not None:
@@ -106,30 +105,32 @@ class StaleVoteInjector:
                 self._start_partition(envelope.sender, link)
 
     def _start_partition(self, proposer: PeerID, link: int) -> None:
-        cluster, rng = self._cluster, self._rng
+        cluster = self._cluster
+        rng = self._rng
         replica = cluster.servers[proposer].replica
         minority = len(replica.peers) // 2
         if not minority:
             return
         dies = rng.random() < PROPOSER_CRASH_PROBABILITY
-        followers = rng.randint(1, minority) - (0 if dies else 1)
-        partition = self._partition = _TargetedPartition(
+        followers = rng.randint(1, minority)
+        if not dies:
+            followers -= 1  # The proposer itself stays in the minority.
+        partition = _TargetedPartition(
             isolated=[proposer, *rng.sample(replica.peers, followers)],
             heals_at_link=link + rng.choice(PARTITION_LENGTHS_IN_LINKS),
             healing_messages=rng.choice(HEALING_MESSAGE_CHOICES),
         )
+        self._partition = partition
         self._cut_off(partition.isolated)
         lease_seconds = replica.settings.lease_seconds
-        cluster.time.call_later(
-            PARTITION_LEASES_MAX * lease_seconds, partial(self._heal, partition)
-        )
+        partition_seconds = PARTITION_LEASES_MAX * lease_seconds
+        cluster.time.call_later(partition_seconds, partial(self._heal, partition))
         if dies:
             cluster.cut_at_save(proposer, CrashPoint.BEFORE_SAVE)
-            latency_seconds = cluster.network.weather.delay_seconds_max
-            seconds = latency_seconds + skew_toward_zero(rng.random() ** 2, lease_seconds)
-            cluster.time.call_later(
-                seconds, partial(self._reconnect_and_restart, partition, proposer)
-            )
+            network_model = cluster.network.weather
+            down_seconds = skew_toward_zero(rng.random() ** 2, lease_seconds)
+            restart = partial(self._reconnect_and_restart, partition, proposer)
+            cluster.time.call_later(network_model.delay_seconds_max + down_seconds, restart)
 
     def _reconnect_and_restart(self, partition: _TargetedPartition, proposer: PeerID) -> None:
         if self._partition is partition and not self._nemesis.stopped:
@@ -141,9 +142,8 @@ class StaleVoteInjector:
         is_inbound = envelope.receiver in partition.isolated
         if is_inbound == (envelope.sender in partition.isolated):
             return
-        can_heal = envelope.instance >= partition.heals_at_link and isinstance(
-            envelope.message, partition.healing_messages
-        )
+        is_late_enough = envelope.instance >= partition.heals_at_link
+        can_heal = is_late_enough and isinstance(envelope.message, partition.healing_messages)
         if not (is_inbound and can_heal):
             partition.blocked_messages.append(envelope)
             return

@@ -1,14 +1,13 @@
 """
-Swarm configurations: random, unusual conditions for a run, such as tight limits.
+Swarm configurations: random, unusual conditions for a simulation run, such as tight limits.
 
 Many bugs hide behind a limit that an ordinary run never reaches, or between two servers that
 differ. So a configuration may lower limits from thousands to one or two, give the servers different
-strategies and settings, and add aimed faults. Each configuration does only some of these things,
-because they can mask each other (Groce et al., Swarm Testing, 2012). The option ``--variety``
-selects a configuration by its number.
+strategies (mixins that each add one protocol feature) and settings, and add faults that protocol
+events trigger. Each configuration does only some of these things, because they can mask each other
+(Groce et al., Swarm Testing, 2012). The option ``--variety`` selects a configuration by its number.
 
-A *strategy* is a mixin that adds one feature to the servers' protocol. An *aimed* fault waits for a
-protocol event, its *trigger*.
+The strings passed to ``RandomSource`` only seed the choices. Changing them would change the runs.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -50,8 +49,8 @@ SMALL_LIMITS: Final[Mapping[str, tuple[int, ...]]] = {
     "link_bytes_max": (1500, 4000),
 }
 """
-For each size limit of the servers, the unusually small values to draw from. The keys are the names
-of class attributes.
+For each size limit of the servers, the unusually small values to choose from. The keys are the
+names of class attributes.
 """
 
 SETTING_CHOICES: Final[Mapping[str, tuple[float, ...]]] = {
@@ -66,7 +65,7 @@ SETTING_CHOICES: Final[Mapping[str, tuple[float, ...]]] = {
     "queue_max": (1, 3),
     "sessions_max": (2, 50),
 }
-"""For each setting, the non-default values to draw from."""
+"""For each setting, the non-default values to choose from."""
 
 LEASE_CHOICES = ((0.3, 0.1), (1.0, 0.5), (1.0, 0.9), (1.0, 0.05), (3.0, 0.5), (3.0, 0.05))
 """
@@ -77,48 +76,48 @@ renewed.
 MISSING_STRATEGY_PROBABILITIES = (0.0, 0.15, 0.4)
 """
 The choices for the probability that a server lacks any given optional protocol feature. Each
-configuration draws one of these probabilities.
+configuration picks one of these probabilities.
 """
 
 UNOPTIMIZED_PROBABILITY = 0.15
 """The probability that a server lacks all protocol optimizations, in runs whose servers differ."""
 
 SMALL_LIMIT_PROBABILITIES = (0.2, 0.6, 1.0, 1.0)
-"""The choices for the probability that any given limit gets one of its small values in LIMITS."""
+"""The choices for the probability that any given limit gets a value from SMALL_LIMITS."""
 
 FIRST_TRIGGERED_FAULT_NUMBER = 1_000_001
 """
 The first id for faults that wait for a protocol event. It is high enough not to clash with the ids
-of the faults that strike at a fixed time.
+of the faults that occur at a fixed time.
 """
 TRIGGER_PROBABILITIES = (0.0, 0.3, 0.6)
-"""The choices for the probability that a run aims a fault at any given kind of protocol event."""
+"""The choices for the probability that any given kind of protocol event triggers a fault."""
 TRIGGER_DELAYS_SECONDS = (0.0, 0.0005, 0.002, 0.01, 0.1, 0.3, 0.9)
 """
 The choices for the delay, in seconds, between a protocol event and the fault that it sets off. The
-longest is about the length of the leader's lease.
+longest is about the length of the master's lease.
 """
 OUTAGES_SECONDS = (0.001, 0.01, 0.3, 0.3, 1.5, 5.0)
 TRIGGER_COUNTS = (1, 1, 2, 2, 3, 3, 5, 8, 13, 21, 34, 55)
-"""The choices for n, where a fault strikes at the n-th occurrence of a given protocol event."""
+"""The choices for n, where a fault occurs at the n-th occurrence of a given protocol event."""
 REPEATING_OUTAGE_SECONDS_MAX = 0.3
 """
-A fault that is set off by a protocol event may strike repeatedly only if it lasts at most this many
+A fault that is set off by a protocol event may occur repeatedly only if it lasts at most this many
 seconds. Repeating a longer fault could block all progress.
 """
 
 FIELD_CHOICES: Final[Mapping[str, tuple[str, tuple[float, ...]]]] = {
     "quorum_shift": ("shift", (0, 0, 0, -1, 1)),
     "late_retry_fraction": ("echoes", (0.0, 0.1, 0.5)),
-    # A distance of 0.1 seconds between servers tests messages that arrive after their Paxos round
+    # A latency of 0.1 seconds between servers tests messages that arrive after their Paxos round
     # or lease has ended, or after their sender has died.
     "latency_seconds": ("distance", (0.0, 0.0, 0.1)),
     "extra_keys": ("entries", (0, 0, 3, 9)),
     "retry_interval_factor": ("patience", (1.0, 1.0, 0.1, 0.02)),
     "duplicate_delay_seconds": ("stragglers", (0.0, 1.0, 5.0, 15.0)),
-    # Old messages are replayed at intervals that are shorter than any lease of the leader.
+    # Old messages are replayed at intervals that are shorter than any lease of the master.
     "replay_interval_seconds": ("replays", (0.0, 0.0, 0.05, 0.15)),
-    # A higher tempo speeds up the faults, so that even a short run has many.
+    # With a speedup, even a short run has many faults.
     "fault_speedup": ("tempo", (1, 1, 3, 8)),
 }
 """
@@ -127,7 +126,7 @@ maps to a pair: a label that seeds the random choice, and the values to choose f
 """
 
 SHORT_TIMEOUTS_PROBABILITY = 0.7
-"""The probability that a run with long network delays also gets the HASTY settings."""
+"""The probability that a run with long network delays also gets the SHORT_TIMEOUTS."""
 SHORT_TIMEOUTS: Final[Mapping[str, float]] = {
     "retransmit_seconds": 0.2,
     "takeover_seconds": 0.4,
@@ -156,8 +155,9 @@ class ServerConfig:
     """
     How one server differs from the others.
 
-    *settings* holds its own settings. *missing_strategies* names the strategies (mixins) that it lacks.
-    *starts_at* is the time of its first start. *save_seconds* is how long a save to disk takes.
+    *settings* holds its own settings. *missing_strategies* names the strategies (mixins) that it
+    lacks. *starts_at* is the time of its first start. *save_seconds* is how long a save to disk
+    takes.
     """
 
     settings: Mapping[str, float]
@@ -171,8 +171,8 @@ class SwarmConfig:
     """
     The unusual conditions of a run: its servers, network, faults and clients. By default, none.
 
-    *message_faults* and the fields after it are set only by a *focus*, which aims a run at one part of
-    the protocol; see the module ``focus``.
+    *message_faults* and the fields after it are set only by a fault profile, which stresses one
+    part of the protocol; see the module ``fault_profiles``.
     """
 
     limits: Mapping[str, int] = field(default_factory=dict)
@@ -203,8 +203,8 @@ class SwarmConfig:
     """
     The interval at which old messages are sent again; 0 for never.
 
-    This field is copied into the run's :class:`FaultPlan`. So are the fields *hand_overs*,
-    *stale_votes* and *gone*, which that class describes.
+    This field is copied into the run's :class:`FaultPlan`. So are the fields *hand_over_count*,
+    *stale_vote_probability* and *permanent_failure*, which that class describes.
     """
     hand_over_count: int = 0
     batches_requests: bool = False
@@ -216,7 +216,7 @@ class SwarmConfig:
     has_sticky_clients: bool = False
     """Whether a client keeps waiting for a working server, instead of retrying at another one."""
     rewrites_extra_keys: bool = False
-    """Whether every write changes all of the extra keys that *entries* adds to the dictionary."""
+    """Whether every write changes all of the *extra_keys*."""
     sends_flushdb: bool = False
     """Whether many writes are FLUSHDB."""
     stale_vote_probability: float = 0.0
@@ -235,18 +235,17 @@ class SwarmConfig:
         """
         Return each server's class and settings, given the default *strategies* and *settings*.
 
-        If *from_old_release* is true, the cluster was created by an older release, which did not record
-        the setting ``sessions_max`` in the log. The servers then each use their own value, and
-        these values must agree. So in that case all servers keep the default ``sessions_max``.
+        If *from_old_release* is true, the cluster was created by an older release, which did not
+        record the setting ``sessions_max`` in the log. The servers then each use their own value,
+        and these values must agree. So in that case all servers keep the default ``sessions_max``.
         """
         composed: dict[frozenset[str], type[BaseReplicatedValue]] = {}
         specs = {}
         for uid, server in self.servers.items():
             without = server.missing_strategies
             if without not in composed:
-                base = self.with_quorums(
-                    compose_with(remaining_strategies(strategies, without), bug)
-                )
+                remaining = remaining_strategies(strategies, without)
+                base = self.with_quorums(compose_with(remaining, bug))
                 composed[without] = type("VariedReplicatedValue", (base,), dict(self.limits))
             overrides: dict[str, Any] = {**server.settings, **self.timeout_overrides}
             if from_old_release:
@@ -255,7 +254,7 @@ class SwarmConfig:
         return specs
 
     def with_strategy_everywhere(self, strategy: str) -> "SwarmConfig":
-        """Return a copy of this configuration that takes the mixin *strategy* from no server."""
+        """Return a copy of this configuration in which no server lacks *strategy*."""
         servers = {
             uid: replace(server, missing_strategies=server.missing_strategies - {strategy})
             for uid, server in self.servers.items()
@@ -264,17 +263,18 @@ class SwarmConfig:
 
     @property
     def timeout_overrides(self) -> Mapping[str, float]:
-        """The HASTY settings if the servers are hasty and far apart; otherwise none."""
+        """The SHORT_TIMEOUTS if they are enabled and a latency is set; otherwise empty."""
         return SHORT_TIMEOUTS if self.has_short_timeouts and self.latency_seconds else {}
 
     def with_quorums(self, replica_class: type[BaseReplicatedValue]) -> type[BaseReplicatedValue]:
         """
-        Return *replica_class* with its quorum sizes changed as the field *shifted* says.
+        Return *replica_class* with its quorum sizes changed by *quorum_shift*.
 
-        A class that chooses its own quorums, as some planted bugs do, is returned unchanged.
+        A class that chooses its own quorums, as some injected bugs do, is returned unchanged.
         """
         servers = len(self.servers)
-        promise_size = min(max(1, servers // 2 + 1 + self.quorum_shift), servers)
+        majority = servers // 2 + 1
+        promise_size = min(max(1, majority + self.quorum_shift), servers)
         if not self.quorum_shift or "choose_quorums" in vars(replica_class):
             return replica_class
         return with_quorums(
@@ -283,42 +283,35 @@ class SwarmConfig:
 
     def network_model(self, base: NetworkModel) -> NetworkModel:
         """Return the model *base* with this configuration's message faults and delays applied."""
-        base = replace(base, hindrances=self.message_faults) if self.message_faults else base
+        if self.message_faults:
+            base = replace(base, hindrances=self.message_faults)
         if not self.latency_seconds:
             return base
-        is_low_latency = self.latency_seconds < base.delay_seconds_min
-        return replace(
-            base,
-            delay_seconds_min=self.latency_seconds,
-            delay_seconds_max=max(
-                0.0 if is_low_latency else base.delay_seconds_max, 3 * self.latency_seconds
-            ),
-        )
+        longest = 3 * self.latency_seconds
+        if self.latency_seconds >= base.delay_seconds_min:
+            longest = max(base.delay_seconds_max, longest)
+        return replace(base, delay_seconds_min=self.latency_seconds, delay_seconds_max=longest)
 
     def describe(self, strategies: Sequence[str]) -> Iterator[str]:
-        """Yield the configuration in words, a line for each concern."""
+        """Yield a description of the configuration, line by line."""
         if self.limits:
             yield f"limits: {_format_settings(self.limits)}"
-        if self.quorum_shift:
-            fewer, more = ("promises", "acceptances")[:: -self.quorum_shift]
-            yield f"quorums: fewer {fewer} than a majority, and more {more}"
+        if self.quorum_shift < 0:
+            yield "quorums: fewer promises than a majority, and more acceptances"
+        elif self.quorum_shift > 0:
+            yield "quorums: fewer acceptances than a majority, and more promises"
         if self.timeout_overrides:
             yield f"hasty: {_format_settings(self.timeout_overrides)}"
         for uid, server in self.servers.items():
-            phrases = [_format_settings(server.settings)] if server.settings else []
-            phrases += [
-                f"without {name}" for name in strategies if name in server.missing_strategies
-            ]
-            phrases += [f"starts at {server.starts_at:g} s"] if server.starts_at else []
-            phrases += [f"saves in {server.save_seconds:g} s"] if server.save_seconds else []
-            yield f"server {uid}: {', '.join(phrases) or 'as usual'}"
+            yield f"server {uid}: {_describe_server(server, strategies)}"
         yield from self._describe_faults_and_clients()
 
     def _describe_faults_and_clients(self) -> Iterator[str]:
         if self.fault_speedup > 1:
             yield f"tempo: faults come and go {self.fault_speedup} times as fast"
         if self.duplicate_delay_seconds:
-            yield f"stragglers: up to {self.duplicate_delay_seconds:g} s late, or ahead of lookalikes"
+            seconds = self.duplicate_delay_seconds
+            yield f"stragglers: up to {seconds:g} s late, or ahead of lookalikes"
         if self.extra_keys:
             yield f"entries: a dictionary has {self.extra_keys} more from the beginning"
         if self.rewrites_extra_keys:
@@ -326,13 +319,27 @@ class SwarmConfig:
         if self.sends_flushdb:
             yield "flushes: one write in three empties a dictionary"
         if self.retry_interval_factor < 1:
-            yield f"patience: clients ask the next server after {self.retry_interval_factor:.0%} of the time"
+            factor = self.retry_interval_factor
+            yield f"patience: clients ask the next server after {factor:.0%} of the time"
         if self.has_sticky_clients:
             yield "loyalty: clients ask the next server only if theirs has failed"
         if self.reads_after_writes:
             yield "listeners: somebody reads at each server whenever an update was answered"
         if self.late_retry_fraction:
-            yield f"echoes: {self.late_retry_fraction:.0%} of the requests are asked once more, much later"
+            fraction = self.late_retry_fraction
+            yield f"echoes: {fraction:.0%} of the requests are asked once more, much later"
+
+
+def _describe_server(server: ServerConfig, strategies: Sequence[str]) -> str:
+    phrases = []
+    if server.settings:
+        phrases.append(_format_settings(server.settings))
+    phrases += [f"without {name}" for name in strategies if name in server.missing_strategies]
+    if server.starts_at:
+        phrases.append(f"starts at {server.starts_at:g} s")
+    if server.save_seconds:
+        phrases.append(f"saves in {server.save_seconds:g} s")
+    return ", ".join(phrases) or "as usual"
 
 
 def _format_settings(numbers: Mapping[str, float]) -> str:
@@ -349,56 +356,67 @@ def random_swarm_config(
     trigger leaves all other choices as they were.
     """
     source = RandomSource(f"{number}/variety")
-    small_limit_probability, probability = (
-        source.choice("tightness", SMALL_LIMIT_PROBABILITIES),
-        source.choice("share", MISSING_STRATEGY_PROBABILITIES),
-    )
-    are_identical, has_late_starts = source.happens("alike", 0.5), source.happens("late", 0.3)
-    servers = {}
-    for uid in uids:
-        child_source = source.child(uid)
-        config_source = source.child("all") if are_identical else child_source
-        is_unoptimized = not are_identical and child_source.happens(
-            "plain", UNOPTIMIZED_PROBABILITY
-        )
-        is_late = has_late_starts and child_source.happens("late", 0.4)
-        servers[uid] = ServerConfig(
-            settings=_random_settings(config_source.child("settings")),
-            missing_strategies=_random_missing_strategies(
-                config_source.child("without"),
-                strategies,
-                probability=probability,
-                is_unoptimized=is_unoptimized,
-            ),
-            starts_at=round(20.0 * child_source.fraction("start"), 1) if is_late else 0.0,
-            save_seconds=config_source.choice("save", SAVE_DURATIONS_SECONDS),
-        )
+    small_limit_probability = source.choice("tightness", SMALL_LIMIT_PROBABILITIES)
+    servers = _random_server_configs(source, uids, strategies)
     random_values: dict[str, Any] = {
-        name: source.choice(*label_and_choices) for name, label_and_choices in FIELD_CHOICES.items()
+        name: source.choice(label, choices) for name, (label, choices) in FIELD_CHOICES.items()
     }
+    limits = {}
+    for name, small_values in SMALL_LIMITS.items():
+        if source.happens(name, small_limit_probability):
+            limits[name] = source.choice(name, small_values)
+    has_latency = random_values["latency_seconds"] > 0
+    hand_over_count = 0
+    if "hand-over" in strategies:
+        hand_over_count = source.choice("hand-overs", HAND_OVER_COUNTS)
     return SwarmConfig(
-        limits={
-            n: source.choice(n, SMALL_LIMITS[n])
-            for n in SMALL_LIMITS
-            if source.happens(n, small_limit_probability)
-        },
+        limits=limits,
         servers=servers,
         triggered_faults=tuple(_random_triggered_faults(source.child("aims"))),
         reads_after_writes=source.happens("listeners", 0.5),
-        has_short_timeouts=random_values["latency_seconds"] > 0
-        and source.happens("haste", SHORT_TIMEOUTS_PROBABILITY),
-        hand_over_count=source.choice("hand-overs", HAND_OVER_COUNTS)
-        if "hand-over" in strategies
-        else 0,
+        has_short_timeouts=has_latency and source.happens("haste", SHORT_TIMEOUTS_PROBABILITY),
+        hand_over_count=hand_over_count,
         batches_requests=source.happens("gathers", 0.5),
         **random_values,
     )
 
 
+def _random_server_configs(
+    source: RandomSource, uids: Sequence[PeerID], strategies: Sequence[str]
+) -> dict[PeerID, ServerConfig]:
+    missing_probability = source.choice("share", MISSING_STRATEGY_PROBABILITIES)
+    are_identical = source.happens("alike", 0.5)
+    has_late_starts = source.happens("late", 0.3)
+    servers = {}
+    for uid in uids:
+        server_source = source.child(uid)
+        if are_identical:
+            config_source = source.child("all")
+            is_unoptimized = False
+        else:
+            config_source = server_source
+            is_unoptimized = server_source.happens("plain", UNOPTIMIZED_PROBABILITY)
+        starts_at = 0.0
+        if has_late_starts and server_source.happens("late", 0.4):
+            starts_at = round(20.0 * server_source.fraction("start"), 1)
+        servers[uid] = ServerConfig(
+            settings=_random_settings(config_source.child("settings")),
+            missing_strategies=_random_missing_strategies(
+                config_source.child("without"),
+                strategies,
+                probability=missing_probability,
+                is_unoptimized=is_unoptimized,
+            ),
+            starts_at=starts_at,
+            save_seconds=config_source.choice("save", SAVE_DURATIONS_SECONDS),
+        )
+    return servers
+
+
 def _random_missing_strategies(
     source: RandomSource, strategies: Sequence[str], *, probability: float, is_unoptimized: bool
 ) -> frozenset[str]:
-    # Do not draw the strategy "express". It is a fast path that needs all the other strategies, so
+    # Do not pick the strategy "express". It is a fast path that needs all the other strategies, so
     # it is dropped automatically when one of them is missing.
     strategies = [name for name in strategies if name != "express"]
     optional = [name for name in strategies if name not in (*INDISPENSABLE, *LIVENESS_STRATEGIES)]
@@ -420,23 +438,23 @@ def _random_missing_strategies(
 
 
 def _random_settings(source: RandomSource) -> dict[str, float]:
-    random_values = {
-        n: source.choice(n, SETTING_CHOICES[n]) for n in SETTING_CHOICES if source.happens(n, 0.3)
-    }
+    settings = {}
+    for name, choices in SETTING_CHOICES.items():
+        if source.happens(name, 0.3):
+            settings[name] = source.choice(name, choices)
     if source.happens("lease", 0.6):
-        random_values["lease_seconds"], random_values["renewal_head_start_seconds"] = source.choice(
-            "lease", LEASE_CHOICES
-        )
-    return random_values
+        lease_seconds, head_start_seconds = source.choice("lease", LEASE_CHOICES)
+        settings["lease_seconds"] = lease_seconds
+        settings["renewal_head_start_seconds"] = head_start_seconds
+    return settings
 
 
 def _random_triggered_faults(source: RandomSource) -> Iterator[Fault]:
-    kinds, probability = (
-        sorted(FaultKind, key=source.fraction)[:4],
-        source.choice("share", TRIGGER_PROBABILITIES),
-    )
-    # Choose the protocol events to aim faults at. Most of the chosen events never occur in a given
-    # run, so fewer faults strike than are drawn here.
+    shuffled_kinds = sorted(FaultKind, key=source.fraction)
+    kinds = shuffled_kinds[:4]
+    probability = source.choice("share", TRIGGER_PROBABILITIES)
+    # Most of the chosen triggers never occur in a given run, so fewer faults are injected than are
+    # generated here.
     triggers = [trigger for trigger in Trigger if source.happens(trigger.name, probability)]
     for number, trigger in enumerate(triggers):
         child_source = source.child(trigger.name)

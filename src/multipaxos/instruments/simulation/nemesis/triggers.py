@@ -1,11 +1,8 @@
 """
-The moments at which a fault does the most harm, and the observer that waits for them.
+The protocol events that can trigger a simulated fault, and the observer that waits for them.
 
-A fault at a random time rarely hits the few milliseconds in which, say, a leader is being elected,
-or a copy of the data is on its way to a lagging server. So an *aimed* fault waits for such a
-moment, which is its *trigger*.
-
-A *bid* is a server's proposal to make itself the master.
+A fault at a random time rarely hits the few milliseconds in which, say, a master is being elected,
+or a snapshot is on its way to a lagging server. A triggered fault waits for such a moment.
 """
 
 from collections.abc import Callable, Sequence
@@ -26,23 +23,24 @@ class Trigger(Enum):
     A moment at which a fault can be set off.
 
     Each member's value lists what marks that moment: the kinds of message that a server sends, or
-    the kind of event that it reports.
+    the kind of event that it reports. The members' names seed random choices, so renaming a member
+    would change the runs.
     """
 
     ASKS_FOR_PROMISES = (Prepare,)
-    ASKS_TO_ACCEPT = (Accept, AcceptEarly)
-    BIDS = (NewMaster,)  # A server sends an Accept that proposes itself as the new leader.
-    HELPS = (Decided,)
+    ASKS_TO_ACCEPT = (Accept, AcceptEarly)  # AcceptEarly is a pipelined Accept.
+    BIDS = (NewMaster,)  # Sends an Accept that proposes itself as the new master.
+    HELPS = (Decided,)  # Sends decided links to a lagging peer.
     CATCHES_UP = (CatchUp,)
-    SENDS_PART = (SnapshotPart,)
+    SENDS_PART = (SnapshotPart,)  # Sends a snapshot chunk.
     FETCHES_PART = (FetchPart,)
-    HANDS_OVER = (Forward,)
+    HANDS_OVER = (Forward,)  # Forwards a request to the master.
     ACCEPTS = (EventKind.ACCEPTED,)
     LOSES_ROUND = (EventKind.ROUND_LOST,)
-    TAKES_OVER = (EventKind.TAKEOVER,)
+    TAKES_OVER = (EventKind.TAKEOVER,)  # Finishes a link that another proposer left undecided.
     IS_MASTER = (EventKind.LEASE_BEGAN,)
     IS_NO_MASTER = (EventKind.LEASE_ENDED,)
-    RESPECTS = (EventKind.FOREIGN_LEASE,)
+    RESPECTS = (EventKind.FOREIGN_LEASE,)  # Starts to honour another server's lease.
     REJOINS = (EventKind.REJOINED,)
 
 
@@ -50,7 +48,7 @@ _TRIGGER_BY_CAUSE = {cause: trigger for trigger in Trigger for cause in trigger.
 
 REPETITIONS_MAX = 20
 """
-The most times that a repeating fault strikes. Without this limit, a server could crash in every
+The most times that a repeating fault occurs. Without this limit, a server could crash in every
 Paxos round and never make progress.
 """
 
@@ -58,11 +56,11 @@ Paxos round and never make progress.
 @dataclass(frozen=True, slots=True)
 class TriggerCondition:
     """
-    When a fault strikes, and which server it hits.
+    When a fault occurs, and which server it hits.
 
-    It strikes at the *count*-th occurrence of *trigger*. If *repeats* is true, it strikes at every
-    *count*-th occurrence, up to AGAIN_MAX times. If *targets_source* is true, the target is the server that
-    caused the trigger; otherwise it is a random server.
+    It occurs at the *count*-th occurrence of *trigger*. If *repeats* is true, it occurs at every
+    *count*-th occurrence, up to REPETITIONS_MAX times. If *targets_source* is true, the target is
+    the server that caused the trigger; otherwise it is a random server.
     """
 
     trigger: Trigger
@@ -71,9 +69,10 @@ class TriggerCondition:
     repeats: bool = False
 
     def is_met(self, count: int) -> bool:
-        """Tell whether the *count*-th occurrence of the trigger sets off this aim's fault."""
+        """Return whether the *count*-th occurrence of the trigger sets off the fault."""
         times, remainder = divmod(count, self.count)
-        return remainder == 0 and times <= (REPETITIONS_MAX if self.repeats else 1)
+        times_max = REPETITIONS_MAX if self.repeats else 1
+        return remainder == 0 and times <= times_max
 
 
 @dataclass(eq=False)
@@ -81,9 +80,9 @@ class TriggerWatcher:
     """
     Watches *cluster* for the moments that *conditions* describe, and calls *on_trigger* at each.
 
-    The arguments are the server that caused the trigger, and the matching Aim. Triggers are ignored
-    while the cluster is bootstrapping, that is, deciding its first log entry. A fault at that time
-    might keep the cluster from ever starting.
+    The arguments are the server that caused the trigger, and the matching condition. Triggers are
+    ignored while the cluster is bootstrapping, that is, deciding its first log entry. A fault at
+    that time might keep the cluster from ever starting.
     """
 
     cluster: SimulatedCluster
@@ -101,10 +100,10 @@ class TriggerWatcher:
         if message is self._last_message:
             return
         self._last_message = message
-        proposes_master = isinstance(message, Accept | AcceptEarly) and isinstance(
-            message.value, NewMaster
-        )
-        trigger = _TRIGGER_BY_CAUSE.get(NewMaster if proposes_master else type(message))
+        if isinstance(message, Accept | AcceptEarly) and isinstance(message.value, NewMaster):
+            trigger = _TRIGGER_BY_CAUSE.get(NewMaster)
+        else:
+            trigger = _TRIGGER_BY_CAUSE.get(type(message))
         if trigger in self._counts and envelope.instance > 0:
             self._count(trigger, envelope.sender)
 

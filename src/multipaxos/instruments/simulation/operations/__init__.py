@@ -1,1 +1,1 @@
-"""Simulated operators, who administer a cluster by the manual while faults are injected."""
+"""Simulated operators, who follow the manual's procedures while faults are injected."""

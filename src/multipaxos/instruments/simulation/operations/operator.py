@@ -1,9 +1,9 @@
 """
 Simulated operators, who change a cluster's members and settings during a run.
 
-A *charter* is the list of the cluster's members with their shared settings (the *rules*). A
-recovery or a restore replaces it with a new chain. A *stray* chain is a second one, which servers
-that had lost their disks have started by mistake.
+The members and the replicated settings (``RULES``) are stored in the chain as a ``Charter``. A
+disaster recovery or a restore replaces the chain with a successor chain. Servers that have lost
+their disks may also bootstrap an unrelated chain by mistake.
 """
 
 from collections.abc import Callable, Iterator
@@ -22,7 +22,7 @@ MEAN_INTERVAL_SECONDS = 3.0
 """The average number of seconds between two of the operator's attempts to change the cluster."""
 
 RESPONSE_SECONDS = 1.0
-"""The time from a server's halt until the operator (:class:`OnCallOperator`) wipes and restarts it."""
+"""The time from a server's halt until :class:`OnCallOperator` wipes and restarts it."""
 
 SESSIONS_MAX = 10_000
 """
@@ -35,7 +35,7 @@ a run never reaches the limit.
 
 class RandomOperator:
     """
-    Adds, replaces and removes members and changes a setting, at random, until told to stop.
+    Adds, replaces and removes members and changes a setting, at random, until stopped.
 
     The operator reads the list of members from a server that may be behind. If that list is out of
     date, the cluster refuses the change.
@@ -53,13 +53,12 @@ class RandomOperator:
         self._rng = Random(f"{seed}/operator")
 
     def start(self) -> None:
-        """Plan the next change."""
-        self._cluster.time.call_later(
-            self._rng.expovariate(1 / MEAN_INTERVAL_SECONDS), self._request_change
-        )
+        """Schedule the next change."""
+        delay_seconds = self._rng.expovariate(1 / MEAN_INTERVAL_SECONDS)
+        self._cluster.time.call_later(delay_seconds, self._request_change)
 
     def stop(self) -> None:
-        """Ask for no further change."""
+        """Stop requesting changes."""
         self.stopped = True
 
     def _request_change(self) -> None:
@@ -78,7 +77,8 @@ class RandomOperator:
         membership = server.replica.snapshot.charter
         if membership is None:
             return
-        change = (MULTIPAXOS, *self._rng.choice(tuple(self._possible_changes(membership))))
+        possible_changes = tuple(self._possible_changes(membership))
+        change = (MULTIPAXOS, *self._rng.choice(possible_changes))
         if self._permits(change):
             self.request_count += 1
             # Do not wait for the answer: it may not come until after the operator has stopped.
@@ -93,15 +93,11 @@ class RandomOperator:
             yield ("MEMBERS", "ADD", membership_version, uid, *_addresses(uid))
             replaced = self._rng.choice(members)
             yield ("MEMBERS", "REPLACE", membership_version, replaced, uid, *_addresses(uid))
-        for uid in members if len(members) > 1 else ():
-            yield ("MEMBERS", "REMOVE", membership_version, uid)
-        yield (
-            "RULES",
-            "SET",
-            membership_version,
-            "sessions_max",
-            str(SESSIONS_MAX + self._rng.randrange(9)),
-        )
+        if len(members) > 1:
+            for uid in members:
+                yield ("MEMBERS", "REMOVE", membership_version, uid)
+        sessions_max = SESSIONS_MAX + self._rng.randrange(9)
+        yield ("RULES", "SET", membership_version, "sessions_max", str(sessions_max))
 
 
 @dataclass(eq=False)
@@ -109,31 +105,25 @@ class OnCallOperator:
     """
     An operator who wipes and restarts a server that has halted because its state is useless.
 
-    A state is useless if it belongs to a stray or replaced chain. It is also useless if the disk
-    was rolled back to an old copy and the server is no longer a member.
+    A state is useless if it belongs to an unrelated or replaced chain. It is also useless if the
+    disk was rolled back and the server is no longer a member.
 
     If *is_strict* is true, a permanent halt for any other reason raises InvariantViolation. A halt
-    because of a copy always does.
+    caused by a clone of the cluster (``restore --copy``) is always a violation.
     """
 
     cluster: SimulatedCluster
     is_strict: bool
 
     def halted(self, reason: str) -> None:
-        """
-        Handle the halt of the server that the simulation is running at this moment.
-
-        Plan to wipe and restart the server if it holds a replicated log other than the current one,
-        or if it is no longer a member and its disk was rolled back to an old copy.
-        """
+        """Handle the halt of the server whose event is being simulated (``cluster.acting``)."""
         cluster = self.cluster
         server = cluster.servers[cluster.acting]
         if server.driver is None or not server.driver.halted_permanently:
             return
         chain_id = server.replica.chain_id
-        for copy_chain_id in [
-            chain.name for chain in cluster.chains.by_name.values() if chain.is_copy
-        ]:
+        copy_chain_ids = [chain.name for chain in cluster.chains.by_name.values() if chain.is_copy]
+        for copy_chain_id in copy_chain_ids:
             if copy_chain_id != chain_id and copy_chain_id in reason:
                 explanation = f", because it takes the copy {copy_chain_id} for its successor"
                 raise server_violation(HARMLESS_COPY, None, server.uid, "halts", explanation)
@@ -146,14 +136,13 @@ class OnCallOperator:
             raise InvariantViolation(PROGRESS, None, f"{server.uid} halts for good: {reason}")
 
     def _wipe_and_restart(self, server: SimulatedServer, chain_id: str) -> None:
-        disk, is_on_other_chain = server.disk, chain_id != self.cluster.chains.current.name
+        disk = server.disk
+        is_on_other_chain = chain_id != self.cluster.chains.current.name
         # The disk may have been replaced since the server halted. So check again that there is a
         # reason to wipe it.
-        if (
-            disk.state
-            and disk.state.chain_id == chain_id
-            and (is_on_other_chain or disk.has_undetected_rollback)
-        ):
+        if not disk.state or disk.state.chain_id != chain_id:
+            return
+        if is_on_other_chain or disk.has_undetected_rollback:
             self.cluster.crash(server.uid)
             self.cluster.wipe(server.uid)
             self.cluster.start(server.uid)
@@ -161,7 +150,7 @@ class OnCallOperator:
 
 def schedule_hand_overs(cluster: SimulatedCluster, count: int, *, seconds: float) -> None:
     """
-    Schedule *count* requests that the leader pass its leadership to a random server.
+    Schedule *count* requests that the master hand over to a random server.
 
     The requests fall within the first *seconds* seconds of the run. The chosen server may be down.
     """
@@ -173,9 +162,9 @@ def schedule_hand_overs(cluster: SimulatedCluster, count: int, *, seconds: float
                 cluster.hand_over(server.uid, successor)
 
     for _ in range(count):
-        cluster.time.call_at(
-            rng.uniform(0, seconds), partial(request_hand_over, rng.choice(cluster.uids))
-        )
+        at = rng.uniform(0, seconds)
+        successor = rng.choice(cluster.uids)
+        cluster.time.call_at(at, partial(request_hand_over, successor))
 
 
 def _addresses(uid: PeerID) -> tuple[str, str]:

@@ -1,16 +1,16 @@
 """
-An operator who follows the manual, one procedure at a time, while the faults go on.
+A simulated operator who follows the manual, one procedure at a time, while faults are injected.
 
 The operator's schedule consists of *steps*, such as adding a member. Each step is carried out by a
-*procedure*: a generator that yields the seconds to wait.
+*procedure*: a generator method that is named after the step's kind, and yields the seconds to wait.
 
 A procedure does only what the manual allows, and skips any step that would leave too few
 servers to decide. So it must always complete once the faults stop, and must leave a cluster in
 which any majority can decide.
 
-To *found* a chain is to create it, which servers with empty disks do. A recovery or a restore
-replaces the chain with a new one, its *successor*. A server is *enabled* unless the operator keeps
-it down.
+Servers with empty disks bootstrap a chain, which stores the membership as a ``Charter``. A disaster
+recovery or a restore replaces the chain with a successor chain. A server is *enabled* unless the
+operator keeps it down.
 """
 
 from collections import Counter
@@ -56,12 +56,11 @@ STOP_SECONDS_MAX = 1.0
 """How long the operator waits for a server to prepare for an orderly stop."""
 FAULT_FREE_TIMEOUT_SECONDS = 60.0
 """
-The time limit, in seconds, for what must happen while faults are suspended.
-
-A write is acknowledged, the servers of a replaced chain halt, and all members get the newest users.
+The time limit for each wait while faults are suspended: for a write to be acknowledged, for the
+servers of a replaced chain to halt, or for all members to get the newest users file.
 """
 SETTLE_SECONDS = 2.0
-"""The seconds that the operator gives servers to connect, or to create a new replicated log."""
+"""The seconds that the operator gives servers to connect, or to bootstrap a new chain."""
 PAUSES_SECONDS = (0.0, 0.0, 0.0, 0.05, 0.05, 0.7, 2.0)
 """The choices for the seconds between two stops or starts."""
 LARGE_VALUE_BYTES_MAX = 4000
@@ -72,7 +71,7 @@ SMALL_CLUSTER_SIZE = 3
 
 @dataclass(eq=False)
 class Runbook:
-    """Carries out the operator's *steps* on *cluster*. *suspend_faults* suspends the faults."""
+    """Carries out *steps* on *cluster*. No faults occur within the context *suspend_faults*."""
 
     cluster: SimulatedCluster
     steps: Sequence[OperatorStep]
@@ -141,8 +140,10 @@ class Runbook:
         size = max(SMALL_CLUSTER_SIZE, len(self._membership.voters) + 1)
         # Suspend the faults if this is the run's first step. Otherwise, adding the members could
         # take the whole run, and no other step would follow.
-        with nullcontext() if self.step_counts else self.suspend_faults():
-            for uid in self._non_members()[: size - len(self._membership.voters)]:
+        fault_context = nullcontext() if self.step_counts else self.suspend_faults()
+        with fault_context:
+            missing_count = size - len(self._membership.voters)
+            for uid in self._non_members()[:missing_count]:
                 yield from self._add_member(uid)
 
     def _remove(self) -> Procedure:
@@ -156,6 +157,7 @@ class Runbook:
             yield from self._decommission(old)
 
     def _move(self) -> Procedure:
+        """Move a member to another address."""
         for uid in self._safe_to_remove()[:1]:
             yield from self._remove_member(uid)
             yield from self._add_member(uid, changes_address=True)
@@ -174,13 +176,14 @@ class Runbook:
 
         Its configuration file lists either all members or just one.
         """
-        cluster, rng, addresses = self.cluster, self._rng, self.cluster.addresses
+        cluster = self.cluster
+        rng = self._rng
+        addresses = self.cluster.addresses
         yield from self._shut_down([uid])
         # A server whose disk was rolled back to an old copy cannot be relied on to vote. So it may
         # keep that disk only if the other servers are a majority without it.
-        may_keep_disk = not cluster.servers[
-            uid
-        ].disk.has_undetected_rollback or can_decide_if_newcomer_fails(
+        is_rolled_back = cluster.servers[uid].disk.has_undetected_rollback
+        may_keep_disk = not is_rolled_back or can_decide_if_newcomer_fails(
             cluster, self._available_voters(), uid, replaces=replaces
         )
         is_of_this_chain = self._chain_on_disk(uid) == cluster.chains.current.name
@@ -189,7 +192,8 @@ class Runbook:
         if changes_address or rng.random() < 1 / 2:
             addresses.assign_new_address(uid)
         seed_peers = [peer for peer in self._available_voters() if peer != replaces] or [replaces]
-        addresses.configure(uid, rng.choice([self._membership.voters, [rng.choice(seed_peers)]]))
+        peer_lists: list[Sequence[PeerID]] = [self._membership.voters, [rng.choice(seed_peers)]]
+        addresses.configure(uid, rng.choice(peer_lists))
         if rng.random() < 1 / 2:
             yield from self._start_up([uid])
         member_addresses = (
@@ -205,8 +209,8 @@ class Runbook:
         while not is_listed_as_voter(cluster, uid, self._membership):
             yield POLL_SECONDS
             if self._chain_on_disk(uid) not in ("", cluster.chains.current.name):
-                # The new server has joined an outdated replicated log, because a server that still
-                # holds that log answered it first. Wipe the new server and start it again.
+                # The new server has joined an outdated chain, because a server that still holds
+                # that chain answered it first. Wipe the new server and start it again.
                 yield from self._shut_down([uid])
                 cluster.wipe(uid)
                 yield from self._start_up([uid])
@@ -227,9 +231,8 @@ class Runbook:
         self, subcommand: str, arguments: Command, *, is_done: Callable[[], bool]
     ) -> Procedure:
         while not is_done():
-            yield from self._send_request(
-                (MULTIPAXOS, "MEMBERS", subcommand, str(self._membership.since), *arguments)
-            )
+            version = str(self._membership.since)
+            yield from self._send_request((MULTIPAXOS, "MEMBERS", subcommand, version, *arguments))
 
     # -- processes ---------------------------------------------------------------------------------
 
@@ -256,7 +259,8 @@ class Runbook:
 
     def _hand_over(self) -> Procedure:
         """Move the leadership a few times in quick succession, even to servers that are down."""
-        cluster, rng = self.cluster, self._rng
+        cluster = self.cluster
+        rng = self._rng
         for _ in range(rng.randint(1, HAND_OVERS_MAX)):
             for server in cluster.live():
                 if server.replica.master == server.uid:
@@ -273,12 +277,12 @@ class Runbook:
 
     def _large_values(self) -> Procedure:
         """
-        Write and read large values, to test the size limit on an entry of the replicated log.
+        Write and read large values, to test the size limit of a link.
 
-        The sizes range from 0.4 to 3 times that limit. If LARGE_BYTES_MAX is lower than the limit,
-        they range from 0.4 to 3 times LARGE_BYTES_MAX.
+        The sizes range from 0.4 to 3 times the lower of that limit and LARGE_VALUE_BYTES_MAX.
         """
-        cluster, rng = self.cluster, self._rng
+        cluster = self.cluster
+        rng = self._rng
         bytes_max = cluster.class_of(cluster.uids[0]).link_bytes_max
         for size_factor in (rng.uniform(0.4, 1.1), rng.uniform(1.0, 3.0)):
             # In a JSON message, these characters take one, two and six bytes.
@@ -333,24 +337,22 @@ class Runbook:
                 self.cluster.start(uid)
                 yield self._rng.choice(PAUSES_SECONDS)
 
-    # -- disasters ---------------------------------------------------------------------------------
+    # -- disaster recovery -------------------------------------------------------------------------
 
     def _wipe(self) -> Procedure:
         """
         Wipe and restart a server while faults are suspended.
 
-        Check that the server does not create a second replicated log beside the cluster's.
+        Check that the server does not bootstrap a second chain beside the cluster's.
         """
         cluster = self.cluster
         with self.suspend_faults():
-            yield from self._wait_until(
-                lambda: not any(server.stalled for server in cluster.live())
-            )
+            yield from self._wait_until(self._is_no_server_stalled)
             yield SETTLE_SECONDS
             candidates = self._safe_to_stop()
             if self._rng.random() < 2 / 3:
                 # Prefer the server whose configuration lists the fewest servers: it is the
-                # likeliest to create a second replicated log by mistake.
+                # likeliest to bootstrap a second chain by mistake.
                 candidates.sort(key=lambda uid: len(cluster.listed_by(uid)))
             for uid in candidates[:1]:
                 yield from self._shut_down([uid])
@@ -358,18 +360,19 @@ class Runbook:
                 earlier = set(cluster.chains.by_name)
                 yield from self._start_up([uid])
                 yield SETTLE_SECONDS
-                # A new replicated log is a violation only if this server helped to create it. Some
-                # former member may have been wiped meanwhile, and is allowed to create its own log.
-                new = [
-                    chain for name, chain in cluster.chains.by_name.items() if name not in earlier
-                ]
-                if any(uid in chain.initial_members for chain in new):
+                # A new chain is a violation only if this server helped to bootstrap it. A former
+                # member may have been wiped meanwhile, and is allowed to bootstrap its own chain.
+                chains = cluster.chains.by_name
+                new_chains = [chain for name, chain in chains.items() if name not in earlier]
+                if any(uid in chain.initial_members for chain in new_chains):
                     action = "has lost its state and founded a second chain"
-                    explanation = f", although {format_names(self._available_voters())} were up and could reach it"
+                    voter_names = format_names(self._available_voters())
+                    explanation = f", although {voter_names} were up and could reach it"
                     raise server_violation(AGREEMENT, 0, uid, action, explanation)
 
     def _back_up(self) -> Procedure:
-        self._backup = self.cluster.servers[self._rng.choice(self._available_voters())].disk.state
+        uid = self._rng.choice(self._available_voters())
+        self._backup = self.cluster.servers[uid].disk.state
         yield POLL_SECONDS
 
     def _restore(self) -> Procedure:
@@ -377,8 +380,9 @@ class Runbook:
         yield from self._restore_on(self._choose_initial_members())
 
     def _choose_initial_members(self) -> list[PeerID]:
-        uids, rng = self.cluster.uids, self._rng
-        return sorted(rng.sample(uids, rng.randint(1, min(SMALL_CLUSTER_SIZE, len(uids)))))
+        uids = self.cluster.uids
+        size = self._rng.randint(1, min(SMALL_CLUSTER_SIZE, len(uids)))
+        return sorted(self._rng.sample(uids, size))
 
     def _restore_on(
         self, initial_members: Sequence[PeerID], *, not_wiped: Collection[PeerID] = ()
@@ -388,7 +392,8 @@ class Runbook:
 
         First stop all servers, and wipe the disks of those that are not in *not_wiped*.
         """
-        cluster, rng = self.cluster, self._rng
+        cluster = self.cluster
+        rng = self._rng
         if self._backup is None:
             yield from self._back_up()
         assert self._backup is not None, "a voter has a state"
@@ -401,12 +406,12 @@ class Runbook:
         before = cluster.chains.current
         cluster.restore(rng.choice(initial_members), self._backup)
         yield from self._start_up(initial_members)
-        yield from self._wait_until(
-            lambda: (
-                cluster.chains.current is not before
-                and {*self._available_voters()} == {*initial_members}
-            )
-        )
+
+        def is_restored() -> bool:
+            has_new_chain = cluster.chains.current is not before
+            return has_new_chain and set(self._available_voters()) == set(initial_members)
+
+        yield from self._wait_until(is_restored)
 
     def _recover(self) -> Procedure:
         """
@@ -414,11 +419,14 @@ class Runbook:
 
         Afterwards, add new members half of the time.
         """
-        cluster, voters, candidates = self.cluster, self._membership.voters, self._able_to_recover()
+        cluster = self.cluster
+        voters = self._membership.voters
+        candidates = self._able_to_recover()
         if not candidates or len(voters) == 1:
             return
         survivor = self._rng.choice(candidates)
-        for uid in self._shuffled({*voters} - {survivor})[: (len(voters) + 1) // 2]:
+        victim_count = (len(voters) + 1) // 2
+        for uid in self._shuffled({*voters} - {survivor})[:victim_count]:
             cluster.servers[uid].is_enabled = False
             cluster.crash(uid)
             cluster.wipe(uid)
@@ -436,16 +444,15 @@ class Runbook:
         """
         Check that servers halt if they come back after missing a recovery or a restore.
 
-        One member starts a new replicated log, by a recovery or a restore, while the other members
-        are down. Those members are then restarted with the old log still on their disks.
+        One member starts a new chain, by a recovery or a restore, while the other members are down.
+        Those members are then restarted with the old chain still on their disks.
         """
-        cluster, abandoned = self.cluster, self.cluster.chains.current.name
+        cluster = self.cluster
+        abandoned = self.cluster.chains.current.name
         if len(self._available_voters()) < SMALL_CLUSTER_SIZE:
             return
         with self.suspend_faults():
-            yield from self._wait_until(
-                lambda: not any(server.stalled for server in cluster.live())
-            )
+            yield from self._wait_until(self._is_no_server_stalled)
             # Make a write, so that most servers catch up and learn the members' present addresses.
             yield from self._write()
             yield SETTLE_SECONDS
@@ -466,9 +473,10 @@ class Runbook:
         Two members recover from the same chain, each while all other servers are down. Then both
         run, with configurations that list them both.
         """
-        cluster, original = self.cluster, self.cluster.chains.current.name
+        cluster = self.cluster
+        original = self.cluster.chains.current.name
         survivors = self._shuffled(self._able_to_recover())[:2]
-        if not survivors[1:]:
+        if len(survivors) <= 1:
             return
         with self.suspend_faults():
             chains = []
@@ -486,19 +494,21 @@ class Runbook:
 
     def _drill(self) -> Procedure:
         """
-        Make a copy, which must leave the original alone.
+        Rehearse a restore, and check that the clone does not disturb the original cluster.
 
-        A spare server restores the last backup as a copy, while no member can call it. It then
-        calls the members, as it would if its configuration came from theirs.
+        A spare server restores the last backup with ``--copy``, while no member can reach it. It
+        then contacts the members, as it would if its configuration were copied from theirs.
         """
-        cluster, spares = self.cluster, self._non_members()
+        cluster = self.cluster
+        spares = self._non_members()
         if not spares:
             return
         if self._backup is None:
             yield from self._back_up()
         assert self._backup is not None, "a voter has a state"
         with self.suspend_faults():
-            uid, members = spares[0], self._membership.voters
+            uid = spares[0]
+            members = self._membership.voters
             yield from self._shut_down(spares)
             cluster.wipe(uid)
             cluster.partition([uid], [peer for peer in cluster.uids if peer != uid])
@@ -522,21 +532,25 @@ class Runbook:
 
     def _await_chain_halted(self, chain_id: str) -> Procedure:
         """
-        Check that all servers that still hold the old replicated log *chain_id* halt.
+        Check that all servers that still hold the old chain *chain_id* halt.
 
-        They can reach the servers that hold the new log, so they must learn that the old log has
-        been replaced.
+        They can reach the servers of the new chain, so they must learn that the old chain has been
+        replaced.
         """
         cluster = self.cluster
         deadline = cluster.time.now + FAULT_FREE_TIMEOUT_SECONDS
-        while still_running := [
-            peer.uid for peer in cluster.live() if peer.replica.chain_id == chain_id
-        ]:
+        while True:
+            still_running = [
+                peer.uid for peer in cluster.live() if peer.replica.chain_id == chain_id
+            ]
+            if not still_running:
+                return
             if cluster.time.now >= deadline:
                 raise InvariantViolation(
                     ONE_CHAIN,
                     None,
-                    f"chain {chain_id} lives on at {format_names(still_running)} for {FAULT_FREE_TIMEOUT_SECONDS:g} s, "
+                    f"chain {chain_id} lives on at {format_names(still_running)} "
+                    f"for {FAULT_FREE_TIMEOUT_SECONDS:g} s, "
                     f"although its successor {cluster.chains.current.name} can be reached",
                 )
             yield POLL_SECONDS
@@ -545,17 +559,20 @@ class Runbook:
 
     def _old_users(self) -> Procedure:
         """
-        Check that an older users' file never wins.
+        Check that an older users file (accounts and permissions) never replaces a newer file.
 
         One member gets a new file, and then all hosts get an older one. A restart, a recovery or a
         restore follows. ``multipaxos restore`` demands the newest file on one host.
         """
-        cluster, rng, users = self.cluster, self._rng, self._users
-        # Without forwarding, a server's proposal waits for as long as another one is the master.
+        cluster = self.cluster
+        rng = self._rng
+        users = self._users
+        # Without forwarding, a server's proposal waits for as long as another server is master.
         all_forward = all(issubclass(cluster.class_of(uid), Forwarding) for uid in cluster.uids)
         if not all_forward or self._membership.rules.machine_version < USERS_RELEASE:
             return
-        old, new = users.newest_version + 1, users.newest_version + 2
+        old = users.newest_version + 1
+        new = users.newest_version + 2
         for uid in cluster.uids:
             users.put(uid, old)
         yield SETTLE_SECONDS
@@ -571,13 +588,16 @@ class Runbook:
                 initial_members = self._choose_initial_members()
                 users.put(rng.choice(initial_members), new)
                 yield from self._restore_on(initial_members)
+            elif kind is StepKind.RESTART:
+                yield from self._restart()
             else:
-                yield from self._restart() if kind is StepKind.RESTART else self._recover()
+                yield from self._recover()
             yield from self._await_newest_users()
 
     def _await_newest_users(self) -> Procedure:
-        """Check that the chain has the newest users' file, and that all voters use it."""
-        cluster, users = self.cluster, self._users
+        """Check that the chain has the newest users file, and that all voters use it."""
+        cluster = self.cluster
+        users = self._users
         deadline = cluster.time.now + FAULT_FREE_TIMEOUT_SECONDS
         yield SETTLE_SECONDS
         while True:
@@ -598,21 +618,22 @@ class Runbook:
 
     def _write(self) -> Procedure:
         """Write until a write is acknowledged. Call this only while faults are suspended."""
-        cluster, machine = self.cluster, self.cluster.machine
-        commands = command_generator_for(
-            machine.of_version(1) if machine.is_built_in else machine, self._rng
-        )
+        cluster = self.cluster
+        machine = self.cluster.machine
+        if machine.is_built_in:
+            machine = machine.of_version(1)
+        commands = command_generator_for(machine, self._rng)
         deadline = cluster.time.now + FAULT_FREE_TIMEOUT_SECONDS
         while cluster.time.now < deadline:
-            outcome = yield from self._send_request(
-                commands.generate(self._request_count, is_read=False)
-            )
+            command = commands.generate(self._request_count, is_read=False)
+            outcome = yield from self._send_request(command)
             if isinstance(outcome, Chosen):
                 return
+        voter_names = format_names(self._available_voters())
         raise InvariantViolation(
             PROGRESS,
             None,
-            f"{format_names(self._available_voters())} are up with their state, but decided no write in "
+            f"{voter_names} are up with their state, but decided no write in "
             f"{FAULT_FREE_TIMEOUT_SECONDS:g} s without faults, in {self.current_step}",
         )
 
@@ -630,7 +651,8 @@ class Runbook:
         deadline = cluster.time.now + RETRY_SECONDS
         yield POLL_SECONDS / 10
         yield from self._wait_until(lambda: call.answered or cluster.time.now >= deadline)
-        self._failure_count += not isinstance(call.outcome, Chosen)
+        if not isinstance(call.outcome, Chosen):
+            self._failure_count += 1
         return call.outcome
 
     # -- what the operator sees --------------------------------------------------------------------
@@ -660,8 +682,12 @@ class Runbook:
         state = self.cluster.servers[uid].disk.state
         return state is not None and state.snapshot.charter == self._membership
 
+    def _is_no_server_stalled(self) -> bool:
+        return not any(server.stalled for server in self.cluster.live())
+
     def _non_members(self) -> list[PeerID]:
-        return self._shuffled(u for u in self.cluster.uids if self._membership.member(u) is None)
+        uids = self.cluster.uids
+        return self._shuffled(uid for uid in uids if self._membership.member(uid) is None)
 
     def _safe_to_stop(self) -> list[PeerID]:
         """
@@ -675,23 +701,23 @@ class Runbook:
 
     def _safe_to_remove(self) -> list[PeerID]:
         """Return the members after whose removal a majority of the rest could still vote."""
-        voters, available_voters = self._membership.voters, {*self._available_voters()}
-        return [
-            uid
-            for uid in self._shuffled(voters)
-            if len(voters) > 1
-            and Quorums.majority([peer for peer in voters if peer != uid]).can_decide(
-                available_voters - {uid}
-            )
-        ]
+        voters = self._membership.voters
+        available_voters = {*self._available_voters()}
+        removable = []
+        for uid in self._shuffled(voters):
+            remaining = [peer for peer in voters if peer != uid]
+            if remaining and Quorums.majority(remaining).can_decide(available_voters - {uid}):
+                removable.append(uid)
+        return removable
 
     def _chain_on_disk(self, uid: PeerID) -> str:
         state = self.cluster.servers[uid].disk.state
         return "" if state is None else state.chain_id
 
     def _addresses_of(self, uid: PeerID) -> tuple[str, str]:
-        peer = self.cluster.addresses.actual[uid]
-        return peer, peer.replace(":7", ":6")
+        peer_address = self.cluster.addresses.actual[uid]
+        client_address = peer_address.replace(":7", ":6")
+        return peer_address, client_address
 
     def _shuffled(self, uids: Iterable[PeerID]) -> list[PeerID]:
         ordered = sorted(uids)

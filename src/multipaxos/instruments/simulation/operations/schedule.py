@@ -1,7 +1,7 @@
 """
 The schedule of a simulated operator's *steps*: administrative tasks, such as adding a member.
 
-Like the faults, the steps are drawn from the seed before the run begins.
+Like the faults, the steps are generated from the seed before the run begins.
 """
 
 from dataclasses import dataclass
@@ -23,28 +23,28 @@ INCLUDE_KIND_PROBABILITY = 0.7
 
 
 class StepKind(StrEnum):
-    """What an operator does."""
+    """What an operator does. ``Runbook`` has a method of the same name for each kind."""
 
     GROW = "grow"
     REMOVE = "remove"
     REPLACE = "replace"
-    MOVE = "move"
-    CONFIGURE = "configure"
+    MOVE = "move"  # Give a member another address.
+    CONFIGURE = "configure"  # Update the peers in one server's configuration file.
     STOP = "stop"
     START = "start"
     RESTART = "restart"
-    LOAD = "load"
+    LOAD = "load"  # Make many writes while one server is down.
     LARGE_VALUES = "large values"
     WIPE = "wipe"
     BACK_UP = "back up"
     RESTORE = "restore"
-    RECOVER = "recover"
-    RETURN = "return"
-    MAJORITY = "majority"
-    HAND_OVER = "hand over"
-    DRILL = "drill"
+    RECOVER = "recover"  # Force a new cluster after the loss of a quorum.
+    RETURN = "return"  # Restart servers that have missed a recovery or a restore.
+    MAJORITY = "majority"  # Check that a bare majority can write.
+    HAND_OVER = "hand over"  # Transfer the mastership.
+    DRILL = "drill"  # Restore a backup as a clone beside the running cluster.
     RECOVER_TWICE = "recover twice"
-    OLD_USERS = "old users"
+    OLD_USERS = "old users"  # Deploy an outdated file of user accounts.
 
 
 WEIGHTS = dict.fromkeys(StepKind, 1) | {
@@ -88,8 +88,11 @@ def generate_steps(seed: int, seconds: float) -> tuple[OperatorStep, ...]:
         at += 2 * MEAN_INTERVAL_SECONDS * rng.random()
         if at >= seconds:
             break
-        # The first step always grows the cluster. A small cluster needs every one of its servers,
-        # so most other steps would be skipped.
-        (kind,) = rng.choices(kinds, weights) if steps else (StepKind.GROW,)
+        if steps:
+            (kind,) = rng.choices(kinds, weights)
+        else:
+            # The first step always grows the cluster. A small cluster needs every one of its
+            # servers, so most other steps would be skipped.
+            kind = StepKind.GROW
         steps.append(OperatorStep(number=number, at=at, kind=kind, seed=rng.getrandbits(32)))
     return tuple(steps)

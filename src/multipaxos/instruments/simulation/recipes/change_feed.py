@@ -29,19 +29,16 @@ class SimulatedChangeFeed:
     """
 
     def __init__(self, cluster: SimulatedCluster) -> None:
-        """Begin without changes."""
         self.cluster = cluster
         cluster.watch(self)
         self.changes: list[Change] = []
         """All changes so far. A change with the flag ``missed`` marks a restore or a recovery."""
         self.listeners: dict[Callable[[], None], None] = {}
         """The functions to call at the next change, as an ordered set."""
-        self.chain_replaced_at = self.erased_at = -inf
-        """
-        *replaced_at* is the simulator's time of the last restore or recovery.
-
-        *erased_at* is the last time that keys were erased: by a restore, a recovery or FLUSHDB.
-        """
+        self.chain_replaced_at = -inf
+        """The virtual time of the last restore or recovery."""
+        self.erased_at = -inf
+        """The last time that keys were erased: by a restore, a recovery or FLUSHDB."""
         self._next_link = 0
 
     @property
@@ -69,7 +66,8 @@ class SimulatedChangeFeed:
         self.cluster.time.call_at(self.cluster.time.now, self._catch_up)
 
     def _catch_up(self) -> None:
-        invariants, count = self.cluster.invariants, len(self.changes)
+        invariants = self.cluster.invariants
+        count = len(self.changes)
         model = invariants.applied.model
         if model.first_link > self._next_link:
             self._next_link = model.first_link
@@ -77,7 +75,8 @@ class SimulatedChangeFeed:
             gap = Change(link=model.first_link - 1, index=0, key=None, value=None, missed=True)
             self.changes.append(gap)
         for number in range(self._next_link, model.length):
-            link, after = invariants.chosen[number].value, model.state_before(number + 1)
+            link = invariants.chosen[number].value
+            after = model.state_before(number + 1)
             if isinstance(link, Updates):
                 if any(update.command[0] == "FLUSHDB" for update in link.updates):
                     self.erased_at = self.cluster.time.now
@@ -89,20 +88,18 @@ class SimulatedChangeFeed:
                 wake()
 
     def _record(self, link: int, old: State, new: State, commands: list[Command]) -> None:
-        if old is not new:
-            before, after = _string_values(old), _string_values(new)
-            keys = sorted(before.keys() | after.keys())
-            changed: list[tuple[str | None, State]]
-            changed = [(key, after.get(key)) for key in keys if before.get(key) != after.get(key)]
-            for command in chain.from_iterable(map(commands_of, commands)):
-                changed += (
-                    wakeup_notifications(old, new, command)
-                    if command[0] in ("RELEASE", "UNLOCK")
-                    else ()
-                )
-            self.changes += [
-                Change(link=link, index=0, key=key, value=value) for key, value in changed
-            ]
+        if old is new:
+            return
+        before = _string_values(old)
+        after = _string_values(new)
+        keys = sorted(before.keys() | after.keys())
+        changed: list[tuple[str | None, State]]
+        changed = [(key, after.get(key)) for key in keys if before.get(key) != after.get(key)]
+        for command in chain.from_iterable(map(commands_of, commands)):
+            if command[0] in ("RELEASE", "UNLOCK"):
+                # Releasing a lock also notifies the next waiter, through its watch.
+                changed += wakeup_notifications(old, new, command)
+        self.changes += [Change(link=link, index=0, key=key, value=value) for key, value in changed]
 
 
 def _string_values(state: Map[str, State]) -> dict[str, str | None]:

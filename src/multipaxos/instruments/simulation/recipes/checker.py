@@ -1,15 +1,14 @@
 """
-Checks that the recipes keep their promises, judging by the results that client programs receive.
+Checks the recipes' guarantees against the results that simulated client programs receive.
 
-The *recipes* are the client library's locks, elections, semaphores and queues. *True time* is the
-simulator's own time, which does not drift as a program's clock does. A *hold* is a granted lock,
-leadership, permit or queue item, and its *token* is a fencing token.
+The *recipes* are the client library's locks, elections, semaphores and queues.
 
-A restore or a recovery of the cluster can erase a hold. The holder then has the length of one lease
-to notice the loss. During that grace period, the mutual exclusion check ignores the holder.
+A restore or a disaster recovery of the cluster can erase a lease. The holder then has the length of
+one lease to notice the loss. During that grace period, the mutual exclusion check ignores the
+holder.
 
-The grace period does not affect the check that tokens keep growing. There is no grace period after
-FLUSHDB.
+The grace period does not affect the check that fencing tokens increase. There is no grace period
+after FLUSHDB.
 """
 
 from collections.abc import Callable
@@ -27,29 +26,29 @@ from multipaxos.recipes.leasing.wait_queue import WAITERS_MAX
 
 EXCLUSION = "Exclusion"
 """
-The name of the promise of mutual exclusion.
+The guarantee of mutual exclusion.
 
 A lock or other resource never has more holders at once than its recipe allows. Also, ``run_once``
 never runs a job twice in one period.
 """
 GROWING_TOKENS = "GrowingTokens"
-"""The promise that the fencing tokens of any one lock, election or queue item always increase."""
+"""The guarantee that the fencing tokens of a lock, election or queue item always increase."""
 FAIRNESS = "Fairness"
 """
-The promise that, without faults, callers get a resource in the order in which they asked.
+The guarantee that, without faults, callers get a resource in the order in which they asked.
 
-Callers that asked within PROMPT_SECONDS of each other may get it in either order.
+Callers that asked within TOLERATED_DELAY_SECONDS of each other may get it in either order.
 """
 HAND_OVER = "HandOver"
 """
-The promise that, without faults, a waiter gets a free resource within PROMPT_SECONDS. A resource
-also counts as free once the lease of its dead holder has run out.
+The guarantee that, without faults, a waiter gets a free resource within TOLERATED_DELAY_SECONDS. A
+resource also counts as free once the lease of its dead holder has expired.
 """
 TIMELY_RETURN = "Patience"
-"""The promise that a waiting call returns by its deadline, and does not fail in an outage."""
+"""The guarantee that a waiting call returns by its deadline, and does not fail in an outage."""
 CORRECT_DATA = "Truth"
 """
-The name of the promise that programs see the right data and lose none. It has three parts:
+The guarantee that programs see the right data and lose none. It has three parts:
 
 - Reads see all acknowledged writes.
 - A program's cached copy of configuration keys eventually matches the store.
@@ -57,18 +56,18 @@ The name of the promise that programs see the right data and lose none. It has t
 """
 EVERY_PERIOD = "EveryPeriod"
 """
-The promise that ``run_once`` never skips a period silently.
+The guarantee that ``run_once``, which runs a job once per period, never skips a period silently.
 
 If it returns False to one caller, then either another caller begins that period's job, or a warning
 says why the job was skipped.
 """
 ATOMICITY = "Atomicity"
 """
-The promise that an atomic function sees only whole calls, and all that were acknowledged before its
-own. A call takes effect at most once, and never if it has failed.
+The guarantee that an atomic function (a client-side transaction) sees no partial effects, and sees
+all calls acknowledged before it began. A call takes effect at most once, and never if it failed.
 """
 NO_LEFTOVERS = "NoLeftovers"
-"""The promise that a resource which nobody holds or waits for leaves no key behind."""
+"""The guarantee that a resource which nobody holds or waits for leaves no key behind."""
 
 TOLERATED_DELAY_SECONDS = 1.0
 """
@@ -84,7 +83,7 @@ LEASE_DRIFT_FACTOR = 1.05
 
 @dataclass(eq=False, kw_only=True)
 class Contender:
-    """One caller's claim on *resource*: first it waits, and then it holds the resource."""
+    """A caller that waits for *resource*, or holds it."""
 
     program: ClientProgram
     resource: "Resource"
@@ -98,13 +97,13 @@ class Contender:
     """The highest token that had been granted when the caller began to wait."""
     exceeds_waiter_limit: bool
     """
-    Whether the caller's program already had WAITERS_MAX claims on the resource. If so, the callers
-    of other programs are allowed to overtake this caller.
+    Whether the caller's program already had WAITERS_MAX contenders for the resource. If so, the
+    callers of other programs are allowed to overtake this caller.
     """
     token: int | None = None
     believes_held: Callable[[], bool] | None = None
     """
-    A function that tells whether the caller believes that it still holds the resource.
+    A function that returns whether the caller believes that it still holds the resource.
 
     It is None while the caller is waiting.
     """
@@ -127,10 +126,9 @@ class Resource:
 
 
 class RecipeChecker:
-    """Sees every call and its result, and raises InvariantViolation if a promise is broken."""
+    """Sees every call and its result, and raises InvariantViolation if a guarantee is broken."""
 
     def __init__(self, feed: SimulatedChangeFeed) -> None:
-        """Begin without claims."""
         self.feed = feed
         self.resources: dict[str, Resource] = {}
         self.fault_free_from = inf
@@ -143,7 +141,7 @@ class RecipeChecker:
         return self.feed.cluster.time.now
 
     def fail(self, name: str, explanation: str) -> NoReturn:
-        """Report that the promise *name* is broken."""
+        """Report that the guarantee *name* is broken."""
         raise InvariantViolation(name, None, f"at {self.now:.3f} s, {explanation}")
 
     def add_contender(
@@ -155,8 +153,9 @@ class RecipeChecker:
         permits: int = 1,
         is_shared: bool = False,
     ) -> Contender:
-        """Note that a caller in *program* begins to wait for the resource *name*."""
+        """Record that a caller in *program* begins to wait for the resource *name*."""
         resource = self.resources.setdefault(name, Resource(name, permits))
+        same_program_count = sum(other.program is program for other in resource.contenders)
         contender = Contender(
             program=program,
             resource=resource,
@@ -165,8 +164,7 @@ class RecipeChecker:
             waiting_since=self.now,
             renewed_at=self.now,
             highest_earlier_token=max(resource.tokens, default=0),
-            exceeds_waiter_limit=sum(other.program is program for other in resource.contenders)
-            >= WAITERS_MAX,
+            exceeds_waiter_limit=same_program_count >= WAITERS_MAX,
         )
         resource.contenders.append(contender)
         return contender
@@ -174,16 +172,17 @@ class RecipeChecker:
     def record_grant(
         self, contender: Contender, token: int | None, believes_held: Callable[[], bool]
     ) -> None:
-        """Note that *contender* was granted, with a *token* if its recipe has them."""
+        """Record that *contender* got its resource, with a fencing *token* if there is one."""
         self.grant_count += 1
-        contender.token, contender.believes_held = token, believes_held
+        contender.token = token
+        contender.believes_held = believes_held
         self._check_exclusion(contender.resource)
         if token is not None:
             self._check_token(contender, token)
         self._check_fairness(contender)
 
     def remove_contender(self, contender: Contender) -> None:
-        """Note that the caller neither waits nor holds any more."""
+        """Record that *contender* no longer waits for or holds its resource."""
         contender.resource.contenders.remove(contender)
         if contender.program.is_dead:
             until = self.now + contender.lease_seconds * LEASE_DRIFT_FACTOR
@@ -213,28 +212,25 @@ class RecipeChecker:
             and contender.believes_held()
             and not self._may_be_erased(contender)
         ]
-        if len(holders) > resource.permits and not all(
-            contender.is_shared for contender in holders
-        ):
+        are_all_shared = all(holder.is_shared for holder in holders)
+        if len(holders) > resource.permits and not are_all_shared:
             self.fail(EXCLUSION, f"{' and '.join(map(str, holders))} hold {resource.name}")
 
     def _may_be_erased(self, contender: Contender) -> bool:
         replaced_at = self.feed.chain_replaced_at
-        return (
-            contender.renewed_at
-            <= replaced_at
-            > self.now - contender.lease_seconds * LEASE_DRIFT_FACTOR
-        )
+        grace_seconds = contender.lease_seconds * LEASE_DRIFT_FACTOR
+        is_in_grace_period = replaced_at > self.now - grace_seconds
+        return contender.renewed_at <= replaced_at and is_in_grace_period
 
     def _check_token(self, contender: Contender, token: int) -> None:
         resource = contender.resource
         # If a restore, a recovery or FLUSHDB has erased keys since the caller began to wait, this
         # grant may have been erased while its reply was on the way. Newer grants may then have been
         # reported first. In that case, compare the token only with those granted before the wait.
-        may_be_late = contender.waiting_since <= self.feed.erased_at
-        highest = (
-            contender.highest_earlier_token if may_be_late else max(resource.tokens, default=0)
-        )
+        if contender.waiting_since <= self.feed.erased_at:
+            highest = contender.highest_earlier_token
+        else:
+            highest = max(resource.tokens, default=0)
         if token <= highest or token in resource.tokens:
             self.fail(GROWING_TOKENS, f"{contender} got {resource.name} after the token {highest}")
         if not contender.is_shared:
@@ -259,10 +255,8 @@ class RecipeChecker:
         if len(holders) >= resource.permits:
             resource.busy_until = max(resource.busy_until, self.now)
         for contender in self._fault_free_waiters(resource):
-            if (
-                self.now
-                > max(contender.waiting_since, resource.busy_until) + TOLERATED_DELAY_SECONDS
-            ):
+            available_since = max(contender.waiting_since, resource.busy_until)
+            if self.now > available_since + TOLERATED_DELAY_SECONDS:
                 self.fail(HAND_OVER, f"{contender} still waits for {resource.name}, which is free")
 
     def _fault_free_waiters(self, resource: Resource) -> list[Contender]:

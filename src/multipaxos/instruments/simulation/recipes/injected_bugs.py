@@ -1,8 +1,7 @@
 """
-Recipes that are wrong on purpose. Each shows that the checker finds its kind of mistake.
+Deliberately broken recipes. Each shows that the simulator's checker finds one kind of bug.
 
-The *recipes* are the client library's locks, elections, counters and the like. A *hold* is a
-granted lock or leadership, and its *token* is a fencing token.
+The *recipes* are the client library's locks, elections, counters and the like.
 """
 
 from collections.abc import Mapping, Sequence
@@ -36,7 +35,7 @@ from multipaxos.recipes.locking.lock_handoff import HandoffWaiter
 
 
 class WaiterShortensLease(AsyncLock):
-    """The mistake: a waiter shortens the holder's lease to the length of the waiter's own lease."""
+    """Bug: a waiter shortens the holder's lease to the length of the waiter's own lease."""
 
     @override
     async def _attempt(
@@ -50,19 +49,19 @@ class WaiterShortensLease(AsyncLock):
 
 
 class ObjectOwnsLock(AsyncLock):
-    """The mistake: while one task holds the lock, other tasks using the same object get it too."""
+    """Bug: while one task holds the lock, other tasks using the same object get it too."""
 
     @override
     async def __aenter__(self) -> int:
-        hold = next(reversed(self._owners), None)
-        if hold is not None and self.leases.is_held(hold):
-            return hold.token
+        lease = next(reversed(self._owners), None)
+        if lease is not None and self.leases.is_held(lease):
+            return lease.token
         return await super().__aenter__()
 
 
 class EndlessLease(AsyncLock):
     """
-    The mistake: the lock's key never expires.
+    Bug: the lock's key never expires.
 
     So if the holder dies, the lock stays taken, and callers with a short timeout never get it.
     """
@@ -78,7 +77,7 @@ class EndlessLease(AsyncLock):
 
 
 class KeyLeftAfterRelease(AsyncLock):
-    """The mistake: releasing the lock leaves its key behind, with the last fencing token in it."""
+    """Bug: releasing the lock leaves its key behind, with the last fencing token in it."""
 
     @override
     async def _release_lease(self, lease: HeldLease, call: RecipeCall) -> bool:
@@ -88,7 +87,7 @@ class KeyLeftAfterRelease(AsyncLock):
 
 class CountedTokens(KeyLeftAfterRelease):
     """
-    The mistake: fencing tokens come from a counter that is stored in the lock's key.
+    Bug: fencing tokens come from a counter that is stored in the lock's key.
 
     So FLUSHDB or a restore from a backup makes the tokens go backwards.
     """
@@ -97,7 +96,7 @@ class CountedTokens(KeyLeftAfterRelease):
         """
         Makes each fencing token by adding one to the previous token.
 
-        The correct class uses the number of the replicated log entry that grants the lock.
+        The correct class uses the number of the link that grants the lock.
         """
 
         @override
@@ -113,7 +112,7 @@ class CountedTokens(KeyLeftAfterRelease):
 
 class PeriodNotRecorded(AsyncLock):
     """
-    The mistake: ``run_once`` takes the lock, but does not record that the job ran in this period.
+    Bug: ``run_once`` takes the lock, but does not record that the job ran in this period.
 
     After a quick job has released the lock, another host runs the job again in the same period.
     """
@@ -127,7 +126,7 @@ class PeriodNotRecorded(AsyncLock):
 
 class PeriodMarkedBeforeLock(AsyncLock):
     """
-    The mistake: ``run_once`` marks the period as done first, and only then waits for the lock.
+    Bug: ``run_once`` marks the period as done first, and only then waits for the lock.
 
     If the caller fails in between, nobody runs the job in that period.
     """
@@ -136,18 +135,20 @@ class PeriodMarkedBeforeLock(AsyncLock):
     async def _acquire_job_lock(
         self, job: object, period: Any, timeout_seconds: Any
     ) -> HeldLease | None:
-        text = self.leases.new_lease(period.key, auto_renews=False, on_lost=None).value
+        value = self.leases.new_lease(period.key, auto_renews=False, on_lost=None).value
         with self._new_call() as call:
-            _, is_first = await call.execute("SET", period.key, text, "NX", "EX", "240")
-        hold = await super()._acquire_job_lock(job, None, timeout_seconds) if is_first else None
-        if is_first and hold is None:
+            _, is_first = await call.execute("SET", period.key, value, "NX", "EX", "240")
+        if not is_first:
+            return None
+        lease = await super()._acquire_job_lock(job, None, timeout_seconds)
+        if lease is None:
             period.warn("is skipped")
-        return hold
+        return lease
 
 
 class WaiterGivesUpEarly(AsyncLock):
     """
-    The mistake: a caller stops waiting for the lock as soon as one request gets no reply.
+    Bug: a caller stops waiting for the lock as soon as one request gets no reply.
 
     The caller should retry until its timeout.
     """
@@ -163,15 +164,14 @@ class WaiterGivesUpEarly(AsyncLock):
 
 
 class SilentLoss(AsyncLock):
-    """The mistake: *on_lost* is never called, so a holder is not told when it loses the lock."""
+    """Bug: *on_lost* is never called, so a holder is not told when it loses the lock."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
-        """Drop the callback."""
         super().__init__(*arguments, **{**options, "on_lost": lambda _: None})
 
 
 class NoWaitQueue(AsyncLock):
-    """The mistake: each waiter joins a queue of its own, so all of them race for the lock."""
+    """Bug: each waiter joins a queue of its own, so all of them race for the lock."""
 
     @override
     async def _wait_in_queue(self, call: RecipeCall) -> HeldLease | None:
@@ -180,7 +180,7 @@ class NoWaitQueue(AsyncLock):
 
 class LeaseCountedFromWakeup(AsyncLock):
     """
-    The mistake: a waiter counts its lease from the moment it learns that it has the lock.
+    Bug: a waiter counts its lease from the moment it learns that it has the lock.
 
     It should count from when it sent its request, because the lease may have begun that early.
     """
@@ -200,35 +200,35 @@ class LeaseCountedFromWakeup(AsyncLock):
 
 class IgnoresLeaseKeyExpiry(AsyncSession):
     """
-    The mistake: a session believes that it still holds its locks after their keys are gone.
+    Bug: a session believes that it still holds its locks after their keys are gone.
 
-    A session with many locks ties their keys to one *anchor* key, and renews only the anchor. When
-    the anchor expires, the servers delete all the tied keys. This session fails to notice that.
+    A session with many locks attaches their keys to one lease key, and renews only that key. When
+    it expires, the servers delete all the attached keys. This session fails to notice that.
     """
 
     class ForgetfulLeases(SessionLeaseSet):
-        """Ties the locks' keys to one shared key (the anchor), but then forgets the anchor."""
+        """Attaches the locks' keys to the session's lease key, but then forgets the attachment."""
 
         @override
         async def _attach(self, leases: Sequence[HeldLease], call: RecipeCall) -> None:
             await super()._attach(leases, call)
-            for hold in self._attached:
-                hold.session_lease = None
+            for lease in self._attached:
+                lease.session_lease = None
 
     leases_type = ForgetfulLeases
 
 
 class FlushedLock(AsyncLock):
-    """The mistake: FLUSHDB, which spares held locks, does not recognize this one as a lock."""
+    """Bug: FLUSHDB, which preserves held locks, does not recognize this lock."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
-        """Draw ids that are not hexadecimal, so that the key's value does not look like a lock."""
+        """Use ids that are not hexadecimal, so that the key's value does not look like a lock."""
         super().__init__(*arguments, **options)
         self.runner.new_id = lambda: f"x{self.runner.rng.getrandbits(48)}"
 
 
 class PollWithoutRenewal(AsyncElection):
-    """The mistake: a leader's next ``campaign`` succeeds without renewing the leader's lease."""
+    """Bug: a leader's next ``campaign`` succeeds without renewing the leader's lease."""
 
     @override
     async def _renew_lease(self, lease: HeldLease, call: RecipeCall) -> None:
@@ -236,7 +236,7 @@ class PollWithoutRenewal(AsyncElection):
 
 
 class ZeroOnTimeout(AsyncCounter):
-    """The mistake: when a read gets no reply, the counter returns 0 instead of raising an error."""
+    """Bug: when a read gets no reply, the counter returns 0 instead of raising an error."""
 
     @override
     async def read(self) -> int:
@@ -248,10 +248,10 @@ class ZeroOnTimeout(AsyncCounter):
 
 class IgnoresChangeInSameLink(AsyncConfiguration):
     """
-    The mistake: a cached configuration ignores a change that shares a log entry with its own read.
+    Bug: a cached configuration ignores a change that shares a log entry with its own read.
 
-    One entry of the replicated log can hold several commands. If the change came after the read
-    within that entry, the read did not see it, and the cache stays out of date.
+    One link can hold several commands. If the change came after the read within that link, the read
+    did not see it, and the cache stays out of date.
     """
 
     @override
@@ -260,16 +260,16 @@ class IgnoresChangeInSameLink(AsyncConfiguration):
 
 
 class UncheckedAbsence(SimulatedRunner):
-    """The mistake: a commit does not require the keys that were missing to be missing still."""
+    """Bug: a transaction's commit does not check that absent keys are still absent."""
 
     @override
     async def _commit(self, batch: CommitBatch, reservations: set[str], send: Send) -> bool:
-        seen: Any = {key: text for key, text in batch.read_set.items() if text is not None}
-        return await super()._commit(replace(batch, read_set=seen), reservations, send)
+        read_set: Any = {key: value for key, value in batch.read_set.items() if value is not None}
+        return await super()._commit(replace(batch, read_set=read_set), reservations, send)
 
 
 class RerunAfterTimeout(SimulatedRunner):
-    """The mistake: a commit that gets no answer counts as not made."""
+    """Bug: a commit that times out is treated as failed, although it may have succeeded."""
 
     @override
     async def _send(self, deadline: float, command: Command) -> Any:
@@ -282,10 +282,10 @@ class RerunAfterTimeout(SimulatedRunner):
 @dataclass(frozen=True)
 class RecipeBug:
     """
-    A deliberate mistake in a recipe.
+    A deliberate bug in a recipe.
 
-    *faulty_class* is the faulty class, *workload* names the workload that uses it, and *violates* names the
-    promise that the checker must report as broken.
+    *workload* names the workload that uses *faulty_class*, and *violates* names the guarantee that
+    the checker must report as broken.
     """
 
     faulty_class: type

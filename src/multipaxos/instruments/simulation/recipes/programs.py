@@ -64,7 +64,7 @@ class Task:
         self.wake()
 
     def done(self) -> bool:
-        """Tell whether the task, once started, has ended."""
+        """Return whether the task, once started, has ended."""
         return self not in self.program.tasks
 
     def wake(self) -> None:
@@ -82,15 +82,15 @@ class Task:
         program.current_task = self
         try:
             self._coroutine.send(None)
-        except BaseException as end:
+        except BaseException as error:
             del program.tasks[self]
-            if not isinstance(end, StopIteration | TaskStopped):
+            if not isinstance(error, StopIteration | TaskStopped):
                 raise
 
 
 @dataclass(eq=False)
 class TaskSignal:
-    """A signal for the one *task* that waits for it."""
+    """Like ``asyncio.Event``, for a single waiting *task*."""
 
     task: Task | None = None
     _is_set: bool = False
@@ -102,7 +102,7 @@ class TaskSignal:
             self.task.wake()
 
     def is_set(self) -> bool:
-        """Tell whether it was set."""
+        """Return whether the event was set."""
         return self._is_set
 
 
@@ -117,7 +117,6 @@ class ClientProgram(AsyncRunner):
     def __init__(
         self, feed: SimulatedChangeFeed, name: str, *, clock_rate: float, timeout_seconds: float
     ) -> None:
-        """Begin without tasks."""
         self.feed = feed
         self.time = feed.cluster.time
         self.rng = Random(f"{feed.cluster.seed}/{name}")
@@ -163,10 +162,8 @@ class ClientProgram(AsyncRunner):
 
         Whoever makes *is_ready* true must wake the task.
         """
-        task, end = (
-            self.current_caller(),
-            self.time.now + max(seconds, WAIT_SECONDS_MIN) / self._clock_rate,
-        )
+        task = self.current_caller()
+        end = self.time.now + max(seconds, WAIT_SECONDS_MIN) / self._clock_rate
         timer = None if end == inf else self.time.call_at(end, task.resume)
         try:
             while not (self.is_dead or task.is_stopped):
@@ -186,7 +183,7 @@ class ClientProgram(AsyncRunner):
         """Wait as long as a message takes."""
         await self.sleep(self.rng.uniform(0, LATENCY_SECONDS))
 
-    # -- as a runner -------------------------------------------------------------------------------
+    # -- the event loop's interface ----------------------------------------------------------------
 
     @override
     def now(self) -> float:
@@ -223,7 +220,7 @@ class ClientProgram(AsyncRunner):
 
     @override
     async def run_until_event(self, event: TaskSignal, work: Awaitable[object]) -> None:
-        # Ignore *signal*, which asks to cancel the work when its lock is lost. Simulated work
+        # Ignore *event*, which asks to cancel the work when its lock is lost. Simulated work
         # checks for itself whether it still holds the lock.
         await work
 
@@ -231,14 +228,18 @@ class ClientProgram(AsyncRunner):
     async def next_change(self, watch: "SimulatedWatch", seconds: float) -> Change | None:
         return await watch.next(seconds)
 
-    # -- as a store --------------------------------------------------------------------------------
+    # -- the client's interface --------------------------------------------------------------------
 
     async def execute(self, *command: str, timeout_seconds: float = inf) -> Outcome:
         """Send *command* and return its outcome. Like a real client, retry with the same id."""
-        cluster, end = self.feed.cluster, self.now() + min(timeout_seconds, self.timeout_seconds)
+        cluster = self.feed.cluster
+        end = self.now() + min(timeout_seconds, self.timeout_seconds)
         await self.network_delay()
         call = cluster.open_call(*self._ids.take(), command, on_return=self.current_caller().wake)
-        while not call.answered and (seconds := end - self.now()) > 0:
+        while not call.answered:
+            seconds = end - self.now()
+            if seconds <= 0:
+                break
             server = self._server
             if cluster.servers[server].up and not self.is_cut_off:
                 # The simulator may pause the server in the middle of handling the request. So send
@@ -251,6 +252,7 @@ class ClientProgram(AsyncRunner):
                 self._server = self.rng.choice([uid for uid in cluster.uids if uid != server])
         await self.network_delay()
         self._ids.release(call.request_id)
+        # A refused retry proves nothing, because an earlier attempt may still take effect.
         is_final = not isinstance(call.outcome, Refused) or len(call.tried) == 1
         if call.outcome is None or self.is_cut_off or not is_final:
             return Unknown(reason="no server answered in time")
@@ -271,7 +273,6 @@ class SimulatedWatch:
     def __init__(
         self, program: ClientProgram, matches: Callable[[str], object], from_link: int
     ) -> None:
-        """Start watching at the first change made by log entry *from_link* or a later entry."""
         self._program = program
         self._matches = matches
         self._from_link = from_link
@@ -280,7 +281,8 @@ class SimulatedWatch:
 
     async def next(self, seconds: float) -> Change | None:
         """Return the next change, or None after *seconds*."""
-        program, end = self._program, self._program.now() + seconds
+        program = self._program
+        end = self._program.now() + seconds
         wake = program.current_caller().wake
         program.feed.listeners[wake] = None
         try:

@@ -11,11 +11,11 @@ The run has four phases:
    program's cached configuration must match the store.
 4. All programs die. Keys that contain the programs' data may remain, but no others.
 
-A *hold* is a granted lock, leadership, permit or queue item. A *view* is a program's cached copy of
-some configuration keys. A *period* is an interval in which ``run_once`` must run its job once.
+A *period* is an interval in which the recipe ``run_once`` must run its job exactly once.
 """
 
 from collections import Counter
+from collections.abc import Callable, Sized
 from contextlib import AbstractContextManager
 from functools import partial
 from logging import LogRecord
@@ -82,7 +82,7 @@ OPERATOR_STEPS = (StepKind.BACK_UP, StepKind.RESTORE, StepKind.RECOVER, StepKind
 
 
 class RecipeRun(RandomRun):
-    """A random run whose clients are programs that use one or two recipes (``self.subjects``)."""
+    """A random run whose clients are programs that run one or two of the recipe workloads."""
 
     def __init__(self, seed: int, bug: RecipeBug | None = None) -> None:
         """Generate the run for *seed*. If *bug* is given, programs use that broken recipe."""
@@ -102,21 +102,19 @@ class RecipeRun(RandomRun):
         )
         super().__init__(plan, audited=False)
         self._feed = SimulatedChangeFeed(self.cluster)
-        steps = [
-            OperatorStep(
-                number=number, at=at, kind=rng.choice(OPERATOR_STEPS), seed=rng.getrandbits(32)
-            )
-            for number, at in enumerate(sorted(self._random_times(rng.choice((0, 2, 4)))))
-        ]
+        step_count = rng.choice((0, 2, 4))
+        steps = []
+        for number, at in enumerate(sorted(self._random_times(step_count))):
+            kind = rng.choice(OPERATOR_STEPS)
+            steps.append(OperatorStep(number=number, at=at, kind=kind, seed=rng.getrandbits(32)))
         self.runbook = Runbook(
             self.cluster, steps, nemesis=self.nemesis, suspend_faults=self._suspend_faults
         )
         sampled_names = rng.sample(sorted(WORKLOADS), rng.randint(1, 2))
         self.workload_names = sampled_names if bug is None else [bug.workload]
         self.checker = RecipeChecker(self._feed)
-        self.shared = SharedRunState(
-            checker=self.checker, faulty_class=bug.faulty_class if bug else None
-        )
+        faulty_class = bug.faulty_class if bug else None
+        self.shared = SharedRunState(checker=self.checker, faulty_class=faulty_class)
         self.shared.may_be_full = bug is None and rng.random() < 1 / 3
         self.programs: list[ClientProgram] = []
         """The programs that are alive."""
@@ -145,11 +143,11 @@ class RecipeRun(RandomRun):
         for at in self._random_times(self._rng.choice((0, 0, 2))):
             self.cluster.time.call_at(at, self._flush)
         for at in self._random_times(round(FAULT_PHASE_SECONDS / CLIENT_FAULT_INTERVAL_SECONDS)):
-            self.cluster.time.call_at(
-                at, self._rng.choice((self._kill, self._pause, self._cut_off))
-            )
-        for at in self._random_times(3 * self.shared.may_be_full):
-            self.cluster.time.call_at(at, self._fill_store)
+            inject_fault = self._rng.choice((self._kill, self._pause, self._cut_off))
+            self.cluster.time.call_at(at, inject_fault)
+        if self.shared.may_be_full:
+            for at in self._random_times(3):
+                self.cluster.time.call_at(at, self._fill_store)
         self._check_periodically()
         super()._run_safety_phase()
 
@@ -157,16 +155,15 @@ class RecipeRun(RandomRun):
     def _check_results(self) -> None:
         cluster = self.cluster
         if self.shared.may_be_full:
-            # Before deleting the filler key BALLAST, wait for the operator's pending commands. An
-            # outage may have delayed a write to that key, which would recreate it afterwards.
-            cluster.run_until(lambda: not self._operator.tasks, limit_seconds=DRAIN_SECONDS_MAX)
+            # Before deleting the filler key, wait for the operator's pending commands. An outage
+            # may have delayed a write to that key, which would recreate it afterwards.
+            self._drain(lambda: self._operator.tasks)
             self._operator.start(partial(self._operator.execute, "DEL", FILLER_KEY))
         # Dead or cut-off programs may have left locks and other leased keys behind. Wait for those
         # keys to expire.
         fault_ends = [max(program.paused_until, program.cut_off_until) for program in self.programs]
-        cluster.time.run_until(
-            max(cluster.time.now, *fault_ends) + LEASE_DRIFT_FACTOR * max(LEASES_SECONDS) + 1
-        )
+        last_fault_end = max(cluster.time.now, *fault_ends)
+        cluster.time.run_until(last_fault_end + LEASE_DRIFT_FACTOR * max(LEASES_SECONDS) + 1)
         self.checker.fault_free_from = cluster.time.now
         cluster.time.call_later(self._rng.uniform(0, 3), self._kill)
         cluster.run_for(FAULT_FREE_SECONDS)
@@ -174,21 +171,19 @@ class RecipeRun(RandomRun):
         if self.shared.may_be_full:
             self._fill_store()
         cluster.run_for(max(TIMEOUTS_SECONDS))
-        if not cluster.run_until(
-            lambda: not self._unprocessed_items(), limit_seconds=DRAIN_SECONDS_MAX
-        ):
-            self.checker.fail(
-                CORRECT_DATA, f"nobody has worked on the items {self._unprocessed_items()}"
-            )
-        if not cluster.run_until(
-            lambda: not self._skipped_periods(), limit_seconds=DRAIN_SECONDS_MAX
-        ):
-            self.checker.fail(
-                EVERY_PERIOD, f"nobody has run or explained {self._skipped_periods()}"
-            )
+        if not self._drain(self._unprocessed_items):
+            items = self._unprocessed_items()
+            self.checker.fail(CORRECT_DATA, f"nobody has worked on the items {items}")
+        if not self._drain(self._skipped_periods):
+            periods = self._skipped_periods()
+            self.checker.fail(EVERY_PERIOD, f"nobody has run or explained {periods}")
         self.shared.transfers.check(self.checker)
         self._check_config_caches()
         self._check_leftovers()
+
+    def _drain(self, pending: Callable[[], Sized]) -> bool:
+        """Run until ``pending()`` is empty; return False on a timeout."""
+        return self.cluster.run_until(lambda: not pending(), limit_seconds=DRAIN_SECONDS_MAX)
 
     def counts(self) -> Counter[str]:
         """Return the run's statistics: the numbers of requests, grants, faults and so on."""
@@ -202,6 +197,7 @@ class RecipeRun(RandomRun):
             faults=sum(result.happened.values()),
             restores=result.steps_taken.get(StepKind.RESTORE, 0),
             recoveries=result.steps_taken.get(StepKind.RECOVER, 0),
+            # Disk rollbacks, and whether a rollback caused a violation.
             **{f"old copies {detection}": count for detection, count in result.old_copies.items()},
             harmed=int(result.harm is not None),
         )
@@ -220,7 +216,8 @@ class RecipeRun(RandomRun):
         self.cluster.time.call_later(CHECK_INTERVAL_SECONDS, self._check_periodically)
 
     def _unprocessed_items(self) -> list[str]:
-        shared, erased_at = self.shared, self._feed.erased_at
+        shared = self.shared
+        erased_at = self._feed.erased_at
         return [
             text
             for text, at in shared.enqueued_items.items()
@@ -232,10 +229,11 @@ class RecipeRun(RandomRun):
         return True
 
     def _skipped_periods(self) -> list[str]:
-        shared, living = self.shared, {program.name for program in self.programs}
-        # `run_once` marks a period as begun just before it runs the job. If the program died after
-        # setting that mark, other programs cannot tell whether the job had started. So do not count
-        # that period as skipped.
+        shared = self.shared
+        living = {program.name for program in self.programs}
+        # `run_once` marks a period as started just before it runs the job. If the program died
+        # after setting that mark, other programs cannot tell whether the job had started. So do not
+        # count that period as skipped.
         died_at_start = {
             change.key
             for change in self._feed.changes
@@ -257,13 +255,13 @@ class RecipeRun(RandomRun):
             }
             differences = dict(cache.items() ^ stored.items())
             if differences and not program.is_dead:
-                message = (
-                    f"a view of {program.name} differs from the store in {sorted(differences)}"
-                )
+                keys = sorted(differences)
+                message = f"a view of {program.name} differs from the store in {keys}"
                 self.checker.fail(CORRECT_DATA, message)
 
     def _check_leftovers(self) -> None:
-        cluster, feed = self.cluster, self._feed
+        cluster = self.cluster
+        feed = self._feed
         cluster.run_until(
             lambda: "queue/last" not in feed.string_values, limit_seconds=DRAIN_SECONDS_MAX
         )
@@ -279,9 +277,9 @@ class RecipeRun(RandomRun):
             RACING_CONFIG_PREFIX,
             f"once{PERIOD_KEY_INFIX}",
         )
-        if leftovers := sorted(
-            key for key in feed.string_values if not key.startswith(allowed_prefixes)
-        ):
+        keys = feed.string_values
+        leftovers = sorted(key for key in keys if not key.startswith(allowed_prefixes))
+        if leftovers:
             self.checker.fail(NO_LEFTOVERS, f"the programs have left the keys {leftovers}")
 
     # -- faults of the programs --------------------------------------------------------------------
@@ -302,7 +300,8 @@ class RecipeRun(RandomRun):
 
     def _kill(self) -> None:
         self.event_counts["deaths"] += 1
-        self.programs.pop(self._rng.randrange(len(self.programs))).die()
+        victim = self.programs.pop(self._rng.randrange(len(self.programs)))
+        victim.die()
         self._start_program()
 
     def _pause(self) -> None:
@@ -324,7 +323,8 @@ class RecipeRun(RandomRun):
 
     def _fill_store(self) -> None:
         self.event_counts["fillings"] += 1
-        operator, free_bytes = self._operator, self._rng.choice(FREE_BYTES)
+        operator = self._operator
+        free_bytes = self._rng.choice(FREE_BYTES)
 
         async def set_quota(mib: str) -> None:
             config_version = str(getattr(self.cluster.charter, "since", 0))

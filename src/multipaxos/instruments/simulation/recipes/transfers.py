@@ -1,12 +1,12 @@
 """
-Transfers between accounts, as atomic functions of a simulated program.
+A simulated bank workload, which tests the client's atomic functions (optimistic transactions).
 
-A missing account has a balance of 0, so the balances add up to 0 even after a flush. Each transfer
-also counts itself in a receipt, which shows how often it has taken effect.
+A missing account has a balance of 0, so the balances add up to 0 even after FLUSHDB. Each transfer
+also increments its own *receipt* key, which shows how often the transfer has taken effect.
 """
 
 import json
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
@@ -33,26 +33,26 @@ OVERDRAFT_MAX = 10
 
 @dataclass
 class Account:
-    """What is stored for each name."""
+    """The stored value of one account."""
 
     balance: int = 0
 
 
 class OverdrawnError(Exception):
-    """A transfer exceeds its payer's credit."""
+    """A transfer would exceed the payer's overdraft limit."""
 
 
 @dataclass
 class TransferOutcomes:
-    """What the programs of a run were told about their transfers."""
+    """The results that the programs of a run got for their transfers."""
 
     acknowledged: dict[str, float] = field(default_factory=dict)
-    """The acknowledged receipts, each with the true time at which its call began."""
+    """The acknowledged receipts, each with the virtual time at which its call began."""
     failed: set[str] = field(default_factory=set)
-    """The receipts of the transfers that are said to have written nothing."""
+    """The receipts of the transfers that were reported as failed, without any effect."""
 
     def check(self, checker: RecipeChecker) -> None:
-        """Fail if the store has a transfer twice, or one that has failed."""
+        """Fail if a transfer took effect twice, or took effect although it failed."""
         for key, count in sorted(checker.feed.string_values.items()):
             receipt = key.removeprefix(RECEIPTS_PREFIX)
             if receipt in self.failed:
@@ -66,7 +66,8 @@ class SimulatedRunner(AsyncAtomicRunner):
 
     def __init__(self, store: "SimulatedStore") -> None:
         super().__init__(store)
-        self._program, self._rng = store.program, store.program.rng
+        self._program = store.program
+        self._rng = store.program.rng
 
     @override
     def _now(self) -> float:
@@ -88,18 +89,20 @@ class SimulatedRunner(AsyncAtomicRunner):
 
 
 class SimulatedStore(AsyncMethods):
-    """The store of *program*. It cannot change the cluster's members."""
+    """The client interface of *program*, without support for membership changes."""
 
     def __init__(self, program: ClientProgram, make_runner: Callable[..., SimulatedRunner]) -> None:
-        self.program, self.timeout_seconds = program, program.timeout_seconds
+        self.program = program
+        self.timeout_seconds = program.timeout_seconds
         self._make_runner = make_runner
 
     @override
     async def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
         arguments = to_strings(command)
         if arguments[1] == BATCH_SUBCOMMAND:
-            # These servers have no front end, which would unpack a batch.
-            arguments = pack([*map(tuple, json.loads(arguments[2]))], reads=True)
+            # These servers lack the Redis protocol layer, which turns a batch into a pipeline.
+            commands = [tuple(batched) for batched in json.loads(arguments[2])]
+            arguments = pack(commands, reads=True)
         return await self.program.execute(*arguments, timeout_seconds=timeout_seconds or inf)
 
     @override
@@ -121,23 +124,26 @@ class Bank:
     def __init__(
         self, store: SimulatedStore, checker: RecipeChecker, outcomes: TransferOutcomes
     ) -> None:
-        self._store, self._checker, self._outcomes = store, checker, outcomes
+        self._store = store
+        self._checker = checker
+        self._outcomes = outcomes
         self._program = store.program
         self._accounts = ReplicatedDict(store, f"{BANK_PREFIX}accounts/", type=Account)
         self._receipts = ReplicatedDict(store, RECEIPTS_PREFIX, type=int)
         self._totals: set[int] = set()
-        """The sums of the balances that any run has seen, even one that was then repeated."""
+        """The sums of the balances that any audit attempt has seen, even if it was then retried."""
 
     async def transfer(self) -> None:
         """Move some money at the next full second, when other tasks and programs do so too."""
-        program, rng = self._program, self._program.rng
+        program = self._program
+        rng = self._program.rng
         await program.sleep(1 - self._checker.now % 1)
-        receipt, called_at = program.new_id(), self._checker.now
+        receipt = program.new_id()
+        called_at = self._checker.now
         payer, payee = rng.sample(ACCOUNT_NAMES, 2)
         try:
-            await self._store.atomic(self._move)(
-                receipt, payer, payee, rng.randint(1, OVERDRAFT_MAX)
-            )
+            move = self._store.atomic(self._move)
+            await move(receipt, payer, payee, rng.randint(1, OVERDRAFT_MAX))
         except UnknownOutcomeError:
             pass
         except (OverdrawnError, ClientError):
@@ -154,23 +160,26 @@ class Bank:
             raise OverdrawnError
 
     async def _audit(self) -> None:
-        checker, name, acknowledged = self._checker, self._program.name, self._outcomes.acknowledged
-        newest_receipts, scans_accounts = [*acknowledged][-3:], self._program.rng.random() < 1 / 4
+        checker = self._checker
+        name = self._program.name
+        acknowledged = self._outcomes.acknowledged
+        newest_receipts = [*acknowledged][-3:]
+        scans_accounts = self._program.rng.random() < 1 / 4
         with suppress(ClientError):
-            counts = await self._store.atomic(self._inspect)(
-                newest_receipts, scans_accounts=scans_accounts
-            )
+            inspect = self._store.atomic(self._inspect)
+            counts = await inspect(newest_receipts, scans_accounts=scans_accounts)
             for receipt, count in zip(newest_receipts, counts, strict=True):
                 if count != 1 and acknowledged[receipt] > checker.feed.erased_at:
                     checker.fail(ATOMICITY, f"{name} found transfer {receipt} {count or 0} times")
         if nonzero_totals := self._totals - {0}:
-            checker.fail(
-                ATOMICITY, f"{name} saw balances that add up to {min(nonzero_totals)}, not to 0"
-            )
+            total = min(nonzero_totals)
+            checker.fail(ATOMICITY, f"{name} saw balances that add up to {total}, not to 0")
 
     def _inspect(self, receipts: list[str], *, scans_accounts: bool) -> list[int | None]:
-        accounts = (
-            self._accounts.values() if scans_accounts else map(self._accounts.get, ACCOUNT_NAMES)
-        )
+        accounts: Iterable[Account | None]
+        if scans_accounts:
+            accounts = self._accounts.values()
+        else:
+            accounts = map(self._accounts.get, ACCOUNT_NAMES)
         self._totals.add(sum(account.balance for account in accounts if account))
         return self._receipts.get_many(*receipts)

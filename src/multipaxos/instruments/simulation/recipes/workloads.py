@@ -1,10 +1,9 @@
 """
 What simulated programs do with the recipes: the client library's locks, elections and queues.
 
-The programs call the recipes as users do, and report each call and result to the checker. A *hold*
-is a granted lock, leadership, permit or queue item, and its *token* is a fencing token. A *view* is
-a program's cached copy of some configuration keys. *True time* is the simulator's own time, as
-opposed to a drifting clock's.
+The programs call the recipes as users do, and report each call and result to the checker. Tokens
+are fencing tokens. The checker uses the simulator's virtual time, while each program has its own
+drifting clock.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
@@ -57,18 +56,19 @@ The time counts from the start of each successful call.
 CONTENTION_INTERVAL_SECONDS = 3.0
 """The interval at which all programs ask for the same lock at once."""
 WAITER_BURST_INTERVAL_SECONDS = 15.0
-"""The interval at which a program starts a crowd of waiters for one lock."""
+"""The interval at which a program starts a burst of waiters for one lock."""
 PERIOD_SECONDS = 1.0
 PERMITS = 2
 ROW_LOCK_COUNT = 5
 ROW_LOCK_SECONDS_MAX = 8.0
 """The longest time for which a program of the workload named "hoard" holds a contended lock."""
-CONFIG_PREFIX, RACING_CONFIG_PREFIX = "config/", "viewed/"
+CONFIG_PREFIX = "config/"
+RACING_CONFIG_PREFIX = "viewed/"
 CACHE_LOAD_SECONDS = 0.025
 """
-The longest delay between starting to open a view and changing one of its keys.
+The longest delay between starting to open a configuration cache and changing one of its keys.
 
-A new view takes about this long to read its keys, so the change races with that read.
+A new cache takes about this long to read its keys, so the change races with that read.
 """
 
 
@@ -84,8 +84,8 @@ class SharedRunState:
     may_be_full: bool = False
     executed_periods: dict[str, float] = field(default_factory=dict)
     """
-    The periods of ``run_once`` whose job has run. Maps the key of each period to the true time at
-    which ``run_once`` was called.
+    The periods of ``run_once`` whose job has run. Maps the key of each period to the virtual time
+    at which ``run_once`` was called.
     """
     declined_periods: set[str] = field(default_factory=set)
     """
@@ -95,23 +95,20 @@ class SharedRunState:
     warned_periods: set[str] = field(default_factory=set)
     """The keys of the ``run_once`` periods about which the client library logged a warning."""
     increment_times: list[float] = field(default_factory=list)
-    """The true times at which the counter's acknowledged additions were requested."""
+    """The virtual times at which the counter's acknowledged additions were requested."""
     enqueued_items: dict[str, float] = field(default_factory=dict)
-    """The acknowledged items of the queue, with the true time at which each was put."""
+    """The acknowledged items of the queue, with the virtual time at which each was put."""
     processed_items: set[str] = field(default_factory=set)
     """The items that a worker has finished."""
     config_caches: list[tuple[ClientProgram, str, AsyncConfiguration]] = field(default_factory=list)
-    """The open views of the settings, each with its program and its prefix."""
+    """The open configuration caches, each with its program and its key prefix."""
     transfers: TransferOutcomes = field(default_factory=TransferOutcomes)
 
     def make(self, recipe: type, *arguments: object, **options: object) -> Any:
         """Instantiate the class *recipe*, or the deliberately wrong subclass that replaces it."""
-        recipe_class = (
-            self.faulty_class
-            if self.faulty_class and issubclass(self.faulty_class, recipe)
-            else recipe
-        )
-        return recipe_class(*arguments, **options)
+        if self.faulty_class and issubclass(self.faulty_class, recipe):
+            recipe = self.faulty_class
+        return recipe(*arguments, **options)
 
 
 class Workload:
@@ -127,20 +124,20 @@ class Workload:
         self._rng = program.rng
         self._lease_seconds = lease_seconds
         self._reported_lost: set[HeldLease] = set()
-        """The holds whose loss has been reported to this program."""
+        """The leases whose loss has been reported to this program."""
         self._leases_in_use: dict[HeldLease, AcquirableRecipe | AsyncQueue] = {}
-        """Maps each hold that the program is using now to the recipe object that granted it."""
+        """Maps each lease that the program is using now to the recipe object that granted it."""
         self._options: dict[str, Any] = {"name": program.name, "lease_seconds": lease_seconds}
         self._session: AsyncSession = shared.make(AsyncSession, program, **self._options)
         if self._rng.random() < 1 / 2:
             self._session.start()
 
     def start(self, workload_name: str) -> None:
-        """Start the tasks of the workload named *workload_name*, which is a key of SUBJECTS."""
+        """Start the tasks of the workload *workload_name*, which is a key of WORKLOADS."""
         for iteration in WORKLOADS[workload_name](self):
             self._program.start(partial(self._repeat, iteration))
 
-    # -- the subjects ------------------------------------------------------------------------------
+    # -- the workloads -----------------------------------------------------------------------------
 
     def lock(self) -> list["Iteration"]:
         """Return one or two tasks that contend for one lock, as writers or as a reader."""
@@ -156,12 +153,12 @@ class Workload:
 
     def rush(self) -> list["Iteration"]:
         """Return a task that asks for a lock at the same instants as all other programs do."""
-        lock, program = self._make_recipe(AsyncLock, key="rush"), self._program
+        lock = self._make_recipe(AsyncLock, key="rush")
+        program = self._program
 
         async def iteration() -> None:
-            await program.sleep(
-                CONTENTION_INTERVAL_SECONDS - self._checker.now % CONTENTION_INTERVAL_SECONDS
-            )
+            elapsed_seconds = self._checker.now % CONTENTION_INTERVAL_SECONDS
+            await program.sleep(CONTENTION_INTERVAL_SECONDS - elapsed_seconds)
             for _ in range(3):
                 is_slow = self._rng.random() < 1 / 12
                 await self._poll_lock(
@@ -183,11 +180,14 @@ class Workload:
 
     def once(self) -> list["Iteration"]:
         """Return a task that calls ``run_once``, and checks that no period's job runs twice."""
-        checker, periods = self._checker, self._shared.executed_periods
+        checker = self._checker
+        periods = self._shared.executed_periods
 
         async def iteration() -> None:
-            lock, called_at = self._make_recipe(AsyncLock, key="once"), checker.now
-            period = f"once{PERIOD_KEY_INFIX}{called_at // PERIOD_SECONDS * PERIOD_SECONDS:g}"
+            lock = self._make_recipe(AsyncLock, key="once")
+            called_at = checker.now
+            period_start = called_at // PERIOD_SECONDS * PERIOD_SECONDS
+            period = f"once{PERIOD_KEY_INFIX}{period_start:g}"
 
             async def job(_token: int) -> None:
                 if periods.get(period, -inf) > checker.feed.chain_replaced_at:
@@ -205,7 +205,7 @@ class Workload:
         return [iteration]
 
     def crowd(self) -> list["Iteration"]:
-        """Return a task that starts a crowd of waiters for one lock, over the per-program limit."""
+        """Return a task that starts more waiters for one lock than the per-program limit."""
 
         async def iteration() -> None:
             for _ in range(WAITERS_MAX + 8):
@@ -219,8 +219,8 @@ class Workload:
         """
         Return tasks that hold many locks in one session.
 
-        A session with that many locks stops renewing each one. It makes them all depend on one
-        extra key, and renews only that key.
+        A session with that many locks stops renewing them individually. It attaches them all to one
+        lease key, and renews only that key.
         """
         self._session.start()
 
@@ -263,25 +263,21 @@ class Workload:
 
     def counter(self) -> list["Iteration"]:
         """Return a task that increments a shared counter and reads it back."""
-        return [
-            partial(
-                self._increment_and_check,
-                self._shared.make(AsyncCounter, self._program, key="count"),
-            )
-        ]
+        counter = self._shared.make(AsyncCounter, self._program, key="count")
+        return [partial(self._increment_and_check, counter)]
 
     def configuration(self) -> list["Iteration"]:
-        """Return a task that changes settings, and one that opens views of them."""
+        """Return a task that changes configuration keys, and a task that opens caches of them."""
         return [self._change_config, self._open_config_cache]
 
     def transfers(self) -> list["Iteration"]:
         """Return tasks that move money between accounts with atomic functions."""
         store = SimulatedStore(self._program, partial(self._shared.make, SimulatedRunner))
-        return [Bank(store, self._checker, self._shared.transfers).transfer] * self._rng.randint(
-            1, 3
-        )
+        bank = Bank(store, self._checker, self._shared.transfers)
+        task_count = self._rng.randint(1, 3)
+        return [bank.transfer] * task_count
 
-    # -- holding -----------------------------------------------------------------------------------
+    # -- acquiring and holding leases --------------------------------------------------------------
 
     def _make_recipe(self, recipe: type, **arguments: object) -> Any:
         make = partial(self._shared.make, recipe, on_lost=self._on_lost, **arguments)
@@ -303,17 +299,17 @@ class Workload:
         """
         Tell the checker that the program relies on *lease* for the length of a ``with`` block.
 
-        The program relies on the hold until its ``on_lost`` callback is called.
+        The program relies on the lease until its ``on_lost`` callback is called.
 
         A paused program cannot get that call. So during a pause, the program counts as a holder
         only until its lease expires.
         """
 
         def believes_held() -> bool:
+            if recipe.leases.is_held(lease):
+                return True
             could_be_notified = self._checker.now > self._program.paused_until
-            return recipe.leases.is_held(lease) or (
-                could_be_notified and lease not in self._reported_lost
-            )
+            return could_be_notified and lease not in self._reported_lost
 
         self._leases_in_use[lease] = recipe
         self._checker.record_grant(contender, token, believes_held)
@@ -331,14 +327,13 @@ class Workload:
         try:
             yield contender
         except MultipaxosError as error:
-            # Only one error is allowed: the store may refuse a new hold because it is full.
-            # Releasing a hold must work even when the store is full.
-            if not (
-                self._shared.may_be_full and is_refusal(error) and contender.believes_held is None
-            ):
-                self._checker.fail(
-                    TIMELY_RETURN, f"a call of {contender} for {name} raised {error!r}"
-                )
+            # Only one error is allowed: the store may refuse a new lease because it is full.
+            # Releasing a lease must work even when the store is full.
+            is_acquiring = contender.believes_held is None
+            is_allowed = self._shared.may_be_full and is_refusal(error) and is_acquiring
+            if not is_allowed:
+                message = f"a call of {contender} for {name} raised {error!r}"
+                self._checker.fail(TIMELY_RETURN, message)
         finally:
             self._checker.remove_contender(contender)
 
@@ -348,7 +343,8 @@ class Workload:
             await self._program.sleep(self._rng.expovariate(1.0))
 
     async def _hold_in_block(self, recipe: Any, *, work_seconds: float | None = None) -> None:
-        permits, is_shared = getattr(recipe, "permits", 1), getattr(recipe, "is_shared", False)
+        permits = getattr(recipe, "permits", 1)
+        is_shared = getattr(recipe, "is_shared", False)
         contending = self._contend_for(recipe.key, permits=permits, is_shared=is_shared)
         with contending as contender, suppress(LockLostError):
             async with recipe as token:
@@ -357,7 +353,8 @@ class Workload:
 
     async def _poll_lock(self, lock: AsyncLock, **options: float) -> None:
         async def acquire(timeout_seconds: float | None) -> int | None:
-            return lock.token if await lock.acquire(timeout_seconds=timeout_seconds) else None
+            is_acquired = await lock.acquire(timeout_seconds=timeout_seconds)
+            return lock.token if is_acquired else None
 
         await self._poll(lock.key, acquire, lock.release, **options)
 
@@ -374,21 +371,21 @@ class Workload:
         A successful poll returns a token. After each successful poll, the program acts as the
         holder for slightly less than the length of a lease, as the manual advises.
         """
-        program, checker = self._program, self._checker
+        program = self._program
+        checker = self._checker
         timeout_seconds = options.get("timeout_seconds", self._rng.choice(TIMEOUTS_SECONDS))
-        until, token = 0.0, None
+        until = 0.0
+        token: int | None = None
         with self._contend_for(name) as contender:
             for _ in range(self._rng.choice((1, 1, 2, 3))):
-                called_at, virtual_called_at = program.now(), checker.now
-                token = await self._call_with_timeout(
-                    acquire, timeout_seconds if contender.token is None else 0.0
-                )
+                called_at = program.now()
+                virtual_called_at = checker.now
+                wait_seconds = timeout_seconds if contender.token is None else 0.0
+                token = await self._call_with_timeout(acquire, wait_seconds)
                 if token is None or contender.token not in (None, token):
                     break
-                until, contender.renewed_at = (
-                    called_at + TRUSTED_LEASE_FRACTION * self._lease_seconds,
-                    virtual_called_at,
-                )
+                until = called_at + TRUSTED_LEASE_FRACTION * self._lease_seconds
+                contender.renewed_at = virtual_called_at
                 if contender.token is None:
                     checker.record_grant(contender, token, lambda: program.now() < until)  # noqa: B023
                 seconds = options.get("work_seconds", self._work_seconds())
@@ -423,14 +420,16 @@ class Workload:
     # -- queues, counters and settings -------------------------------------------------------------
 
     async def _put(self, queue: AsyncQueue) -> None:
-        text, called_at = self._program.new_id(), self._checker.now
+        text = self._program.new_id()
+        called_at = self._checker.now
         with suppress(MultipaxosError):
             await queue.put(text)
             self._shared.enqueued_items[text] = called_at
         await self._program.sleep(self._rng.uniform(0, 3))
 
     async def _process_item(self, queue: AsyncQueue) -> None:
-        timeout_seconds, called_at = self._rng.choice(TIMEOUTS_SECONDS[2:]), self._checker.now
+        timeout_seconds = self._rng.choice(TIMEOUTS_SECONDS[2:])
+        called_at = self._checker.now
         try:
             item = await queue.take(timeout_seconds=timeout_seconds)
         except MultipaxosError as error:
@@ -451,7 +450,8 @@ class Workload:
                 await queue.done(item)
 
     async def _increment_and_check(self, counter: AsyncCounter) -> None:
-        increment_times, called_at = self._shared.increment_times, self._checker.now
+        increment_times = self._shared.increment_times
+        called_at = self._checker.now
         with suppress(MultipaxosError):
             await counter.add()
             increment_times.append(called_at)
@@ -460,17 +460,19 @@ class Workload:
             total = await counter.read()
             expected_min = sum(at > self._checker.feed.erased_at for at in acknowledged)
             if total < expected_min:
-                self._checker.fail(
-                    CORRECT_DATA, f"{self._program.name} read {total} after {expected_min} adds"
-                )
+                message = f"{self._program.name} read {total} after {expected_min} adds"
+                self._checker.fail(CORRECT_DATA, message)
 
     async def _change_config(self) -> None:
-        key, text = f"{CONFIG_PREFIX}{self._rng.randrange(8)}", self._program.new_id()
-        await self._program.execute(*self._rng.choice([("SET", key, text)] * 3 + [("DEL", key)]))
+        key = f"{CONFIG_PREFIX}{self._rng.randrange(8)}"
+        write = ("SET", key, self._program.new_id())
+        commands: list[tuple[str, ...]] = [write, write, write, ("DEL", key)]
+        await self._program.execute(*self._rng.choice(commands))
 
     async def _open_config_cache(self) -> None:
-        """Open a view, and keep it until the run ends. Often, change its keys while it opens."""
-        program, prefix = self._program, CONFIG_PREFIX
+        """Open a cache, and keep it until the run ends. Often, change its keys while it opens."""
+        program = self._program
+        prefix = CONFIG_PREFIX
 
         async def change_soon(key: str) -> None:
             await program.sleep(self._rng.uniform(0, CACHE_LOAD_SECONDS))
@@ -492,10 +494,19 @@ Iteration = Callable[[], Coroutine[Any, Any, None]]
 """One round of a task's work."""
 
 WORKLOADS: dict[str, Callable[[Workload], list[Iteration]]] = {
-    each.__name__: each
-    for each in (
-        *(Workload.lock, Workload.rush, Workload.cron, Workload.hoard, Workload.election),
-        *(Workload.semaphore, Workload.queue, Workload.counter, Workload.configuration),
-        *(Workload.once, Workload.crowd, Workload.transfers),
+    method.__name__: method
+    for method in (
+        Workload.lock,
+        Workload.rush,
+        Workload.cron,
+        Workload.hoard,
+        Workload.election,
+        Workload.semaphore,
+        Workload.queue,
+        Workload.counter,
+        Workload.configuration,
+        Workload.once,
+        Workload.crowd,
+        Workload.transfers,
     )
 }

@@ -4,16 +4,15 @@ Checks that a single Redis could have given the replies that the clients of a si
 The replicated log already gives the order of all writes, so no search over orders is needed. A
 *call* is one command or one transaction that a client has sent.
 
-1. ``history`` applies the log's writes to a plain copy of the state, one command at a time. Each
-   state of that copy is called a *place*.
-2. ``reference_model`` says what a call would reply and write at a given place.
-3. ``linearization`` finds a place for each call, and ``watches`` adds the rules of WATCH.
-4. ``allowed_errors`` knows which errors the simulation's faults and lowered limits explain.
-   ``script_caches`` says when NOSCRIPT is no excuse.
+1. ``history`` applies the log's writes to a reference copy of the state, one command at a time.
+2. ``reference_model`` computes what a call would reply and write at a given point of that history.
+3. ``linearization`` finds a linearization point for each call; ``watches`` adds the rules of WATCH.
+4. ``allowed_errors`` decides which errors the simulation's faults and lowered limits explain.
+   ``script_caches`` decides when NOSCRIPT is not allowed.
 5. ``consistency`` and ``quota`` check the states themselves, whatever the clients have seen.
 6. ``change_feeds`` checks the changes of keys that MULTIPAXOS WATCH sends to its clients, and
    ``backups`` checks what MULTIPAXOS BACKUP sends.
-7. ``introspection`` checks what the servers say about the cluster once the faults have ended.
+7. ``introspection`` checks what the servers report about the cluster once the faults have ended.
 8. ``run_checker`` puts these together. It also checks subscribers, and calls that got no reply.
 
 The copy shares the commands' own code with the servers, but has no network, batches, threads, Lua

@@ -1,8 +1,8 @@
 """
 The errors that simulated clients may get although a single Redis would give none.
 
-An error that this module does not excuse, and that Redis would not give, violates the invariant I18
-in docs/reference/invariants.md. A *run* is one simulation, and a *call* is one command or one
+Any other error that Redis would not give violates the invariant NoInterruption (I18 in
+docs/reference/invariants.md). A *run* is one simulation, and a *call* is one command or one
 transaction that a client has sent.
 """
 
@@ -56,17 +56,18 @@ class AllowedErrors:
     """The commands of the :attr:`forgotten_requests`."""
 
     def find_allowed_error(self, call: RecordedCall) -> str | None:
-        """Return an error in the replies to *call* that has an excuse; None if there is none."""
+        """Return the first allowed error in the replies to *call*; None if there is none."""
         is_exposed_to_faults = self._is_exposed_to_faults(call.connection)
-        substrings = (*self.limit_errors, *(UPGRADE_ERRORS if self.began_on_old_version else ()))
-        # NOPERM is excused only for SELECT, subscriptions and MULTIPAXOS WATCH. For any other
-        # command, the model of a single Redis (``ReferenceModel``) predicts whether it is permitted.
+        substrings = list(self.limit_errors)
+        if self.began_on_old_version:
+            substrings.extend(UPGRADE_ERRORS)
+        # NOPERM is allowed only for SELECT, subscriptions and MULTIPAXOS WATCH. For any other
+        # command, the reference model predicts whether it is permitted.
         arguments = call.requests[0]
-        is_unpredicted = (
-            arguments[0].endswith((b"SELECT", b"SUBSCRIBE")) or arguments[:2] == WATCH_CHANGES
-        )
+        is_change_watch = arguments[:2] == WATCH_CHANGES
+        is_unpredicted = arguments[0].endswith((b"SELECT", b"SUBSCRIBE")) or is_change_watch
         may_lack_permission = is_unpredicted and call.connection.route.user == "limited"
-        # Excuse a syntax error in a transaction if the cluster began with an older version of the
+        # Allow a syntax error in a transaction if the cluster began with an older version of the
         # command set. That version refuses the whole transaction if one command uses newer syntax.
         may_be_too_new = self.began_on_old_version and call.is_transaction
         for error in _errors_in(call.replies):
@@ -83,24 +84,29 @@ class AllowedErrors:
         return None
 
     def has_fault_error(self, call: RecordedCall) -> bool:
-        """Tell whether *call* has an error that only a fault explains."""
+        """Return whether *call* has an error that only a fault explains."""
         return any(error.startswith(FAULT_ERRORS) for error in _errors_in(call.replies))
 
     def may_be_dropped(self, connection: RecordedConnection) -> bool:
-        """Tell whether the server or proxy had a valid reason to close *connection*."""
-        is_subscriber = any(call.requests[0][0].endswith(b"SUBSCRIBE") for call in connection.calls)
-        has_gap = is_subscriber and (self.has_faults or self.has_snapshots)
+        """Return whether the server or proxy had a valid reason to close *connection*."""
+        command_names = (call.requests[0][0] for call in connection.calls)
+        is_subscriber = any(name.endswith(b"SUBSCRIBE") for name in command_names)
+        may_miss_messages = is_subscriber and (self.has_faults or self.has_snapshots)
         return (
             self.may_drop_connections
-            or has_gap
+            or may_miss_messages
             or self._is_exposed_to_faults(connection)
             or self.began_on_old_version
         )
 
     def _may_be_forgotten(self, call: RecordedCall, error: str) -> bool:
-        """Tell whether that *error* has a cause. A server that sees each link forgets nothing."""
-        # A server may get a request that is old already: from a client of MULTIPAXOS PROPOSE, which
-        # says since when it has asked, or from a proxy that has first asked another server.
+        """
+        Return whether there is a valid cause for *error*, which reports a forgotten result.
+
+        A server that applies every link itself forgets no result.
+        """
+        # A request may already be old on arrival: a client of MULTIPAXOS PROPOSE states when it
+        # first sent the request, and a proxy may have tried another server first.
         may_be_proxy_retry = call.connection.route.endpoint in self.retrying_proxies
         may_be_old = may_be_proxy_retry or call.requests[0][:2] == PROPOSE
         is_old = may_be_old and NOT_PROPOSED.reason in error
@@ -108,9 +114,8 @@ class AllowedErrors:
 
     def _is_exposed_to_faults(self, connection: RecordedConnection) -> bool:
         route = connection.route
-        return self.has_faults and (
-            not route.is_proxied or route.endpoint == self.short_timeout_proxy
-        )
+        is_shielded = route.is_proxied and route.endpoint != self.short_timeout_proxy
+        return self.has_faults and not is_shielded
 
 
 def _errors_in(replies: list[Any]) -> Iterator[str]:
