@@ -34,7 +34,7 @@ class BenchCluster(LocalCluster):
         """
         Choose ports, but start nothing yet.
 
-        *options* are passed to each server of *program*. They reach each other at *peer_host*.
+        Each server runs *program* with *options*. The servers reach each other at *peer_host*.
         """
         server_configs = loopback_servers(UIDS[:servers], has_metrics=True)
         for uid, server in server_configs.items():
@@ -68,7 +68,7 @@ class BenchCluster(LocalCluster):
         self.find_master()
 
     def find_master(self) -> None:
-        """Look up the current master; FailedError if there is none in time."""
+        """Look up the current master. Raises CommandFailedError if none is elected in time."""
         uids = {endpoint: uid for uid, endpoint in self.endpoints.items()}
         master_endpoint = wait_until(
             lambda: find_lease_holder(uids, self.credentials), seconds=self.wait_seconds_max
@@ -79,7 +79,7 @@ class BenchCluster(LocalCluster):
 
     @property
     def target(self) -> Target:
-        """What a load needs to know about the servers."""
+        """The servers' process ids and metrics endpoints, for measuring them under load."""
         return Target(
             servers=len(self.processes),
             pids={uid: process.pid for uid, process in self.processes.items()},
@@ -112,7 +112,8 @@ class BenchCluster(LocalCluster):
         problems = [f"{lost:,} acknowledged writes are lost."] if lost else []
         writes_max = sum(acknowledged.values()) + sum(result.unknown for result in results)
         if sum(stored.values()) > writes_max:
+            applied = sum(stored.values())
             problems.append(
-                f"{sum(stored.values()):,} writes were applied, of {writes_max:,} that were asked for."
+                f"{applied:,} writes were applied, of {writes_max:,} that were asked for."
             )
         return problems

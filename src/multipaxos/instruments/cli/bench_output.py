@@ -25,10 +25,11 @@ from multipaxos.trace.colours import AMBER, GREEN, RED
 
 
 def print_results(console: Console, measurements: Sequence[Measurement]) -> None:
-    """Print the tables, the failovers, and any faults."""
+    """Print the tables, the failovers, and any errors and inconsistencies."""
     without_failover = [measurement for measurement in measurements if measurement.failover is None]
     _print_table(console, "Clients", [*client_rows(without_failover)])
-    if any(measurement.uses for measurement in without_failover):
+    has_resource_usage = any(measurement.uses for measurement in without_failover)
+    if has_resource_usage:
         _print_table(console, "Servers, the master first", [*server_rows(without_failover)])
     _print_table(console, "Cost of a write, all servers together", [*cost_rows(without_failover)])
     for measurement in measurements:
@@ -51,7 +52,8 @@ def _print_failover(console: Console, measurement: Measurement) -> None:
     failover = measurement.failover
     assert failover is not None
     console.print(
-        f"{measurement.servers} servers, {measurement.load.title}: {failover.killed}, the master, was killed after "
+        f"{measurement.servers} servers, {measurement.load.title}: "
+        f"{failover.killed}, the master, was killed after "
         f"{failover.killed_seconds:.2f} s. The longest time without an acknowledged write was "
         f"{failover.gap_seconds:.2f} s, from {failover.gap_began_seconds:.2f} s on. "
         f"The outcome of {measurement.unknown:,} writes is unknown."
@@ -60,10 +62,11 @@ def _print_failover(console: Console, measurement: Measurement) -> None:
 
 def _print_errors(console: Console, measurements: Sequence[Measurement]) -> None:
     for measurement in measurements:
+        title = measurement.load.title
         for error, count in measurement.errors.items():
-            console.print(Text(f"{measurement.load.title}: {count:,} times {error}", style=AMBER))
+            console.print(Text(f"{title}: {count:,} times {error}", style=AMBER))
         if measurement.unknown and measurement.failover is None:
-            message = f"{measurement.load.title}: the outcome of {measurement.unknown:,} requests is unknown"
+            message = f"{title}: the outcome of {measurement.unknown:,} requests is unknown"
             console.print(Text(message, style=AMBER))
 
 
@@ -71,6 +74,7 @@ def _print_consistency(console: Console, measurements: Sequence[Measurement]) ->
     problems = [problem for measurement in measurements for problem in measurement.faults]
     for problem in problems:
         console.print(Text(problem, style=f"bold {RED}"))
+    # `counted` is the number of replies according to the servers, and `seen` to the clients.
     cross_checked = [measurement for measurement in measurements if measurement.counted is not None]
     if cross_checked and not problems:
         answers = sum(measurement.seen for measurement in cross_checked)
@@ -82,7 +86,8 @@ def _print_consistency(console: Console, measurements: Sequence[Measurement]) ->
     )
     reply_count = sum(measurement.seen for measurement in measurements)
     if reply_count:
-        message = f"The load generator used {generator_cpu_seconds / reply_count * 1e6:.1f} us of processor time per request."
+        microseconds = generator_cpu_seconds / reply_count * 1e6
+        message = f"The load generator used {microseconds:.1f} us of processor time per request."
         console.print(Text(message, "dim"))
 
 
@@ -105,7 +110,7 @@ def write_output(
     machine: HostDescription,
     options: Mapping[str, object],
 ) -> None:
-    """Write all results, with the *machine* and *options* behind them. Raises FailedError."""
+    """Write all results, with the host *machine* and the *options*. Raises CommandFailedError."""
     with report_write_errors(directory):
         write_files(directory, measurements, machine=machine, options=options)
         if find_spec("matplotlib") is not None:

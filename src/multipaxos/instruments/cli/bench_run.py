@@ -1,4 +1,4 @@
-"""Run ``multipaxos bench``: cluster after cluster, load after load."""
+"""Run ``multipaxos bench``: measure each load on each cluster, and report the results."""
 
 import tempfile
 from collections.abc import Mapping
@@ -42,7 +42,7 @@ KILL_AFTER_SECONDS = 3.0
 
 @dataclass(kw_only=True)
 class Benchmark:
-    """The whole benchmark: *loads* on new clusters of these *cluster_sizes*, or on the servers *external_servers*."""
+    """Measures *loads* on new clusters of the given *cluster_sizes*, or on *external_servers*."""
 
     loads: tuple[Load, ...]
     content: DataSet
@@ -60,9 +60,10 @@ class Benchmark:
 
     def __post_init__(self) -> None:
         self.measurements: list[Measurement] = []
-        runs = (1 if self.external_servers else len(self.cluster_sizes)) * (
-            len(self.loads) + self.failover
-        )
+        cluster_count = 1 if self.external_servers else len(self.cluster_sizes)
+        runs = cluster_count * len(self.loads)
+        if self.failover:
+            runs += cluster_count
         self._bar = progress_bar(BarColumn(), MofNCompleteColumn())
         self._task = self._bar.add_task("", total=runs, speed="")
 
@@ -87,10 +88,11 @@ class Benchmark:
             write_output(self.output, self.measurements, *self._run_metadata())
         if interrupted:
             return EXIT_INTERRUPTED
-        return EXIT_FAILED if any(measurement.faults for measurement in self.measurements) else 0
+        is_inconsistent = any(measurement.faults for measurement in self.measurements)
+        return EXIT_FAILED if is_inconsistent else 0
 
     def _run_metadata(self) -> tuple[HostDescription, Mapping[str, object]]:
-        """Return the machine and the options behind the results."""
+        """Return the host description and the options that are saved with the results."""
         options = {
             "value_bytes": self.content.value_bytes,
             "keys": self.content.keys,
@@ -105,7 +107,7 @@ class Benchmark:
         directory = self.directory or Path(tempfile.gettempdir())
         return describe_host(directory), options
 
-    # -- started servers ---------------------------------------------------------------------------
+    # -- local clusters ----------------------------------------------------------------------------
 
     def _measure_local_clusters(self) -> None:
         for servers in self.cluster_sizes:
@@ -162,14 +164,14 @@ class Benchmark:
         )
         self._measure(cluster.target, plan, kill)
 
-    # -- running servers ---------------------------------------------------------------------------
+    # -- external servers --------------------------------------------------------------------------
 
     def _measure_external(self, endpoints: tuple[Endpoint, ...]) -> None:
         master = find_master(endpoints, self.credentials)
         if master is None:
             for endpoint in endpoints:
                 with AdminClient(endpoint, self.credentials) as admin:
-                    admin.execute(b"ROLE")  # Raises the reason if the server cannot be asked.
+                    admin.execute(b"ROLE")  # A connection or login error is more informative.
             raise CommandFailedError("None of the servers in --via is the master.")
         self._preload_keys(master)
         try:
@@ -180,7 +182,7 @@ class Benchmark:
                 with suppress(BenchError), AdminClient(master, self.credentials) as admin:
                     admin.clear(self.content)
 
-    # -- either ------------------------------------------------------------------------------------
+    # -- shared helpers ----------------------------------------------------------------------------
 
     def _make_plan(self, load: Load, addresses: tuple[Endpoint, ...]) -> LoadPlan:
         return LoadPlan(
@@ -214,5 +216,6 @@ class Benchmark:
 
     def _show_progress(self, description: str, speed: float | None = None, errors: int = 0) -> None:
         speed_text = "" if speed is None else f"{speed:,.0f}/s"
-        speed_text += f", {errors:,} errors" * (errors > 0)
+        if errors > 0:
+            speed_text += f", {errors:,} errors"
         self._bar.update(self._task, description=description, speed=speed_text)

@@ -1,4 +1,4 @@
-"""``multipaxos bugs``: the bugs that can be switched on."""
+"""``multipaxos bugs``: list the deliberate bugs that can be injected into simulated servers."""
 
 import dataclasses
 import inspect
@@ -52,7 +52,7 @@ def bug_to_json(bug: Bug) -> dict[str, Any]:
         "summary": bug.summary,
         "mistake": bug.mistake,
         "rule": bug.rule,
-        "met": bug.met,
+        "met": bug.met,  # Where this mistake occurs in practice.
         "breaks": list(bug.breaks),
         "master": bug.master,
         "commands": list(bug.commands),
@@ -64,7 +64,7 @@ def bug_to_json(bug: Bug) -> dict[str, Any]:
 
 
 LISTED_INVARIANTS_MAX = 3
-"""The list shows at most this many; the description of a bug shows all."""
+"""The most violated invariants that the list shows per bug. A bug's description shows all."""
 
 # -- the list --------------------------------------------------------------------------------------
 
@@ -93,32 +93,33 @@ def _print_bug(printer: Printer, bug: Bug) -> None:
     printer.console.print(Text.assemble((bug.name, "bold"), f": {bug.summary}"))
     if bug.name in BEGINNER_DEMOS:
         _print_failing_run(printer, bug.name)
+    commands = [f"`{command}`" for command in bug.commands]
     for title, paragraphs in (
         ("mistake", [bug.mistake]),
         ("rule", [bug.rule]),
         ("seen", [bug.met]),
         ("breaks", [f"{name}: {ALL_RULES[name]}" for name in bug.breaks]),
-        (
-            "found by",
-            [*(f"`{command}`" for command in bug.commands), bug.not_explored, bug.not_simulated],
-        ),
+        ("found by", [*commands, bug.not_explored, bug.not_simulated]),
         ("shortest", [describe_counterexample(example) for example in bug.shortest]),
     ):
         if any(paragraphs):
             printer.print()
         for index, paragraph in enumerate(filter(None, paragraphs)):
-            prefix = ("" if index else title).ljust(len("shortest")) + COLUMN_GAP
+            label = title if index == 0 else ""
+            prefix = label.ljust(len("shortest")) + COLUMN_GAP
             printer.print(capitalized(paragraph), prefix=Text(prefix, "bold"))
     printer.print()
     printer.console.print(Text(bug_source(bug), style="dim"))
 
 
 def _print_failing_run(printer: Printer, name: str) -> None:
-    """Play the script of the bug *name* on simulated servers, and draw what arrives."""
-    demonstration, run = BEGINNER_DEMOS[name], Stage()
+    """Run the demo script of the bug *name* on simulated servers, and draw its diagram."""
+    demonstration = BEGINNER_DEMOS[name]
+    scripted_cluster = Stage()
     for command in (f"bug {name}", *demonstration.script.splitlines()):
-        run.perform(command.strip())
-    scene = stage(event for event in run.events if event.kind != "violated")
+        scripted_cluster.perform(command.strip())
+    # `stage` converts trace events to a scene, the content of a diagram.
+    scene = stage(event for event in scripted_cluster.events if event.kind != "violated")
     scene = collapse(dataclasses.replace(scene, stepwise=True))
     printer.print()
     printer.console.print(draw_with_legend(scene, width=printer.diagram_width), end="\n\n")
@@ -127,8 +128,9 @@ def _print_failing_run(printer: Printer, name: str) -> None:
 
 def describe_counterexample(example: Counterexample) -> str:
     """Describe the shortest run that shows a bug."""
+    unit = "step" if example.steps == 1 else "steps"
     return (
-        f"{example.steps} step{'s' * (example.steps != 1)} until {example.breaks} breaks, "
+        f"{example.steps} {unit} until {example.breaks} breaks, "
         f"found after {example.states:,} states"
     )
 
@@ -140,7 +142,8 @@ def bug_source(bug: Bug) -> str:
         source = inspect.getsource(bug_class)
     except OSError:
         return "The source is not installed here."
-    source = source[source.index("\nclass ") + 1 :]  # Its declaration is printed above.
+    # Strip the decorator and the docstring, whose content is printed separately.
+    source = source[source.index("\nclass ") + 1 :]
     prefix, quotes, rest = source.partition('    """')
     _, _, body = rest.partition('"""\n')
     code = prefix + body.lstrip("\n") if quotes else source

@@ -1,4 +1,4 @@
-"""Save the progress and the findings of a long campaign in a folder."""
+"""Save the progress and failures of a campaign (many simulated runs), so that it can resume."""
 
 import json
 from dataclasses import replace
@@ -62,18 +62,17 @@ class CampaignFolder:
                 f"The campaign in {self.folder} has other options: repeat them, or name another "
                 "folder."
             )
-        self.progress.seed, self.progress.options = plan.seed, options
+        self.progress.seed = plan.seed
+        self.progress.options = options
         self._save_progress()
 
     def record_run(self, report: RunReport) -> None:
-        """Save that one more run is done, and what it found."""
+        """Record a finished run, and its failure if it failed."""
         if report.failed:
             self.progress.found += 1
-            failure = (
-                str(report.violation)
-                if report.violation is not None
-                else report.exception_traceback
-            )
+            failure = report.exception_traceback
+            if report.violation is not None:
+                failure = str(report.violation)
             name = f"run-{report.run.number + 1}.txt"
             self._write_file(name, f"{report.run.plan.command_line()}\n\n{failure}\n")
         self.progress.done = report.run.number + 1
@@ -81,9 +80,8 @@ class CampaignFolder:
 
     def _save_progress(self) -> None:
         self.progress.search = self.search.to_json()
-        self._write_file(
-            PROGRESS_FILE, json.dumps(msgspec.structs.asdict(self.progress), indent=1) + "\n"
-        )
+        text = json.dumps(msgspec.structs.asdict(self.progress), indent=1)
+        self._write_file(PROGRESS_FILE, text + "\n")
 
     def _write_file(self, name: str, text: str) -> None:
         # An interrupted write must leave the old file intact.
@@ -96,5 +94,6 @@ class CampaignFolder:
 
 def _plan_fingerprint(plan: CampaignPlan) -> str:
     """Return everything that the runs of *plan* depend on, except their number."""
+    # `settled` is the set of fields that the user has fixed. Sort it, as a set's order varies.
     normalized = replace(plan, runs=0, settled=frozenset())
     return f"{normalized} {sorted(plan.settled)}"

@@ -95,7 +95,7 @@ def cluster(
     server ends, the others continue. With --lab, a web page shows what they do; it can kill, pause
     and restart servers, and drop, delay or block their messages.
     """
-    # The cluster that the environment names runs elsewhere. Our servers must not take it either.
+    # The environment may name a cluster that runs elsewhere. Our servers must not inherit it.
     os.environ.pop(CONFIG_VARIABLE, None)
     if servers is not None and config_path is not None:
         raise BadInputError("--config already sets the number of servers: leave out --servers.")
@@ -130,14 +130,14 @@ def _server_arguments(values: Mapping[str, Any]) -> Iterator[str]:
         if value is True:
             yield parameter.opts[0]
         elif value:
-            yield from (
-                f"{parameter.opts[0]}={item}" for item in (value if parameter.multiple else [value])
-            )
+            items = value if parameter.multiple else [value]
+            for item in items:
+                yield f"{parameter.opts[0]}={item}"
 
 
 def _write_config_for_size(servers: int, directory: Path | None) -> tuple[Config, Path]:
     """Return the configuration for this number of *servers*, and the file that it is written to."""
-    # Another number of servers is another cluster, and must not load the state of three servers.
+    # Each size has its own cluster name, so that it does not load the default cluster's state.
     config = built_in_config(
         servers,
         cluster=f"main-of-{servers}",
@@ -162,7 +162,8 @@ def _run_servers(config: Config, options: Sequence[str], strategies: Sequence[st
             f"cluster {config.cluster}: servers {', '.join(config.servers)}", style="bold"
         )
         strategy_summary = strategy_lines(describe_strategies(compose(strategies)), console)
-        for line in strategy_summary if "--verbose" in options else [verbose_hint()]:
+        lines = strategy_summary if "--verbose" in options else [verbose_hint()]
+        for line in lines:
             console.print(line)
         for uid in config.servers:
             children.start(uid, options)

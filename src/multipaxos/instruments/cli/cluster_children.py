@@ -1,4 +1,4 @@
-"""The servers of ``multipaxos cluster``: child processes whose lines begin with their names."""
+"""Run the servers of ``multipaxos cluster``, and prefix their output with their names."""
 
 from collections.abc import Sequence
 
@@ -16,15 +16,14 @@ class ChildServers:
     """The server processes that this command has started."""
 
     def __init__(self) -> None:
-        """Start nothing yet."""
         self.console = open_console()
         self.processes: dict[str, ServerProcess] = {}
         """The newest process of each server."""
         self._reported: set[ServerProcess] = set()
-        """The processes whose end was reported."""
+        """The processes whose exit has been reported."""
 
     def start(self, uid: str, arguments: Sequence[str], *, accepts_input: bool = False) -> None:
-        """Start a server, and print its lines."""
+        """Start a server, and print its output."""
         self.processes[uid] = ServerProcess(
             uid,
             arguments,
@@ -35,18 +34,20 @@ class ChildServers:
         )
 
     def report_exits(self) -> bool:
-        """Say how each process has ended, once; return whether any still runs."""
+        """Report each process's exit once. Return whether any process is still running."""
         for uid, process in list(self.processes.items()):
-            if (code := process.exit_code) is not None and process not in self._reported:
+            code = process.exit_code
+            if code is not None and process not in self._reported:
                 self._reported.add(process)
                 self._print(uid, Text(describe_exit(code), style=f"bold {RED}"))
         return not self._reported.issuperset(self.processes.values())
 
     def terminate(self) -> None:
-        """End all servers."""
+        """Stop all servers."""
         terminate_all(list(self.processes.values()))
 
     def _print(self, uid: str, line: Text) -> None:
-        # Traffic already begins with the server's name.
-        has_prefix = line.plain.startswith(f"{uid} ")
-        self.console.print(line if has_prefix else Text.assemble((uid, uid_style(uid)), GAP, line))
+        # Lines about messages already begin with the server's name.
+        if not line.plain.startswith(f"{uid} "):
+            line = Text.assemble((uid, uid_style(uid)), GAP, line)
+        self.console.print(line)

@@ -1,4 +1,4 @@
-"""``multipaxos cluster --lab``: run the servers, and the lab's page that controls them."""
+"""``multipaxos cluster --lab``: run the servers, and the lab, a web UI that controls them."""
 
 import tempfile
 import time
@@ -38,7 +38,7 @@ def run_with_lab(
     """
     Run the servers of *config*, with the state machine *machine_kind*, and the lab, until Ctrl+C.
 
-    Returns the exit code. Raises FailedError if the lab cannot listen.
+    Returns the exit code. Raises CommandFailedError if the lab cannot listen.
     """
     with ExitStack() as stack:
         traces = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="multipaxos-lab-")))
@@ -81,10 +81,10 @@ class _LabControlledServers(ChildServers):
     @override
     def terminate(self) -> None:
         super().terminate()
-        # Requests that still wait now learn that the servers are gone.
+        # Pending requests now fail, because the servers have exited.
         self._request_pool.shutdown(cancel_futures=True)
 
-    # -- requests of the lab -----------------------------------------------------------------------
+    # -- called by the lab -------------------------------------------------------------------------
 
     def state(self, uid: str) -> str:
         if self.processes[uid].exit_code is not None:
@@ -92,6 +92,7 @@ class _LabControlledServers(ChildServers):
         return "paused" if uid in self._paused else "up"
 
     def strike(self, action: str, uid: str) -> None:
+        """Restart, pause, resume or kill the server *uid*."""
         self._paused.discard(uid)
         if action == "restart":
             options = [*self._options, "--faults-from-stdin", "--trace", str(self.trace_paths[uid])]
@@ -105,24 +106,26 @@ class _LabControlledServers(ChildServers):
             self.processes[uid].kill()
 
     def tell(self, uid: str, line: str) -> None:
+        """Write a fault injection command to the server's standard input."""
         self.processes[uid].send_line(line)
 
     def ask(self, uid: str, value: str) -> str:
+        """Write *value* through the server *uid*, and return a message for the user."""
         future = self._request_pool.submit(self._set_value, uid, value)
         try:
             return future.result(REPLY_WAIT_SECONDS)
         except TimeoutError:
             return f"{uid} has not answered yet; see below what it is doing."
 
-    # -- own affairs -------------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------------------
 
     def _set_value(self, uid: str, value: str) -> str:
         targets = Targets.from_config(self._config, REQUEST_TIMEOUT_SECONDS, uid)
         arguments = value.split(maxsplit=1) if self._has_keys else [value]
         started_at = time.monotonic()
         try:
-            with targets.open_store() as replicated:
-                replicated.set(*arguments)
+            with targets.open_store() as store:
+                store.set(*arguments)
         except (ClientError, ConfigError, TypeError, click.ClickException) as error:
             return str(error)
         milliseconds = (time.monotonic() - started_at) * 1000

@@ -117,7 +117,7 @@ def _check_traces(
 
 
 def _print_verdict(printer: Printer, verdict: Verdict) -> None:
-    """Print *verdict*: a table, its limits, and what is broken."""
+    """Print the status of each invariant, the limits of the check, and any violation."""
     files = pluralize(verdict.files, "trace")
     printer.console.print(
         f"{files} of {format_names(verdict.servers)}: {pluralize(verdict.events, 'event')}, "
@@ -151,5 +151,6 @@ def _invariant_row(verdict: Verdict, name: str, violated_name: str | None) -> Te
         row.append(f"{'holds so far':<{STATUS_WIDTH}}")
     else:
         row.append(f"{'holds':<{STATUS_WIDTH}}", style=SERVING_STYLE)
-    row.append(verdict.seen[name], style="dim")
+    what_was_checked = verdict.seen[name]
+    row.append(what_was_checked, style="dim")
     return row

@@ -1,4 +1,4 @@
-"""``multipaxos course``: begin your own multi-Paxos, or grade a class's."""
+"""``multipaxos course``: write a student's starter files, or grade a class's submissions."""
 
 import json
 import math
@@ -126,16 +126,20 @@ def _list_milestones() -> None:
 
 def _write_starter(name: str) -> None:
     language = LANGUAGES[name]
-    server, library = language.server_file, language.library_file
+    server = language.server_file
+    library = language.library_file
     if os.path.lexists(library):
         raise BadInputError(f"{library} exists, so nothing was written. Use an empty folder.")
-    has_server = os.path.lexists(server)
-    for file in language.files[1:] if has_server else language.files:
+    server_template, library_template = language.files
+    if os.path.lexists(server):
+        files = [library_template]
+        prefix = f"Kept your {server}, and wrote"
+    else:
+        files = [server_template, library_template]
+        prefix = f"Wrote {server}, which is yours, and"
+    for file in files:
         with report_write_errors(Path(file.name)):
             shutil.copyfile(file, file.name)
-    prefix = (
-        f"Kept your {server}, and wrote" if has_server else f"Wrote {server}, which is yours, and"
-    )
     click.echo(f"{prefix} {library}, the plumbing.")
     click.echo(
         f"Then: multipaxos attack --milestone 1 -- {language.interpreter} {shell_quote(server)}"
@@ -147,7 +151,7 @@ def _split_command_line(line: str) -> list[str]:
     lexer = shlex.shlex(line, posix=True)
     lexer.whitespace_split = True
     lexer.commenters = ""
-    if IS_WINDOWS:  # Backslashes and apostrophes are parts of its paths.
+    if IS_WINDOWS:  # Windows paths may contain backslashes and apostrophes.
         lexer.escape = ""
         lexer.quotes = '"'
     return [*lexer]
@@ -167,20 +171,18 @@ def _grade(export: Path, options: dict[str, Any]) -> None:
         seconds_max=options["time_limit"],
     )
     try:
-        submissions = (
-            [read_single_submission(export)]
-            if options["one"]
-            else _read_submissions(export, options)
-        )
+        if options["one"]:
+            submissions = [read_single_submission(export)]
+        else:
+            submissions = _read_submissions(export, options)
     except ExportError as error:
         raise BadInputError(printable(str(error))) from error
     if options["dry_run"]:
         for submission in submissions:
             _preview(submission, command)
         return
-    results = _GradeWriter(
-        scheme, options
-    )  # A file that cannot be written shows now, not in an hour.
+    # Open the output first, so that an unwritable file is reported before grading starts.
+    results = _GradeWriter(scheme, options)
     click.echo("The students' programs run unconfined, with all your rights.")
     total = sum(scheme.points.values())
     not_run = []
@@ -190,11 +192,12 @@ def _grade(export: Path, options: dict[str, Any]) -> None:
         results.add(graded)
         if not graded.has_run:
             not_run.append(f"{graded.student}: {' '.join(graded.notes)}")
-    if ambiguities := [
+    ambiguities = [
         f"{entry.student}: {' '.join(entry.ambiguities)}"
         for entry in submissions
         if entry.ambiguities
-    ]:
+    ]
+    if ambiguities:
         _print_with_notes(
             "These students handed in several versions, so check which one counts:", ambiguities
         )
@@ -205,7 +208,7 @@ def _grade(export: Path, options: dict[str, Any]) -> None:
 
 
 def _preview(submission: Submission, command: list[str]) -> None:
-    """List the files of *submission*, with all that can be said without running them."""
+    """List the files of *submission*, and the problems that show without running them."""
     entries = dict.fromkeys(file.path.parts[0] for _, file in submission.files)
     try:
         with unpack_program(submission, command):
@@ -269,23 +272,21 @@ class _GradeWriter:
 
     def add(self, graded: Grade) -> None:
         if self._csv_path is not None:
-            with (
-                report_write_errors(self._csv_path),
-                self._csv_path.open("wb" if self._pending_header else "ab") as table,
-            ):
+            mode = "wb" if self._pending_header else "ab"
+            with report_write_errors(self._csv_path), self._csv_path.open(mode) as table:
                 table.write((self._pending_header + csv_row(graded)).encode(errors="replace"))
             self._pending_header = ""
         if self._gradescope_folder is not None:
-            folder = self._gradescope_folder / (
-                "" if self._is_single_student else self._unique_folder_name(graded.student)
-            )
+            folder = self._gradescope_folder
+            if not self._is_single_student:
+                folder /= self._unique_folder_name(graded.student)
             with report_write_errors(folder):
                 folder.mkdir(exist_ok=True)
                 results = json.dumps(gradescope_results(graded), indent=2)
                 (folder / "results.json").write_text(f"{results}\n", encoding="utf-8")
 
     def _unique_folder_name(self, student: str) -> str:
-        """Return a name for the folder of *student* that any file system keeps apart."""
+        """Return a folder name for *student* that is valid and unique on any file system."""
         name = UNSAFE_IN_FILE_NAME.sub("_", student[:FOLDER_LENGTH_MAX])
         while name.casefold() in self._used_names:
             name = f"{name}_{len(self._used_names)}"

@@ -55,14 +55,14 @@ def _run(narrator: Narrator) -> int:
 
 
 def _example_location() -> str:
-    """Return the example's guide if it is here, else the command that writes a copy."""
+    """Return the path of the example's guide in a checkout, else the command that copies it."""
     guide = Path("example/README.md")
     is_here = guide.resolve().parent == example_folder()
     return str(guide) if is_here else f"{_program_command()} example my-paxos"
 
 
 def _program_command() -> str:
-    """Return this program as the user can type it here."""
+    """Return the command that starts this program from the current directory."""
     path = Path(sys.argv[0])
     if path.name == "__main__.py":
         return "python -m multipaxos"
@@ -70,4 +70,6 @@ def _program_command() -> str:
     if on_path is not None and Path(on_path).absolute() == path.absolute():
         return path.name
     path = path.absolute()
-    return shell_quote(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path)
+    if path.is_relative_to(Path.cwd()):
+        path = path.relative_to(Path.cwd())
+    return shell_quote(path)

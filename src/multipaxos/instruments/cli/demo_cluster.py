@@ -1,4 +1,4 @@
-"""The demo's servers: real processes to ask, kill and restart."""
+"""The servers of ``multipaxos demo``: real processes that its steps query, kill and restart."""
 
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class DemoCluster(LocalCluster):
-    """Three servers on free ports. Everything said about a server comes from the server."""
+    """Three servers on free ports. Every check queries the servers themselves."""
 
     wait_seconds_max = WAIT_SECONDS_MAX
 
@@ -35,10 +35,11 @@ class DemoCluster(LocalCluster):
 
     def start(self, *uids: str, master: bool = False) -> None:
         """Start servers and wait until they are ready."""
-        self.launch(uids, ["--elect-master"] * master, colour=self._colour)
+        options = ["--elect-master"] if master else []
+        self.launch(uids, options, colour=self._colour)
 
     def stop_all(self) -> None:
-        """End all servers, as Ctrl+C would."""
+        """Stop all servers, as Ctrl+C would."""
         codes = {uid: process.terminate() for uid, process in self.processes.items()}
         verify(set(codes.values()) == {0}, f"not all servers ended cleanly: exit codes {codes}")
 
@@ -49,7 +50,7 @@ class DemoCluster(LocalCluster):
         for uid in uids:
             verify(self.status(uid) is None, f"server {uid} outlived kill -9")
 
-    # -- questions ---------------------------------------------------------------------------------
+    # -- queries -----------------------------------------------------------------------------------
 
     def status(self, uid: str) -> dict[str, Any] | None:
         """Return the status of *uid*; None if it cannot be reached."""
@@ -90,7 +91,7 @@ class DemoCluster(LocalCluster):
         verify(set(results.values()) == {value}, f'not all servers read "{value}": {results}')
 
     def wait_for_master(self, uids: Sequence[str] = UIDS) -> str:
-        """Return the one among *uids* that holds a lease, once there is exactly one."""
+        """Wait until exactly one of the servers *uids* holds a lease, and return its uid."""
 
         def master() -> str | None:
             leases = {uid: (self.status(uid) or {}).get("lease") for uid in uids}
@@ -100,7 +101,7 @@ class DemoCluster(LocalCluster):
         return self.wait_for(master, f"none of {', '.join(uids)} became master")
 
     def output_matching(self, uid: str, *substrings: str) -> list[Text]:
-        """Return the lines that contain one of *words*, from the newest process of *uid*."""
+        """Return the output lines of the newest process of *uid* that contain any *substrings*."""
         return self.processes[uid].lines_with(*substrings)
 
     def output_of_link(self, uid: str, link: int) -> list[Text]:
@@ -117,6 +118,6 @@ class DemoCluster(LocalCluster):
 
 
 def verify(condition: bool, failure_message: str) -> None:
-    """Fail the step with the message *failure_message* unless the claim *condition*."""
+    """Fail the step with *failure_message* unless *condition* holds."""
     if not condition:
         raise CommandFailedError(failure_message)

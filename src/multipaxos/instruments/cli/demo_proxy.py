@@ -1,4 +1,4 @@
-"""The demo's proxy, and a Redis client so plain that it cannot retry."""
+"""The proxy for ``multipaxos demo``, and a minimal Redis client that never retries."""
 
 import socket
 import subprocess
@@ -12,10 +12,9 @@ from multipaxos.instruments.cli.processes import PROGRAM, free_ports
 
 
 class CounterClient:
-    """Counts on one *connection*."""
+    """Increments a counter over a single *connection*, and checks the replies."""
 
     def __init__(self, connection: BufferedRWPair) -> None:
-        """Begin at zero."""
         self._connection = connection
         self.sent = 0
         """How many increments were sent."""

@@ -26,7 +26,7 @@ KILL_AT_COUNTS = (2500, 5000, 7500)
 
 
 class Narrator(Printer):
-    """A page with the parts of a step."""
+    """Prints each step's title, explanation, server output and result."""
 
     def begin_step(self, number: int, title: str) -> None:
         """Begin a step."""
@@ -54,7 +54,7 @@ class Narrator(Printer):
         self.print(text, GREEN, prefix=Text(f"{INDENT}ok  ", f"bold {GREEN}"))
 
     def suggest(self, description: str, command: str) -> None:
-        """Suggest the next *command*, which does *description*."""
+        """Print *description*, followed by a *command* to try next."""
         self.console.print(Text.assemble(f"{description}: ", (command, "bold")))
 
 
@@ -78,9 +78,9 @@ def bootstrap_cluster(cluster: DemoCluster, narrator: Narrator) -> None:
 def choose_a_value(cluster: DemoCluster, narrator: Narrator) -> None:
     """Propose a value through A, and read it through every server."""
     narrator.explain(
-        f'A client asks A for "{FIRST_VALUE}". Phase 1: A prepares proposal 2.A, and the others promise '
-        "to ignore lower ones. Phase 2: A asks them to accept it. As soon as two of the three "
-        "have, the value is chosen for good."
+        f'A client asks A for "{FIRST_VALUE}". Phase 1: A prepares proposal 2.A, and the others '
+        "promise to ignore lower ones. Phase 2: A asks them to accept it. As soon as two of the "
+        "three have, the value is chosen for good."
     )
     link = cluster.execute("A", "SET", FIRST_VALUE).link
     narrator.print_excerpt(cluster.output_of_link("A", link))
@@ -91,9 +91,9 @@ def choose_a_value(cluster: DemoCluster, narrator: Narrator) -> None:
 def race_compare_and_set(cluster: DemoCluster, narrator: Narrator) -> None:
     """Let two clients change the same value at once."""
     narrator.explain(
-        f'Two clients, one of A and one of C, have read "{FIRST_VALUE}", and each wants to replace it '
-        "with its own value. With compare-and-set, the chain puts them in order: the second one "
-        "finds another value, and changes nothing."
+        f'Two clients, one of A and one of C, have read "{FIRST_VALUE}", and each wants to '
+        "replace it with its own value. With compare-and-set, the chain puts them in order: the "
+        "second one finds another value, and changes nothing."
     )
     uids = ("A", "C")
     with ThreadPoolExecutor() as clients:
@@ -177,9 +177,12 @@ def choose_in_one_round_trip(cluster: DemoCluster, narrator: Narrator) -> None:
     def chosen_without_phase_1() -> tuple[str, int, list[Text]] | None:
         # On a busy machine the lease may end before it is renewed, and phase 1 is needed again.
         master = cluster.wait_for_master()
-        link = cluster.execute(next(uid for uid in UIDS if uid != master), "SET", THIRD_VALUE).link
+        follower = next(uid for uid in UIDS if uid != master)
+        link = cluster.execute(follower, "SET", THIRD_VALUE).link
         lines = cluster.output_of_link(master, link)
-        return None if any("Prepare" in line.plain for line in lines) else (master, link, lines)
+        if any("Prepare" in line.plain for line in lines):
+            return None
+        return master, link, lines
 
     master, link, lines = cluster.wait_for(chosen_without_phase_1, "no master skipped the Prepare")
     narrator.print_excerpt(lines)
@@ -194,9 +197,9 @@ def kill_the_master(cluster: DemoCluster, narrator: Narrator) -> None:
     old_master = cluster.wait_for_master()
     survivors = [uid for uid in UIDS if uid != old_master]
     narrator.explain(
-        f"The master, {old_master}, is killed with kill -9. The others respect its lease until it ends, "
-        f"because {old_master} might still be alive and answering reads. Then they elect one of "
-        "themselves."
+        f"The master, {old_master}, is killed with kill -9. The others respect its lease until it "
+        f"ends, because {old_master} might still be alive and answering reads. Then they elect one "
+        "of themselves."
     )
     started_at = time.monotonic()
     cluster.kill(old_master)
@@ -227,13 +230,14 @@ def compare_histories(cluster: DemoCluster, narrator: Narrator) -> None:
     links: dict[int, object] = {}
     for uid in UIDS:
         for link in cluster.history(uid):
-            agreed = links.setdefault(link.number, link.holds)
-            verify(agreed == link.holds, f"{uid} has another link {link.number}")
+            content = link.holds
+            agreed_content = links.setdefault(link.number, content)
+            verify(agreed_content == content, f"{uid} has another link {link.number}")
     narrator.confirm(f"All servers agree on all {len(links)} links of the chain.")
 
 
 def count_through_the_proxy(cluster: DemoCluster, narrator: Narrator) -> None:
-    """Count on one connection, and kill masters before their replies are read."""
+    """Increment a counter over one connection, and kill masters while requests are in flight."""
     narrator.explain(
         f"A Redis client that never retries sends INCR {INCREMENTS:,} times to 'multipaxos proxy', "
         f"{BATCH_SIZE} at a time. When a server dies, the proxy repeats what is unanswered at "

@@ -18,7 +18,8 @@ from multipaxos.instruments.cli.printer import Printer
 from multipaxos.instruments.diagram.text import draw_with_legend
 from multipaxos.trace import TraceError
 
-WIDTH_MIN, WIDTH_MAX = 60, 400
+WIDTH_MIN = 60
+WIDTH_MAX = 400
 LINK_MAX = 999_999_999
 
 time_in_seconds = float_type(
@@ -69,7 +70,9 @@ def diagram(
         raise BadInputError(f"Cannot draw this: {error}.") from error
     except OSError as error:
         raise BadInputError(f"{error.filename} cannot be read: {error.strerror}.") from error
-    scene = drawing.select(drawing.stage(events), since=since, until=until, link=link)
+    # `stage` converts trace events to a scene, the content of a diagram.
+    full_scene = drawing.stage(events)
+    scene = drawing.select(full_scene, since=since, until=until, link=link)
     if not scene.steps:
         raise BadInputError(
             "There is nothing to draw: no event of the trace matches --from, --until and --link."
@@ -82,6 +85,6 @@ def diagram(
                 path.write_text(draw(scene), encoding="utf-8")
             click.echo(f"wrote {path}")
     if mermaid_path is None and svg_path is None:
-        page = Printer()
-        width = min(width or page.diagram_width, WIDTH_MAX)
-        page.console.print(draw_with_legend(scene, width=width))
+        printer = Printer()
+        width = min(width or printer.diagram_width, WIDTH_MAX)
+        printer.console.print(draw_with_legend(scene, width=width))

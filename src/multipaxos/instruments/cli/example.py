@@ -1,4 +1,4 @@
-"""``multipaxos example``: write a copy of the example, or check one that was changed."""
+"""``multipaxos example``: copy the small teaching implementation, or check a modified copy."""
 
 import os
 import sys
@@ -27,7 +27,8 @@ def example(directory: str, check: bool) -> None:
     --check runs the copy's code, with all your rights, and exits with 1 if it breaks a rule.
     It then names the rule, and draws the shortest run that it can find.
     """
-    target = Path(os.path.expanduser(directory))  # noqa: PTH111 - Path's raises for an unknown user.
+    # Path.expanduser would raise for an unknown user.
+    target = Path(os.path.expanduser(directory))  # noqa: PTH111
     if check:
         _check_copy(target.resolve())
     else:
@@ -38,7 +39,8 @@ def _check_copy(copy: Path) -> None:
     from multipaxos.instruments.example.checking import RUNS, first_failure
     from multipaxos.instruments.example.watchdog import exit_if_stuck
 
-    if missing := [name for name in FILES if name.endswith(".py") and not (copy / name).is_file()]:
+    missing = [name for name in FILES if name.endswith(".py") and not (copy / name).is_file()]
+    if missing:
         raise BadInputError(f"{copy} is no copy of the example: it has no {missing[0]}.")
     if (copy / "composable_paxos.py").exists() or (copy / "composable_paxos/__init__.py").exists():
         raise BadInputError(f"The check cannot use the composable_paxos in {copy}; write a mixin.")
@@ -50,7 +52,8 @@ def _check_copy(copy: Path) -> None:
 
 
 def _write_copy(target: Path) -> None:
-    if existing := [name for name in (*FILES, STORE) if os.path.lexists(target / name)]:
+    existing = [name for name in (*FILES, STORE) if os.path.lexists(target / name)]
+    if existing:
         raise BadInputError(
             f"{target} has {existing[0]} already, so nothing was written. Name another directory."
         )

@@ -1,4 +1,9 @@
-"""``multipaxos explore``: check every order of events in a small run."""
+"""
+``multipaxos explore``: model-check every order of events in a small run.
+
+The ``roles`` model is single-decree Paxos: proposers, acceptors and learners. The ``chain`` model
+runs whole servers, with their strategies (the mixins that add protocol features).
+"""
 
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -58,7 +63,7 @@ MODELS = ("roles", "chain")
 BOUND_MAX = 99
 ROLES_ONLY_BOUNDS = {"values"}
 SHARED_BOUNDS = {"servers", "proposers", "rounds", "crashes"}
-"""The bounds of both models; all others, except ROLES_ONLY, are the chain's."""
+"""The bounds of both models. All others, except ROLES_ONLY_BOUNDS, are for the chain model."""
 
 ServerOptions: TypeAlias = Mapping[str, Any]
 
@@ -151,9 +156,10 @@ def explore(  # noqa: PLR0917 - click passes them by name
     Exit code 0: no invariant broke. Exit code 1: an invariant broke.
     """
     given_bounds = {name: number for name, number in bounds.items() if number is not None}
-    given_bounds |= {
-        name: 1 for name, is_set in (("master", master), ("elected", elected)) if is_set
-    }
+    if master:
+        given_bounds["master"] = 1
+    if elected:
+        given_bounds["elected"] = 1
     active_bug = None if bug is None else require_bug(bug)
     if active_bug is not None and active_bug.not_explored:
         raise BadInputError(f"The explorer cannot find the bug {bug}: {active_bug.not_explored}")
@@ -174,14 +180,20 @@ def _strategy_choices(
     """Return the strategies to leave out and to add; the roles model has no strategies."""
     if not (without or extra):
         return {}
-    removal_option = "--plain" if SHORTCUTS in without else "--without"
-    _require_chain("--with" if extra else removal_option, model, bug)
+    if extra:
+        option = "--with"
+    elif SHORTCUTS in without:  # --plain removes this group of optimizations.
+        option = "--plain"
+    else:
+        option = "--without"
+    _require_chain(option, model, bug)
     check_strategies(master=True, without=without, extra=extra)
     return {"without": without, "extra": extra}
 
 
 def _require_chain(option: str, model: str | None, bug: Bug | None) -> None:
-    if "chain" not in (model, bug and bug.model):
+    is_chain_bug = bug is not None and bug.model == "chain"
+    if model != "chain" and not is_chain_bug:
         raise BadInputError(f"{option} needs the chain model: add --model chain.")
 
 
@@ -196,21 +208,19 @@ def _build_cases(
                 f"The bug {bug.name} shows only in the model {bug.model}: leave out --model."
             )
         model = bug.model
-    inapplicable = (
-        given_bounds.keys() & ROLES_ONLY_BOUNDS
-        if model == "chain"
-        else given_bounds.keys() - SHARED_BOUNDS - ROLES_ONLY_BOUNDS
-    )
+    if model == "chain":
+        inapplicable = given_bounds.keys() & ROLES_ONLY_BOUNDS
+        advice = "leave it out"
+    else:
+        inapplicable = given_bounds.keys() - SHARED_BOUNDS - ROLES_ONLY_BOUNDS
+        advice = "add --model chain"
     if inapplicable:
-        advice = "leave it out" if model == "chain" else "add --model chain"
         raise BadInputError(
             f"--{min(inapplicable)} does not apply to the {model or 'roles'} model: {advice}."
         )
-    return [
-        chain_case(given_bounds, bug, **server_options)
-        if model == "chain"
-        else role_case(given_bounds, bug)
-    ]
+    if model == "chain":
+        return [chain_case(given_bounds, bug, **server_options)]
+    return [role_case(given_bounds, bug)]
 
 
 def _explore_cases(
@@ -258,7 +268,7 @@ def _explore(case: ExplorationCase, *, jobs: int, states_max: int | None) -> Exp
         raise CommandFailedError(as_sentence(error)) from error
 
 
-# -- before and after ------------------------------------------------------------------------------
+# -- output ----------------------------------------------------------------------------------------
 
 
 def _print_case(printer: Printer, case: ExplorationCase, bug: Bug | None) -> None:
@@ -326,7 +336,8 @@ def _print_counterexample(
         with report_write_errors(path):
             write_trace(path, events)
     printer.print()
-    printer.console.print(draw_with_legend(collapse(stage(events)), width=printer.diagram_width))
+    scene = stage(events)  # The content of the diagram.
+    printer.console.print(draw_with_legend(collapse(scene), width=printer.diagram_width))
     if path is not None:
         printer.print()
         printer.print(f"wrote {path}")

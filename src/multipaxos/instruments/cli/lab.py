@@ -94,7 +94,8 @@ def lab(
         raise BadInputError("A trace and a script are different runs: name only one of them.")
     if save_path is not None:
         refuse_options(LAB_SERVER_OPTIONS, conflict_message % "--save only writes a file")
-        refuse_overwriting({"--save": save_path}, paths if script_path is None else [script_path])
+        input_paths = paths if script_path is None else [script_path]
+        refuse_overwriting({"--save": save_path}, input_paths)
     strategy_choices = {"extra": extra, "without": without}
     if extra or without:
         if paths:
@@ -106,11 +107,9 @@ def lab(
     if save_path is not None:
         _save_html(initial_run, save_path)
         return
-    open_lab(
-        LabService(initial_run=initial_run, check_solution=check_in_sandbox),
-        port,
-        opens_browser=not no_browser,
-    ).run()
+    service = LabService(initial_run=initial_run, check_solution=check_in_sandbox)
+    reactor = open_lab(service, port, opens_browser=not no_browser)
+    reactor.run()
 
 
 def _load_initial_run(
@@ -119,18 +118,17 @@ def _load_initial_run(
     if script_path is not None:
         return _load_script(script_path, strategy_choices)
     if any(strategy_choices.values()):
-        return (
-            Simulation(extra=strategy_choices["extra"], without=strategy_choices["without"])
-            .run()
-            .explained
+        simulation = Simulation(
+            extra=strategy_choices["extra"], without=strategy_choices["without"]
         )
+        return simulation.run().explained  # The run as JSON, with its explanations.
     return _load_traces(paths) if paths else None
 
 
 def _load_script(path: Path, strategy_choices: Mapping[str, Sequence[str]]) -> RunJson:
     script = read_user_text(path, "a script", length_max=SCRIPT_LENGTH_MAX)
     for line in script.splitlines():
-        if line.split()[:1] == ["with"]:
+        if line.split()[:1] == ["with"]:  # This command may name a user's own strategy class.
             allow_import_from_cwd(line)
     try:
         return script_run_to_json(run_script(with_strategies(script, **strategy_choices)))
@@ -147,14 +145,17 @@ def _load_traces(paths: Sequence[Path]) -> RunJson:
 
 
 def _save_html(run: RunJson | None, path: Path) -> None:
-    page = render_page(LabService().initial_run() if run is None else run)
+    if run is None:
+        run = LabService().initial_run()
+    page = render_page(run)
     with report_write_errors(path):
         path.write_text(page, encoding="utf-8")
     click.echo(f"Wrote {path}: open it with a browser.")
 
 
 def _export_site(directory: Path) -> None:
-    worker, worker_error = "", ""
+    worker = ""  # The web worker that runs the simulator in the browser.
+    worker_error = ""
     with report_write_errors(directory):
         directory.mkdir(parents=True, exist_ok=True)
         try:

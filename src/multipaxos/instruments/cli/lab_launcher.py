@@ -1,4 +1,4 @@
-"""Serve the lab's page from a command, and open it in the user's browser."""
+"""Serve the lab, a web UI for stepping through Paxos runs, and open it in the user's browser."""
 
 import os
 import sys
@@ -40,7 +40,7 @@ def open_lab(
     """
     Serve *service* on *port*, or a free one if it is 0; print its URL and a *notice*.
 
-    Returns the reactor, which the caller must run. Raises FailedError.
+    Returns the reactor, which the caller must run. Raises CommandFailedError.
     """
     from twisted.internet import reactor
     from twisted.internet.error import CannotListenError

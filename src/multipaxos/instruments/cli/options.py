@@ -1,4 +1,4 @@
-"""What several commands of the instruments take: traces, bugs, and the lab's page."""
+"""Options and checks shared by the testing and teaching commands, such as simulate and lab."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -11,10 +11,10 @@ from multipaxos.cli.framework.parameters import FilePath, number_option, option
 from multipaxos.instruments.bugs import Bug, UnknownBugError, find_bug
 
 SIGNATURE_BYTES_MAX = 200
-"""A file that a command has written says so within this many bytes."""
+"""How much of an existing file is searched for the signature that marks it as our output."""
 DEFAULT_LAB_PORT = 7800
 LAB_SERVER_OPTIONS = ("port", "no_browser")
-"""The options that only make sense where the lab's page is served."""
+"""The options that apply only if the web UI (the lab) is served."""
 
 port_option = partial(number_option, "--port", within=(0, 65535))
 bug_option = option("--bug", metavar="NAME", help="Switch on a bug; multipaxos bugs lists them.")
@@ -41,7 +41,11 @@ def check_safe_to_overwrite(
     signature: bytes,
     error_type: type[click.ClickException] = BadInputError,
 ) -> None:
-    """Refuse a *path* that cannot be written, or holds anything but *description*, known by its *signature*."""
+    """
+    Refuse a *path* that is unwritable, or that has content without *signature* near its start.
+
+    *description* names the expected content in the error message.
+    """
     with report_write_errors(path, error_type):
         if path.exists() and path.stat().st_size > 0:
             with path.open("rb") as file:

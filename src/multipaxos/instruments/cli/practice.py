@@ -1,4 +1,4 @@
-"""``multipaxos practice``: write a part of the protocol, and have it attacked."""
+"""``multipaxos practice``: exercises in which a student writes a part of Paxos and tests it."""
 
 import os
 import sys
@@ -85,8 +85,9 @@ def practice(action: str | None, names: tuple[str, ...], is_csv: bool) -> None:
 
 
 def _parse_exercise_name(argument: str) -> str:
-    """Return the exercise that the user *argument*, perhaps as its file name."""
-    find_exercise(name := argument.removesuffix(".py"))
+    """Return the name of the exercise in *argument*, which may be its file name."""
+    name = argument.removesuffix(".py")
+    find_exercise(name)  # Raises ExerciseError if it is unknown.
     return name
 
 
@@ -134,9 +135,11 @@ def _list_exercises() -> None:
         for name, exercise in exercises().items()
     ]
     _print_table([("exercise", "what you write", "progress"), *rows])
-    name, _, status = next((row for row in rows if row[2] != Outcome.RIGHT), ("", "", ""))
-    if name:
-        click.echo(f"\nNext: multipaxos practice {'check' if status else 'start'} {name}")
+    for name, _, status in rows:
+        if status != Outcome.RIGHT:
+            action = "check" if status else "start"
+            click.echo(f"\nNext: multipaxos practice {action} {name}")
+            return
 
 
 def _grade(folder: Path, names: Sequence[str], *, is_csv: bool) -> None:
@@ -152,7 +155,7 @@ def _grade(folder: Path, names: Sequence[str], *, is_csv: bool) -> None:
         return
     rows = [result.cells for result in grades]
     _print_table([COLUMN_NAMES, *rows])
-    correct_count = sum(row[2] == Outcome.RIGHT for row in rows)
+    correct_count = sum(outcome == Outcome.RIGHT for _, _, outcome, *_ in rows)
     click.echo(f"\n{correct_count} of {len(rows)} are right.")
 
 
@@ -168,12 +171,13 @@ def _print_table(rows: Sequence[Sequence[str]]) -> None:
 def print_assessment(
     assessment: Assessment, *, output: str, script: Path | None, next_exercise: str
 ) -> None:
-    """Print *assessment*, the output in *output*, and the next exercise, *next_exercise*."""
+    """Print the solution's own *output*, its *assessment*, and what to do next."""
     printer = Printer()
     _print_solution_output(printer, output)
     if assessment.outcome is Outcome.RIGHT:
         printer.print("Right.", style=f"bold {GREEN}")
-        printer.print(f"Tested and attacked: {printable(assessment.said)}.")
+        test_summary = printable(assessment.said)
+        printer.print(f"Tested and attacked: {test_summary}.")
         if next_exercise:
             printer.print(f"Next: multipaxos practice start {next_exercise}")
         return

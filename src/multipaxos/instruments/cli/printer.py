@@ -1,4 +1,4 @@
-"""Print prose on a terminal: paragraphs, labelled lines and tables, none wider than a page."""
+"""Print wrapped paragraphs, labelled lines and tables on a terminal."""
 
 import sys
 import textwrap
@@ -17,16 +17,15 @@ LABEL_WIDTH = 18
 
 
 class Printer:
-    """Prints on a *console*, in *width* columns. A diagram may take a whole terminal."""
+    """Prints to standard output in *width* columns. Diagrams may use the full terminal width."""
 
     def __init__(self) -> None:
-        """Print to standard output."""
         self.console = open_console()
         self.width = min(self.console.width, WIDTH_MAX)
         self.diagram_width = self.console.width if sys.stdout.isatty() else WIDTH_MAX
 
     def print(self, text: str = "", style: str = "", *, prefix: Text | str = "") -> None:
-        """Print a paragraph. It begins after *prefix*, and its other lines are indented as far."""
+        """Print *text* as a paragraph after *prefix*, with a hanging indent."""
         text_width = max(TEXT_WIDTH_MIN, self.width - len(prefix))
         # A path or an option stays whole, so that it can be copied.
         lines = textwrap.wrap(text, text_width, break_long_words=False, break_on_hyphens=False)

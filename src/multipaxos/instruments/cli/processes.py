@@ -1,4 +1,4 @@
-"""Servers as child processes, which always end with the program that started them."""
+"""Run servers as child processes that always exit with their parent."""
 
 import json
 import os
@@ -28,9 +28,9 @@ from multipaxos.system.platforms import HANGUP_SIGNALS, IS_WINDOWS
 
 PROGRAM = (sys.executable, "-m", "multipaxos")
 STOP_SECONDS_MAX = 5.0
-"""How long to wait for servers that do not end, before killing them."""
+"""How long to wait for a server to exit before killing it."""
 CLEAN_EXIT_SECONDS_MAX = 120.0
-"""How long to wait if a clean end matters: a busy machine is slow."""
+"""How long to wait if a clean exit matters. It is generous, because a busy machine is slow."""
 POLL_SECONDS = 0.02
 PORTS = range(20_000, 32_000)
 KEPT_CHARACTERS_MAX = 2**20
@@ -42,7 +42,7 @@ _TERMINATION_SIGNALS = (signal.SIGINT, signal.SIGTERM, *HANGUP_SIGNALS)
 
 class ServerProcess:
     """
-    One server as a child process. It ends with the program that started it, however that ends.
+    One server as a child process. It exits with its parent, even if the parent is killed.
 
     *on_line* is called with each line that the server prints, from a separate thread.
     """
@@ -61,7 +61,7 @@ class ServerProcess:
         """
         Start *program*'s ``server`` with *arguments*; its output has *width* columns.
 
-        If it *accepts_input*, :meth:`send_line` can send it lines.
+        Set *accepts_input* for a server that is controlled through :meth:`send_line`.
         """
         self.uid = uid
         self.is_ready = False
@@ -73,8 +73,8 @@ class ServerProcess:
         self._process = subprocess.Popen(
             [*program, "server", uid, *arguments, "--end-with-stdin"],
             stdin=subprocess.PIPE,
-            # If we end, the server's process group is orphaned, and the kernel wakes and hangs up
-            # even a stopped server, which would never see its input end.
+            # A paused server would never see EOF on stdin. But if we exit, its process group is
+            # orphaned, and the kernel sends it SIGHUP and SIGCONT.
             process_group=0 if accepts_input else None,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -102,7 +102,7 @@ class ServerProcess:
         return [click.unstyle(line) for line in self._recent_lines.copy()]
 
     def lines_with(self, *substrings: str) -> list[Text]:
-        """Return those of the newest lines that contain one of *words*, with their colours."""
+        """Return the recent lines that contain any of *substrings*, with their colours."""
         return [
             Text.from_ansi(line)
             for line in self._recent_lines.copy()
@@ -110,7 +110,7 @@ class ServerProcess:
         ]
 
     def send_line(self, line: str) -> None:
-        """Write *line* to the child's standard input; nothing happens if it has ended."""
+        """Write *line* to the child's standard input. Does nothing if the child has exited."""
         assert self._process.stdin is not None, "only a server that listens can be sent lines"
         with suppress(OSError, ValueError):
             self._process.stdin.write(f"{line}\n")
@@ -120,7 +120,7 @@ class ServerProcess:
         """
         Stop the child in the middle of whatever it does (SIGSTOP), and wait until it has stopped.
 
-        If we ended before that, the kernel would not wake it, and it would stay stopped for ever.
+        If we exited before it stopped, the kernel would not wake it, and it would never exit.
         """
         os.kill(self.pid, signal.SIGSTOP)
         wait_until(self._is_paused_or_exited, seconds=STOP_SECONDS_MAX)
@@ -130,13 +130,13 @@ class ServerProcess:
         os.kill(self.pid, signal.SIGCONT)
 
     def kill(self) -> None:
-        """End the child as a power cut would: at once, without cleaning up (kill -9)."""
+        """Kill the child with SIGKILL, and wait for its remaining output."""
         self._process.kill()
         self._process.wait()
         self._reader.join()
 
     def request_exit(self) -> None:
-        """Ask the child to end cleanly, and do not wait for that."""
+        """Ask the child to exit cleanly, without waiting for it."""
         if IS_WINDOWS and self._process.stdin:  # There, a signal would kill it.
             with suppress(OSError):
                 self._process.stdin.close()
@@ -145,7 +145,7 @@ class ServerProcess:
             self._process.send_signal(signal.SIGCONT)  # A stopped child would not notice.
 
     def terminate(self, seconds_max: float = CLEAN_EXIT_SECONDS_MAX) -> int:
-        """Ask the child to end, kill it after *seconds_max*, and return its exit code."""
+        """Ask the child to exit, kill it after *seconds_max*, and return its exit code."""
         self.request_exit()
         try:
             self._process.wait(seconds_max)
@@ -193,7 +193,7 @@ class ServerHarness:
     """
     Starts, awaits and kills real servers: for the demo, the benchmarks, the tools and the tests.
 
-    A subclass decides on the servers' configuration and options. Leaving a ``with`` block stops them.
+    Subclasses choose the servers' configuration and options. Leaving a ``with`` block stops them.
     """
 
     wait_seconds_max = 30.0
@@ -202,7 +202,7 @@ class ServerHarness:
         self.processes: dict[str, ServerProcess] = {}
         """The newest process of each server."""
         self.all_processes: list[ServerProcess] = []
-        """Also the processes that a restart has replaced."""
+        """Every process that was started, including the ones replaced by a restart."""
 
     def __enter__(self) -> Self:
         return self
@@ -261,7 +261,7 @@ class LocalCluster(ServerHarness):
         write_config(self.config_path, config, settings)
 
     def launch(self, uids: Collection[str], options: Sequence[str], **process_options: Any) -> None:
-        """Start servers with *options*, and wait until they are ready; or raise ServerStartError."""
+        """Start servers with *options*, and wait until they are ready. Raises ServerStartError."""
         for uid in uids:
             self.spawn(uid, [*self._path_options, *options], **process_options)
         self.wait_until_ready(*uids)
@@ -331,7 +331,7 @@ def _reraise_lost_interrupts() -> None:
 
 
 def terminate_all(processes: Iterable[ServerProcess]) -> None:
-    """End the running *processes*: ask all of them first, then wait."""
+    """Stop the running *processes*: ask all of them to exit first, then wait."""
     running = [process for process in processes if process.exit_code is None]
     for process in running:
         process.request_exit()
@@ -377,7 +377,9 @@ def _is_free(port: int, kind: socket.SocketKind) -> bool:
 
 def loopback_servers(uids: Sequence[str], *, has_metrics: bool = False) -> dict[str, ServerConfig]:
     """Return servers on loopback, with free ports."""
-    keys = ["peer", "client", *["metrics"] * has_metrics]
+    keys = ["peer", "client"]
+    if has_metrics:
+        keys.append("metrics")
     # Servers use both UDP and TCP, so a client port must not equal a peer port.
     ports = free_ports(len(keys) * len(uids), socket.SOCK_DGRAM, socket.SOCK_STREAM)
     addresses = (Address(host="127.0.0.1", port=port) for port in ports)
@@ -399,7 +401,7 @@ def write_config(
 
 
 def has_colour(console: Console) -> bool:
-    """Return whether the servers whose lines *console* shows should colour them."""
+    """Return whether server output that is shown on *console* should be coloured."""
     return console.is_terminal and not console.no_color
 
 

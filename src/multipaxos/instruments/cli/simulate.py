@@ -214,10 +214,8 @@ def simulate(**options: Any) -> None:
     plan = _build_run_plan(_seed_or_random(options["seed"]), bug, options)
     if plan.wants_redis_clients:
         _warn_if_no_redis_clients()
-    sys.exit(
-        simulate_one(Printer(), plan, options["trace"])
-        or check_machine_determinism(Printer(), plan)
-    )
+    exit_code = simulate_one(Printer(), plan, options["trace"])
+    sys.exit(exit_code or check_machine_determinism(Printer(), plan))
 
 
 def _warn_if_no_redis_clients() -> None:
@@ -240,11 +238,12 @@ def _simulate_campaign(bug: Bug | None, options: dict[str, Any]) -> int:
         seed = folder.progress.seed
     interrupt_on_termination()
     plan = _build_campaign_plan(_seed_or_random(seed), bug, options)
-    if plan.adds_redis_clients or plan.pattern.wants_redis_clients:
+    base_plan = plan.pattern
+    if plan.adds_redis_clients or base_plan.wants_redis_clients:
         _warn_if_no_redis_clients()
     jobs = options["jobs"] or _cpu_count()
     exit_code = simulate_many(Printer(), plan, jobs=jobs, dask=options["dask"], folder=folder)
-    return exit_code or check_machine_determinism(Printer(), plan.pattern)
+    return exit_code or check_machine_determinism(Printer(), base_plan)
 
 
 def _simulate_recipes(options: dict[str, Any]) -> int:
@@ -252,8 +251,11 @@ def _simulate_recipes(options: dict[str, Any]) -> int:
 
     other_options = [name for name in options if name not in RECIPE_OPTIONS]
     refuse_options(other_options, "{option} does not go with --recipes: leave it out.")
-    seed, bug = options["seed"], options["bug"]
-    runs = options["runs"] or (BUG_SEARCH_RUNS if bug is not None and seed is None else 1)
+    seed = options["seed"]
+    bug = options["bug"]
+    is_bug_search = bug is not None and seed is None
+    default_runs = BUG_SEARCH_RUNS if is_bug_search else 1
+    runs = options["runs"] or default_runs
     return simulate_recipes(
         Printer(),
         seed=_seed_or_random(seed),
@@ -266,16 +268,18 @@ def _simulate_recipes(options: dict[str, Any]) -> int:
 def _cpu_count() -> int:
     # Not every system has sched_getaffinity.
     get_affinity = getattr(os, "sched_getaffinity", None)
-    return len(get_affinity(0)) if get_affinity else os.cpu_count() or 1
+    if get_affinity:
+        return len(get_affinity(0))
+    return os.cpu_count() or 1
 
 
 def _reject_conflicting_options(options: dict[str, Any]) -> None:
     selections = ["kept_faults", "kept_requests"]
     if options["runs"] is None:
         is_bug_search = options["bug"] is not None and options["seed"] is None
-        campaign_options = (
-            ["dask", "keep"] if is_bug_search else ["dask", "keep", "jobs", "protocol_only"]
-        )
+        campaign_options = ["dask", "keep"]
+        if not is_bug_search:
+            campaign_options += ["jobs", "protocol_only"]
         refuse_options(campaign_options, "{option} is for a campaign: give --runs, too.")
     else:
         single_run_options = ["trace", *selections, "switched_off"]
@@ -294,7 +298,7 @@ def _reject_conflicting_options(options: dict[str, Any]) -> None:
 
 
 def _build_run_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> RunPlan:
-    """Return the plan of a run: the given options, then the bug's own, then the defaults."""
+    """Return the plan of a run. Options override the bug's settings, which override defaults."""
     plan_fields = {field.name for field in fields(RunPlan)} - {"seed"}
     overrides = {
         name: value for name, value in options.items() if name in plan_fields and is_given(name)
@@ -303,9 +307,11 @@ def _build_run_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> RunP
     overrides["master"] = options["master"] or implies_master or (bug is not None and bug.master)
     # A command with a seed must repeat the run, so it lists every deviation from the defaults.
     is_bug_search = bug is not None and options["seed"] is None and options["runs"] is None
-    bug_defaults: dict[str, Any] = dict(bug.plan) if bug is not None and is_bug_search else {}
+    bug_defaults: dict[str, Any] = {}
+    if bug is not None and is_bug_search:
+        bug_defaults = dict(bug.plan)
     if bug is not None and bug.plant is not None and options["runs"] is None:
-        # No other run has a client port to plant it in.
+        # `plant` injects the bug into the Redis front end, which only runs with these options.
         bug_defaults |= {name: bug.plan[name] for name in ("focus", "state")}
     with as_bad_input(PlanError):
         return RunPlan(seed=seed, **{**bug_defaults, **overrides})
@@ -325,6 +331,7 @@ def _build_campaign_plan(seed: int, bug: Bug | None, options: dict[str, Any]) ->
             combinations=(only_combination,),
             rates=(base_plan.rate,),
             pattern=base_plan,
+            # These fields are not randomized.
             settled=frozenset((*RANDOMIZED_FIELDS, "servers")),
             first_seed=FIRST_SEEDS.get(base_plan.bug or ""),
         )

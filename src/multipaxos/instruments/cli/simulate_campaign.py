@@ -1,4 +1,4 @@
-"""Run a campaign of simulated runs, with its progress and its result."""
+"""``multipaxos simulate --runs``: run a campaign (many seeded simulations), and report on it."""
 
 import time
 from collections.abc import Generator
@@ -54,17 +54,16 @@ from multipaxos.trace.colours import AMBER, GREEN, RED
 from multipaxos.trace.descriptions.values import pluralize
 
 IN_PROCESS_RUNS = 5
-"""Runs with a bug that this process tries before it starts others."""
+"""With an injected bug, the number of runs to try before worker processes are started."""
 
 RARE_FRACTION = 0.1
-"""A step is marked if less than this share of the runs that could take it did."""
+"""A specification step is highlighted if less than this fraction of the eligible runs took it."""
 TABLE_HEADERS = (
     ("", "", "", "", "", "parti-", "wasted", "simulated"),
     ("", "runs", "links", "messages", "crashes", "tions", "rounds", "time"),
 )
 
 worker_task = partial(execute_run, disk_factory_for=disk_factory, messengers=make_messenger)
-"""What every process does with a run."""
 
 
 def simulate_many(
@@ -76,10 +75,11 @@ def simulate_many(
     folder: CampaignFolder | None,
 ) -> int:
     """
-    Play the runs of *plan*, print the result, and return the exit code.
+    Execute the runs of *plan*, print the result, and return the exit code.
 
     With a *folder*, resume after the runs in it, and continue after failed runs.
     """
+    base_plan = plan.pattern
     runs = pluralize(plan.runs, "run")
     printer.print(f"campaign of seed {plan.seed}: {runs}", style="bold")
     if folder is not None:
@@ -96,9 +96,9 @@ def simulate_many(
     if failed is not None:
         return _print_failure(printer, totals, failed, seconds)
     _print_totals(printer, totals)
-    is_covered = (
-        interrupted or folder is not None or _print_event_coverage(printer, plan, totals.total)
-    )
+    is_covered = True
+    if not interrupted and folder is None:
+        is_covered = _print_event_coverage(printer, plan, totals.total)
     print_disk_rollbacks(printer, totals.total)
     _print_spec_coverage(printer, totals.total)
     _print_rare_states(printer, search)
@@ -111,23 +111,22 @@ def simulate_many(
         printer.print(
             f"Interrupted after {so_far}: no invariant broke so far.", style=f"bold {AMBER}"
         )
-    elif plan.pattern.bug is not None:
+    elif base_plan.bug is not None:
         printer.print(
-            f"The bug {plan.pattern.bug} broke no invariant in {runs}.", style=f"bold {AMBER}"
+            f"The bug {base_plan.bug} broke no invariant in {runs}.", style=f"bold {AMBER}"
         )
     else:
-        printer.print(
-            f"No invariant broke in {runs}.", style=f"bold {GREEN if is_covered else AMBER}"
-        )
+        colour = GREEN if is_covered else AMBER
+        printer.print(f"No invariant broke in {runs}.", style=f"bold {colour}")
     _print_undecided(printer, totals)
-    # The runs are played elsewhere, so draw as many commands as a few of them have.
-    generate_command = plan.pattern.commands(Random(plan.seed)).generate
-    print_untested_commands(
-        printer, plan.pattern, (generate_command(n, is_read=n % 3 == 0) for n in range(2000))
-    )
+    # The workers do not report their commands, so generate a sample as large as a few runs.
+    generate_command = base_plan.commands(Random(plan.seed)).generate
+    sample = (generate_command(number, is_read=number % 3 == 0) for number in range(2000))
+    print_untested_commands(printer, base_plan, sample)
     if interrupted:
         return EXIT_INTERRUPTED
-    return EXIT_FAILED if not is_covered or (folder is not None and folder.progress.found) else 0
+    has_failures = folder is not None and folder.progress.found
+    return EXIT_FAILED if has_failures or not is_covered else 0
 
 
 def _print_undecided(printer: Printer, totals: CampaignTotals) -> None:
@@ -174,10 +173,8 @@ def _run_all(
     totals = CampaignTotals()
     first_run = 0 if folder is None else folder.progress.done
     bar = progress_bar(BarColumn(bar_width=None), MofNCompleteColumn(), TimeRemainingColumn())
-    task, started_at = (
-        bar.add_task("runs", total=plan.runs, completed=first_run, speed=""),
-        time.monotonic(),
-    )
+    task = bar.add_task("runs", total=plan.runs, completed=first_run, speed="")
+    started_at = time.monotonic()
     try:
         with (
             closing(_generate_reports(plan, search, first_run, jobs=jobs, dask=dask)) as reports,
@@ -216,19 +213,21 @@ def _generate_reports(
     if dask is not None:
         yield from run_on_dask(dask, worker_task, generations)
         return
-    # Most bugs show in the first few runs, before other processes could start.
-    in_process_runs = (
-        plan.runs if jobs == 1 else IN_PROCESS_RUNS if plan.pattern.bug is not None else 0
-    )
+    if jobs == 1:
+        in_process_runs = plan.runs
+    elif plan.pattern.bug is not None:
+        # Most bugs show in the first few runs, before other processes could start.
+        in_process_runs = IN_PROCESS_RUNS
+    else:
+        in_process_runs = 0
+    worker_runs = plan.runs - first_run - in_process_runs
     with ExitStack() as stack:
         workers: WorkerPool[CampaignRun, RunReport] | None = None
         for runs in generations:
             yield from map(worker_task, islice(runs, in_process_runs))
-            if in_process_runs < plan.runs - first_run:
+            if worker_runs > 0:
                 if workers is None:
-                    workers = WorkerPool(
-                        worker_task, min(jobs, plan.runs - first_run - in_process_runs)
-                    )
+                    workers = WorkerPool(worker_task, min(jobs, worker_runs))
                     stack.callback(workers.close)
                 yield from workers.map_unordered(runs)
 
@@ -275,9 +274,8 @@ def _print_totals(printer: Printer, totals: CampaignTotals) -> None:
     if max(map(len, lines)) > printer.width:
         lines = table(rows, numeric_columns=range(1, len(blank)), gap=" ")
     for index, line in enumerate(lines):
-        printer.console.print(
-            line, style="bold" if index < len(TABLE_HEADERS) or line is lines[-1] else ""
-        )
+        is_bold = index < len(TABLE_HEADERS) or line is lines[-1]
+        printer.console.print(line, style="bold" if is_bold else "")
 
 
 def _table_row(name: str, statistics: Statistics) -> list[str]:
@@ -302,13 +300,14 @@ def format_duration(seconds: float) -> str:
 
 
 def _print_event_coverage(printer: Printer, plan: CampaignPlan, total: Statistics) -> bool:
-    """Print how often each notable event happened; return whether all required ones did."""
+    """Print the count of each coverage event. Return whether all required events occurred."""
     rows = []
     for event in CoverageEvent:
-        style = "" if total.event_counts[event] else RED if event in plan.required_events else AMBER
-        rows.append(
-            (Text(f"{total.event_counts[event]:,} times", style), EVENT_DESCRIPTIONS[event])
-        )
+        count = total.event_counts[event]
+        style = ""
+        if not count:
+            style = RED if event in plan.required_events else AMBER
+        rows.append((Text(f"{count:,} times", style), EVENT_DESCRIPTIONS[event]))
     printer.print_counts("It happened that", rows)
     missing = [event.value for event in plan.required_events if not total.event_counts[event]]
     if missing:
@@ -322,10 +321,16 @@ def _print_event_coverage(printer: Printer, plan: CampaignPlan, total: Statistic
 
 
 def _print_spec_coverage(printer: Printer, total: Statistics) -> None:
-    """Print how many runs took each step of the specification, and how many I14 gave up on."""
-    rows, width = [], len(f"{total.runs:,}")
+    """
+    Print how many runs took each step of the formal specification.
+
+    Also print in how many runs a disk rollback ended the refinement check (invariant I14).
+    """
+    rows = []
+    width = len(f"{total.runs:,}")
     for step in filter(total.possible_spec_steps.get, PREREQUISITES):
-        covered_runs, eligible_runs = total.taken_spec_steps[step], total.possible_spec_steps[step]
+        covered_runs = total.taken_spec_steps[step]
+        eligible_runs = total.possible_spec_steps[step]
         style = AMBER if covered_runs < RARE_FRACTION * eligible_runs else ""
         rows.append((Text(f"{covered_runs:>{width},} of {eligible_runs:>{width},}", style), step))
     printer.print_counts("Runs that took a step of the specification, of those that could", rows)
@@ -336,11 +341,11 @@ def _print_spec_coverage(printer: Printer, total: Statistics) -> None:
 
 
 def _print_rare_states(printer: Printer, search: GuidedSearch) -> None:
-    """Print how many runs reached each rare situation."""
-    rows = [
-        (Text(f"{n:,}", "" if n else AMBER), description)
-        for description, n in search.counts.items()
-    ]
+    """Print how many runs reached each rare state."""
+    rows = []
+    for description, count in search.counts.items():
+        style = "" if count else AMBER
+        rows.append((Text(f"{count:,}", style), description))
     printer.print_counts("Runs that reached a rare situation, in which", rows)
 
 

@@ -1,4 +1,8 @@
-"""Draws a simulated run that breaks an invariant, without the steps that do not matter."""
+"""
+Draws a simulated run that violates an invariant, without the steps that do not matter.
+
+``stage`` converts the trace to a scene: the arrows, notes and banners of a space-time diagram.
+"""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -31,7 +35,7 @@ from multipaxos.trace import TraceEvent
 LINES_PREFERRED = 70
 """If a diagram has more lines than this, the messages that had no effect are left out."""
 LINES_MAX = 120
-"""If it has more than this, the other links are only outlined. At last, it is cut off."""
+"""Above this many lines, other links are reduced to an outline. Then the diagram is truncated."""
 
 
 def draw_violation(
@@ -43,19 +47,21 @@ def draw_violation(
         return [*draw_with_legend(collapse(scene), width=width).split("\n")]
 
     full_scene = stage(events)
-    scene = _add_violating_step(
-        _keep_relevant_links(full_scene, plan, violation), full_scene, violation
-    )
-    scene, omitted = without_repeats(scene), ""
+    scene = _keep_relevant_links(full_scene, plan, violation)
+    scene = _add_violating_step(scene, full_scene, violation)
+    scene = without_repeats(scene)
+    omitted = ""
     if violation.name == PROGRESS:
         scene = truncate_livelock(collapse(scene))
     lines = draw(scene)
     if violation.name != PROGRESS and len(lines) > LINES_PREFERRED:
-        scene, omitted = without_refusals(scene), "earlier messages that were lost or refused"
+        scene = without_refusals(scene)
+        omitted = "earlier messages that were lost or refused"
         lines = draw(scene)
     if len(lines) > LINES_MAX and violation.link is not None:
         scene = outline_other_links(scene, violation.link)
-        lines, omitted = draw(scene), f"{omitted}, and most steps of other links"
+        lines = draw(scene)
+        omitted = f"{omitted}, and most steps of other links"
     yield from _truncate(lines)
     if omitted:
         yield Text(f"Not drawn: {omitted}.", style="dim")
@@ -68,6 +74,8 @@ def _keep_relevant_links(scene: Scene, plan: RunPlan, violation: InvariantViolat
     if violation.first_link is not None:
         return outline_before_link(scene, violation.first_link)
     if violation.name in (ONE_CHAIN, HARMLESS_COPY, NEWEST_USERS):
+        # These concern no particular link, but diverging chains, a restored copy of the cluster,
+        # and the distribution of the users file.
         return outline_before_link(scene, None)
     if violation.name == LINEARIZABLE:
         return scene
@@ -78,7 +86,7 @@ def _keep_relevant_links(scene: Scene, plan: RunPlan, violation: InvariantViolat
 
 def _add_violating_step(scene: Scene, full_scene: Scene, violation: InvariantViolation) -> Scene:
     """
-    Return *scene* with the message that has just arrived, whatever its link, and the blamed step.
+    Return *scene* with the last delivered message, whatever its link, and the violating step.
 
     The checker may stop a server before its step is traced, so a note says what the server does.
     """
@@ -87,21 +95,23 @@ def _add_violating_step(scene: Scene, full_scene: Scene, violation: InvariantVio
     last_instant = [step for step in full_scene.steps if step.seconds == violation_step.seconds]
     arrived = [s for s in last_instant if isinstance(s, Arrow) and s.tip is ArrowTip.ARRIVES]
     steps += [step for step in arrived[-1:] if step not in steps and not step.routine]
-    steps.sort(key=lambda step: step.place)
+    steps.sort(key=lambda step: step.place)  # By position in the trace.
     if server := violation.server:
-        seconds, statuses, label = (
-            violation_step.seconds,
-            violation_step.lives,
-            f"HERE: {violation.deed}",
+        action = violation.deed
+        server_statuses = violation_step.lives
+        note = Note(
+            seconds=violation_step.seconds,
+            lives=server_statuses,
+            server=server,
+            words=f"HERE: {action}",
+            kind="blamed",
         )
-        steps.append(
-            Note(seconds=seconds, lives=statuses, server=server, words=label, kind="blamed")
-        )
+        steps.append(note)
     return replace(scene, steps=(*steps, violation_step))
 
 
 def _is_within_a_link(plan: RunPlan, violation: InvariantViolation) -> bool:
-    """Tell whether the other links do not matter. They may, if they grant a lease or a vote."""
+    """Return whether other links are irrelevant. They matter if they grant a lease or a vote."""
     is_single_decree = violation.name in SINGLE_DECREE_INVARIANTS or (
         violation.name == STEPS_ALLOWED and not plan.master
     )
@@ -109,7 +119,7 @@ def _is_within_a_link(plan: RunPlan, violation: InvariantViolation) -> bool:
 
 
 def _truncate(lines: Sequence[Text]) -> Iterator[Text]:
-    """Yield *lines*; if there are too many, only the heading and the end, where it breaks."""
+    """Yield *lines*; if there are too many, only the heading and the end with the violation."""
     if len(lines) <= LINES_MAX:
         yield from lines
         return

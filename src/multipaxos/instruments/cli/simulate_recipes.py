@@ -1,4 +1,4 @@
-"""``multipaxos simulate --recipes``: a campaign in which programs contend for the recipes."""
+"""``multipaxos simulate --recipes``: simulate contention for locks, elections and queues."""
 
 import logging
 from collections import Counter
@@ -20,7 +20,7 @@ _NULL_HANDLER = logging.NullHandler()
 
 @dataclass(frozen=True, slots=True)
 class RecipeRunReport:
-    """What the run of *seed* *counters*, and the *violation* that ended it, if any."""
+    """The event *counters* of the run with *seed*, and the *violation* that ended it, if any."""
 
     seed: int
     counters: Counter[str]
@@ -28,24 +28,25 @@ class RecipeRunReport:
 
 
 def simulate_recipes(printer: Printer, *, seed: int, runs: int, jobs: int, bug: str | None) -> int:
-    """Play *runs* runs, from *seed* on, until one fails; return the exit code."""
+    """Simulate *runs* consecutive seeds from *seed*, until a run fails. Return the exit code."""
     if bug is not None and bug not in RECIPE_BUGS:
         raise BadInputError(
             f'The recipes have no bug "{printable(bug, length_max=40)}". They have '
             f"{', '.join(RECIPE_BUGS)}."
         )
-    printer.print(
-        f"Playing {runs} {'run' if runs == 1 else 'runs'} of the recipes, from seed {seed}."
-    )
-    tasks, total = ((task_seed, bug) for task_seed in range(seed, seed + runs)), Counter[str]()
+    unit = "run" if runs == 1 else "runs"
+    printer.print(f"Playing {runs} {unit} of the recipes, from seed {seed}.")
+    tasks = ((task_seed, bug) for task_seed in range(seed, seed + runs))
+    total = Counter[str]()
     processes = min(jobs, runs) if jobs > 1 and runs > 1 else 0
     with closing(WorkerPool(run_seed, processes)) as workers:
-        for report in workers.map_unordered(tasks) if processes else map(run_seed, tasks):
+        reports = workers.map_unordered(tasks) if processes else map(run_seed, tasks)
+        for report in reports:
             if report.violation is not None:
                 printer.print(report.violation, "bold red")
-                repeat_options = f"--recipes --seed {report.seed}" + (
-                    f" --bug {bug}" if bug else ""
-                )
+                repeat_options = f"--recipes --seed {report.seed}"
+                if bug:
+                    repeat_options += f" --bug {bug}"
                 printer.print(f"To repeat it: multipaxos simulate {repeat_options}")
                 return 1
             total += report.counters
@@ -56,10 +57,11 @@ def simulate_recipes(printer: Printer, *, seed: int, runs: int, jobs: int, bug: 
 
 
 def run_seed(task: tuple[int, str | None]) -> RecipeRunReport:
-    """Play the run of a seed, with the bug of that name if there is one."""
-    seed, bug = task
+    """Simulate one run. *task* is its seed, and the name of the bug to inject or None."""
+    seed, bug_name = task
     log.addHandler(_NULL_HANDLER)
-    with closing(RecipeRun(seed, None if bug is None else RECIPE_BUGS[bug])) as run:
+    bug = None if bug_name is None else RECIPE_BUGS[bug_name]
+    with closing(RecipeRun(seed, bug)) as run:
         try:
             run.play()
         except InvariantViolation as violation:

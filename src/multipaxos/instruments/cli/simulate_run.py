@@ -53,7 +53,8 @@ def simulate_one(printer: Printer, plan: RunPlan, trace: Path | None) -> int:
     collector = StatisticsCollector()
     run = build_run(replace(plan, traced=trace is not None), observers=(collector,))
     with collecting_seldom():
-        violation, result = run.violation(), run.result()
+        violation = run.violation()
+        result = run.result()
         gc.freeze()  # The run stays until the program ends, so no collection needs to scan it.
     if trace is not None:
         with report_write_errors(trace):
@@ -87,10 +88,14 @@ def _print_plan(printer: Printer, plan: RunPlan) -> None:
     ]
     parts += [f"with {name}" for name in plan.extra]
     parts += [f"without {name}" for name in plan.without]
-    parts += [] if plan.state == Register.kind else [f"state: {plan.state}"]
-    parts += [f"bug {plan.bug}"] if plan.bug is not None else []
-    parts += [f"focus on {plan.focus}"] if plan.focus is not None else []
-    parts += ["with an operator"] if plan.operations else []
+    if plan.state != Register.kind:
+        parts.append(f"state: {plan.state}")
+    if plan.bug is not None:
+        parts.append(f"bug {plan.bug}")
+    if plan.focus is not None:
+        parts.append(f"focus on {plan.focus}")
+    if plan.operations:
+        parts.append("with an operator")
     parts.append(f"faults: {plan.faults}")
     printer.print(f"seed {plan.seed}: {', '.join(parts)}", style="bold")
     for line in (*plan.fault_plan().describe(), *plan.swarm.describe(plan.strategies)):
@@ -98,11 +103,13 @@ def _print_plan(printer: Printer, plan: RunPlan) -> None:
         printer.print_field(label, text)
     if plan.focus and FAULT_PROFILES[plan.focus].has_redis_clients and not plan.has_redis_clients:
         printer.print(NO_REDIS_CLIENTS, style=AMBER)
-    scheduled = (
-        (request.number for request in plan.request_schedule()) if plan.kept_requests else ()
-    )
-    if unknown := sorted({*(plan.kept_requests or ())}.difference(scheduled)):
-        printer.print(f"This run has no request {render_numbers(unknown)} to keep.", style=AMBER)
+    if plan.kept_requests:
+        scheduled = {request.number for request in plan.request_schedule()}
+        unknown = sorted(set(plan.kept_requests) - scheduled)
+        if unknown:
+            printer.print(
+                f"This run has no request {render_numbers(unknown)} to keep.", style=AMBER
+            )
     printer.print()
 
 
@@ -110,12 +117,11 @@ def _print_result(
     printer: Printer, plan: RunPlan, result: RunResult, statistics: Statistics
 ) -> None:
     """Print the result of a run that broke no invariant."""
-    answered = (
-        "every request was answered"
-        if plan.demands_progress
-        else "answers were not required, because the strategies that ensure them are left out"
-    )
-    if result.harm:
+    if plan.demands_progress:
+        answered = "every request was answered"
+    else:
+        answered = "answers were not required, because the strategies that ensure them are left out"
+    if result.harm:  # An undetected disk rollback caused a violation.
         printer.print(
             f"An old copy of a disk got past the alarm. {result.harm}", style=f"bold {AMBER}"
         )
@@ -154,8 +160,9 @@ def print_untested_commands(printer: Printer, plan: RunPlan, commands: Iterable[
     reasons = ("was never sent", "only fails with the arguments drawn")
     for names, reason in zip(find_untested_commands(plan.machine, commands), reasons, strict=True):
         if names:
+            subject = "Each" if len(names) > 1 else "It"
             printer.print(
-                f"Not tested: {', '.join(names)}. {'Each' if names[1:] else 'It'} {reason}. List "
+                f"Not tested: {', '.join(names)}. {subject} {reason}. List "
                 "valid commands in the class's `examples`, as tuples of strings.",
                 style=f"bold {AMBER}",
             )
@@ -187,9 +194,8 @@ def check_machine_determinism(printer: Printer, plan: RunPlan) -> int:
         f"{getattr(observation, difference.aspect)!r:.200}"
         for observation in difference.observations
     )
-    printer.print_field(
-        difference.aspect, "it differs" if difference.aspect == "state" else " or ".join(values)
-    )
+    description = "it differs" if difference.aspect == "state" else " or ".join(values)
+    printer.print_field(difference.aspect, description)
     printer.print(
         "The order of a Map or a set differs from process to process, and so does hash(). Go "
         "through sorted(state), or use min(), and use no clock and no randomness."
@@ -204,13 +210,15 @@ def print_machine_error(printer: Printer, traceback: str | None) -> None:
 
 
 def print_disk_rollbacks(printer: Printer, statistics: Statistics) -> None:
-    """Print the share that the alarm caught, if any were put back."""
+    """Print how many disk rollbacks the servers detected, if any were injected."""
     caught = statistics.rollbacks_detected_early + statistics.rollbacks_detected_late
-    if rollbacks := caught + statistics.rollbacks_undetected:
+    rollbacks = caught + statistics.rollbacks_undetected
+    if rollbacks:
         printer.print_field(
             "old copies",
-            f"{caught:,} of {rollbacks:,} caught ({caught / rollbacks:.0%}), {statistics.rollbacks_detected_early:,} of "
-            f"them before the protocol started; runs that ended at a forgotten vote: {statistics.rollback_violations}",
+            f"{caught:,} of {rollbacks:,} caught ({caught / rollbacks:.0%}), "
+            f"{statistics.rollbacks_detected_early:,} of them before the protocol started; "
+            f"runs that ended at a forgotten vote: {statistics.rollback_violations}",
         )
 
 
@@ -268,7 +276,8 @@ def _print_counterexample(printer: Printer, plan: RunPlan, original: RunPlan) ->
 
 
 def _describe_size(plan: RunPlan) -> str:
-    faults, requests = len(plan.fault_schedule()), len(plan.request_schedule())
+    faults = len(plan.fault_schedule())
+    requests = len(plan.request_schedule())
     sizes = (
         pluralize(plan.servers, "server"),
         pluralize(faults, "fault"),
@@ -288,7 +297,8 @@ def shrink_and_print(printer: Printer, plan: RunPlan, violation: InvariantViolat
     """Shrink the run, draw what is left as a diagram, and print how to repeat it."""
     from multipaxos.instruments.cli.progress import status_line
 
-    smallest, reported_at = plan, time.monotonic()
+    smallest = plan
+    reported_at = time.monotonic()
 
     def report_attempt(attempts: int, smaller: RunPlan) -> None:
         nonlocal smallest, reported_at
@@ -322,5 +332,5 @@ def shrink_and_print(printer: Printer, plan: RunPlan, violation: InvariantViolat
 
 
 def find_violation(plan: RunPlan) -> InvariantViolation | None:
-    """Play *plan* on its own kind of disks; return the violation, if any."""
+    """Run *plan* without tracing, and return its violation, if any."""
     return build_run(replace(plan, traced=False)).violation()

@@ -1,4 +1,8 @@
-"""The messenger of a real server, without sockets, for the simulator, which must not import it."""
+"""
+The production peer messenger with its sockets removed, for use in the simulator.
+
+It lives in the CLI because the simulator must not import the server runtime.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -15,7 +19,7 @@ from multipaxos.runtime.peers.resolver import SocketAddress
 from multipaxos.runtime.peers.stream_sender import QueuedMessage
 
 ENVELOPE_OVERHEAD_BYTES = 400
-"""Room for what surrounds a link or a result in a message."""
+"""The bytes that a message needs in addition to its link or result."""
 
 EPHEMERAL_PORT = 50_000
 """The source port of every TCP connection."""
@@ -32,15 +36,15 @@ class Packet:
 
 class SocketlessMessenger(PeerMessenger):
     """
-    Encodes, addresses, admits and decodes as any messenger does, and returns the result.
+    Encodes, routes, validates and decodes messages, but returns them instead of sending them.
 
-    If a run has a tight limit on links, the messages that carry one have a tight limit too.
+    If a run lowers the size limit for links, messages with a link or a result are limited too.
     """
 
     def __init__(
         self, replica: BaseReplicatedValue, configuration: ConfiguredAddresses, ask: ProbePeer
     ) -> None:
-        """Serve *replica*, which was started with *configuration*."""
+        """*ask* sends a probe to a peer."""
         servers = {
             uid: ServerConfig(uid=uid, peer=_parse_address(text), client=_parse_address(text))
             for uid, text in configuration.items()

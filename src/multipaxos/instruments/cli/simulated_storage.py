@@ -1,4 +1,8 @@
-"""The storages and messengers of real servers, for the simulator, which must not import them."""
+"""
+Supplies the simulator with the production storage engines and peer messenger.
+
+It lives in the CLI because the simulator must not import the server runtime.
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -24,15 +28,19 @@ from multipaxos.runtime.storage import JsonStorage, LogStorage
 from multipaxos.runtime.storage.base import FileStorage
 
 HISTORY_MAX = 20
-"""Each save writes the whole history, and no simulated client asks for more."""
+"""The links kept as history. Each save writes them all, and no simulated client needs more."""
 LOG_CRASH_STEPS = (1, 2, 2, 2, 2, 2, 3, 3, 4, 4, 5, 6, 7, 8)
-"""Most saves end with their second step, the sync. The later steps belong to a checkpoint."""
+"""
+The file operation of a save at which to crash; repetitions act as weights.
+
+Most saves end with their second operation, the sync. Later operations belong to a checkpoint.
+"""
 
 
 class FrequentCheckpointLog(LogStorage):
     """A log that is writing a checkpoint about half of the time, one record with each save."""
 
-    replay_words = 200
+    replay_words = 200  # The replay cost, in command arguments, that triggers a checkpoint.
     step_bytes = 1
     step_factor = 2
     unsynced_bytes = 1000
@@ -60,7 +68,7 @@ def make_messenger(
 
 
 def build_run(plan: RunPlan, **options: Any) -> RandomRun:
-    """Return a run of *plan* with the real parts that it asks for."""
+    """Return a run of *plan* with the production components that it requires."""
     return RandomRun(plan, disks=disk_factory(plan), messengers=make_messenger, **options)
 
 
@@ -72,7 +80,7 @@ def _make_storage(
     machine: StateMachine,
     sessions_max: int,
 ) -> Storage:
-    """Return a *storage_class* of storage that real servers use, on simulated *files*."""
+    """Return an instance of *storage_class* on the simulated file system *files*."""
     return storage_class(
         Path("/state"),
         cluster=CLUSTER,

@@ -1,6 +1,7 @@
 """
-The course: six milestones from one value to multi-Paxos, each graded by an attack.
+A course with six milestones, from single-decree to multi-Paxos, graded by fault injection.
 
-Read it in this order: milestones, starter; hand_ins, exports, program, grading. The folder starters
-holds what students begin with. With example_node and service_node, our own servers take part.
+Reading order: milestones, starter, hints; submissions, uploads, lms_exports, student_program,
+grading. The folder ``starters`` holds the students' starter code. ``example_node`` and
+``service_node`` adapt our own servers to the same tests.
 """

@@ -1,7 +1,8 @@
 """
-The example's server as a node: ``python -m multipaxos.instruments.course.example_node [DIR]``.
+Adapts the teaching example's server to ``multipaxos attack``, a Maelstrom-style test harness.
 
-DIR is a copy of the example. It decides one value, because a catch-up would skip slots of a log.
+Run it as ``python -m multipaxos.instruments.course.example_node [DIR]``, where DIR is a copy of the
+example. It decides only one value, because the example's catch-up would skip slots of a log.
 """
 
 import random
@@ -20,7 +21,7 @@ from multipaxos.instruments.example import example_folder
 
 
 class ExampleNode(Node):
-    """Takes the place of the example's messenger: the attack is the clock, disk and network."""
+    """Replaces the example's messenger. The harness provides the clock, disk and network."""
 
     @override
     def on_start(self, disk: Body) -> None:
@@ -49,7 +50,7 @@ class ExampleNode(Node):
             self.server.receive(client, 1, core.Propose(body["value"]))
 
     def __getattr__(self, name: str) -> Callable[[str, Body], None]:
-        """Take every message whose type has no method for one from another server."""
+        """Treat any message type without its own method as a peer message."""
         return self._receive
 
     def _receive(self, sender: str, body: Body) -> None:
@@ -72,6 +73,9 @@ class ExampleNode(Node):
 
 
 if __name__ == "__main__":
-    sys.path.insert(0, sys.argv[1] if sys.argv[1:] else str(example_folder()))
-    core, wire, servers = map(import_module, ("replicated_value", "messenger", "server"))
+    folder = sys.argv[1] if len(sys.argv) > 1 else str(example_folder())
+    sys.path.insert(0, folder)
+    core = import_module("replicated_value")
+    wire = import_module("messenger")
+    servers = import_module("server")
     run(ExampleNode)

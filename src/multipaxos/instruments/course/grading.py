@@ -1,4 +1,4 @@
-"""Grades one hand-in, and writes grades as CSV or for Gradescope."""
+"""Grades a student's Paxos server by fault injection, and formats grades for CSV or Gradescope."""
 
 import csv
 import io
@@ -23,8 +23,8 @@ class GradingScheme:
     """
     How a class is graded: the *points* for each milestone, and the teacher's *seed*.
 
-    A *command* replaces the search for a server, and *runs* the milestones' numbers of runs. An
-    event may take *timeout_seconds*, and a milestone *seconds_max*.
+    *command* is run instead of the detected server file. *runs* overrides each milestone's number
+    of runs. The time limit is *timeout_seconds* per event, and *seconds_max* per milestone.
     """
 
     points: Mapping[Milestone, float]
@@ -37,7 +37,7 @@ class GradingScheme:
 
 @dataclass(frozen=True, slots=True)
 class MilestoneScore:
-    """What a *milestone* earned, of *points_max*; *failure* is empty if it was passed."""
+    """The score for one *milestone*. *failure* is empty if the submission passed."""
 
     milestone: Milestone
     points_max: float
@@ -65,36 +65,34 @@ class Grade:
 
     @property
     def notes(self) -> list[str]:
-        """The remarks, and the first sentence about each failure; equal ones are joined."""
+        """The remarks, and the first line of each distinct failure."""
         milestones_by_failure: dict[str, list[str]] = {}
         for score in self.scores:
             if score.failure:
-                milestones_by_failure.setdefault(score.failure.split("\n")[0], []).append(
-                    str(score.milestone.number)
-                )
-        failures = (
-            f"{'Milestones' if len(failed) > 1 else 'Milestone'} {', '.join(failed)}: {reason}"
-            for reason, failed in milestones_by_failure.items()
-        )
-        return [*self.remarks, *failures]
+                reason = score.failure.split("\n")[0]
+                milestones_by_failure.setdefault(reason, []).append(str(score.milestone.number))
+        notes = list(self.remarks)
+        for reason, numbers in milestones_by_failure.items():
+            label = "Milestones" if len(numbers) > 1 else "Milestone"
+            notes.append(f"{label} {', '.join(numbers)}: {reason}")
+        return notes
 
 
 def grade(submission: Submission, scheme: GradingScheme) -> Grade:
-    """Attack a copy of *submission* for each milestone of *scheme*."""
+    """Test a copy of *submission* against each milestone of *scheme*."""
     try:
         with unpack_program(submission, scheme.command) as (folder, command):
             outcomes = [
                 _test_milestone(command, folder, milestone, scheme) for milestone in scheme.points
             ]
-        failures, has_run = (
-            [*map(_describe_failure, outcomes)],
-            any(outcome.runs for outcome in outcomes),
-        )
+        failures = [_describe_failure(outcome) for outcome in outcomes]
+        has_run = any(outcome.runs for outcome in outcomes)
     except CannotStartError as error:
-        failures, has_run = [f"Not run: {error}"] * len(scheme.points), False
+        failures = [f"Not run: {error}"] * len(scheme.points)
+        has_run = False
     scores = [
-        MilestoneScore(*item, reason)
-        for item, reason in zip(scheme.points.items(), failures, strict=True)
+        MilestoneScore(milestone, points_max, reason)
+        for (milestone, points_max), reason in zip(scheme.points.items(), failures, strict=True)
     ]
     return Grade(submission.student, scores, submission.remarks, has_run)
 
@@ -121,7 +119,8 @@ def _describe_failure(outcome: CampaignResult) -> str:
         return ""
     # The first line goes into the table, and a missing module shows only in the log.
     errors = [line for line in violation.log if "Error" in line and not outcome.runs]
-    return "\n".join([" ".join([str(violation), *errors[-1:]]), *violation.log])
+    first_line = " ".join([str(violation), *errors[-1:]])
+    return "\n".join([first_line, *violation.log])
 
 
 def csv_header(scheme: GradingScheme) -> str:
@@ -132,10 +131,9 @@ def csv_header(scheme: GradingScheme) -> str:
 
 def csv_row(graded: Grade) -> str:
     """Return the line of the table for *graded*."""
-    points = [
-        f"{points:g}" for points in (*(score.points for score in graded.scores), graded.points)
-    ]
-    return _csv_line([graded.student, *points, " ".join(graded.notes)[:CELL_LENGTH_MAX]])
+    points = [f"{score.points:g}" for score in graded.scores]
+    notes = " ".join(graded.notes)[:CELL_LENGTH_MAX]
+    return _csv_line([graded.student, *points, f"{graded.points:g}", notes])
 
 
 def _csv_line(cells: Sequence[str]) -> str:

@@ -1,4 +1,4 @@
-"""The most common causes of a failure in each milestone, for a run that does not show its own."""
+"""Hints for students: the most common causes of a failure in each milestone of the course."""
 
 from multipaxos.instruments.attack.protocol import AGREEMENT, LINEARIZABILITY, PROGRESS, VALIDITY
 
@@ -61,7 +61,7 @@ _LIVENESS_CAUSES = {
 
 
 def common_causes(milestone: int, rule: str) -> tuple[str, ...]:
-    """Return why programs usually break *rule* in *milestone*; nothing if the verdict says so."""
+    """Return the usual reasons for violating *rule* in *milestone*, unless they are evident."""
     if rule in (AGREEMENT, VALIDITY, LINEARIZABILITY):
         return _SAFETY_CAUSES[milestone]
     return _LIVENESS_CAUSES[milestone] if rule == PROGRESS else ()

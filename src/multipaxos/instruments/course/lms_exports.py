@@ -1,8 +1,9 @@
 """
-Tells whose each file of a class's export is, or refuses to guess.
+Assigns the files in a learning platform's export to students, and refuses ambiguous layouts.
 
 The patterns follow Moodle's ``mod/assign/classes/downloader.php`` and Canvas'
-``lib/content_zipper.rb``. Blackboard and Gradescope publish no source; theirs follow their exports.
+``lib/content_zipper.rb``. Blackboard and Gradescope are closed source, so their patterns are
+derived from their exports. In the ``plain`` layout, each top-level file or folder is one student.
 """
 
 import re
@@ -57,7 +58,7 @@ PLACEHOLDERS = {
 GRADESCOPE_INDEX = "submission_metadata.yml"
 GRADESCOPE_DETAIL = re.compile(r"\n  :(?!submitters).*(?:\n(?:  [- ].*|$))*", re.MULTILINE)
 INDEX_SUFFIXES = (".csv", ".html", ".xlsx", ".yml")
-"""A loose file with one of these endings is the platform's or the teacher's."""
+"""A top-level file with one of these suffixes belongs to the platform or the teacher."""
 
 BLACKBOARD_RECEIPT = ".txt"
 INDEX_BYTES_MAX = 500 * 2**20
@@ -65,7 +66,7 @@ INDEX_BYTES_MAX = 500 * 2**20
 
 @dataclass(slots=True)
 class ClassExport:
-    """The *submissions* of a class, the *layouts* that gave them, and what is *unused*, and why."""
+    """A class's *submissions*, their *layouts*, and a line with the reason per *unused* file."""
 
     submissions: list[Submission] = field(default_factory=list)
     layouts: list[str] = field(default_factory=list)
@@ -76,20 +77,21 @@ def read_export(path: Path, layout: str | None = None, *, has_command: bool = Fa
     """
     Read the folder or zip file *path*. Raises ExportError.
 
-    *layout* is one of LAYOUTS or a template; without it, the names must leave no doubt. If the
-    teacher *has_command*, a program need not have a file that is called server.
+    *layout* is one of LAYOUTS or a template. Without it, the file names must be unambiguous.
+    *has_command* means that the teacher gave the command to run, so no server file is required.
     """
     unused: dict[str, str] = {}
     files = _drop_hidden_files(list_files(path), layout, unused)
     is_template = layout is not None and layout not in LAYOUTS
     if not is_template:
-        files = _drop_hidden_files(
-            _strip_wrapper_folders(files, is_layout_given=layout is not None), layout, unused
-        )
+        files = _strip_wrapper_folders(files, is_layout_given=layout is not None)
+        files = _drop_hidden_files(files, layout, unused)
     index = next((file for file in files if str(file.path) == GRADESCOPE_INDEX), None)
     if layout == "gradescope" and index is None:
         raise ExportError(f"{path} has no {GRADESCOPE_INDEX}, which names the students.")
-    names = _gradescope_submitters(index) if index and layout in (None, "gradescope") else {}
+    names: dict[str, str] = {}
+    if index and layout in (None, "gradescope"):
+        names = _gradescope_submitters(index)
     patterns = _compile_patterns("gradescope" if names else layout)
     attributions = _resolve_canvas_groups([_attribute_file(file, patterns) for file in files])
     if layout is None and not names:
@@ -108,9 +110,8 @@ def read_export(path: Path, layout: str | None = None, *, has_command: bool = Fa
     attributions = [
         attribution for attribution in attributions if str(attribution.file.path) not in unused
     ]
-    layouts = (
-        ["gradescope"] if names else sorted({attribution.layout for attribution in attributions})
-    )
+    matched_layouts = {attribution.layout for attribution in attributions}
+    layouts = ["gradescope"] if names else sorted(matched_layouts)
     lines = [f"{name}: {reason}." for name, reason in unused.items()]
     return ClassExport(_build_submissions(attributions, names), layouts, lines)
 
@@ -118,7 +119,7 @@ def read_export(path: Path, layout: str | None = None, *, has_command: bool = Fa
 def _drop_hidden_files(
     files: list[SubmittedFile], layout: str | None, unused: dict[str, str]
 ) -> list[SubmittedFile]:
-    """Return those of *files* that may be a student's, and note the others as *unused*."""
+    """Return the *files* that may belong to a student, and record the others in *unused*."""
     patterns = _compile_patterns(layout)
     dot_files = [
         _attribute_file(file, patterns) for file in files if file.path.parts[0].startswith(".")
@@ -136,7 +137,7 @@ def _drop_hidden_files(
 
 
 def _is_student_work(attribution: FileAttribution) -> bool:
-    """Tell a student whose name begins with a dot from a folder such as ``.git`` or ``.venv``."""
+    """Distinguish a student whose name begins with a dot from a folder such as ``.git``."""
     is_source = len(attribution.path.parts) == 1 and student_sources([attribution.path])
     return attribution.layout in LAYOUT_PATTERNS or bool(is_source or _find_programs([attribution]))
 
@@ -153,7 +154,9 @@ def _compile_patterns(layout: str | None) -> dict[str, re.Pattern[str]]:
             "with {student}, and perhaps {file}, {attempt} and *."
         )
     pattern = "".join(PLACEHOLDERS.get(part) or re.escape(part) for part in parts)
-    return {layout: re.compile(pattern + ("" if "{file}" in counts else "(?:/(?P<file>.+))?"))}
+    if "{file}" not in counts:
+        pattern += "(?:/(?P<file>.+))?"
+    return {layout: re.compile(pattern)}
 
 
 def _attribute_file(file: SubmittedFile, patterns: dict[str, re.Pattern[str]]) -> FileAttribution:
@@ -162,24 +165,32 @@ def _attribute_file(file: SubmittedFile, patterns: dict[str, re.Pattern[str]]) -
             parts = defaultdict(str, match.groupdict(""))
             student = parts["anonymous"] or parts["student"] + parts["id"]
             path = PurePosixPath(parts["file"] or file.path.name)
-            number, is_late = int(parts["number"] or 0), bool(parts["late"] or parts["anon_late"])
+            number = int(parts["number"] or 0)
+            is_late = bool(parts["late"] or parts["anon_late"])
             return FileAttribution(file, layout, student, path, parts["attempt"], number, is_late)
     first, *rest = file.path.parts
-    path = PurePosixPath(*rest or [first.lstrip(".")])
-    return FileAttribution(file, "plain", first if rest else file.path.stem, path)
+    if rest:
+        return FileAttribution(file, "plain", first, PurePosixPath(*rest))
+    return FileAttribution(file, "plain", file.path.stem, PurePosixPath(first.lstrip(".")))
 
 
 def _resolve_canvas_groups(attributions: list[FileAttribution]) -> list[FileAttribution]:
-    """Read each of Canvas' names with three numbers so that it looks like the rest of the class."""
+    """
+    Resolve Canvas names with three numbers, whose first number may be part of a group's name.
+
+    Choose the parse whose id and file number are closest in length to those of the other students.
+    """
 
     def digits(attribution: FileAttribution) -> tuple[int, int]:
         return len(attribution.student.rpartition("_")[2]), len(str(attribution.file_number))
 
     def deviation(attribution: FileAttribution) -> float:
         id_digits, number_digits = digits(attribution)
-        return abs(id_digits - typical_digits[0]) + (
-            abs(number_digits - typical_digits[1]) if attribution.file_number else 0
-        )
+        typical_id_digits, typical_number_digits = typical_digits
+        distance = abs(id_digits - typical_id_digits)
+        if attribution.file_number:
+            distance += abs(number_digits - typical_number_digits)
+        return distance
 
     canvas = [attribution for attribution in attributions if attribution.layout == "canvas"]
     groups = {
@@ -189,7 +200,8 @@ def _resolve_canvas_groups(attributions: list[FileAttribution]) -> list[FileAttr
     unambiguous = [
         digits(item) for item in canvas if groups[item].layout == "plain" and item.file_number
     ]
-    typical_digits: list[float] = [*map(median, zip(*unambiguous or [CANVAS_DIGITS], strict=True))]
+    samples = unambiguous or [CANVAS_DIGITS]
+    typical_digits: list[float] = [median(column) for column in zip(*samples, strict=True)]
     better = {
         item: min(item, groups[item], key=deviation)
         for item in canvas
@@ -213,7 +225,7 @@ def _by_student(attributions: Iterable[FileAttribution]) -> dict[str, list[FileA
     return grouped
 
 
-# -- doubt -----------------------------------------------------------------------------------------
+# -- ambiguous layouts -----------------------------------------------------------------------------
 
 
 def _ambiguous_layout_error(reason: str, suggested_options: str) -> ExportError:
@@ -225,8 +237,9 @@ def _ambiguous_layout_error(reason: str, suggested_options: str) -> ExportError:
 def _strip_wrapper_folders(
     files: list[SubmittedFile], *, is_layout_given: bool
 ) -> list[SubmittedFile]:
-    """Step into the folders that hold the whole class."""
-    inner, patterns = files, _compile_patterns(None)
+    """Remove from all paths the outer folders that contain the whole class."""
+    inner = files
+    patterns = _compile_patterns(None)
     while len({file.path.parts[0] for file in inner}) == 1:
         if _attribute_file(inner[0], patterns).layout != "plain":
             return inner
@@ -255,7 +268,7 @@ def _strip_wrapper_folders(
 def _verify_detected_layout(
     attributions: list[FileAttribution], *, has_command: bool
 ) -> list[FileAttribution]:
-    """Return *attributions*, or better ones. Only Canvas' names and plain ones can deceive."""
+    """Return *attributions*, corrected if necessary. Only Canvas and plain names can mislead."""
     if not _is_canvas(attributions, has_command=has_command):
         attributions = [
             _attribute_file(item.file, {}) if item.layout == "canvas" else item
@@ -276,33 +289,32 @@ def _verify_detected_layout(
 
 
 def _is_canvas(attributions: list[FileAttribution], *, has_command: bool) -> bool:
-    """Tell Canvas' names from ones like ``lab_3_20260001_ada.zip``. Raises ExportError."""
+    """Distinguish Canvas names from names like ``lab_3_20260001_ada.zip``. Raises ExportError."""
     canvas = [attribution for attribution in attributions if attribution.layout == "canvas"]
-    students, entries = _by_student(canvas), _top_level_names(canvas)
-    numbers = [
-        *{
-            attribution.top_level_name: attribution.file_number
-            for attribution in canvas
-            if attribution.file_number
-        }.values()
-    ]
+    students = _by_student(canvas)
+    entries = _top_level_names(canvas)
+    number_by_entry = {item.top_level_name: item.file_number for item in canvas if item.file_number}
+    numbers = list(number_by_entry.values())
     first_uploads = _by_student(
         item for item in canvas if not item.is_late and strip_copy_suffix(item.path) == item.path
     )
     names = {student.rpartition("_")[0].lower() for student in students}
     have_one_name = len(names) == 1 and names != {"anon"}
+    # Real Canvas file numbers are unique, and Canvas names most entries of its export.
+    numbers_repeat = 0 < 2 * len(set(numbers)) <= len(numbers)
+    is_minority = 2 * len(entries) < len(_top_level_names(attributions))
     if not (
         _find_multiple_programs(first_uploads.values(), counts_sources=not has_command)
-        or 0 < 2 * len({*numbers}) <= len(numbers)
+        or numbers_repeat
         or (have_one_name and len(students) > 1)
-        or 2 * len(entries) < len(_top_level_names(attributions))
+        or is_minority
     ):
         return True
-    has_parts = any(
+    has_top_level_server = any(
         _is_top_level_file(attribution) and attribution.path.name in SERVER_FILE_NAMES
         for attribution in canvas
     )
-    if len(entries) == len(students) or (have_one_name and not has_parts):
+    if len(entries) == len(students) or (have_one_name and not has_top_level_server):
         return False
     example = max(students.values(), key=lambda student_files: len(_top_level_names(student_files)))
     reason = (
@@ -312,7 +324,7 @@ def _is_canvas(attributions: list[FileAttribution], *, has_command: bool) -> boo
 
 
 def _find_programs(attributions: Sequence[FileAttribution]) -> list[PurePosixPath]:
-    """Return the topmost servers and zip files of one student."""
+    """Return one student's topmost server files, or else their topmost zip files."""
     paths = [strip_copy_suffix(attribution.path) for attribution in attributions]
     programs = [path for path in student_sources(paths) if path.name.lower() in SERVER_FILE_NAMES]
     programs = programs or [path for path in paths if path.suffix.lower() == ".zip"]
@@ -323,27 +335,24 @@ def _find_programs(attributions: Sequence[FileAttribution]) -> list[PurePosixPat
 def _find_multiple_programs(
     students: Iterable[list[FileAttribution]], *, counts_sources: bool
 ) -> list[FileAttribution]:
-    """Return the files of a student with several programs, if most entries are of such students."""
-    counts = [
-        (
-            len(
-                _find_programs(student_files)
-                or student_sources([item.path for item in student_files if counts_sources])
-            ),
-            student_files,
-        )
-        for student_files in students
-    ]
-    multiple = [student_files for count, student_files in counts if count > 1]
-    single = [student_files for count, student_files in counts if count == 1]
-    is_most = sum(len(_top_level_names(student_files)) for student_files in multiple) > sum(
-        len(_top_level_names(student_files)) for student_files in single
-    )
-    return multiple[0] if is_most else []
+    """Return the files of a student with several programs, if such students own most entries."""
+    multiple = []
+    single = []
+    for student_files in students:
+        programs = _find_programs(student_files)
+        if not programs and counts_sources:
+            programs = student_sources([item.path for item in student_files])
+        if len(programs) > 1:
+            multiple.append(student_files)
+        elif programs:
+            single.append(student_files)
+    multiple_entries = sum(len(_top_level_names(files)) for files in multiple)
+    single_entries = sum(len(_top_level_names(files)) for files in single)
+    return multiple[0] if multiple_entries > single_entries else []
 
 
 def _refuse_scattered_files(attributions: list[FileAttribution]) -> None:
-    """Refuse plain *attributions* if many of their entries seem to be only parts of hand-ins."""
+    """Refuse plain *attributions* if many top-level entries look like parts of submissions."""
     entries = sorted(_top_level_names(attributions))
     complete = [
         student_files
@@ -357,10 +366,13 @@ def _refuse_scattered_files(attributions: list[FileAttribution]) -> None:
             raise _ambiguous_layout_error(
                 f"{entry} seems to be part of one hand-in", "--one, or --layout plain"
             )
-        if start := re.fullmatch(r"(.+)(?:[_ -]server\.(?:py|js)|\.txt)", name):
-            index = bisect_left(entries, f"{start[1]}_")
-            others = (other for other in entries[index : index + 2] if other != entry)
-            pairs += [(entry, other) for other in others if other.startswith(f"{start[1]}_")][:1]
+        if match := re.fullmatch(r"(.+)(?:[_ -]server\.(?:py|js)|\.txt)", name):
+            prefix = f"{match[1]}_"
+            index = bisect_left(entries, prefix)
+            for other in entries[index : index + 2]:
+                if other != entry and other.startswith(prefix):
+                    pairs.append((entry, other))
+                    break
     if pairs and 4 * len(pairs) >= len(entries):
         reason = f"{' and '.join(pairs[0])} may be one student's"
         raise _ambiguous_layout_error(
@@ -375,23 +387,19 @@ def _build_submissions(
     attributions: list[FileAttribution], submitters: dict[str, str]
 ) -> list[Submission]:
     students = _by_student(attributions)
-    names = submitters | _blackboard_users(
-        [item for item in attributions if item.layout == "blackboard"]
-    )
-    is_mixed = bool(submitters) or any(
-        attribution.layout != "plain" for attribution in attributions
-    )
+    blackboard_files = [item for item in attributions if item.layout == "blackboard"]
+    names = submitters | _blackboard_users(blackboard_files)
+    is_mixed = bool(submitters) or any(item.layout != "plain" for item in attributions)
     name_counts = Counter(names.values())
     submissions = []
     for key in sorted({*students, *submitters}):
         name = names.get(key, key)
-        submission = Submission(name if name_counts[name] <= 1 else f"{name}, {key}")
+        if name_counts[name] > 1:
+            name = f"{name}, {key}"
+        submission = Submission(name)
         student_files = students.get(key, [])
-        entries = sorted(
-            _top_level_names(
-                attribution for attribution in student_files if attribution.layout == "plain"
-            )
-        )
+        plain_files = [item for item in student_files if item.layout == "plain"]
+        entries = sorted(_top_level_names(plain_files))
         if entries and is_mixed and key not in submitters:
             submission.remarks.append("The platform did not name this, so it counts as a student.")
         if len(entries) > 1:
@@ -399,12 +407,9 @@ def _build_submissions(
         if submitters.get(key) == key:
             submission.remarks.append(f"{GRADESCOPE_INDEX} does not say whose this is.")
         upload = latest_upload(student_files)
-        if others := sorted(
-            {
-                attribution.attempt or attribution.top_level_name
-                for attribution in {*student_files} - {*upload}
-            }
-        ):
+        superseded = set(student_files) - set(upload)
+        others = sorted({item.attempt or item.top_level_name for item in superseded})
+        if others:
             submission.remarks.append(f"Not used, as part of another upload: {', '.join(others)}.")
         if any(attribution.is_late for attribution in upload):
             submission.remarks.append("Canvas marks this upload as LATE.")
@@ -417,12 +422,11 @@ def _blackboard_users(attributions: list[FileAttribution]) -> dict[str, str]:
     """Return the user in each ``assignment_user``. Both parts may have underscores."""
     keys = sorted({attribution.student for attribution in attributions})
     parts = {key: key.split("_") for key in keys}
-    shared = (
-        common_prefix([key_parts[:-1] for key_parts in parts.values()]) if len(keys) > 1 else []
-    )
-    users = {
-        key: "_".join(key_parts[len(shared) or 1 :]) or key for key, key_parts in parts.items()
-    }
+    shared: list[str] = []
+    if len(keys) > 1:
+        shared = common_prefix([key_parts[:-1] for key_parts in parts.values()])
+    user_start = len(shared) or 1
+    users = {key: "_".join(key_parts[user_start:]) or key for key, key_parts in parts.items()}
     for attribution in attributions:
         if str(attribution.path) == BLACKBOARD_RECEIPT:
             with suppress(*ZIP_ERRORS):  # Its first line is "Name: Ada Lovelace (ada_l)".
@@ -434,14 +438,15 @@ def _blackboard_users(attributions: list[FileAttribution]) -> dict[str, str]:
 
 
 def _gradescope_submitters(index: SubmittedFile) -> dict[str, str]:
-    """Return who has handed in each folder, by Gradescope's *index*. Ruby begins keys with ":"."""
+    """Return each folder's submitters from Gradescope's *index*, whose keys are Ruby symbols."""
     entries: dict[str, Any] = {}
     with suppress(*ZIP_ERRORS):
         text = text_reader(index.read(INDEX_BYTES_MAX)).read()
         entries = _parse_yaml_mapping(text)
-        # One entry at a time, and only its submitters, if the whole is not one valid document.
-        for entry in () if entries else re.split(r"\n(?=\S)", text):
-            entries |= _parse_yaml_mapping(GRADESCOPE_DETAIL.sub("", entry))
+        if not entries:
+            # The document is invalid as a whole, so parse each entry's submitters separately.
+            for entry in re.split(r"\n(?=\S)", text):
+                entries |= _parse_yaml_mapping(GRADESCOPE_DETAIL.sub("", entry))
     names = {folder: folder for folder in entries}
     for folder, metadata in entries.items():
         with suppress(AttributeError, KeyError, TypeError):
@@ -454,12 +459,16 @@ def _gradescope_submitters(index: SubmittedFile) -> dict[str, str]:
 
 def _parse_yaml_mapping(text: str) -> dict[str, Any]:
     with suppress(yaml.YAMLError, UnicodeError):
-        document = yaml.load(text, getattr(yaml, "CBaseLoader", yaml.BaseLoader))  # noqa: S506 - it only builds strings
+        loader = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
+        document = yaml.load(text, loader)  # noqa: S506 - it only builds strings
         if isinstance(document, dict):
             return document
     return {}
 
 
 def _format_submitter(submitter: dict[str, str]) -> str:
-    name, number = submitter.get(":name"), submitter.get(":sid") or submitter.get(":email")
-    return f"{name} ({number})" if name and number else name or number or ""
+    name = submitter.get(":name")
+    identifier = submitter.get(":sid") or submitter.get(":email")
+    if name and identifier:
+        return f"{name} ({identifier})"
+    return name or identifier or ""

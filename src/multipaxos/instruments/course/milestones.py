@@ -1,4 +1,4 @@
-"""The milestones, and the runs that each must survive."""
+"""The milestones of the Paxos course, and the test runs that a student's server must pass."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -23,7 +23,11 @@ class Milestone:
     """How many runs of each workload must pass under the *faults*."""
 
     def setups(self, seed: str, runs: int | None = None, *, is_lockstep: bool) -> Iterator[Setup]:
-        """Return its runs for *seed*; *runs* overrides their number. Raises Violation."""
+        """
+        Return the setups of the test runs for *seed*. *runs* overrides their number.
+
+        Raises Violation unless the program *is_lockstep*: it lets the harness control its time.
+        """
         if not is_lockstep:
             raise Violation(PROTOCOL, 'the milestones need "lockstep": true in the reply to init.')
         return chain.from_iterable(

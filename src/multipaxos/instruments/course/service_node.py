@@ -1,4 +1,8 @@
-"""The service as a node for lin-kv: ``python -m multipaxos.instruments.course.service_node``."""
+"""
+Adapts the production protocol to ``multipaxos attack``, a Maelstrom-style test harness.
+
+Run it as ``python -m multipaxos.instruments.course.service_node``, with the lin-kv workload.
+"""
 
 import random
 import sys
@@ -34,19 +38,18 @@ INDEFINITE_ERROR = 13
 
 
 class ServiceNode(Node):
-    """Runs the real protocol through the real driver; the attack is its clock, disk and network."""
+    """Runs the real protocol and driver. The harness provides the clock, disk and network."""
 
     @override
     def on_start(self, disk: Body) -> None:
         self._timer_callbacks: dict[str, Callable[[], None]] = {}
         self._requests: dict[RequestID, Body] = {}
+        state = codec.decode_state(disk["state"].encode()) if disk else self._bootstrapped_state()
         replica = REPLICA_CLASS(
             membership=Membership(cluster=CLUSTER, uid=self.name, servers=tuple(self.nodes)),
             settings=Settings(),
             machine=Dictionary(),
-            state=codec.decode_state(disk["state"].encode())
-            if disk
-            else self._bootstrapped_state(),
+            state=state,
             rng=random.Random(random.random()),
         )
         ports: Any = SimpleNamespace(
@@ -70,7 +73,7 @@ class ServiceNode(Node):
         self._timer_callbacks.pop(name)()
 
     def __getattr__(self, name: str) -> Callable[[str, Body], None]:
-        """Take every message whose type has no method for one from another server."""
+        """Treat any message type without its own method as a peer message."""
         return lambda _, body: self._driver.receive(
             codec.decode_envelope(msgspec.json.encode(body))
         )
@@ -84,7 +87,7 @@ class ServiceNode(Node):
     on_read = on_write = on_cas = on_request
 
     def _bootstrapped_state(self) -> DurableState | None:
-        """Return the state after the founding, which would need every server to be up."""
+        """Return an already bootstrapped state, because bootstrapping needs all servers up."""
         cluster = SimulatedCluster(
             self.nodes, replica_class=REPLICA_CLASS, machine=Dictionary(), founded=True
         )
@@ -105,7 +108,8 @@ class ServiceNode(Node):
             self.cancel_timer(timer)
 
     def _reply_to_client(self, answer: Answer) -> None:
-        request, outcome = self._requests[answer.request_id], answer.outcome
+        request = self._requests[answer.request_id]
+        outcome = answer.outcome
         body = {"type": "error", "code": INDEFINITE_ERROR}
         if isinstance(outcome, Chosen):
             body = _reply_body(request["type"], outcome.result)
@@ -113,13 +117,14 @@ class ServiceNode(Node):
 
 
 def _reply_body(kind: str, result: Result) -> Body:
-    if result is None or result is False:
-        return {
-            "type": "error",
-            "code": KEY_DOES_NOT_EXIST if result is None else PRECONDITION_FAILED,
-        }
-    read = {"value": msgspec.json.decode(str(result))} if kind == "read" else {}
-    return {"type": f"{kind}_ok", **read}
+    if result is None:
+        return {"type": "error", "code": KEY_DOES_NOT_EXIST}
+    if result is False:
+        return {"type": "error", "code": PRECONDITION_FAILED}
+    body: Body = {"type": f"{kind}_ok"}
+    if kind == "read":
+        body["value"] = msgspec.json.decode(str(result))
+    return body
 
 
 if __name__ == "__main__":

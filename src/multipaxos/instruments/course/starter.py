@@ -1,4 +1,4 @@
-"""The files that a student begins with, and how to tell their code from other files."""
+"""The course's starter files, and how to distinguish a student's own code from other files."""
 
 import codecs
 import re
@@ -12,7 +12,7 @@ STARTERS_FOLDER = Path(__file__).with_name("starters")
 
 @dataclass(frozen=True, slots=True)
 class Language:
-    """The file *server_file* is the student's, *library_file* is ours, and *interpreter* runs them."""
+    """The starter for one language. The student edits *server_file*; *library_file* is provided."""
 
     name: str
     server_file: str
@@ -21,7 +21,7 @@ class Language:
 
     @property
     def files(self) -> tuple[Path, Path]:
-        """The starter's two files."""
+        """The paths of the starter's server file and library file."""
         return (
             STARTERS_FOLDER / self.name / self.server_file,
             STARTERS_FOLDER / self.name / self.library_file,
@@ -29,7 +29,8 @@ class Language:
 
     def command(self, server: str) -> tuple[str, str]:
         """Return the command that runs the file *server* on this machine."""
-        return sys.executable if self.interpreter == "python" else self.interpreter, server
+        interpreter = sys.executable if self.interpreter == "python" else self.interpreter
+        return interpreter, server
 
 
 LANGUAGES = {
@@ -44,12 +45,12 @@ DEPENDENCY_FOLDERS = frozenset({"node_modules", "site-packages", "venv", "env"})
 
 
 def is_dependency(path: PurePosixPath) -> bool:
-    """Tell whether a tool has put *path* into a student's folder: a library, or a hidden file."""
+    """Return whether *path* is an installed library or a hidden file, not the student's work."""
     return any(part in DEPENDENCY_FOLDERS or part.startswith(".") for part in path.parts)
 
 
 def is_unmodified_starter(contents: bytes) -> bool:
-    """Tell whether *contents* are a starter's server, apart from comments and white space."""
+    """Return whether *contents* equal a starter's server, apart from comments and white space."""
 
     def tokens(source: bytes) -> list[bytes]:
         return re.sub(rb"(#|//).*", b"", source.removeprefix(codecs.BOM_UTF8)).split()
@@ -61,7 +62,7 @@ def is_unmodified_starter(contents: bytes) -> bool:
 
 
 def student_sources(paths: Iterable[PurePosixPath]) -> list[PurePosixPath]:
-    """Return those of *paths* that are a student's own code, in one of the LANGUAGES."""
+    """Return the *paths* that are a student's own code, in one of the LANGUAGES."""
     suffixes = {PurePosixPath(server).suffix for server in SERVER_FILE_NAMES}
     library_files = {language.library_file for language in LANGUAGES.values()}
     return [

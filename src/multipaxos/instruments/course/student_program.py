@@ -20,7 +20,7 @@ from multipaxos.instruments.course.submissions import Submission, common_prefix
 RUN_CALL = re.compile(r"(?<!subprocess\.)\brun\s*\(\s*[\w.]+\s*\)")
 IMPORT = re.compile(r"^(?:from|import)\b.*|\brequire\(.*", re.MULTILINE)
 RENAMED_SOURCE = re.compile(r".+\.(py|js)\b.+|.+\.ipynb", re.IGNORECASE)
-"""Such as ``server.py.txt`` or ``server.py~``: it cannot be run, but may be what was meant."""
+"""Matches names like ``server.py.txt``, which cannot be run but may be the intended version."""
 LISTED_PATHS_MAX = 10
 
 
@@ -29,9 +29,10 @@ def unpack_program(
     submission: Submission, command: Sequence[str]
 ) -> Iterator[tuple[Path, Sequence[str]]]:
     """
-    Unpack a copy of *submission*, and give where to run what: *command*, or else its server.
+    Unpack *submission* into a temporary folder, and yield a working directory and a command.
 
-    Add the starter's plumbing if the student left it out. Raises CannotStartError.
+    Without *command*, find the server file, and add the starter's library if it is missing.
+    Raises CannotStartError.
     """
     with tempfile.TemporaryDirectory(prefix="multipaxos-", ignore_cleanup_errors=True) as name:
         root = Path(name)
@@ -39,10 +40,8 @@ def unpack_program(
         if not student_files:
             raise CannotStartError("nothing was handed in that can be used.")
         if command:
-            yield (
-                root.joinpath(*common_prefix([path.parts[:-1] for path in student_files])),
-                command,
-            )
+            common_folder = common_prefix([path.parts[:-1] for path in student_files])
+            yield root.joinpath(*common_folder), command
             return
         code = [
             *student_sources(student_files),
@@ -60,12 +59,13 @@ def unpack_program(
         )
         folder = root / server.parent
         if not (folder / language.library_file).exists():
-            shutil.copy(language.files[1], folder)
+            _, library = language.files
+            shutil.copy(library, folder)
         yield folder, language.command(f"./{server.name}")
 
 
 def _normalized_text(file: Path) -> str:
-    """Return the text of *file* without what depends on the editor: encoding and blank space."""
+    """Return the text of *file*, with its encoding and white space normalized."""
     contents = file.read_bytes()
     is_utf_16 = contents.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     text = contents.decode("utf-16" if is_utf_16 else "utf-8-sig", errors="replace")
@@ -75,7 +75,7 @@ def _normalized_text(file: Path) -> str:
 def _find_server_file(
     paths: Sequence[PurePosixPath], texts: Mapping[PurePosixPath, str]
 ) -> PurePosixPath:
-    """Return the topmost file named like a starter's server, or else the only one that runs one."""
+    """Return the topmost file named like a starter's server, or the only caller of ``run()``."""
     sources = student_sources(paths)
     named = [path for path in sources if path.name.lower() in SERVER_FILE_NAMES]
     depth = min((len(path.parts) for path in named), default=0)
@@ -95,9 +95,9 @@ def _find_server_file(
 def _other_versions(
     server: PurePosixPath, texts: Mapping[PurePosixPath, str]
 ) -> list[PurePosixPath]:
-    """Return the files that *server* does not use, and that run a server or are named like its."""
+    """Return the files that *server* does not import, but that look like versions of its code."""
     used = [server]
-    for path in used:
+    for path in used:  # The list grows, so imports are followed transitively.
         imported = set(re.findall(r"[\w-]+", " ".join(IMPORT.findall(texts[path]))))
         used += [
             other
@@ -106,16 +106,16 @@ def _other_versions(
             and other.is_relative_to(server.parent)
             and imported.issuperset(other.relative_to(server.parent).with_suffix("").parts)
         ]
-    return [
-        path
-        for path, text in texts.items()
-        if text not in (texts[used_path] for used_path in used)
-        and not re.search(r"(?<![a-z])tests?(?![a-z])", str(path).lower())
-        and (
-            RUN_CALL.search(text)
-            or any(used_path.stem.lower() in path.name.lower() for used_path in used)
-        )
-    ]
+    used_texts = {texts[path] for path in used}
+    versions = []
+    for path, text in texts.items():
+        is_test = re.search(r"(?<![a-z])tests?(?![a-z])", str(path).lower())
+        if is_test or text in used_texts:
+            continue
+        has_similar_name = any(used_path.stem.lower() in path.name.lower() for used_path in used)
+        if has_similar_name or RUN_CALL.search(text):
+            versions.append(path)
+    return versions
 
 
 def _format_paths(paths: Sequence[PurePosixPath]) -> str:

@@ -1,4 +1,4 @@
-"""The files of one student: reading them from a folder or a zip file, and unpacking them."""
+"""Reads a student's submission from a folder or a zip file, and unpacks it for grading."""
 
 import os
 import re
@@ -24,7 +24,7 @@ MIB = 2**20
 SUBMISSION_BYTES_MAX = 50 * MIB
 SUBMISSION_FILES_MAX = 2000
 ARCHIVES_BYTES_MAX = 500 * MIB
-"""So much of a student's zip files is opened, to choose the files that fit."""
+"""The maximum total size of the zip files that are opened for one student."""
 
 NESTING_MAX = 3
 STARTER_BYTES_MAX = 4096
@@ -32,17 +32,22 @@ UTF_8_FLAG = 0x800
 JUNK_FILE_NAME = re.compile(r"__MACOSX|__pycache__|Thumbs\.db|desktop\.ini|\.DS_Store|\._.*")
 UNSUPPORTED_ARCHIVES = (".7z", ".rar", ".tar", ".tgz", ".gz", ".bz2", ".xz")
 ZIP_ERRORS = (
-    *(zipfile.BadZipFile, zlib.error, LZMAError),
-    *(EOFError, OSError, RuntimeError, ValueError),
+    zipfile.BadZipFile,
+    zlib.error,
+    LZMAError,
+    EOFError,
+    OSError,
+    RuntimeError,
+    ValueError,
 )
 COPY_SUFFIX = re.compile(
     r"(?<=.)(?: ?\(\d+\)|-\d{1,2}|-[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})+$"
 )
-"""What a browser or Canvas adds to a name that is taken."""
+"""The suffix that a browser or Canvas adds to a file name that is already in use."""
 
 
 class ExportError(Exception):
-    """The export as a whole cannot be read; the message says why."""
+    """The learning platform's export as a whole cannot be read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +55,7 @@ class SubmittedFile:
     """
     A file on disk or in a zip file: its *path* there, and its *size* in bytes.
 
-    One without a *source* stands in an empty folder, so that its student is not overlooked.
+    A file without a *source* is a placeholder in an empty folder, so that its student is listed.
     """
 
     path: PurePosixPath
@@ -60,12 +65,16 @@ class SubmittedFile:
     @property
     def date(self) -> tuple[int, ...]:
         """When it was last changed, if it is in a zip file."""
-        return self.source[1].date_time if isinstance(self.source, tuple) else ()
+        if isinstance(self.source, tuple):
+            _, member = self.source
+            return member.date_time
+        return ()
 
     def read(self, bytes_max: int) -> bytes:
         """Return its contents, up to *bytes_max*. Raises one of ZIP_ERRORS."""
         if isinstance(self.source, tuple):
-            file = self.source[0].open(self.source[1])
+            archive, member = self.source
+            file = archive.open(member)
         elif self.source is None or self.source.is_symlink() or not self.source.is_file():
             raise ValueError("it is a link, a special file or a locked folder")
         else:
@@ -79,7 +88,7 @@ class Submission:
     """
     The *files* of one *student* with their paths, and *remarks* about what could not be used.
 
-    *ambiguities* are the remarks about a choice between two versions, which the teacher should check.
+    *ambiguities* are the remarks about a choice between versions, which the teacher should check.
     """
 
     student: str
@@ -89,7 +98,7 @@ class Submission:
     _archive_bytes: int = 0
 
     def flag_ambiguity(self, remark: str) -> None:
-        """Make a *remark* that the teacher should check."""
+        """Add a *remark* that the teacher should check."""
         self.remarks.append(remark)
         self.ambiguities.append(remark)
 
@@ -100,11 +109,11 @@ class Submission:
         Return their paths. ``server (1).py`` is also written, and returned, as ``server.py``.
         """
         files: dict[PurePosixPath, SubmittedFile] = {}
-        for outer in self._drop_superseded_archives():
-            for path, file in self.expand_archives(*outer):
+        for outer_path, outer_file in self._drop_superseded_archives():
+            for path, file in self.expand_archives(outer_path, outer_file):
                 if path in files:
                     self.flag_ambiguity(
-                        f"There are two of {path}; the last in {outer[1].path} counts."
+                        f"There are two of {path}; the last in {outer_file.path} counts."
                     )
                 files[path] = file
         written = [
@@ -112,7 +121,7 @@ class Submission:
             for path in self._select_within_limits(files)
             if self._write(files[path], folder, path)
         ]
-        # The plain name comes first, and then the highest number.
+        # Prefer the name without a copy suffix, and then the copy with the highest number.
         copies = sorted(written, key=lambda path: (len(path.name), path), reverse=True)
         names = {
             path: path for path in written if strip_copy_suffix(path) == path or is_dependency(path)
@@ -128,7 +137,7 @@ class Submission:
         return sorted(names)
 
     def _drop_superseded_archives(self) -> list[tuple[PurePosixPath, SubmittedFile]]:
-        """Of the zip files with a server, keep only the newest; beside a loose server, none."""
+        """Keep only the newest zip file with a server, or none if there is an unzipped server."""
         if len(self.files) == 1:
             return self.files
         code = {path: source_files_in(path, file) for path, file in self.files}
@@ -136,7 +145,8 @@ class Submission:
         superseded = [path for path in servers if path.suffix.lower() == ".zip"]
         if superseded and superseded == servers:
             dates = {path: max(file.date for file in code[path].values()) for path in superseded}
-            superseded.remove(max(superseded, key=lambda path: (dates[path], len(path.name), path)))
+            newest = max(superseded, key=lambda path: (dates[path], len(path.name), path))
+            superseded.remove(newest)
         for path in superseded:
             self.flag_ambiguity(f"{path} was left out: it holds another version.")
         return [(path, file) for path, file in self.files if path not in superseded]
@@ -144,8 +154,10 @@ class Submission:
     def _select_within_limits(
         self, files: dict[PurePosixPath, SubmittedFile]
     ) -> list[PurePosixPath]:
-        """Return what fits the limits. The student's own files go first, and small ones."""
-        selected, omitted, size = list[PurePosixPath](), [], 0
+        """Return the paths that fit the limits, preferring the student's own and small files."""
+        selected: list[PurePosixPath] = []
+        omitted = []
+        size = 0
         for path in sorted(files, key=lambda p: (is_dependency(p), len(p.parts), files[p].size)):
             if (
                 size + files[path].size > SUBMISSION_BYTES_MAX
@@ -156,14 +168,15 @@ class Submission:
                 selected.append(path)
                 size += files[path].size
         if omitted:
-            more = f" and {len(omitted) - 1:,} more files were" if omitted[1:] else " was"
+            more = f" and {len(omitted) - 1:,} more files were" if len(omitted) > 1 else " was"
             limits = f"{SUBMISSION_BYTES_MAX // MIB} MiB or {SUBMISSION_FILES_MAX:,} files"
             self.remarks.append(f"{omitted[0]}{more} left out: over {limits}.")
         return selected
 
     def _write(self, file: SubmittedFile, folder: Path, path: PurePosixPath) -> bool:
         try:
-            contents, target = file.read(SUBMISSION_BYTES_MAX), folder / path
+            contents = file.read(SUBMISSION_BYTES_MAX)
+            target = folder / path
             target.parent.mkdir(parents=True, exist_ok=True)
             target.write_bytes(contents)
             target.chmod(0o755)  # A zip file from Windows does not say what is executable.
@@ -215,12 +228,12 @@ def source_files_in(path: PurePosixPath, file: SubmittedFile) -> dict[PurePosixP
 
 
 def has_server(paths: Iterable[PurePosixPath]) -> bool:
-    """Tell whether one of *paths* is named like a starter's server."""
+    """Return whether one of *paths* is named like a starter's server."""
     return any(strip_copy_suffix(path).name.lower() in SERVER_FILE_NAMES for path in paths)
 
 
 def strip_copy_suffix(path: PurePosixPath) -> PurePosixPath:
-    """Return *path* without the marks of a copy: ``server.py`` for ``server (1)-2.py``."""
+    """Return *path* without its copy suffix: ``server.py`` for ``server (1)-2.py``."""
     return path.parent / (COPY_SUFFIX.sub("", path.stem) + path.suffix)
 
 
@@ -231,19 +244,21 @@ def common_prefix(rows: Sequence[Sequence[str]]) -> list[str]:
 
 
 def escapes_folder(path: PurePosixPath) -> bool:
-    """Tell whether *path* could name a file outside of the folder that it is joined to."""
+    """Return whether *path* could name a file outside of the folder that it is joined to."""
     return path.is_absolute() or ".." in path.parts
 
 
 def read_single_submission(export: Path) -> Submission:
-    """Return all of the folder or zip file *export* as one student's. Raises ExportError."""
+    """Return the whole folder or zip file *export* as one submission. Raises ExportError."""
     return Submission(export.resolve().stem, [(file.path, file) for file in list_files(export)])
 
 
 def list_files(export: Path) -> list[SubmittedFile]:
-    """Return the files in the folder or zip file *export*, without litter. Raises ExportError."""
+    """Return the files in the folder or zip file *export*, except junk. Raises ExportError."""
     try:
-        return [*_walk(export, PurePosixPath())] if export.is_dir() else _zip_members(export)
+        if export.is_dir():
+            return list(_walk(export, PurePosixPath()))
+        return _zip_members(export)
     except OSError as error:
         name = error.filename or export
         raise ExportError(f"{name} cannot be read: {error.strerror}.") from error
@@ -264,7 +279,8 @@ def _walk(folder: Path, relative_path: PurePosixPath) -> Iterator[SubmittedFile]
 
 def _zip_members(source: Path | BytesIO) -> list[SubmittedFile]:
     archive = zipfile.ZipFile(source)
-    files, folders = [], []
+    files = []
+    folders = []
     for member in archive.infolist():
         name = member.filename.replace("\\", "/")  # Some Windows tools write backslashes.
         if not member.flag_bits & UTF_8_FLAG:
@@ -277,6 +293,7 @@ def _zip_members(source: Path | BytesIO) -> list[SubmittedFile]:
             folders.append(path)
         elif path.parts:
             files.append(SubmittedFile(path, member.file_size, (archive, member)))
-    non_empty = {parent for path in (*folders, *(f.path for f in files)) for parent in path.parents}
+    all_paths = folders + [file.path for file in files]
+    non_empty = {parent for path in all_paths for parent in path.parents}
     empty = (path for path in folders if path.parts and path not in non_empty)
     return files + [SubmittedFile(path / "nothing", 0, None) for path in empty]

@@ -1,4 +1,4 @@
-"""Chooses one upload of a student who handed in more than once."""
+"""Chooses which upload to grade if a student submitted to the learning platform several times."""
 
 import re
 from collections.abc import Sequence
@@ -18,9 +18,10 @@ from multipaxos.instruments.course.submissions import (
 @dataclass(frozen=True, slots=True)
 class FileAttribution:
     """
-    The name of *file* says that *student* handed it in as *path*, in some *attempt*.
+    What the name of *file* says: *student* submitted it as *path*, in some *attempt*.
 
-    Canvas names no attempts. It gives each file a rising *file_number*, and says whether it *is_late*.
+    *layout* is the naming scheme that matched. Canvas does not name attempts. It gives each file an
+    increasing *file_number*, and marks late files.
     """
 
     file: SubmittedFile
@@ -38,7 +39,7 @@ class FileAttribution:
 
 
 def latest_upload(attributions: Sequence[FileAttribution]) -> list[FileAttribution]:
-    """Return the latest upload among one student's *attributions* that has code, if any has."""
+    """Return the files of one student's latest upload, preferring uploads that contain code."""
     ordered = sorted(
         attributions,
         key=lambda item: (_zero_pad_numbers(item.attempt), item.file_number, item.file.path),
@@ -46,11 +47,12 @@ def latest_upload(attributions: Sequence[FileAttribution]) -> list[FileAttributi
     attempts = (list(files) for _, files in groupby(ordered, attrgetter("attempt")))
     uploads = [upload for attempt in attempts for upload in _split_canvas_uploads(attempt)]
     if len(uploads) > 1:
-        uploads = [
+        with_code = [
             candidate
             for candidate in uploads
             if any(source_files_in(item.path, item.file) for item in candidate)
-        ] or uploads
+        ]
+        uploads = with_code or uploads
     return uploads[-1] if uploads else []
 
 
@@ -60,10 +62,8 @@ def _zero_pad_numbers(attempt: str) -> str:
 
 
 def _split_canvas_uploads(attributions: list[FileAttribution]) -> list[list[FileAttribution]]:
-    """Split Canvas' files between the last two that cannot be of one upload, again and again."""
-    if len(attributions) == 1 or any(
-        attribution.layout != "canvas" for attribution in attributions
-    ):
+    """Split Canvas files into uploads, recursively, between the last two incompatible files."""
+    if len(attributions) == 1 or any(item.layout != "canvas" for item in attributions):
         return [attributions]
     contains_server = [
         has_server(source_files_in(attribution.path, attribution.file))
@@ -72,11 +72,11 @@ def _split_canvas_uploads(attributions: list[FileAttribution]) -> list[list[File
     names = [strip_copy_suffix(attribution.path) for attribution in attributions]
 
     def are_separate_uploads(early: int, late: int) -> bool:
-        first, second = attributions[early], attributions[late]
-        # In one upload, part-1.py and part-2.py are no copies, and the numbers are close.
-        is_resubmitted = first.path == names[late] and second.file_number - first.file_number > len(
-            attributions
-        )
+        first = attributions[early]
+        second = attributions[late]
+        # Within one upload, part-1.py and part-2.py are not copies, and file numbers are close.
+        gap = second.file_number - first.file_number
+        is_resubmitted = first.path == names[late] and gap > len(attributions)
         return (
             is_resubmitted
             or first.is_late != second.is_late
@@ -85,13 +85,15 @@ def _split_canvas_uploads(attributions: list[FileAttribution]) -> list[list[File
 
     def split_score(split_index: int) -> tuple[bool, int, int]:
         gap = attributions[split_index].file_number - attributions[split_index - 1].file_number
-        return gap > len(attributions), len({*names[:split_index]} & {*names[split_index:]}), gap
+        repeated_names = set(names[:split_index]) & set(names[split_index:])
+        return gap > len(attributions), len(repeated_names), gap
 
     separate_pairs = [
         pair for pair in combinations(range(len(attributions)), 2) if are_separate_uploads(*pair)
     ]
     if not separate_pairs:
         return [attributions]
+    # Take the pair that starts last, and among those the closest pair.
     early, late = max(separate_pairs, key=lambda pair: (pair[0], -pair[1]))
     split_index = max(range(early + 1, late + 1), key=split_score)
     return [*_split_canvas_uploads(attributions[:split_index]), attributions[split_index:]]

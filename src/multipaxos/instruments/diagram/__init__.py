@@ -1,8 +1,10 @@
 """
 Space-time diagrams of a trace: a column for each server, time downwards, messages as arrows.
 
-Read it in this order: matching, index, steps, staging, selection; then the
-renderers: layout and text; mermaid; svg. The module reading loads trace files.
+``stage`` converts trace events to a ``Scene``, the content of a diagram, which the renderers draw.
+
+Reading order: matching, index, steps, scene_builder, selection; then the renderers: layout and
+text; mermaid; svg. ``trace_merge`` loads trace files.
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,4 @@
-"""An index of the whole trace, built before the first row is drawn, and its routine traffic."""
+"""Indexes a trace for a space-time diagram: causes, message transits and background traffic."""
 
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
@@ -32,7 +32,8 @@ def find_renewal_links(events: Sequence[TraceEvent]) -> set[int]:
     """Return the links in *events* that only renew the master's lease."""
     event_fields = (event.fields for event in events if event.kind in _KINDS_WITH_LINK_VALUE)
     links = {fields["instance"]: fields.get("link") or fields["value"] for fields in event_fields}
-    elections = [(link, master) for link in sorted(links) if (master := master_in(links[link]))]
+    masters = {link: master_in(links[link]) for link in sorted(links)}
+    elections = [(link, master) for link, master in masters.items() if master]
     return {
         link
         for (_, previous_master), (link, master) in pairwise(elections)
@@ -43,12 +44,12 @@ def find_renewal_links(events: Sequence[TraceEvent]) -> set[int]:
 TRIGGER_KINDS = frozenset(
     {"delivered", "called", "timer fired", "started", "stopped", "crashed", "paused", "resumed"}
 )
-"""The events that make a server act. Everything up to its next trigger is an effect of this one."""
+"""The events that make a server act. Its events up to the next trigger are their effects."""
 
 EXTERNAL_KINDS = frozenset(
     {"trace", "dropped", "duplicated", "wires", "disk", "clock rate", "wiped", "violated", "chosen"}
 )
-"""Kinds of events that come from outside a server, and are never effects."""
+"""Events from outside a server, which are never effects. "wires" is a change of partitions."""
 EFFECTS_MAX = 1000
 """Maximum effects of one event. Only a hostile trace has more."""
 
@@ -66,7 +67,6 @@ class CausalIndex:
     """
 
     def __init__(self, events: Sequence[TraceEvent]) -> None:
-        """Go through *events* once."""
         self.events = events
         self.trigger_by_effect: dict[int, int] = {}
         self._effects: dict[int, list[int]] = {}
@@ -81,7 +81,7 @@ class CausalIndex:
                     effects.append(event_index)
 
     def effects(self, event_index: int) -> Sequence[int]:
-        """Return the places of the effects of the event at *event_index*."""
+        """Return the indexes of the effects of the event at *event_index*."""
         return self._effects.get(event_index, ())
 
     def effect_kinds(self, event_index: int) -> set[str]:
@@ -89,7 +89,7 @@ class CausalIndex:
         return {self.events[effect].kind for effect in self.effects(event_index)}
 
     def refusal_index(self, event_index: int) -> int | None:
-        """Return the place at which the message that arrived at *event_index* is refused, if it is."""
+        """Return the index of the refusal of the message delivered at *event_index*, or None."""
         message = self.events[event_index].fields["message"]
         for effect in self.effects(event_index):
             event = self.events[effect]
@@ -107,22 +107,18 @@ class TraceIndex:
     """
 
     def __init__(self, events: Sequence[TraceEvent]) -> None:
-        """Build the index of *events*."""
         headers = [event.fields for event in events if event.kind == "trace"]
         body_events = [event for event in events if event.kind != "trace"]
         self.has_complete_trace = all(header.get("engine") != "server" for header in headers)
         self.servers = list_servers(headers, body_events)
-        self.clients = tuple(
-            dict.fromkeys(
-                str(event.fields["client"]) for event in body_events if "client" in event.fields
-            )
-        )
+        clients = [str(event.fields["client"]) for event in body_events if "client" in event.fields]
+        self.clients = tuple(dict.fromkeys(clients))
         times = {event.seconds for event in body_events}
         self.is_untimed = len(times) <= 1
         self.is_stepwise = any(header.get("engine") == "exploration" for header in headers)
-        is_virtual = self.is_stepwise or all(
-            header.get("clock") == VIRTUAL_CLOCK for header in headers
-        )
+        """Whether the trace is from the model checker, which counts steps instead of seconds."""
+        has_virtual_clocks = all(header.get("clock") == VIRTUAL_CLOCK for header in headers)
+        is_virtual = self.is_stepwise or has_virtual_clocks
         self.origin_seconds = 0.0 if is_virtual else min(times, default=0.0)
         self.causes = CausalIndex(events)
         self._ended_message_counts = list(
@@ -143,22 +139,19 @@ class TraceIndex:
                 self.messages_leaving_at.setdefault(transmission.sent, []).append(transmission)
 
     def is_late(self, transmission: Transmission) -> bool:
-        """Return whether so much happened in the transit of *transmission* that one row would mislead."""
-        if transmission.sent is None or transmission.ended is None or transmission.again:
+        """Return whether *transmission* is so delayed that drawing it in one row would mislead."""
+        is_duplicate = transmission.again
+        if transmission.sent is None or transmission.ended is None or is_duplicate:
             return False
         if transmission.message["type"] in BACKGROUND_MESSAGES:
             # Its timing does not matter.
             return False
-        overtaking = (
-            self._ended_message_counts[transmission.ended]
-            - self._ended_message_counts[transmission.sent]
-            - 1
-        )
+        counts = self._ended_message_counts
+        overtaking = counts[transmission.ended] - counts[transmission.sent] - 1
         if overtaking >= len(self.servers) * (len(self.servers) - 1):
             return True
-        is_refused = transmission.fate is Fate.DELIVERED and "refused" in self.causes.effect_kinds(
-            transmission.ended
-        )
+        is_delivered = transmission.fate is Fate.DELIVERED
+        is_refused = is_delivered and "refused" in self.causes.effect_kinds(transmission.ended)
         return overtaking > 1 and (is_refused or self._was_sender_interrupted(transmission))
 
     def _was_sender_interrupted(self, transmission: Transmission) -> bool:
@@ -180,8 +173,9 @@ def list_servers(
     header_uids = {uid: None for header in headers for uid in header.get("servers", ())}
     seen_uids: set[str] = set()
     for event in events:
-        seen_uids |= {
-            str(event.fields[role]) for role in ("sender", "receiver") if role in event.fields
-        }
-        seen_uids |= {event.server} if event.server else set()
+        for role in ("sender", "receiver"):
+            if role in event.fields:
+                seen_uids.add(str(event.fields[role]))
+        if event.server:
+            seen_uids.add(event.server)
     return (*header_uids, *sorted(seen_uids - header_uids.keys()))

@@ -1,4 +1,4 @@
-"""The geometry of a diagram in a terminal: its columns, and one row of styled characters."""
+"""The geometry of a space-time diagram in a terminal: columns, and rows of styled characters."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -35,40 +35,40 @@ class Layout:
 
     def neighbours(self, column: int) -> tuple[int, int]:
         """Return the columns to the left and right of *column*, or the diagram's edges."""
-        left = max(
-            (other for other in self.columns.values() if other < column), default=self.gutter - 2
-        )
-        right = min(
-            (other for other in self.columns.values() if other > column), default=self.width + 1
-        )
+        positions = self.columns.values()
+        left = max((other for other in positions if other < column), default=self.gutter - 2)
+        right = min((other for other in positions if other > column), default=self.width + 1)
         return left, right
 
 
 def lay_out(scene: Scene, *, width: int) -> Layout:
     """Lay out *scene* in *width* columns, or in its minimum width if that is larger."""
     gutter = _gutter_width(scene)
-    servers, clients = scene.servers, scene.clients
-    needed = (len(servers) - 1) * SERVER_GAP_MIN + CLIENT_GAP_MIN * bool(clients)
+    servers = scene.servers
+    clients = scene.clients
+    needed = (len(servers) - 1) * SERVER_GAP_MIN
+    if clients:
+        needed += CLIENT_GAP_MIN
     width = max(width, WIDTH_MIN, gutter + 4 + needed)
     is_shared = len(clients) > 1 and not _fits_all_client_columns(scene, width - gutter)
-    client_headings = (
-        [SHARED_COLUMN_NAME] if is_shared else [brief_name(client) for client in clients]
-    )
+    if is_shared:
+        client_headings = [SHARED_COLUMN_NAME]
+    else:
+        client_headings = [brief_name(client) for client in clients]
     usable_width = width - gutter - 3
     gaps = max(1, len(servers) - 1)
     client_gap = 0
     if client_headings:
         # Servers exchange more messages, so clients get extra room only if there is plenty.
-        client_gap = max(
-            CLIENT_GAP_MIN, min(CLIENT_GAP_PREFERRED, usable_width // (gaps + len(client_headings)))
-        )
+        even_gap = usable_width // (gaps + len(client_headings))
+        client_gap = max(CLIENT_GAP_MIN, min(CLIENT_GAP_PREFERRED, even_gap))
     first_server_column = gutter + 1 + client_gap * len(client_headings)
     columns = {name: gutter + 1 + client_gap * index for index, name in enumerate(client_headings)}
     headings = {column: name for name, column in columns.items()}
-    by_client = {
-        client: columns[SHARED_COLUMN_NAME if is_shared else brief_name(client)]
-        for client in clients
-    }
+    if is_shared:
+        by_client = dict.fromkeys(clients, columns[SHARED_COLUMN_NAME])
+    else:
+        by_client = {client: columns[brief_name(client)] for client in clients}
     by_server = {
         uid: first_server_column + round(index * (width - 2 - first_server_column) / gaps)
         for index, uid in enumerate(servers)
@@ -126,7 +126,6 @@ class Row:
     """A row of characters, each with its style."""
 
     def __init__(self, width: int) -> None:
-        """Begin with *width* blanks."""
         self._cells = [(" ", "")] * width
 
     def write(self, column: int, text: str, style: str = "") -> None:

@@ -21,7 +21,7 @@ class Fate(StrEnum):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Transmission:
     """
-    One copy of a message on its way.
+    One copy of a message in transit.
 
     *sent* and *ended* are the trace positions of its departure and of its arrival or loss; None if
     unknown. *again* marks a duplicate made by the network.
@@ -49,7 +49,7 @@ def match_messages(events: Iterable[TraceEvent]) -> list[Transmission]:
     """
     Return every copy of a message in *events*, in the order in which they ended.
 
-    Those that never ended come last, in order of departure. An arrival matches the departure with
+    Copies that never ended come last, in order of departure. An arrival matches the departure with
     the same ``id``, or without ids the oldest with equal content. In merged traces, a departure may
     follow its arrival if their timestamps are equal.
     """

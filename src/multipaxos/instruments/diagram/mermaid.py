@@ -1,4 +1,8 @@
-"""Renders the diagram as a Mermaid ``sequenceDiagram``."""
+"""
+Renders a trace's space-time diagram as a Mermaid ``sequenceDiagram``.
+
+``stage`` converts the trace to a scene: arrows, notes and banners, each labelled by its ``words``.
+"""
 
 import re
 from collections.abc import Iterable, Iterator
@@ -26,10 +30,9 @@ def draw_mermaid(scene: Scene) -> str:
     """Return *scene* as Mermaid text, with each arrow drawn at its arrival."""
     names = _participant_ids(scene)
     lines = ["sequenceDiagram"]
-    lines += [
-        f"    {'actor' if column in scene.clients else 'participant'} {name} as {_escape(column)}"
-        for column, name in names.items()
-    ]
+    for column, name in names.items():
+        keyword = "actor" if column in scene.clients else "participant"
+        lines.append(f"    {keyword} {name} as {_escape(column)}")
     lines += [f"    {line}" for line in _step_lines(scene, names)]
     return "\n".join(lines) + "\n"
 
@@ -49,7 +52,8 @@ def _step_lines(scene: Scene, names: dict[str, str]) -> Iterator[str]:
             case Arrow() if step.tip is ArrowTip.CONTINUES_LATER:
                 continue
             case Arrow():
-                start, end = names[step.start], names[step.end]
+                start = names[step.start]
+                end = names[step.end]
                 yield f"{start}{ARROWS[step.tip]}{end}: {_escape(_arrow_label(step))}"
             case Note():
                 label = f"{step.words}, saved" if step.saved else step.words

@@ -1,4 +1,8 @@
-"""From trace events to the steps of a diagram."""
+"""
+Converts trace events to a scene: the arrows, notes and banners of a space-time diagram.
+
+Background traffic, such as lease renewals, is labelled as routine, so that it can be collapsed.
+"""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import pairwise
@@ -41,9 +45,9 @@ from multipaxos.trace.events import TraceEvent
 from multipaxos.trace.plain import voters_in
 
 NOTE_FORMATTERS = {
-    kind: label.diagram_label
-    for kind, label in EVENT_WORDINGS.items()
-    if label.diagram_label is not None
+    kind: wording.diagram_label
+    for kind, wording in EVENT_WORDINGS.items()
+    if wording.diagram_label is not None
 }
 NOTE_KINDS_AFTER_SAVE = NOTE_FORMATTERS.keys() - {"saved", "timer set", *TRIGGER_KINDS}
 """Notes that follow their event's save, so that their row can carry the save mark."""
@@ -53,11 +57,11 @@ STATUS_EVENT_KINDS: dict[ServerStatus, tuple[Collection[str], Collection[str]]] 
     ServerStatus.HOLDS_LEASE: ({"lease began"}, {"lease ended", "started"}),
     ServerStatus.NON_MEMBER: ((), ()),
 }
-"""The kinds of events that begin and end each condition. A lifeline shows the first that holds."""
+"""The event kinds that begin and end each status. A lifeline shows the first status that holds."""
 
 
 def stage(events: Iterable[TraceEvent]) -> Scene:
-    """Return what a diagram of *events* shows."""
+    """Convert *events* to a scene, the content of their diagram."""
     event_list = list(events)
     builder = _SceneBuilder(event_list)
     steps = tuple(
@@ -84,20 +88,19 @@ class _SceneBuilder:
         self.index = TraceIndex(events)
         violated_links = {event.fields["link"] for event in events if event.kind == "violated"}
         self.renewal_links = find_renewal_links(events) - violated_links
-        """The links that are routine. One that breaks an invariant is not, whatever it holds."""
+        """The links that only renew a lease, except any that violate an invariant."""
         indexed_kinds = [
             (index, event.kind) for index, event in enumerate(events) if event.kind != "duplicated"
         ]
         self._violating_indexes = {
             index for (index, _), (_, kind) in pairwise(indexed_kinds) if kind == "violated"
         }
-        """The places of the events at which an invariant breaks."""
+        """The indexes of the events that violate an invariant."""
         self.current_link: int | None = None
-        """The link that was announced last."""
+        """The link of the latest heading."""
         self.servers_by_status: dict[ServerStatus, set[str]] = {
             status: set() for status in STATUS_EVENT_KINDS
         }
-        """The servers that are in each condition, such as down."""
         self.statuses = self._current_statuses()
         self._tags: dict[int, int] = {}
         """The number with which each late message is tagged."""
@@ -121,14 +124,13 @@ class _SceneBuilder:
                 for transmission in self.index.messages_leaving_at.get(event_index, ()):
                     yield from self._message_steps(event_index, transmission, is_departure=True)
             case "delivered" | "dropped":
-                yield from self._message_steps(
-                    event_index, self.index.message_ending_at[event_index], is_departure=False
-                )
+                transmission = self.index.message_ending_at[event_index]
+                yield from self._message_steps(event_index, transmission, is_departure=False)
             case "called" | "returned":
                 yield self._client_arrow(event_index, event)
             case "chosen":
                 yield from self._chosen_banners(event_index, event)
-            case "wires":
+            case "wires":  # A partition begins or heals.
                 label = describe_partition(event.fields["blocked"], self.index.servers)
                 yield Banner(
                     **self._common_fields(event_index), words=label, kind=BannerKind.PARTITION
@@ -157,16 +159,18 @@ class _SceneBuilder:
     def _message_steps(
         self, event_index: int, transmission: Transmission, *, is_departure: bool
     ) -> Iterator[DiagramStep]:
-        message, instance = transmission.message, transmission.instance
+        message = transmission.message
+        instance = transmission.instance
         routine = self._message_routine_label(transmission)
         if routine and transmission.ended is None and self.index.has_complete_trace:
-            # A routine message cut off by the end of the trace is irrelevant, unless it is blamed.
+            # Omit a routine message that is still in flight, unless it violates an invariant.
             if event_index not in self._violating_indexes or transmission.again:
                 return
             routine = ""
         if "proposal_id" in message and instance is not None:
             yield from self._link_heading(event_index, instance, routine)
         label = self._message_label(transmission)
+        is_delivery = not is_departure and transmission.fate is Fate.DELIVERED
         yield Arrow(
             **self._common_fields(event_index, instance, routine),
             start=transmission.sender,
@@ -174,13 +178,11 @@ class _SceneBuilder:
             words=label,
             short=_without_value(label, message),
             tip=self._tip(transmission, is_departure=is_departure),
-            proposer=str(message.get("proposal_id", "")).partition(".")[2] or None,
+            proposer=_proposer_uid(str(message.get("proposal_id", ""))) or None,
             left=transmission.sent,
             tag=self._tag(transmission),
             again=transmission.again,
-            saved=not is_departure
-            and transmission.fate is Fate.DELIVERED
-            and self._consume_save_mark(transmission.receiver),
+            saved=is_delivery and self._consume_save_mark(transmission.receiver),
             refused=not is_departure and "refused" in self.index.causes.effect_kinds(event_index),
             kind=message["type"],
         )
@@ -188,10 +190,9 @@ class _SceneBuilder:
     def _message_routine_label(self, transmission: Transmission) -> str:
         if transmission.ended is not None and transmission.fate is Fate.DELIVERED:
             if transmission.message["type"] in ("CatchUp", "Decided"):
-                catch_up_kinds = {"caught up", "learned"} & self.index.causes.effect_kinds(
-                    transmission.ended
-                )
-                return "" if catch_up_kinds else SYNC
+                effect_kinds = self.index.causes.effect_kinds(transmission.ended)
+                made_progress = "caught up" in effect_kinds or "learned" in effect_kinds
+                return "" if made_progress else SYNC
             is_learned = (transmission.receiver, transmission.instance) in self._learned_links
             if is_learned and transmission.message["type"] in ("Promise", "Accepted", "Nack"):
                 return LATE_VOTES
@@ -213,11 +214,9 @@ class _SceneBuilder:
         if "proposal_id" not in transmission.message:
             shows_link = transmission.message["type"] in ("Sync", "CatchUp")
             return f"{label} at link {transmission.instance}" if shows_link else label
-        return (
-            label
-            if transmission.instance == self.current_link
-            else f"#{transmission.instance} {label}"
-        )
+        if transmission.instance == self.current_link:
+            return label
+        return f"#{transmission.instance} {label}"
 
     def _tip(self, transmission: Transmission, *, is_departure: bool) -> ArrowTip:
         if not is_departure:
@@ -235,16 +234,23 @@ class _SceneBuilder:
 
     def _client_arrow(self, event_index: int, event: TraceEvent) -> Arrow:
         fields = event.fields
-        client, server, is_call = str(fields["client"]), event.server, event.kind == "called"
-        label = (
-            describe_call(fields, length_max=BRIEF_VALUE_MAX)
-            if is_call
-            else describe_outcome(fields)
-        )
+        client = str(fields["client"])
+        server = event.server
+        is_call = event.kind == "called"
+        if is_call:
+            label = describe_call(fields, length_max=BRIEF_VALUE_MAX)
+            link = None
+            start = client
+            end = server
+        else:
+            label = describe_outcome(fields)
+            link = fields.get("link")
+            start = server
+            end = client
         return Arrow(
-            **self._common_fields(event_index, None if is_call else fields.get("link")),
-            start=client if is_call else server,
-            end=server if is_call else client,
+            **self._common_fields(event_index, link),
+            start=start,
+            end=end,
             words=label,
             short=label,
             tip=ArrowTip.ARRIVES,
@@ -270,20 +276,18 @@ class _SceneBuilder:
         )
 
     def _membership_banners(self, event_index: int, event: TraceEvent) -> Iterator[Banner]:
-        charter = event.fields["charter"]
-        if (
-            self._last_membership_link is not None
-            and charter["since"] <= self._last_membership_link
-        ):
+        membership = event.fields["charter"]
+        link = membership["since"]
+        if self._last_membership_link is not None and link <= self._last_membership_link:
             return
-        is_first, self._last_membership_link = self._last_membership_link is None, charter["since"]
-        non_members = self.servers_by_status[ServerStatus.NON_MEMBER] = {*self.index.servers} - {
-            *voters_in(charter)
-        }
+        is_first = self._last_membership_link is None
+        self._last_membership_link = link
+        non_members = set(self.index.servers) - set(voters_in(membership))
+        self.servers_by_status[ServerStatus.NON_MEMBER] = non_members
         self.statuses = self._current_statuses()
         # Skip the first banner if all servers are members.
         if non_members or not is_first:
-            since = "" if is_first else f"from link {charter['since'] + 1} on "
+            since = "" if is_first else f"from link {link + 1} on "
             label = f"{since}{safe_text(event.fields['text'])}"
             yield Banner(**self._common_fields(event_index), words=label, kind=BannerKind.MEMBERS)
 
@@ -298,6 +302,7 @@ class _SceneBuilder:
         is_first_start = event.kind == "started" and event.server not in self._seen_servers
         self._seen_servers.add(event.server)
         self._update_status(event)
+        # "memory" is true if the server starts with saved state.
         if label is None or (is_first_start and fields["memory"]):
             return
         if event.kind == "saved" and self._crashed_after_self_accept(event_index, event):
@@ -306,7 +311,7 @@ class _SceneBuilder:
         elif event.kind == "saved" and not self._save_needs_own_row(event):
             return
         if event.kind in ("promised", "accepted"):
-            if fields["proposal_id"].partition(".")[2] != event.server:
+            if _proposer_uid(fields["proposal_id"]) != event.server:
                 return  # Only a vote on the server's own proposal has no arrow.
             yield from self._link_heading(event_index, fields["instance"], routine)
         yield Note(
@@ -318,17 +323,17 @@ class _SceneBuilder:
         )
 
     def _describe_retransmission(self, event_index: int) -> str:
-        """Return what a proposer does when the timer at *event_index* tells it to repeat its request."""
+        """Describe what a proposer does when its retransmission timer fires at *event_index*."""
         effects = [self.events[effect] for effect in self.index.causes.effects(event_index)]
         sent_types = [other.fields["message"]["type"] for other in effects if other.kind == "sent"]
         return f"sends {sent_types[0]} again" if sent_types else "times out"
 
     def _crashed_after_self_accept(self, event_index: int, save: TraceEvent) -> bool:
-        """Tell whether a server has saved its own proposal, and crashed before it could say so."""
+        """Return whether a server saved its vote for its own proposal, and crashed right after."""
         following = [
             (other.server, other.kind) for other in self.events[event_index + 1 : event_index + 2]
         ]
-        proposer = str(save.fields["accepted"]).partition(".")[2]
+        proposer = _proposer_uid(str(save.fields["accepted"]))
         return proposer == save.server and following == [(save.server, "crashed")]
 
     def _save_needs_own_row(self, event: TraceEvent) -> bool:
@@ -342,11 +347,8 @@ class _SceneBuilder:
         fields = event.fields
         match event.kind:
             case "lease began":
-                return (
-                    RENEWAL
-                    if event.server in self.servers_by_status[ServerStatus.HOLDS_LEASE]
-                    else ""
-                )
+                holds_lease = event.server in self.servers_by_status[ServerStatus.HOLDS_LEASE]
+                return RENEWAL if holds_lease else ""
             case "foreign lease":
                 previous_master = self._known_masters.get(event.server)
                 self._known_masters[event.server] = fields["master"]
@@ -360,7 +362,7 @@ class _SceneBuilder:
             case _:
                 return ""
 
-    # -- server conditions -------------------------------------------------------------------------
+    # -- server statuses ---------------------------------------------------------------------------
 
     def _update_status(self, event: TraceEvent) -> None:
         for status, (start_kinds, end_kinds) in STATUS_EVENT_KINDS.items():
@@ -395,6 +397,11 @@ class _SceneBuilder:
             "routine": routine,
             "lives": self.statuses,
         }
+
+
+def _proposer_uid(proposal_id: str) -> str:
+    """Return the server in a proposal id such as ``2.A``."""
+    return proposal_id.partition(".")[2]
 
 
 def _without_value(label: str, message: Mapping[str, Any]) -> str:

@@ -1,4 +1,9 @@
-"""Shortens a long diagram: selects a time range or a link, and collapses repetition."""
+"""
+Shortens a space-time diagram (a scene): selects a time range or a link, and collapses repetition.
+
+Each step has a trace index (``place``), a link (``instance``), a label (``words``) and the servers'
+statuses (``lives``). If it is background traffic, ``routine`` names its purpose.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -17,13 +22,13 @@ from multipaxos.instruments.diagram.steps import (
 from multipaxos.trace.descriptions.values import join_with_and
 
 COLLAPSED_MESSAGES_MIN = 4
-"""Runs with fewer routine or repeated messages than this are not collapsed."""
+"""The minimum number of consecutive routine or repeated messages that are collapsed."""
 STEPS_BEFORE_VIOLATION = 8
-"""This many steps before a broken invariant are never collapsed."""
+"""The number of steps before a violation that are never collapsed."""
 LIVELOCK_STEPS_MAX = 50
-"""This many steps are shown of a run that goes round in circles."""
+"""The maximum number of steps shown for a livelock."""
 LIVELOCK_REPEATS_MAX = 3
-"""Each step of such a run is shown at most this often."""
+"""The maximum number of times that each step of a livelock is shown."""
 
 RETRANSMISSION_NOTE_KINDS = frozenset({"timer fired", "promised", "accepted", "refused"})
 """The kinds of note that come with each retransmission."""
@@ -63,7 +68,8 @@ def _steps_about_link(steps: Sequence[DiagramStep], link: int) -> Iterator[Diagr
     indexes = [step.place for step in steps if step.instance == link]
     if not indexes:
         return
-    first, last = min(indexes), max(indexes)
+    first = min(indexes)
+    last = max(indexes)
     call_endpoints = {
         (step.end, step.start)
         for step in steps
@@ -76,10 +82,9 @@ def _steps_about_link(steps: Sequence[DiagramStep], link: int) -> Iterator[Diagr
         elif isinstance(step, Banner) and step.kind is BannerKind.VIOLATION:
             belongs = first <= step.place and (step.place <= last or step is steps[-1])
         elif isinstance(step, Arrow):
-            # Of the arrows without a link, keep only the calls whose answers name this one.
-            belongs = (
-                step.by_client and (step.start, step.end) in call_endpoints and step.place <= last
-            )
+            # Of the arrows without a link, keep only the calls whose answers name this link.
+            is_matching_call = step.by_client and (step.start, step.end) in call_endpoints
+            belongs = is_matching_call and step.place <= last
         else:
             belongs = first <= step.place <= last
         if belongs:
@@ -90,8 +95,8 @@ def outline_before_link(scene: Scene, link: int | None) -> Scene:
     """
     Reduce what happens before *link* to an outline; with None, everything.
 
-    The outline has the choices, the members, the partitions, and the servers' lives. The details
-    begin with the last call of a client before *link*. Early votes on later links stay.
+    The outline keeps chosen values, membership changes, partitions and server status changes. The
+    last client call before *link* is kept too, and so are pipelined votes on later links.
     """
     steps = scene.steps
     is_later = [link is not None and (step.instance or 0) >= link for step in steps]
@@ -124,14 +129,15 @@ def without_repeats(scene: Scene) -> Scene:
     """
     Leave out of a counterexample the steps that change nothing.
 
-    These are idle talk, messages that have not arrived yet, and what is said or done again to no
-    effect. A message that arrives again stays, because its receiver may count it twice. So do the
-    steps of the last instant.
+    These are background traffic, messages still in flight, and repetitions without an effect. A
+    message that is delivered again is kept, because its receiver may count it twice. The steps of
+    the last instant are kept too.
     """
     seen: set[object] = set()
     dropped: set[int] = set()
     for index, step in enumerate(scene.steps):
-        appearance = step.instance, _appearance(step), isinstance(step, Arrow) and step.refused
+        is_refused = isinstance(step, Arrow) and step.refused
+        appearance = (step.instance, _appearance(step), is_refused)
         is_in_flight = isinstance(step, Arrow) and step.tip is ArrowTip.IN_FLIGHT
         is_idle = is_in_flight or step.routine in (SYNC, POSITION_QUERIES, LATE_VOTES)
         if is_idle or (appearance in seen and _is_redundant_if_repeated(step)):
@@ -142,9 +148,8 @@ def without_repeats(scene: Scene) -> Scene:
 
 def without_refusals(scene: Scene) -> Scene:
     """Leave out of a counterexample the messages that are lost or refused, and the Nacks."""
-    return _drop_steps(
-        scene, {index for index, step in enumerate(scene.steps) if _is_lost_or_refused(step)}
-    )
+    dropped = {index for index, step in enumerate(scene.steps) if _is_lost_or_refused(step)}
+    return _drop_steps(scene, dropped)
 
 
 def _is_lost_or_refused(step: DiagramStep) -> bool:
@@ -157,10 +162,12 @@ def outline_other_links(scene: Scene, link: int | None) -> Scene:
     """
     Reduce a counterexample to an outline, apart from the steps that concern *link*.
 
-    Messages of the same type as the last one stay too, once each, since that one is blamed.
+    The last message triggered the violation, so each distinct message of its type is kept too.
     """
     arrows = [step for step in scene.steps if isinstance(step, Arrow)]
-    last_message_type, seen, dropped = arrows[-1].kind, set[object](), set[int]()
+    last_message_type = arrows[-1].kind
+    seen: set[object] = set()
+    dropped: set[int] = set()
     for index, step in enumerate(scene.steps):
         has_same_type = isinstance(step, Arrow) and step.kind == last_message_type
         is_wanted = (has_same_type or step.instance == link) and _appearance(step) not in seen
@@ -171,9 +178,10 @@ def outline_other_links(scene: Scene, link: int | None) -> Scene:
 
 
 def truncate_livelock(scene: Scene) -> Scene:
-    """Keep only the first of many steps between the last choice and the broken invariant."""
+    """Shorten a long sequence of steps between the last chosen value and the violation."""
     begin = max((index for index, step in enumerate(scene.steps) if _is_choice(step)), default=0)
-    repeat_counts, dropped = Counter[object](), set[int]()
+    repeat_counts: Counter[object] = Counter()
+    dropped: set[int] = set()
     for index, step in enumerate(scene.steps[begin:], begin):
         is_renewal = isinstance(step, Note) and step.kind == "lease began"
         appearance = "renewal" if is_renewal else _appearance(step)
@@ -201,7 +209,8 @@ def _drop_steps(scene: Scene, indexes: set[int]) -> Scene:
     """Leave out the steps at these *indexes*, apart from those of the last instant."""
     dropped = {index for index in indexes if scene.steps[index].seconds < scene.steps[-1].seconds}
     # A late message is drawn twice: when it leaves, and when it ends.
-    tags = {step.tag for index in dropped if isinstance(step := scene.steps[index], Arrow)} - {None}
+    dropped_steps = (scene.steps[index] for index in dropped)
+    tags = {step.tag for step in dropped_steps if isinstance(step, Arrow) and step.tag is not None}
     kept_steps = (
         step
         for index, step in enumerate(scene.steps)
@@ -220,8 +229,8 @@ def collapse(scene: Scene) -> Scene:
     """
     Replace each run of uninformative steps in *scene* with one line.
 
-    These are routine steps, and repetitions with no progress in between. In a stepwise scene, such
-    as an exploration, messages that never arrive are omitted.
+    These are routine steps, and repetitions with no progress in between. In a scene that counts
+    steps instead of seconds, as the model checker's do, messages that never arrive are omitted.
     """
     shown: list[DiagramStep] = []
     skipped: list[DiagramStep] = []
@@ -236,8 +245,8 @@ def collapse(scene: Scene) -> Scene:
         if isinstance(step, Banner) and step.kind is BannerKind.VIOLATION:
             # Even a routine step may be the one that breaks the invariant.
             begin = _violation_context_start(skipped)
-            skipped, last = skipped[:begin], skipped[begin:]
-            shown += (*_summarize(skipped, is_untimed=scene.untimed), *last)
+            shown += _summarize(skipped[:begin], is_untimed=scene.untimed)
+            shown += skipped[begin:]
         else:
             shown += _summarize(skipped, is_untimed=scene.untimed)
         skipped = []
@@ -250,14 +259,17 @@ def collapse(scene: Scene) -> Scene:
 
 
 def _violation_context_start(steps: Sequence[DiagramStep]) -> int:
-    """Return where the last BLAMED_STEPS begin, or the heading of their link shortly before."""
+    """Return where the last STEPS_BEFORE_VIOLATION steps begin, or a link heading just before."""
+    if not steps:
+        return 0
     begin = max(0, len(steps) - STEPS_BEFORE_VIOLATION)
-    before = reversed(range(max(0, begin - STEPS_BEFORE_VIOLATION), begin + 1)) if steps else ()
+    earliest = max(0, begin - STEPS_BEFORE_VIOLATION)
+    before = reversed(range(earliest, begin + 1))
     return next((index for index in before if is_link_heading(steps[index])), begin)
 
 
 def is_link_heading(step: DiagramStep) -> bool:
-    """Tell whether *step* is the line that begins a link."""
+    """Return whether *step* is the line that begins a link."""
     return isinstance(step, Banner) and step.kind is BannerKind.LINK
 
 
@@ -281,12 +293,12 @@ def _summarize(skipped: Sequence[DiagramStep], *, is_untimed: bool) -> Iterable[
     ]
     if len(arrows) < COLLAPSED_MESSAGES_MIN:
         return skipped
-    first, last = skipped[0], skipped[-1]
+    first = skipped[0]
+    last = skipped[-1]
     purposes = join_with_and(sorted({arrow.routine or REPETITION for arrow in arrows}))
     lost = sum(arrow.tip is ArrowTip.LOST for arrow in arrows)
-    label = (
-        f"{len(arrows)} messages of {purposes}{f' ({lost} lost)' if lost else ''}{SUMMARY_SUFFIX}"
-    )
+    lost_suffix = f" ({lost} lost)" if lost else ""
+    label = f"{len(arrows)} messages of {purposes}{lost_suffix}{SUMMARY_SUFFIX}"
     if not is_untimed and last.seconds > first.seconds:
         label = f"{_format_duration(last.seconds - first.seconds)}: {label}"
     return [

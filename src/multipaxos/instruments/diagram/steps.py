@@ -1,4 +1,4 @@
-"""A diagram's content, independent of the renderer: arrows, notes and banners, in order."""
+"""The content of a space-time diagram, independent of the renderer: arrows, notes and banners."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -9,13 +9,13 @@ from multipaxos.trace.colours import uid_style
 
 
 class ServerStatus(StrEnum):
-    """A server's condition, as shown by its lifeline."""
+    """A server's status, as shown by its lifeline."""
 
     UP = "up"
     DOWN = "down"
     PAUSED = "paused"
     HOLDS_LEASE = "trusting"
-    """It trusts its lease, so it answers reads locally."""
+    """It considers its lease valid, so it answers reads locally."""
     NON_MEMBER = "outside"
     """It is running but is not a member, so it has no vote."""
 
@@ -49,48 +49,48 @@ class BannerKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _BaseStep:
-    """
-    A step's time, its event's *place* in the trace, and the link that it concerns.
-
-    *routine* is the purpose of a routine step, otherwise empty. *lives* has each server's
-    condition; every step carries it, so that a diagram can start anywhere.
-    """
+    """One row of a diagram. Subclasses hold its label in *words*."""
 
     seconds: float
     place: int = 0
+    """The index of its event in the trace."""
     instance: int | None = None
+    """The link that it concerns."""
     routine: str = ""
+    """For background traffic, its purpose, such as "renewals". Otherwise empty."""
     lives: Mapping[str, ServerStatus] = field(default_factory=dict)
+    """Each server's status. Every step carries it, so that a diagram can start anywhere."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Arrow(_BaseStep):
-    """
-    A message, or a client's call or answer, from *start* to *end*.
-
-    *left* is the trace position of its departure, if known. A delayed message has two steps with
-    the same *tag*: its departure and its end. *short* is a compact label. *saved* and *refused* say
-    whether the receiver saved its state, or refused the message. *kind* is the message's type.
-    """
+    """A message, or a client's call or answer, from *start* to *end*."""
 
     start: str
     end: str
     words: str
     short: str
+    """A more compact label."""
     tip: ArrowTip
     proposer: str | None
     left: int | None = None
+    """The trace index of its departure, if known."""
     tag: int | None = None
+    """The number that connects the two steps of a delayed message: its departure and its end."""
     again: bool = False
+    """Whether it is a duplicate made by the network."""
     saved: bool = False
+    """Whether the receiver saved its state."""
     refused: bool = False
+    """Whether the receiver refused the message."""
     by_client: bool = False
     kind: str = ""
+    """The message's type."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Note(_BaseStep):
-    """Something that a server did by itself, or that was done to it; *kind* is the event's."""
+    """An event at a single server, such as a timeout or a crash. *kind* is the event's kind."""
 
     server: str
     words: str

@@ -1,4 +1,9 @@
-"""The diagram as SVG: arrows slant from where a message leaves to where it arrives."""
+"""
+Renders a trace's space-time diagram as SVG. Arrows slant from departure to arrival.
+
+``stage`` converts the trace to a scene, a sequence of steps. Each step has a trace index
+(``place``), a label (``words``) and the servers' statuses (``lives``).
+"""
 
 from bisect import bisect_right
 from collections.abc import Iterable
@@ -28,8 +33,9 @@ TOP_MARGIN = 64
 MARGIN = 40
 TIME_WIDTH = 64
 FONT_SIZE = 17
-CHARACTER_WIDTH, HEADING_CHARACTER_WIDTH = 10, 18
-"""Generous estimates of the average character width."""
+# Generous estimates of the average character width.
+CHARACTER_WIDTH = 10
+HEADING_CHARACTER_WIDTH = 18
 PAUSE_ROWS_MAX = 2
 PAUSE_SECONDS = 0.5
 """Each pause of this length adds one row of space, up to PAUSE_ROWS_MAX."""
@@ -42,6 +48,7 @@ BANNER_CSS_CLASSES = {
     BannerKind.MEMBERS: "members",
 }
 
+# CSS classes: "outside" is a non-member, "trusting" a lease holder, and "across" a banner's line.
 STYLE = f"""\
 svg {{ background: #ffffff; font: {FONT_SIZE}px "DejaVu Sans", Verdana, sans-serif; }}
 text {{ fill: #1b1f23; stroke: #ffffff; stroke-width: 4px; paint-order: stroke; }}
@@ -96,7 +103,8 @@ class _SvgRenderer:
         self.y = _row_positions(self.steps)
         """The vertical position of each row."""
         self.width = max(self.x.values(), default=0) + MARGIN
-        self.height = (self.y[-1] if self.y else TOP_MARGIN) + 2 * ROW_HEIGHT
+        last_row_y = self.y[-1] if self.y else TOP_MARGIN
+        self.height = last_row_y + 2 * ROW_HEIGHT
         self._action_rows: dict[str, list[int]] = {name: [] for name in self.x}
         self._background_layer: list[str] = []
         self._arrow_layer: list[str] = []
@@ -123,12 +131,8 @@ class _SvgRenderer:
         size += f' viewBox="0 0 {self.width} {self.height}"'
         opening_tag = f'<svg xmlns="http://www.w3.org/2000/svg" {size} role="img">'
         parts = [opening_tag, "<title>Space-time diagram</title>", f"<style>\n{STYLE}</style>"]
-        return (
-            "\n".join(
-                [*parts, *self._background_layer, *self._arrow_layer, *self._text_layer, "</svg>"]
-            )
-            + "\n"
-        )
+        parts += [*self._background_layer, *self._arrow_layer, *self._text_layer, "</svg>"]
+        return "\n".join(parts) + "\n"
 
     # -- columns -----------------------------------------------------------------------------------
 
@@ -143,34 +147,34 @@ class _SvgRenderer:
 
     def _draw_lifelines(self) -> None:
         for name, x in self.x.items():
-            start, status = TOP_MARGIN - 12, ServerStatus.UP
+            start = TOP_MARGIN - 12
+            status = ServerStatus.UP
             ends = zip(self.y, self.steps, strict=True)
             for y, step in [*ends, (self.height - ROW_HEIGHT // 2, None)]:
                 new_status = None if step is None else step.lives.get(name, ServerStatus.UP)
                 if new_status is not status:
                     if status is not ServerStatus.DOWN:
-                        element = (
-                            f'<line class="{status}" x1="{x}" y1="{start}" x2="{x}" y2="{y}"/>'
-                        )
-                        self._background_layer.append(element)
-                    start, status = y, new_status or ServerStatus.UP
+                        line = f'<line class="{status}" x1="{x}" y1="{start}" x2="{x}" y2="{y}"/>'
+                        self._background_layer.append(line)
+                    start = y
+                    status = new_status or ServerStatus.UP
 
     # -- steps -------------------------------------------------------------------------------------
 
     def _draw_arrow(self, row: int, arrow: Arrow) -> None:
-        x_from, x_to, y_to = self.x[arrow.start], self.x[arrow.end], self.y[row]
+        x_from = self.x[arrow.start]
+        x_to = self.x[arrow.end]
+        y_to = self.y[row]
         y_from = self._departure_y(row, arrow)
         side = -1 if x_to > x_from else 1
-        color = (
-            RED if arrow.refused or arrow.tip is ArrowTip.LOST else self.scene.color(arrow.proposer)
-        )
+        has_failed = arrow.refused or arrow.tip is ArrowTip.LOST
+        color = RED if has_failed else self.scene.color(arrow.proposer)
         style = f' style="stroke:{color}"' if color else ""
         x_end: float = x_to
         if arrow.tip is not ArrowTip.ARRIVES:
             x_end = x_to + side * abs(x_to - x_from) / 4
-        css_class = (
-            ' class="underway"' if arrow.tip in (ArrowTip.IN_FLIGHT, ArrowTip.UNSEEN) else ""
-        )
+        is_dotted = arrow.tip in (ArrowTip.IN_FLIGHT, ArrowTip.UNSEEN)
+        css_class = ' class="underway"' if is_dotted else ""
         coordinates = f'x1="{x_from}" y1="{y_from}" x2="{x_end:.1f}" y2="{y_to}"'
         self._arrow_layer.append(f"<line{css_class} {coordinates}{style}/>")
         if arrow.tip is ArrowTip.ARRIVES:
@@ -179,7 +183,8 @@ class _SvgRenderer:
         elif arrow.tip is ArrowTip.LOST:
             self._arrow_layer.append(_cross(x_end, y_to))
         label = f"again: {arrow.words}" if arrow.again else arrow.words
-        label += " ?" if arrow.tip is ArrowTip.UNSEEN else ""
+        if arrow.tip is ArrowTip.UNSEEN:
+            label += " ?"
         anchor = "end" if side < 0 else "start"
         self._draw_text(x_end + side * 16, y_to + 15, label, "", anchor=anchor, color=color)
         if arrow.saved:
@@ -189,19 +194,21 @@ class _SvgRenderer:
 
     def _departure_y(self, row: int, arrow: Arrow) -> float:
         """Return the y coordinate where *arrow* starts: that of its sender's preceding action."""
-        if arrow.left is None:
+        sent_index = arrow.left
+        if sent_index is None:
             return self.y[row] - ROW_HEIGHT // 3
         action_rows = self._action_rows[arrow.start]
         before = bisect_right(
-            action_rows, arrow.left, key=lambda action_row: self.steps[action_row].place
+            action_rows, sent_index, key=lambda action_row: self.steps[action_row].place
         )
         if before:
             return self.y[action_rows[before - 1]]
-        earlier = bisect_right(self.steps, arrow.left, key=lambda step: step.place)
+        earlier = bisect_right(self.steps, sent_index, key=lambda step: step.place)
         return self.y[min(earlier, row)] - ROW_HEIGHT // 2
 
     def _draw_note(self, row: int, note: Note) -> None:
-        x, y = self.x[note.server], self.y[row]
+        x = self.x[note.server]
+        y = self.y[row]
         self._action_rows[note.server].append(row)
         is_last = x == max(self.x.values())
         css_class = "bad" if note.kind in ("refused", "crashed", "halted", "wiped") else ""
@@ -210,12 +217,15 @@ class _SvgRenderer:
             self._draw_save_mark(x, y)
         if note.kind in ("crashed", "halted"):
             self._arrow_layer.append(_cross(x, y))
-        position = (x - 14, "end") if is_last else (x + 14, "start")
-        # Above the arrows that leave from here.
-        self._draw_text(position[0], y - 5, note.words, css_class, anchor=position[1], color=color)
+        text_x = x - 14 if is_last else x + 14
+        anchor = "end" if is_last else "start"
+        # Place the text above the arrows that leave from here.
+        self._draw_text(text_x, y - 5, note.words, css_class, anchor=anchor, color=color)
 
     def _draw_banner(self, row: int, banner: Banner) -> None:
-        y, left, right = self.y[row], 0 if self.scene.untimed else TIME_WIDTH, self.width
+        y = self.y[row]
+        left = 0 if self.scene.untimed else TIME_WIDTH
+        right = self.width
         css_class = BANNER_CSS_CLASSES.get(banner.kind, "dim")
         middle = (left + right) / 2
         if banner.kind is BannerKind.LINK:
@@ -253,9 +263,8 @@ class _SvgRenderer:
 
 def _column_positions(scene: Scene) -> dict[str, int]:
     longest = max((len(brief_name(name)) for name in (*scene.clients, *scene.servers)), default=0)
-    start = (0 if scene.untimed else TIME_WIDTH) + max(
-        MARGIN, longest * HEADING_CHARACTER_WIDTH // 2
-    )
+    time_width = 0 if scene.untimed else TIME_WIDTH
+    start = time_width + max(MARGIN, longest * HEADING_CHARACTER_WIDTH // 2)
     columns = {client: start + index * CLIENT_GAP for index, client in enumerate(scene.clients)}
     first = start + len(scene.clients) * CLIENT_GAP
     return columns | {uid: first + index * SERVER_GAP for index, uid in enumerate(scene.servers)}
@@ -263,22 +272,25 @@ def _column_positions(scene: Scene) -> dict[str, int]:
 
 def _row_positions(steps: Iterable[DiagramStep]) -> list[int]:
     heights: list[int] = []
-    height, before = TOP_MARGIN, None
+    height = TOP_MARGIN
+    previous_seconds: float | None = None
     for step in steps:
-        idle_seconds = 0.0 if before is None else step.seconds - before
-        height += ROW_HEIGHT + int(
-            ROW_HEIGHT * min(PAUSE_ROWS_MAX, max(0.0, idle_seconds) / PAUSE_SECONDS)
-        )
-        before = step.seconds
+        idle_seconds = 0.0 if previous_seconds is None else step.seconds - previous_seconds
+        pause_rows = min(PAUSE_ROWS_MAX, max(0.0, idle_seconds) / PAUSE_SECONDS)
+        height += ROW_HEIGHT + int(ROW_HEIGHT * pause_rows)
+        previous_seconds = step.seconds
         heights.append(height)
     return heights
 
 
 def _arrowhead(x_from: float, y_from: float, x_to: float, y_to: float, color: str) -> str:
-    dx, dy = x_to - x_from, y_to - y_from
+    dx = x_to - x_from
+    dy = y_to - y_from
     length = sqrt(dx * dx + dy * dy)
-    dx, dy = dx / length, dy / length
-    x, y = x_to - 5 * dx, y_to - 5 * dy
+    dx /= length
+    dy /= length
+    x = x_to - 5 * dx
+    y = y_to - 5 * dy
     points = [
         (x, y),
         (x - 13 * dx - 6 * dy, y - 13 * dy + 6 * dx),

@@ -1,4 +1,9 @@
-"""The diagram as text for a terminal."""
+"""
+Renders a trace's space-time diagram as text for a terminal.
+
+``stage`` converts the trace to a scene, a sequence of steps. Each step has a label (``words``) and
+the servers' statuses (``lives``). A ``tag`` connects the two rows of a delayed message.
+"""
 
 import re
 import textwrap
@@ -85,7 +90,9 @@ def text_diagram(
     them) and *link* select what is shown; unless *collapsed*, every repetition is drawn.
     """
     scene = select(stage(events), since=since, until=until, link=link)
-    return draw_text(collapse(scene) if collapsed else scene, width=width)
+    if collapsed:
+        scene = collapse(scene)
+    return draw_text(scene, width=width)
 
 
 def legend(scene: Scene) -> Text:
@@ -98,7 +105,7 @@ def draw_text(scene: Scene, *, width: int = WIDTH, wraps: bool = False) -> Text:
     """
     Return *scene* as rows of text, the columns' names first.
 
-    Long words cover other lifelines, unless it *wraps* them into the space between two.
+    Long labels cover other lifelines. With *wraps*, they are wrapped between two lifelines instead.
     """
     renderer = _TextRenderer(scene, lay_out(scene, width=width), wraps=wraps)
     return Text("\n").join(renderer.render())
@@ -108,7 +115,9 @@ def draw_with_legend(scene: Scene, *, width: int, wraps: bool = False) -> Text:
     """Return *scene* as :func:`draw_text` does, and below it the legend, if it has any marks."""
     diagram = draw_text(scene, width=width, wraps=wraps)
     legend_text = textwrap.fill(legend(scene).plain, width, initial_indent="Legend: ")
-    return Text.assemble(diagram, "\n", (legend_text, "dim")) if legend_text else diagram
+    if not legend_text:
+        return diagram
+    return Text.assemble(diagram, "\n", (legend_text, "dim"))
 
 
 class _Wrapper(textwrap.TextWrapper):
@@ -189,30 +198,31 @@ class _TextRenderer:
         column = self.layout.columns[note.server]
         style = STYLES.get(note.kind, self.scene.color(note.server))
         left, right = self.layout.neighbours(column)
-        space_by_side = {True: right - column - 3, False: column - left - 3}
+        space_right = right - column - 3
+        space_left = column - left - 3
         text = note.words
-        goes_right = (
-            space_by_side[True] >= len(split_cells(text))
-            or space_by_side[True] >= space_by_side[False]
-        )
-        if len(split_cells(text)) > space_by_side[goes_right] and not self._wraps:
-            # It covers other lifelines, on the side with more room.
-            space_by_side = {
-                True: self.layout.width - column - 2,
-                False: column - self.layout.gutter - 1,
-            }
-            goes_right = space_by_side[True] >= space_by_side[False]
-        for number, part in enumerate(self._wrap(text, space_by_side[goes_right])):
+        text_width = len(split_cells(text))
+        goes_right = space_right >= text_width or space_right >= space_left
+        space = space_right if goes_right else space_left
+        if text_width > space and not self._wraps:
+            # Let the text cover other lifelines, on the side with more space.
+            space_right = self.layout.width - column - 2
+            space_left = column - self.layout.gutter - 1
+            goes_right = space_right >= space_left
+            space = max(space_right, space_left)
+        for number, part in enumerate(self._wrap(text, space)):
             row = self._add_row(note)
             if number == 0 and note.saved:
                 row.write(column, "#", f"bold {style}")
             elif number == 0 and note.kind in ("crashed", "halted"):
                 row.write(column, "X", style)
             width = len(split_cells(part))
-            row.write(column + 1 if goes_right else column - 2 - width, f" {part} ", style)
+            start = column + 1 if goes_right else column - 2 - width
+            row.write(start, f" {part} ", style)
 
     def _wrap(self, text: str, space: int) -> list[str]:
-        space = space if self._wraps else max(20, space)
+        if not self._wraps:
+            space = max(20, space)
         parts = _Wrapper(space, max_lines=WRAPPED_ROWS_MAX, placeholder="...").wrap(text)
         return [truncate(part, space) for part in parts]
 
@@ -220,30 +230,32 @@ class _TextRenderer:
 
     def _draw_arrow(self, arrow: Arrow) -> None:
         columns = self.layout.columns
-        start, end = columns[arrow.start], columns[arrow.end]
+        start = columns[arrow.start]
+        end = columns[arrow.end]
         row = self._add_row(arrow)
-        left, right = min(start, end), max(start, end)
+        left = min(start, end)
+        right = max(start, end)
         style = _arrow_style(arrow, self.scene)
         space = right - left - 1
-        label = next(
-            (label for label in self._label_candidates(arrow) if _fits(label, arrow, space)), ""
-        )
+        full_label = self._add_prefixes(arrow, arrow.words)
+        candidates = self._label_candidates(arrow)
+        label = next((candidate for candidate in candidates if _fits(candidate, arrow, space)), "")
         extra_lines: list[str] = []
         if not label and self._wraps:
-            gap = self.layout.neighbours(left)[1] - left
-            first, *extra_lines = self._wrap(
-                self._add_prefixes(arrow, arrow.words), max(4, gap - 6)
-            )
+            _, next_column = self.layout.neighbours(left)
+            gap = next_column - left
+            first, *extra_lines = self._wrap(full_label, max(4, gap - 6))
             label = f"-{first}-".ljust(space - 3, "-")
         row.write(left + 1, _shaft(arrow, space, label, to_right=end > start), style)
-        if arrow.tip is ArrowTip.ARRIVES and (arrow.saved or arrow.refused):
-            row.write(end, "!" if arrow.refused else "#", f"bold {RED if arrow.refused else style}")
+        if arrow.tip is ArrowTip.ARRIVES:
+            if arrow.refused:
+                row.write(end, "!", f"bold {RED}")
+            elif arrow.saved:
+                row.write(end, "#", f"bold {style}")
         for part in extra_lines:
             self._add_row(arrow).write(left + 3, part, style)
         if not label:
-            self._draw_label_beside(
-                row, self._add_prefixes(arrow, arrow.words), left=left, right=right, style=style
-            )
+            self._draw_label_beside(row, full_label, left=left, right=right, style=style)
 
     def _label_candidates(self, arrow: Arrow) -> Iterator[str]:
         for text in (
@@ -255,7 +267,8 @@ class _TextRenderer:
             yield f"-{text}" if arrow.tip is ArrowTip.ARRIVES else f"-{text}-"
 
     def _add_prefixes(self, arrow: Arrow, text: str) -> str:
-        text = f"again: {text}" if arrow.again else text
+        if arrow.again:  # A duplicate made by the network.
+            text = f"again: {text}"
         if arrow.by_client and self.layout.has_shared_client_column:
             client = arrow.end if arrow.start in self.scene.servers else arrow.start
             return f"{truncate(brief_name(client), CLIENT_WIDTH_MAX)}: {text}"
@@ -265,7 +278,7 @@ class _TextRenderer:
         space_right = self.layout.width - right - 2
         space_left = left - 1 - self.layout.gutter
         width = len(split_cells(text))
-        # The blanks keep it from touching another lifeline.
+        # The spaces keep the label from touching another lifeline.
         if space_right >= min(width, space_left):
             row.write(right + 1, f" {truncate(text, space_right)} ", style)
         else:
@@ -274,9 +287,10 @@ class _TextRenderer:
 
 
 def _fits(label: str, arrow: Arrow, space: int) -> bool:
-    tips = 1 if arrow.tip is ArrowTip.ARRIVES else 3
-    tips += 0 if arrow.tag is None else 1 + len(str(arrow.tag))
-    return len(split_cells(label)) + tips <= space
+    tip_width = 1 if arrow.tip is ArrowTip.ARRIVES else 3
+    if arrow.tag is not None:
+        tip_width += 1 + len(str(arrow.tag))
+    return len(split_cells(label)) + tip_width <= space
 
 
 def _shaft(arrow: Arrow, space: int, label: str, *, to_right: bool) -> str:

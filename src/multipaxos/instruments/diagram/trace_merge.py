@@ -11,7 +11,7 @@ from multipaxos.trace.quorums import QuorumsByLink
 from multipaxos.trace.schema import TraceError
 
 CHOICES_MAX = 16
-"""Maximum choices compared per link. Two different ones already break agreement."""
+"""The most chosen values compared per link. Two different values already violate agreement."""
 
 HEADER_MISMATCH_REASONS = {
     "cluster": "they are from different clusters",
@@ -38,7 +38,8 @@ def _check_mergeable(paths: Sequence[Path], traces: Sequence[Sequence[TraceEvent
         expected: object = None
         for path, trace in zip(paths, traces, strict=True):
             for header in (event.fields for event in trace if event.kind == "trace"):
-                expected = header[field] if expected is None else expected
+                if expected is None:
+                    expected = header[field]
                 if header[field] != expected:
                     raise TraceError(
                         f"{paths[0]} and {path} cannot be merged: {problem} "
@@ -67,7 +68,8 @@ def insert_missing_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEvent]
         if event.kind not in ("chosen", "accepted"):
             continue
         fields = event.fields
-        chosen, value = chosen_by_link.setdefault(fields["instance"], []), fields["value"]
+        chosen = chosen_by_link.setdefault(fields["instance"], [])
+        value = fields["value"]
         if event.kind == "chosen":
             chosen.append(value)
             continue
@@ -84,7 +86,7 @@ def insert_missing_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEvent]
 
 
 def make_chosen_event(event: TraceEvent, *, value: object, acceptors: object) -> TraceEvent:
-    """Return a choice of *value* with the time, link and proposal number of *event*."""
+    """Return a ``chosen`` event for *value*, with the time, link and proposal id of *event*."""
     link, proposal_id = _proposal_key(event)
     fields = {"instance": link, "proposal_id": proposal_id, "value": value, "acceptors": acceptors}
     return TraceEvent(seconds=event.seconds, server=event.server, kind="chosen", fields=fields)

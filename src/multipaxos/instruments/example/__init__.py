@@ -1,4 +1,8 @@
-"""Where the example's files are, and how a copy is checked: begin with cluster and steps."""
+"""
+Locates the example, a small multi-Paxos for teaching, and checks a user's modified copy of it.
+
+To read the checker, begin with the modules cluster and refinement.
+"""
 
 from pathlib import Path
 
@@ -20,6 +24,9 @@ STORE = "store"
 
 def example_folder() -> Path:
     """Return the folder that holds :data:`FILES`: inside a wheel, or at the root of a checkout."""
-    here = Path(__file__).resolve().parents[1]
-    installed = here / "example-files"
-    return installed if installed.is_dir() else here.parents[2] / "example"
+    instruments = Path(__file__).resolve().parents[1]
+    installed = instruments / "example-files"
+    if installed.is_dir():
+        return installed
+    checkout = instruments.parents[2]
+    return checkout / "example"

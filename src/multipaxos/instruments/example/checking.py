@@ -1,4 +1,4 @@
-"""Check a copy of the example, as changed by its reader, and show the shortest run that fails."""
+"""Test a user's copy of the teaching example under faults, and show the shortest failing run."""
 
 import sys
 import traceback
@@ -21,14 +21,14 @@ SHRINK_EVENTS_MAX = 120_000
 
 
 def first_failure(folder: Path) -> str | None:
-    """Import the copy in *folder* and check it; say what is wrong, if anything."""
+    """Import and check the copy in *folder*. Return a description of its failure, or None."""
     sys.path.insert(0, str(folder))
     with redirect_stdout(None):
         try:
-            core, messenger, servers = map(
-                import_module, ("replicated_value", "messenger", "server")
-            )
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - it is the reader's code.
+            core = import_module("replicated_value")
+            messenger = import_module("messenger")
+            servers = import_module("server")
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - it is the user's code.
             return f"It cannot be imported.\n{_format_error(error, folder)}"
         example = SimpleNamespace(**vars(servers) | vars(core) | vars(messenger))
         try:
@@ -40,20 +40,21 @@ def first_failure(folder: Path) -> str | None:
 
 
 def generate_runs(example: Any, seeds: Iterable[int]) -> Iterator[ExampleRun]:
-    """Play a run without faults, which measures the lease, and then one for each of *seeds*."""
+    """Yield a fault-free run that measures the lease duration, then a run with faults per seed."""
     fault_free_run = ExampleRun(example, seed=1, trusted_seconds=None).run_idle()
     yield fault_free_run
-    trusted_seconds = (
-        None if fault_free_run.error else fault_free_run.cluster.checker.longest_lease_seconds
-    )
+    lease_seconds = None
+    if not fault_free_run.error:
+        lease_seconds = fault_free_run.cluster.checker.longest_lease_seconds
     for seed in seeds:
-        yield ExampleRun(example, seed, trusted_seconds).run_with_faults()
+        yield ExampleRun(example, seed, lease_seconds).run_with_faults()
 
 
 def shortest_failure(completed_runs: Iterator[ExampleRun]) -> ExampleRun | None:
-    """Find a run that fails. Leave out what moves it can spare, and try others while work lasts."""
+    """Shrink failing runs until SHRINK_EVENTS_MAX is reached. Return the simplest, or None."""
     run: ExampleRun
-    best, events = None, 0
+    best: ExampleRun | None = None
+    events = 0
 
     def still_fails(actions: tuple[NemesisAction, ...]) -> bool:
         nonlocal run, events
@@ -61,11 +62,14 @@ def shortest_failure(completed_runs: Iterator[ExampleRun]) -> ExampleRun | None:
             return False
         shorter = run.replay(actions)
         events += shorter.cluster.event_count
-        run = shorter if shorter.error else run
+        if shorter.error:
+            run = shorter
         return bool(shorter.error)
 
     for run in completed_runs:
-        events += run.cluster.event_count if best else 0
+        if best:
+            events += run.cluster.event_count
+        # `still_fails` replaces `run` with each shorter failure. Repeat until it finds none.
         before = None
         while run.error and run is not before:
             before = run
@@ -90,6 +94,5 @@ def _format_error(error: Any, folder: Path) -> str:
         return str(error)
     frames = traceback.extract_tb(error.__traceback__)
     user_frames = [frame for frame in frames if Path(frame.filename).is_relative_to(folder)]
-    return "".join(
-        traceback.format_list(user_frames) + traceback.format_exception_only(error)
-    ).rstrip()
+    lines = traceback.format_list(user_frames) + traceback.format_exception_only(error)
+    return "".join(lines).rstrip()

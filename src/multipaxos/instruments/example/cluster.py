@@ -1,4 +1,4 @@
-"""The example's servers in a simulated world, where each of their steps is checked."""
+"""Runs the teaching example's servers on a simulated network, and checks each of their steps."""
 
 from collections import defaultdict
 from collections.abc import Callable
@@ -16,7 +16,12 @@ EVENTS_MAX = 100_000
 
 
 class ExampleCluster:
-    """Servers of *server_class*, not yet started. One that breaks a rule raises BrokenRule."""
+    """
+    Servers of *server_class*, not yet started. A violation raises BrokenRule.
+
+    *example* holds the names that the example's modules define. *trusted_seconds* is how long its
+    master considers a lease valid, or None to measure that.
+    """
 
     def __init__(
         self, example: Any, server_class: Any, uids: str, seed: int, trusted_seconds: float | None
@@ -45,9 +50,10 @@ class ExampleCluster:
         return self
 
     def crash(self, uids: str = "") -> None:
-        """Crash *uids*, or all. They lose all but their disks."""
+        """Crash the servers *uids*, or all servers. Only their disks survive."""
         for uid in uids or self.hosts:
-            self.hosts[uid].server, self.hosts[uid].timers = None, {}
+            self.hosts[uid].server = None
+            self.hosts[uid].timers = {}
             self.requests.unanswered[uid].clear()
         if not uids:
             self.checker.note_all_stopped()
@@ -63,13 +69,13 @@ class ExampleCluster:
         before = set(map(str, host.server.waiting))
         host.handle_event(host.server.receive, "client", 0, self.example.Propose(value))
         for queued in set(map(str, host.server.waiting)) - before:
-            self.requests.note_queued(uid, value if value in queued else queued)
+            tracked_value = value if value in queued else queued
+            self.requests.note_queued(uid, tracked_value)
 
     def send(self, sent: SentMessage) -> None:
-        """Check a message, and put it on its way."""
-        self.add_history_row(
-            sent.sender, f"sends {sent.description}"
-        )  # It stays if this breaks a rule.
+        """Check a message, and schedule its delivery."""
+        # This row is removed below, unless a check raises first.
+        self.add_history_row(sent.sender, f"sends {sent.description}")
         self.checker.note_sent(sent, self.hosts[sent.sender].disk)
         if not isinstance(sent.message, Message):
             self.requests.forwarded.add(str(getattr(sent.message, "value", "")))
@@ -86,17 +92,17 @@ class ExampleCluster:
             heappush(self._in_flight, (self.now + self.delay(sent), len(self.sent), sent))
 
     def deliver(self, sent: SentMessage) -> None:
-        """Let *sent* arrive now, if its receiver is running."""
-        if (host := self.hosts.get(sent.receiver)) is None or host.server is None:
+        """Deliver *sent* now, if its receiver is running."""
+        host = self.hosts.get(sent.receiver)
+        if host is None or host.server is None:
             return
         method = self.example.method_name(type(sent.message).__name__)
         if hasattr(self.example.MasterServer, method) and not hasattr(host.server, method):
             return  # It is left over from a run with --master; the messenger ignores it too.
         self.add_history_row(sent.sender, sent.description, sent.receiver)
         if isinstance(sent.message, Promise):
-            self.checker.on_promise_received(
-                self.checker.server(sent.receiver), sent.instance, sent.message
-            )
+            receiver = self.checker.server(sent.receiver)
+            self.checker.on_promise_received(receiver, sent.instance, sent.message)
         host.handle_event(host.server.receive, sent.sender, sent.instance, sent.message)
 
     def timers(self) -> list[tuple[float, PeerID, str]]:
@@ -107,7 +113,7 @@ class ExampleCluster:
         )
 
     def fire(self, uid: PeerID, name: str) -> None:
-        """Wait until the timer *name* of *uid* is due, if it is not yet, and let it go off."""
+        """Fire the timer *name* of *uid*, after advancing the time until it is due."""
         due, action = self.hosts[uid].timers.pop(name)
         self.now = max(self.now, due)
         self.add_history_row(uid, f"wakes up for its timer {name!r}")
@@ -132,7 +138,7 @@ class ExampleCluster:
 
 
 class SimulatedHost:
-    """The example's Host for one server. Its *disk* survives a crash; its clock has a *rate*."""
+    """One server's clock, disk and network, as the example's ``Host`` interface requires."""
 
     def __init__(self, cluster: ExampleCluster, uid: PeerID, random: Random) -> None:
         self.cluster = cluster
@@ -160,18 +166,20 @@ class SimulatedHost:
             self.cluster.checker.note_master(self.uid, self.disk.instance, self._is_master_at)
 
     def _is_master_at(self, true_time: float) -> bool:
-        now, self.cluster.now = self.cluster.now, true_time
+        now = self.cluster.now
+        self.cluster.now = true_time
         is_master = bool(self.server.is_master)
         self.cluster.now = now
         return is_master
 
     def send(self, receiver: PeerID, instance: int, message: Any) -> None:
         """Hand *message* to the network."""
-        description = f"link {instance}: " * (instance > 1) + self.cluster.example.describe(message)
+        prefix = f"link {instance}: " if instance > 1 else ""
+        description = prefix + self.cluster.example.describe(message)
         self.cluster.send(SentMessage(self.uid, receiver, instance, message, description))
 
     def save(self, state: Any) -> None:
-        """Check *state*, and keep it."""
+        """Check *state*, and write it to the simulated disk."""
         self.cluster.checker.note_saved(self.uid, self.disk, state)
         self.cluster.requests.note_decisions()
         self.disk = state
@@ -181,15 +189,16 @@ class SimulatedHost:
         return self.cluster.now * self.clock_rate
 
     def set_timer(self, name: str, seconds: float, action: Callable[[], None]) -> None:
-        """Plan *action* on this server's clock."""
-        self.timers[name] = self.cluster.now + seconds / self.clock_rate, action
+        """Schedule *action* after *seconds* on this server's clock."""
+        due = self.cluster.now + seconds / self.clock_rate
+        self.timers[name] = (due, action)
 
     def cancel_timer(self, name: str) -> None:
         """Cancel the timer *name*."""
         self.timers.pop(name, None)
 
     def log(self, text: str, *, is_routine: bool = False) -> None:
-        """Keep what the console would show."""
+        """Record a line of console output. Routine lines are left out of the history."""
         self.cluster.requests.note_printed(self.uid, str(text))
         if not is_routine:
             self.cluster.add_history_row(self.uid, f"prints: {text}")

@@ -1,4 +1,4 @@
-"""Chooses at random what happens next to the example's servers, with a taste for bad moments."""
+"""Chooses random events and faults for the teaching example's servers, favouring risky timing."""
 
 from collections.abc import Iterator
 from random import Random
@@ -11,10 +11,10 @@ from multipaxos.instruments.example.refinement import SentMessage
 
 class NemesisAction(NamedTuple):
     """
-    What happens next to the server *uid*, or to all. A message that no move delivers is lost.
+    The next event at the server *uid*, or at all servers if *uid* is empty.
 
-    A delivery names the message's sender and class, and how many later ones of that sort there
-    are. So it still makes sense when earlier moves are left out.
+    A message that no action delivers is lost. A delivery identifies its message by sender, class,
+    and the number of later such messages, so that it stays valid if earlier actions are removed.
     """
 
     verb: str
@@ -23,44 +23,58 @@ class NemesisAction(NamedTuple):
 
 
 class Nemesis:
-    """Plays the network, the clocks and the clients of a *cluster*, with its own mix of faults."""
+    """Controls the network, clocks and clients of a *cluster*, with a random mix of faults."""
 
     def __init__(self, cluster: ExampleCluster, random: Random) -> None:
-        self.cluster, self.random, choose = cluster, random, random.choice
-        self._weights = {"deliver": 30, "fire": choose([0.5, 2]), "propose": choose([1, 3])}
-        self._weights |= {"restart": choose([0, 0.3, 1.5]), "wait": 0.3}
-        self._weights |= {"cut": choose([0.2, 1]), "jam": choose([0, 0, 2])}
+        self.cluster = cluster
+        self.random = random
+        choose = random.choice
+        self._weights = {
+            "deliver": 30,
+            "fire": choose([0.5, 2]),
+            "propose": choose([1, 3]),
+            "restart": choose([0, 0.3, 1.5]),
+            "wait": 0.3,
+            "isolate": choose([0.2, 1]),
+            "block": choose([0, 0, 2]),
+        }
         self._loss_chance = choose([0, 0.1, 0.3])
         self._isolate_proposer_chance = choose([0, 0.3, 0.7])
         self._undelivered: list[SentMessage] = []
         self._messages_seen = 0
         self._isolated_server = ""
-        self._blocked_message_type: type | None = None  # It holds back all messages of this class.
+        self._blocked_message_type: type | None = None
+        """Messages of this class are held back."""
 
     def actions(self, count: int) -> Iterator[NemesisAction]:
-        """Yield up to *count* moves, each of which suits the cluster as it is by then."""
-        choose, uids = self.random.choice, list(self.cluster.hosts)
+        """Choose *count* times what happens next, from the current state, and yield the actions."""
+        choose = self.random.choice
+        uids = list(self.cluster.hosts)
         for _ in range(count):
             (verb,) = self.random.choices([*self._weights], [*self._weights.values()])
-            if verb == "deliver" and (delivery := self._choose_delivery()):
-                yield delivery
-                continue
-            verb = choose(["fire", "fire", "propose", "cut", "jam"]) if verb == "deliver" else verb
+            if verb == "deliver":
+                if delivery := self._choose_delivery():
+                    yield delivery
+                    continue
+                verb = choose(["fire", "fire", "propose", "isolate", "block"])
             if verb == "fire" and (timers := self.cluster.timers()):
-                yield NemesisAction(verb, *choose(choose([timers[:1], timers]))[1:])
-            elif verb == "cut":
+                candidates = choose([timers[:1], timers])  # Favour the timer that is due first.
+                _, uid, name = choose(candidates)
+                yield NemesisAction(verb, uid, name)
+            elif verb == "isolate":
                 self._isolate(choose(["", *uids, *self.cluster.masters()]))
-            elif verb == "jam":
+            elif verb == "block":
                 self._blocked_message_type = choose([None, None, Promise, Accept, Accepted])
             elif verb in ("propose", "restart"):
                 yield NemesisAction(verb, choose(uids + self.cluster.masters() * 3))
             else:
                 yield NemesisAction("wait", "", 3 * self.random.random())
         if not self.random.randrange(5):
-            yield NemesisAction("restart", "", choose([False, True]))
+            with_master = choose([False, True])
+            yield NemesisAction("restart", "", with_master)
 
     def _isolate(self, uid: str) -> None:
-        if self.random.randrange(3):  # Mostly, what the last cut has held back is lost.
+        if self.random.randrange(3):  # Usually drop what the previous partition held back.
             self._undelivered = self._not_partitioned(self._undelivered)
         self._isolated_server = uid
 
@@ -73,8 +87,10 @@ class Nemesis:
     def _choose_delivery(self) -> NemesisAction | None:
         random = self.random
         for sent in self.cluster.sent[self._messages_seen :]:
-            loss = 0.8 if getattr(sent.message, "is_routine", False) else self._loss_chance
-            self._undelivered += [sent] * random.choices([0, 1, 2], [loss, 1 - loss, 0.05])[0]
+            is_background = getattr(sent.message, "is_routine", False)
+            loss = 0.8 if is_background else self._loss_chance
+            (copies,) = random.choices([0, 1, 2], [loss, 1 - loss, 0.05])
+            self._undelivered += [sent] * copies
         self._messages_seen = len(self.cluster.sent)
         deliverable = [
             sent
@@ -83,15 +99,14 @@ class Nemesis:
         ]
         if not deliverable:
             return None
-        self._undelivered.remove(sent := random.choice(deliverable[-random.choice([4, 4, 40]) :]))
+        window = random.choice([4, 4, 40])  # Favour recent messages.
+        sent = random.choice(deliverable[-window:])
+        self._undelivered.remove(sent)
         if isinstance(sent.message, Accept) and random.random() < self._isolate_proposer_chance:
             self._isolate(sent.sender)  # Paxos is at its hardest when only some have voted.
-        same_kind = self.cluster.sent_by_route_and_type[
-            sent.sender, sent.receiver, type(sent.message)
-        ]
+        message_type = type(sent.message)
+        same_kind = self.cluster.sent_by_route_and_type[sent.sender, sent.receiver, message_type]
         later_count = next(
             count for count, other in enumerate(reversed(same_kind)) if other is sent
         )
-        return NemesisAction(
-            "deliver", sent.receiver, (sent.sender, type(sent.message), later_count)
-        )
+        return NemesisAction("deliver", sent.receiver, (sent.sender, message_type, later_count))

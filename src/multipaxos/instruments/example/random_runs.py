@@ -1,4 +1,4 @@
-"""A run of the example: a nemesis makes its moves, and then the servers must recover in calm."""
+"""One test run of the teaching example: a nemesis injects faults, then the servers must recover."""
 
 import random
 from collections.abc import Callable, Iterable, Iterator
@@ -20,49 +20,53 @@ FAULT_FREE_ROWS = 12
 
 
 class ExampleRun:
-    """The cluster of a *seed*, the *moves* made in it, and the *error* that ended it, if any."""
+    """
+    The cluster for a *seed*, the nemesis *actions* so far, and the *error* that ended it, if any.
+
+    *example* holds the names that the example's modules define. *trusted_seconds* is how long its
+    master considers a lease valid, or None to measure that.
+    """
 
     def __init__(self, example: Any, seed: int, trusted_seconds: float | None) -> None:
-        random.seed(seed)  # In case the copy uses this module, and not its host's.
-        self.seed, self.mode = seed, MODES[seed % 2]
+        random.seed(seed)  # The user's code may use the global generator instead of its host's.
+        self.seed = seed
+        self.mode = MODES[seed % 2]
         self.uids = uids = ("ABC", "ABC", "ABC", "ABCDE")[seed // 2 % 4]
         self.classes = dict(zip(MODES, [example.Server, example.MasterServer], strict=True))
         self.cluster = ExampleCluster(example, self.classes[self.mode], uids, seed, trusted_seconds)
         self.actions: list[NemesisAction] = []
         self.error: BaseException | None = None
         self._is_fault_free = False
-        self._values = map(str, count(101))  # Digits, so that a copy may take them for numbers.
+        self._values = map(str, count(101))  # The user's code may parse values as numbers.
 
     def run_idle(self) -> Self:
-        """Play with no faults and no clients."""
+        """Run with no faults and no clients."""
         return self._run_catching_errors(self._check_lease_renewals)
 
     def run_with_faults(self) -> Self:
-        """Play to the end. A higher seed allows more moves, so that short failures come first."""
+        """Run to the end. A higher seed allows more actions, so that short failures come first."""
         nemesis = Nemesis(self.cluster, random.Random(f"{self.seed}/nemesis"))
-        return self._run_catching_errors(
-            self._run_actions, nemesis.actions(20 + nemesis.random.randint(0, self.seed))
-        )
+        action_count = 20 + nemesis.random.randint(0, self.seed)
+        return self._run_catching_errors(self._run_actions, nemesis.actions(action_count))
 
     def replay(self, actions: Iterable[NemesisAction]) -> "ExampleRun":
-        """Return a new run with these *actions*, and with the calm only if this run got so far."""
+        """Return a new run with *actions*. It has a fault-free phase only if this run had one."""
         run = ExampleRun(self.cluster.example, self.seed, self.cluster.checker.trusted_seconds)
         return run._run_catching_errors(
             run._run_actions, actions, checks_progress=self._is_fault_free
         )
 
     def complexity(self) -> tuple[int, ...]:
-        """Return what makes this run hard to follow: the calm, servers, a master, and moves."""
-        return self._is_fault_free, len(self.uids), self.seed % 2, len(self.actions)
+        """Return a sort key by which runs that are easier to follow come first."""
+        has_master = self.seed % 2
+        return self._is_fault_free, len(self.uids), has_master, len(self.actions)
 
     def rows(self) -> list[Row]:
-        """Return what happened; of a long calm, only the beginning and the end."""
+        """Return the rows of the run's diagram, without the middle of a long fault-free phase."""
         history = list(without_redundant_sends(self.cluster.history))
-        rows = (
-            list(takewhile(lambda row: row.text != FAULT_FREE_BANNER, history))
-            if self.actions
-            else []
-        )
+        rows: list[Row] = []
+        if self.actions:
+            rows = list(takewhile(lambda row: row.text != FAULT_FREE_BANNER, history))
         fault_free_rows = [row for row in history[len(rows) :] if "sync" not in row.text.lower()]
         if len(fault_free_rows) > 3 * FAULT_FREE_ROWS:
             fault_free_rows[FAULT_FREE_ROWS:-FAULT_FREE_ROWS] = [
@@ -75,12 +79,14 @@ class ExampleRun:
     ) -> Self:
         try:
             function(*arguments, **options)
-        except (BrokenRule, Exception, SystemExit) as error:  # noqa: BLE001 - it is the reader's code.
+        except (BrokenRule, Exception, SystemExit) as error:  # noqa: BLE001 - the user's code
             self.error = error
         return self
 
     def _check_lease_renewals(self) -> None:
-        cluster, self._is_fault_free, masters = self.cluster, True, []
+        cluster = self.cluster
+        self._is_fault_free = True
+        masters = []
         while (
             cluster.now < PROGRESS_TIMEOUT_SECONDS and len(cluster.checker.chain) < IDLE_RUN_LINKS
         ):
@@ -96,23 +102,24 @@ class ExampleRun:
         rng = random.Random(self.seed)
         for host in self.cluster.hosts.values():
             host.clock_rate = 1 + rng.choice([-CLOCK_DRIFT_MAX, CLOCK_DRIFT_MAX])
-        self.cluster.should_drop = lambda _: True
+        self.cluster.should_drop = lambda _: True  # Only the actions deliver messages.
         self.cluster.start()
         for action in actions:
             self.actions.append(action)
             self._perform_action(*action)
         if checks_progress:
-            self._run_fault_free_phase(
-                rng.sample(self.uids, len(self.uids) // 2)[: rng.randint(0, 3)]
-            )
+            minority = rng.sample(self.uids, len(self.uids) // 2)
+            crash_count = rng.randint(0, 3)
+            self._run_fault_free_phase(minority[:crash_count])
 
     def _perform_action(self, verb: str, uid: str, argument: Any) -> None:
-        """Make a move, if it is possible."""
+        """Perform a nemesis action, if it is possible in the current state."""
         cluster = self.cluster
-        if verb == "deliver" and (
-            same_kind := cluster.sent_by_route_and_type[argument[0], uid, argument[1]]
-        ):
-            cluster.deliver(same_kind[max(0, len(same_kind) - 1 - argument[2])])
+        if verb == "deliver":
+            sender, message_type, later_count = argument
+            same_kind = cluster.sent_by_route_and_type[sender, uid, message_type]
+            if same_kind:
+                cluster.deliver(same_kind[max(0, len(same_kind) - 1 - later_count)])
         elif verb == "fire" and argument in cluster.hosts[uid].timers:
             cluster.fire(uid, argument)
         elif verb == "propose":
@@ -120,20 +127,22 @@ class ExampleRun:
         elif verb == "wait":
             cluster.now += argument
         elif verb == "restart":
-            if not uid:
-                cluster.server_class = self.classes[MODES[argument]]
-            cluster.add_history_row(
-                uid, "crashes and restarts" if uid else f"all restart {MODES[argument]}"
-            )
+            if uid:
+                cluster.add_history_row(uid, "crashes and restarts")
+            else:
+                mode = MODES[argument]
+                cluster.server_class = self.classes[mode]
+                cluster.add_history_row(uid, f"all restart {mode}")
             cluster.crash(uid)
             cluster.start()
 
     def _run_fault_free_phase(self, minority: list[str]) -> None:
         """End the faults, except that *minority* goes down. Then two clients write at once."""
-        cluster, self._is_fault_free = self.cluster, True
+        cluster = self.cluster
+        self._is_fault_free = True
         cluster.add_history_row("", FAULT_FREE_BANNER)
         cluster.should_drop = lambda _: False
-        # Accepts take longer, so that a rival's Prepare can overtake them.
+        # Accepts take longer, so that a competing proposer's Prepare can overtake them.
         cluster.delay = lambda sent: DELAY_SECONDS * (5 if isinstance(sent.message, Accept) else 1)
         if cluster.checker.quorums.can_decide({*self.uids} - {*minority}):
             for uid in minority:
@@ -142,7 +151,8 @@ class ExampleRun:
         self._wait_until_settled()
         written = len(cluster.requests.written)
         for _ in range(3):  # A master may be replaced at just this moment.
-            for uid in cluster.masters() or [h.uid for h in cluster.hosts.values() if h.server][:2]:
+            running = [host.uid for host in cluster.hosts.values() if host.server]
+            for uid in cluster.masters() or running[:2]:
                 cluster.propose(uid, next(self._values))
                 cluster.run(3.5 * DELAY_SECONDS)
             self._wait_until_settled()
@@ -151,7 +161,8 @@ class ExampleRun:
         raise BrokenRule('The rule "progress" is broken: no value is written any more.')
 
     def _wait_until_settled(self) -> None:
-        cluster, end = self.cluster, self.cluster.now + PROGRESS_TIMEOUT_SECONDS
+        cluster = self.cluster
+        end = cluster.now + PROGRESS_TIMEOUT_SECONDS
         while problem := next(self._unfinished_work(), ""):
             rounds = sum(len(server.numbers) for server in cluster.checker.servers.values())
             require("progress", rounds < ROUNDS_MAX, f"after {ROUNDS_MAX} rounds, {problem}")
@@ -162,9 +173,8 @@ class ExampleRun:
         running = [host for host in self.cluster.hosts.values() if host.server]
         requests = self.cluster.requests
         for host in running:
-            for value in sorted(
-                requests.unanswered[host.uid] - requests.written.keys() - requests.forwarded
-            ):
+            pending = requests.unanswered[host.uid] - requests.written.keys() - requests.forwarded
+            for value in sorted(pending):
                 yield f"{host.uid} has neither written {value!r} nor printed why not"
             if host.disk.acceptor.accepted_id != LOWEST:
                 yield f"what {host.uid} has accepted is still undecided"

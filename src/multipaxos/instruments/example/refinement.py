@@ -1,4 +1,4 @@
-"""Holds what the example's servers send and save to the rules in ``spec/rules.py``."""
+"""Checks the teaching example's messages and saves against the specification, ``spec/rules.py``."""
 
 from bisect import bisect
 from collections.abc import Callable
@@ -24,7 +24,7 @@ MICROSECONDS = range(3600 * 10**6)
 
 
 class BrokenRule(BaseException):
-    """The servers broke a rule. This is no Exception, so that their code does not catch it."""
+    """The servers broke a rule. It is a BaseException, so that their code does not catch it."""
 
 
 def require(rule: str, condition: object, explanation: str) -> None:
@@ -34,7 +34,7 @@ def require(rule: str, condition: object, explanation: str) -> None:
 
 
 class SentMessage(NamedTuple):
-    """A message, which its *sender* sent while at *instance*. *description* describe it."""
+    """A message that its *sender* sent while at the link *instance*."""
 
     sender: PeerID
     receiver: PeerID
@@ -47,11 +47,13 @@ class ExampleRefinementChecker(RefinementChecker):
     """
     Raises BrokenRule for a step that the specification does not allow.
 
-    A link that names a master is its bid, which the master trusts for *trusted_seconds* on its own
-    clock. If that is None, leases are not checked but measured, into *longest_trust*.
+    A link that names a master grants a lease, which the master considers valid for
+    *trusted_seconds* on its own clock. If that is None, leases are not checked, and their duration
+    is measured in *longest_lease_seconds*.
 
-    The example saves every decided link, and every number that it uses, number 1 included. So a
-    crash forgets nothing that the rules rely on, and a server stays in one run of theirs.
+    The example saves every decided link, and every proposal number that it uses, including the
+    master's reserved number 1. So a crash loses nothing that the rules rely on, and the
+    specification can treat a server as one uninterrupted process run.
     """
 
     def __init__(self, uids: str, now: Callable[[], float], trusted_seconds: float | None) -> None:
@@ -77,16 +79,13 @@ class ExampleRefinementChecker(RefinementChecker):
     def init_link_node(self, node: LinkNode, proposer: rules.Server) -> None:
         if node.content.master is None:
             self.grant_lease(node, NO_MASTER, 0, 0)
-        else:  # The lease ends when the master's trust would, on the slowest clock.
-            self.grant_lease(
-                node,
-                self.server(node.content.master).run,
-                self.trusted_seconds or 0,
-                -CLOCK_DRIFT_MAX,
-            )
+        else:
+            # The lease expires when it would on the slowest possible master clock.
+            process_run = self.server(node.content.master).run
+            self.grant_lease(node, process_run, self.trusted_seconds or 0, -CLOCK_DRIFT_MAX)
 
     def note_started(self, server: Any) -> None:
-        """Take the start of *server*, which has forgotten the promises that it had counted."""
+        """Record the start of *server*, which has lost the promises that it had received."""
         self.received_promises[self.server(server.uid).uid] = {}
         self.quorums.set_quorums(server.uid, server.paxos.quorums)
 
@@ -97,7 +96,9 @@ class ExampleRefinementChecker(RefinementChecker):
 
     def note_sent(self, sent: SentMessage, disk: Any) -> None:
         """Check a message against its sender's *disk*, and against all earlier steps."""
-        server, number, message = self.server(sent.sender), sent.instance, sent.message
+        server = self.server(sent.sender)
+        number = sent.instance
+        message = sent.message
         if isinstance(message, Prepare):
             self.on_prepare(server, number, to_spec_ballot(message.proposal_id))
         elif isinstance(message, Accept):
@@ -110,7 +111,8 @@ class ExampleRefinementChecker(RefinementChecker):
 
     def note_saved(self, uid: PeerID, old: Any, new: Any) -> None:
         """Check a change of the disk of *uid*."""
-        server, votes = self.server(uid), new.acceptor
+        server = self.server(uid)
+        votes = new.acceptor
         if new.instance != old.instance:
             self.on_learn(server, new.instance - 1, new.last_link)
         elif votes.accepted_id.uid == uid and votes.accepted_id != old.acceptor.accepted_id:
@@ -122,10 +124,12 @@ class ExampleRefinementChecker(RefinementChecker):
         """Check for how long *uid*, which is at the link *number*, will believe it is master."""
         lease_link = self.decided_link_before(number)
         if self.trusted_seconds is None:
+            # Binary search for the first microsecond at which it no longer claims to be master.
             end = bisect(
                 MICROSECONDS, 0, key=lambda us: not is_master_at(lease_link.sent_at + us / 1e6)
             )
             self.longest_lease_seconds = max(self.longest_lease_seconds, end / 1e6)
         else:
             too_late = max(self.now(), lease_link.expires + 0.001)
-            self.on_lease_trusted(uid, number, too_late if is_master_at(too_late) else self.now())
+            claimed_at = too_late if is_master_at(too_late) else self.now()
+            self.on_lease_trusted(uid, number, claimed_at)

@@ -1,4 +1,4 @@
-"""Follows each value that a server queues: it is written once, or the server says why not."""
+"""Checks that the teaching example's servers write each queued value once, or print why not."""
 
 from collections import defaultdict
 from typing import Any
@@ -8,11 +8,17 @@ from multipaxos.instruments.example.refinement import ExampleRefinementChecker, 
 
 
 class RequestTracker:
-    """Watches what ``link_for`` makes of each value, since a copy may build links as it likes."""
+    """
+    Tracks client values through a user's modified copy of the example.
+
+    The copy may encode values in any way, so this wraps ``link_for``, the server method that builds
+    a link from a value. Each node of the checker's chain has a link's number (``place``) and its
+    ``content``.
+    """
 
     def __init__(self, checker: ExampleRefinementChecker) -> None:
         self.unanswered: dict[PeerID, set[str]] = defaultdict(set)
-        """The values that each server has queued since its start, and not named on its console."""
+        """The values that each server has queued since its start, and not yet printed."""
         self.written: dict[str, int] = {}
         """The link in which each value is written."""
         self._chain = checker.chain
@@ -20,7 +26,7 @@ class RequestTracker:
         self._built_links: dict[int, dict[str, Any]] = defaultdict(dict)
         self._values: set[str] = set()
         self.forwarded: set[str] = set()
-        """The values passed on in a message of the copy's own, which may be lost or repeated."""
+        """The values forwarded in user-defined messages, which may be lost or duplicated."""
 
     def watch(self, server: Any) -> None:
         """Record the links that *server* makes from now on."""
@@ -34,12 +40,12 @@ class RequestTracker:
         server.link_for = recording_link_for
 
     def note_queued(self, uid: PeerID, value: str) -> None:
-        """Follow *value* from now on."""
+        """Start tracking *value*, which the server *uid* has queued."""
         self._values.add(value)
         self.unanswered[uid].add(value)
 
     def note_printed(self, uid: PeerID, line: str) -> None:
-        """Take *line* as an answer for each value that it names."""
+        """Treat the printed *line* as the answer for each value that it mentions."""
         for value in sorted(value for value in self.unanswered[uid] if value in line):
             if "missed link" in line:
                 proposed = self._chain[0].descendants()
@@ -54,15 +60,14 @@ class RequestTracker:
     def note_decisions(self) -> None:
         """Check the links that were decided since the last call."""
         for node in self._chain[self._links_seen :]:
-            values = self._values_in_link(node.place, node.content)
+            number = node.place
+            values = self._values_in_link(number, node.content)
             for value in values:
-                first = self.written.setdefault(value, node.place)
+                first = self.written.setdefault(value, number)
                 # If several values lead to one link, it need not hold all of them.
                 may_repeat = len(values) > 1 or value in self.forwarded
-                explanation = (
-                    f"{value!r} is written in link {first}, and again in link {node.place}"
-                )
-                require("written-once", first == node.place or may_repeat, explanation)
+                explanation = f"{value!r} is written in link {first}, and again in link {number}"
+                require("written-once", first == number or may_repeat, explanation)
         self._links_seen = len(self._chain)
 
     def _values_in_link(self, number: int, link: Any) -> set[str]:

@@ -1,4 +1,4 @@
-"""Draws a short run in a terminal: a column for each server, and time downwards."""
+"""Draws a test run of the teaching example as a space-time diagram for a terminal."""
 
 from collections.abc import Iterator, Sequence
 from math import inf
@@ -12,21 +12,21 @@ PROMPT_DELIVERY_SECONDS = 0.01
 
 
 class Row(NamedTuple):
-    """*text* about the server *uid*, or about all; with a *receiver*, a message that arrives."""
+    """An event at the server *uid* (empty: all), or the delivery of its message to *receiver*."""
 
     uid: str
     text: str
     receiver: str = ""
     seconds: float = 0
     request: str = ""
-    """The Prepare or Accept whose sending this row tells, if that broke no rule."""
+    """The Prepare or Accept that is sent in this row, unless sending it broke a rule."""
 
 
 def without_redundant_sends(rows: Sequence[Row]) -> Iterator[Row]:
     """
-    Leave out the sending of a request if it is a repetition, or if an arrow shows it at once.
+    Omit the row for sending a request if it is a repetition, or if its delivery follows at once.
 
-    A request that is lost or late still uses up its number, and a lease counts from its sending.
+    A lost or late request matters: it uses up a proposal number, and may start a lease.
     """
     arrivals = {(row.uid, row.text): row.seconds for row in reversed(rows) if row.receiver}
     seen = set()
@@ -39,17 +39,17 @@ def without_redundant_sends(rows: Sequence[Row]) -> Iterator[Row]:
 
 
 def draw_diagram(uids: Sequence[str], rows: Sequence[Row]) -> str:
-    """Return the diagram of *rows*. It shows the time only if any passes."""
-    diagram_steps, untimed = (
-        tuple(map(_to_diagram_step, rows)),
-        not any(row.seconds for row in rows),
-    )
+    """Return the diagram of *rows*. It shows timestamps only if time passes."""
+    diagram_steps = tuple(map(_to_diagram_step, rows))
+    untimed = not any(row.seconds for row in rows)
     scene = steps.Scene(servers=tuple(uids), clients=(), steps=diagram_steps, untimed=untimed)
     return draw_text(scene, width=max(80, 24 * len(uids)), wraps=True).plain
 
 
 def _to_diagram_step(row: Row) -> steps.DiagramStep:
-    uid, text, receiver = row.uid, printable(row.text), row.receiver
+    uid = row.uid
+    text = printable(row.text)
+    receiver = row.receiver
     timing: Any = {"seconds": row.seconds}
     if not uid:
         return steps.Banner(**timing, words=text, kind=steps.BannerKind.CHOSEN)

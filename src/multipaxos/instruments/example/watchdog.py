@@ -1,7 +1,7 @@
 """
-Ends the check of a copy whose code does not return.
+Aborts the check of a user's copy of the teaching example if the user's code hangs.
 
-A thread watches, and ends the whole process, because the copy might catch an exception.
+A watchdog thread exits the whole process, because the user's code might catch an exception.
 """
 
 import os
@@ -15,9 +15,9 @@ from types import FrameType
 
 CALL_SECONDS_MAX: float = 10
 POLLS_MAX = 20
-"""The limit is counted in looks, so that time in which the process was suspended does not count."""
+"""The limit is counted in polls, so that time in which the process was suspended does not count."""
 EXEMPT_MODULES = ("importlib._bootstrap", "bdb")
-"""The copy may call these modules for as long as it likes: it imports, or is being debugged."""
+"""Time in these modules is not limited: the user's code is importing, or is being debugged."""
 
 
 @contextmanager
@@ -32,15 +32,21 @@ def exit_if_stuck(folder: Path) -> Iterator[None]:
 
 
 def _watch(folder: Path, thread: int, done: threading.Event) -> None:
-    call, polls = None, 0
+    previous_frame: FrameType | None = None
+    polls = 0
     while not done.wait(CALL_SECONDS_MAX / POLLS_MAX):
         frames = _user_frames(folder, sys._current_frames()[thread])  # noqa: SLF001 - documented.
-        polls = polls + 1 if frames and frames[0][0] is call else 0
-        call = frames[0][0] if frames else None
+        outermost_frame = frames[0][0] if frames else None
+        if frames and outermost_frame is previous_frame:
+            polls += 1
+        else:
+            polls = 0
+        previous_frame = outermost_frame
         if polls == POLLS_MAX:
             lines = "".join(traceback.StackSummary.extract(iter(frames)).format())
             sys.stderr.write(
-                f"Your code has not returned for {CALL_SECONDS_MAX:g} seconds. Is this an endless loop? "
+                f"Your code has not returned for {CALL_SECONDS_MAX:g} seconds. "
+                "Is this an endless loop? "
                 f"A method must not wait either; it can set a timer.\n{lines}"
             )
             sys.stderr.flush()
@@ -48,7 +54,7 @@ def _watch(folder: Path, thread: int, done: threading.Event) -> None:
 
 
 def _user_frames(folder: Path, innermost: FrameType) -> list[tuple[FrameType, int]]:
-    """Return the copy's calls with their lines, outermost first; none while it is excused."""
+    """Return the user's frames and line numbers, outermost first; none within an exempt module."""
     frames: list[tuple[FrameType, int]] = []
     for frame, line in traceback.walk_stack(innermost):
         if Path(frame.f_code.co_filename).is_relative_to(folder):

@@ -1,7 +1,7 @@
 """
-Exhaustive exploration: every order of events in a small cluster, shortest counterexample first.
+A model checker: tries every order of events in a small cluster, shortest counterexample first.
 
-Start with model, result, store and engine, which know nothing of Paxos. With contents, a
-real object becomes a state. The package ``roles`` is the model of one decision, and ``chain`` is
-the model of whole servers.
+Start with model, result, state_store and engine, which are independent of Paxos. ``state_keys``
+turns real objects into hashable states. The package ``roles`` models single-decree Paxos, and
+``chain`` models whole servers.
 """

@@ -1,5 +1,5 @@
 """
-The model of whole servers: a few links, with leases, restarts and clients.
+The model checker's model of whole servers: a few links, with leases, restarts and clients.
 
 Reading order: bounds, events, model, server, states, history; checker; replay, case.
 """

@@ -1,4 +1,4 @@
-"""The bounds of the chain model."""
+"""The limits within which the model checker explores whole servers, and its clients' requests."""
 
 from contextlib import suppress
 from dataclasses import dataclass
@@ -34,48 +34,44 @@ UNCOUNTED_TIMERS = LEASE_TIMERS | {Timer.SETTLE, Timer.TELL}
 
 @dataclass(frozen=True, kw_only=True)
 class ChainBounds:
-    """
-    Upper limits for a run. Every run within them is explored.
-
-    The *servers* start with a founded chain and decide *links* more links. Proposals beyond those
-    are lost. Proposal number 1 is the master's, and at most *rounds* higher numbers are used. Each
-    of the *crashes* includes a restart.
-
-    Clients make *writes*, *reads* and *swaps* (writes that succeed only if there is no value), and
-    *retries* in total through another server. If the chain remembers only *sessions* clients (None:
-    all), they state the age of their requests.
-
-    Timers fire at the first *proposers* servers (0: all), *firings* times in total (None: no
-    limit). Neither limit applies to :data:`UNCOUNTED_TIMERS`. With *master*, the servers elect a master.
-    With *elected*, all servers know from the start that link 1 has elected the first one.
-
-    An operator adds the last *joins* servers, one per link. *leaves* removes the first server; with
-    both, the last server replaces it. After each of the *losses* of memory, a server knows only
-    link 0. With *handovers*, the operator asks a master that often to pass mastership on.
-    The first *slow* servers apply their links in the background.
-
-    *state* names the state machine. The clients of a user's machine take its commands in turn.
-    """
+    """Upper limits for a run. Every run within them is explored."""
 
     servers: int = bounded_field(2, minimum=1, maximum=5)
+    """The number of servers. They start with a bootstrapped chain."""
     proposers: int = bounded_field(0, maximum=lambda bounds: bounds.servers)
+    """The number of servers whose timers fire (0: all). :data:`UNCOUNTED_TIMERS` are exempt."""
     links: int = bounded_field(2, minimum=1, maximum=9)
+    """The number of links to decide. Proposals for later links are lost."""
     rounds: int = bounded_field(1, minimum=1, maximum=9)
+    """How many proposal numbers may be used above 1, which is reserved for the master."""
     writes: int = bounded_field(0, maximum=9)
     reads: int = bounded_field(0, maximum=9)
     swaps: int = bounded_field(0, maximum=9)
+    """The number of writes that succeed only if there is no value."""
     retries: int = bounded_field(0, maximum=9)
+    """The total number of client retries, each through another server."""
     sessions: int | None = bounded_field(None, minimum=1, maximum=9)
+    """How many clients the chain remembers (None: all). If set, requests state their age."""
     crashes: int = bounded_field(0, maximum=15)
+    """The number of crashes, each followed by a restart."""
     elected: int = bounded_field(0, maximum=1)
+    """If 1, all servers know from the start that link 1 has elected the first server."""
     firings: int | None = bounded_field(None, maximum=99)
+    """The total number of timeouts (None: no limit), apart from :data:`UNCOUNTED_TIMERS`."""
     joins: int = bounded_field(0, maximum=lambda bounds: bounds.servers - 1)
+    """How many servers, counted from the last, an operator adds, one per link."""
     leaves: int = bounded_field(0, maximum=1)
+    """If 1, the first server is removed. With *joins*, the last server replaces it."""
     losses: int = bounded_field(0, maximum=15)
+    """The number of disk losses. After a loss, a server knows only link 0."""
     handovers: int = bounded_field(0, maximum=9)
+    """How often the operator asks a master to transfer mastership."""
     slow: int = bounded_field(0, maximum=lambda bounds: bounds.servers)
+    """How many servers, counted from the first, apply their links in the background."""
     master: bool = False
+    """Whether the servers elect a master."""
     state: str = Register.kind
+    """The state machine's name. With a user's machine, the clients cycle through its commands."""
 
     def __post_init__(self) -> None:
         """Raise BoundsError if the bounds cannot be explored."""
@@ -115,13 +111,14 @@ class ChainBounds:
 
     @property
     def founders(self) -> tuple[PeerID, ...]:
-        """The servers that are members at first."""
+        """The initial members."""
         return self.uids[: self.servers - self.joins]
 
     @property
     def membership_commands(self) -> tuple[Command, ...]:
         """The operator's commands. The chain refuses the second of two concurrent changes."""
-        first, last = self.uids[0], self.uids[-1]
+        first = self.uids[0]
+        last = self.uids[-1]
         if self.joins and self.leaves:
             return (_membership_command("REPLACE", first, last, *_fake_addresses(last)),)
         if self.leaves:
@@ -132,26 +129,23 @@ class ChainBounds:
     @cached_property
     def requests(self) -> tuple[tuple[int, RequestID, Command], ...]:
         """
-        The clients' requests, each with the position of the server that gets it first.
+        The clients' requests, each with the index of the server that gets it first.
 
-        Reads and swaps are dealt out from the first server, and writes from the last. That tests
-        leases: a write may bypass a master that reads.
+        Reads and swaps are assigned round-robin from the first server, and writes from the last.
+        That tests leases: a write may bypass a master that reads.
         """
-        state, last = self.state, self.servers - 1
+        state = self.state
+        last = self.servers - 1
         commands = {
             "writer": [_client_command(state, n, "SET", f"v{n + 1}") for n in range(self.writes)],
             "reader": [_client_command(state, n, "GET") for n in range(self.reads)],
             "swapper": [_client_command(state, n, "CAS", f"s{n + 1}") for n in range(self.swaps)],
         }
-        calls = [
-            (
-                (last - n if role == "writer" else n) % self.servers,
-                RequestID(f"{role}{n + 1}", 1),
-                command,
-            )
-            for role, role_commands in commands.items()
-            for n, command in enumerate(role_commands)
-        ]
+        calls = []
+        for role, role_commands in commands.items():
+            for n, command in enumerate(role_commands):
+                server = last - n if role == "writer" else n
+                calls.append((server % self.servers, RequestID(f"{role}{n + 1}", 1), command))
         changes = [
             (0, RequestID(f"operator{n + 1}", 1), command)
             for n, command in enumerate(self.membership_commands)
@@ -159,9 +153,11 @@ class ChainBounds:
         return (*calls, *changes)
 
     def find_request(self, request_id: RequestID) -> tuple[int, Command]:
-        """Return the position of a request among :attr:`requests`, and its command."""
+        """Return the index of a request in :attr:`requests`, and its command."""
         return next(
-            (n, request[2]) for n, request in enumerate(self.requests) if request[1] == request_id
+            (index, command)
+            for index, (_, other_id, command) in enumerate(self.requests)
+            if other_id == request_id
         )
 
 
@@ -179,15 +175,17 @@ class _SingleKeyCommands(GenericCommands):
 @lru_cache
 def _client_command(state: str, number: int, name: str, *values: str) -> Command:
     """Return a register's command *name*, or its counterpart for another machine's client."""
-    if state in (Register.kind, Dictionary.kind):
-        return (name, *values) if state == Register.kind else (name, KEY, *values)
-    machine, is_read = unwrap_machine(_machine(state)), name == "GET"
-    names = [command_name for command_name, form in machine.forms.items() if form.reads is is_read]
+    if state == Register.kind:
+        return (name, *values)
+    if state == Dictionary.kind:
+        return (name, KEY, *values)
+    machine = unwrap_machine(_machine(state))
+    is_read = name == "GET"
+    names = [command for command, signature in machine.forms.items() if signature.reads is is_read]
     for index in range(number, number + len(names)):
         with suppress(NoCommandError):
-            commands = _SingleKeyCommands(
-                machine, Random(number), names=[names[index % len(names)]]
-            )
+            command_name = names[index % len(names)]
+            commands = _SingleKeyCommands(machine, Random(number), names=[command_name])
             return commands.generate(number + 1, is_read=is_read)
     option = "reads" if is_read else "writes"
     raise BoundsError(

@@ -1,4 +1,8 @@
-"""Builds an exploration of the chain from a command's options."""
+"""
+Builds the model-checking cases of ``multipaxos explore --model chain`` from its options.
+
+The server class is composed of strategies: mixins such as Pipelining, or Express (the fast path).
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
@@ -113,20 +117,17 @@ def explored_strategies(
 ) -> list[str]:
     """Return the strategies of an explored server: with the fast path wherever it would be used."""
     all_strategies = strategy_names(master=master, without=without, extra=extra)
-    needless = {*NOT_EXPLORED} - {*extra}
-    if not has_bug and {*extra} <= {*strategy_names(master=True)}:
-        needless.discard(Express.strategy.name)
-    needless -= {
-        needed
-        for name in all_strategies
-        if name not in needless
-        for needed in dependencies_of(name)
-    }
-    return [name for name in all_strategies if name not in needless]
+    excluded = set(NOT_EXPLORED) - set(extra)
+    if not has_bug and set(extra) <= set(strategy_names(master=True)):
+        excluded.discard(Express.strategy.name)
+    included = [name for name in all_strategies if name not in excluded]
+    for name in included:
+        excluded.difference_update(dependencies_of(name))
+    return [name for name in all_strategies if name not in excluded]
 
 
 def _with_open_window(base_class: type[Pipelining], links: int) -> type[Pipelining]:
-    """Return *base_class* with a window that is always open, and ends at the last of the *links*."""
+    """Return a subclass whose pipelining window is always open, up to the link number *links*."""
 
     def may_propose_early(self: Pipelining) -> bool:
         is_within = self.instance + len(self.links_in_flight()) <= links
@@ -137,11 +138,11 @@ def _with_open_window(base_class: type[Pipelining], links: int) -> type[Pipelini
 
 
 def _without_capability_probes(base_class: type[Heartbeats]) -> type[Heartbeats]:
-    """Return *base_class* with a master that knows what all peers can do, without asking them."""
-    everybody = property(lambda self: set(self.peers), lambda *_: None)
+    """Return a subclass whose master assumes all peers' capabilities instead of probing them."""
+    all_peers = property(lambda self: set(self.peers), lambda *_: None)
     overrides = {
-        "_granting_peers": everybody,
-        "may_learn_first": everybody,
+        "_granting_peers": all_peers,  # The peers that renew the lease by heartbeat.
+        "may_learn_first": all_peers,  # The peers that may learn a decision before the master.
         "ask_around": lambda _: None,
     }
     return type("ExploredReplicatedValue", (base_class,), overrides)
@@ -180,16 +181,19 @@ def _replica_class(
         extra=extra,
         has_bug=bug is not None,
     )
-    composed = compose_with(strategies, None if bug is None else bug.name)
+    bug_name = None if bug is None else bug.name
+    composed = compose_with(strategies, bug_name)
     if issubclass(composed, Pipelining):
         composed = _with_open_window(composed, bounds.links)
-    return _without_capability_probes(composed) if issubclass(composed, Heartbeats) else composed
+    if issubclass(composed, Heartbeats):
+        return _without_capability_probes(composed)
+    return composed
 
 
 def _counterexample_trace(
     model: ChainModel, bug: Bug | None, exploration: Exploration[State, Action]
 ) -> Sequence[TraceEvent]:
-    """Return the trace of the path that was *exploration*."""
+    """Return the trace of the counterexample that *exploration* found."""
     violated = exploration.violation and exploration.violation.name
     metadata = {
         "model": "chain",

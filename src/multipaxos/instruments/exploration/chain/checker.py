@@ -1,9 +1,9 @@
 """
-Checks one step of a server against I1 to I9.
+Checks one server step in the model checker against the safety invariants I1 to I9.
 
-The checkers are the simulator's, which normally watch a run event by event. Here there is only a
+It reuses the simulator's checkers, which normally watch a run event by event. Here there is only a
 state, so they are fed the votes that it shows: on the disks, and in the messages that can still be
-delivered. Links that all servers have closed come from the past's list of chosen links.
+delivered. Links that all servers have moved past come from the history's list of chosen links.
 
 Each such fact has a bit, so combining the facts of several servers is a bitwise OR. Many states
 show the same facts, and most verdicts come from a cache.
@@ -46,10 +46,10 @@ CheckResult: TypeAlias = tuple[InvariantViolation | None, tuple[tuple[int, Link]
 @dataclass(frozen=True, slots=True)
 class VoteFact:
     """
-    What the server *uid* has *vote* on *link*, in that *incarnation* of its disk.
+    A *vote* of the server *uid* on *link*, cast in the given *incarnation* of its disk.
 
-    A bare number is a promise. An Accepted may lack its value, and an AcceptedEarly has only its
-    tag.
+    A bare ProposalID is a promise. An Accepted may lack its value. An EarlyVote is a pipelined vote
+    on a later link; its message, AcceptedEarly, has only a tag that identifies the value.
     """
 
     link: int
@@ -71,7 +71,8 @@ def facts_on_disk(disk: DurableState, uid: PeerID, incarnation: int) -> Iterator
 
 def facts_in_message(envelope: Envelope, incarnation: int) -> Iterator[VoteFact]:
     """Yield the votes that *envelope* shows. *incarnation* is that of its sender's disk."""
-    link, message = envelope.instance, envelope.message
+    link = envelope.instance
+    message = envelope.message
     uid = message.acceptor if isinstance(message, Promise | Accepted) else envelope.sender
     if isinstance(message, Prepare | Promise | Accepted):
         yield VoteFact(link, uid, incarnation, message.proposal_id)
@@ -92,7 +93,7 @@ def replay_facts(votes: VoteTracker, link: int, facts: Collection[VoteFact]) -> 
     accepted = facts_of_type(Accepted)
     proposals = [(accept.proposal_id, accept.value) for accept, _, _ in facts_of_type(Accept)]
     # If an acceptance carries no value, an Accept or another acceptor's disk supplies it. If
-    # neither does, all receivers have closed the link, and the past holds its chosen value.
+    # neither does, all receivers have moved past the link, and the history holds its chosen value.
     value_by_proposal = dict(proposals) | {
         acceptance.proposal_id: acceptance.value
         for acceptance, _, _ in accepted
@@ -125,10 +126,9 @@ def replay_facts(votes: VoteTracker, link: int, facts: Collection[VoteFact]) -> 
 
 
 class CachedChecker:
-    """The verdicts on the steps of *servers*."""
+    """Checks the steps of *servers*, and caches the verdicts."""
 
     def __init__(self, bounds: ChainBounds, servers: Sequence[ChainServer]) -> None:
-        """Begin without a verdict."""
         self.bounds = bounds
         self.servers = servers
         self.quorums = QuorumTables(bounds.uids, Quorums.majority(bounds.founders))
@@ -164,7 +164,7 @@ class CachedChecker:
     def check(
         self, server_index: int, outcome: EventOutcome, history: RunHistory, fact_bits: int
     ) -> CheckResult:
-        """Return the verdict on *outcome* at server *server_index*, given *history* and the facts *fact_bits*."""
+        """Return the verdict on a server's *outcome*, given *history* and the known facts."""
         step = outcome.step
         if step.failure is not None:
             return step.failure, ()
@@ -177,13 +177,12 @@ class CachedChecker:
         )
         verdict = self._verdicts.get(key)
         if verdict is None:
-            verdict = self._verdicts[key] = self._check_uncached(
-                history, server_index, outcome, fact_bits
-            )
+            verdict = self._check_uncached(history, server_index, outcome, fact_bits)
+            self._verdicts[key] = verdict
         return verdict
 
     def new_invariants(self, on_chosen: Callable[[ChosenLink], None]) -> Invariants:
-        """Return new checkers that know link 0."""
+        """Return new checkers in which link 0, which bootstraps the cluster, is already chosen."""
         invariants = Invariants(
             {uid: ObservedDisk() for uid in self.bounds.uids},
             machine=self.bounds.machine,
@@ -205,15 +204,11 @@ class CachedChecker:
             # A step may span several links: a decision is saved with the next vote, and one
             # message may both report a decision and ask for a vote on the next link.
             for link in outcome.links:
-                replay_facts(
-                    invariants.votes,
-                    link,
-                    self._from_bit_set(fact_bits & self.facts_about_links((link,))),
-                )
+                facts = self._from_bit_set(fact_bits & self.facts_about_links((link,)))
+                replay_facts(invariants.votes, link, facts)
             newly_chosen.clear()
-            self._check_transition(
-                invariants, self.bounds.uids[server_index], outcome.step, history
-            )
+            uid = self.bounds.uids[server_index]
+            self._check_transition(invariants, uid, outcome.step, history)
         except InvariantViolation as violation:
             return violation, ()
         return None, tuple((chosen.link, chosen.value) for chosen in newly_chosen)
@@ -223,34 +218,34 @@ class CachedChecker:
     ) -> None:
         """Check *step* of server *uid*, which follows *history*. Raises InvariantViolation."""
         disk = invariants.disks[uid]
-        disk.state, disk.life = step.outboxes[0][0], step.disk_losses
+        disk.state, _ = step.outboxes[0]
+        disk.life = step.disk_losses  # The disk's incarnation.
         check = ServerCheck(invariants, uid, disk)
         for _, outbox in step.outboxes:
-            for envelope in () if outbox.before_save is None else outbox.before_save.send:
-                check.sent(envelope)
+            if outbox.before_save is not None:
+                for envelope in outbox.before_save.send:
+                    check.sent(envelope)
             if outbox.save is not None:
                 disk.state = outbox.save.state
                 check.saved(outbox)
             for envelope in outbox.send:
                 check.sent(envelope)
-            for answer in (answer for part in split_at_save(outbox) for answer in part.answers):
-                call, command = self.bounds.find_request(answer.request_id)
-                invariants.check_return(uid, command, answer, earlier=history.calls[call].outcome)
+            for part in split_at_save(outbox):
+                for answer in part.answers:
+                    call, command = self.bounds.find_request(answer.request_id)
+                    earlier_outcome = history.calls[call].outcome
+                    invariants.check_return(uid, command, answer, earlier=earlier_outcome)
 
     # -- facts as bits -----------------------------------------------------------------------------
 
     def _server_facts(self, server: ChainServer, local_state: LocalState) -> int:
         process = server.processes[local_state.process]
-        fact_bits = self._to_bit_set(
-            facts_on_disk(process.disk, server.runner.membership.uid, process.disk_losses)
-        )
+        facts = facts_on_disk(process.disk, server.runner.membership.uid, process.disk_losses)
+        fact_bits = self._to_bit_set(facts)
         facts_by_message = self._facts_by_message[server.index]
         for index in range(len(facts_by_message), len(server.messages)):
-            facts_by_message.append(
-                self._to_bit_set(
-                    facts_in_message(server.messages[index], server.sender_disk_losses[index])
-                )
-            )
+            facts = facts_in_message(server.messages[index], server.sender_disk_losses[index])
+            facts_by_message.append(self._to_bit_set(facts))
         for bit in single_bits(local_state.inbox):
             fact_bits |= facts_by_message[bit.bit_length() - 1]
         return fact_bits

@@ -1,4 +1,4 @@
-"""The events that can happen to one server, and a driver that plays them."""
+"""The events that can happen to one server in the model checker, and a driver that runs them."""
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
@@ -48,7 +48,7 @@ class FireTimer:
 
 @dataclass(frozen=True, slots=True)
 class ClientRequest:
-    """A client asks the server; it may say *since* which link the request may be in the chain."""
+    """A client's request. *since* is the earliest link that may already contain it."""
 
     request_id: RequestID
     command: Command
@@ -57,7 +57,7 @@ class ClientRequest:
 
 @dataclass(frozen=True, slots=True)
 class CheckLease:
-    """The driver checks the clock for a pending read, and finds whether its lease still *is_valid*."""
+    """The driver checks the clock for a pending read, to see if the lease is still valid."""
 
     is_valid: bool
 
@@ -68,7 +68,7 @@ class Restart:
     The server crashes and restarts from its disk.
 
     This is one step, because being down equals receiving nothing for a while. If the crash comes
-    *during* an event, only the messages that overtake the save have left.
+    *during* an event, only the messages that need not wait for the save have been sent.
     """
 
     during: "Interruptible | None" = None
@@ -101,21 +101,17 @@ Event: TypeAlias = Interruptible | Restart | LoseDisk
 
 @dataclass(slots=True)
 class EventResult:
-    """
-    The result of an event.
-
-    *process* is the server afterwards, *outboxes* are its effects in order, and *timer_changes* lists the
-    timers that it set or cancelled. *outboxes_before_crash* is the number of outboxes that preceded a crash.
-    """
+    """The state of a server after an event, and the event's effects."""
 
     process: ProcessState
     outboxes: list[tuple[DurableState, Outbox]] = field(default_factory=list)
+    """The batches of effects in order, each with the disk state that preceded it."""
     timer_changes: list[TimerChange] = field(default_factory=list)
     outboxes_before_crash: int = 0
 
     @property
     def sent(self) -> Iterator[Envelope]:
-        """All messages, in the order in which they left."""
+        """All messages, in the order in which they were sent."""
         return (
             envelope
             for _, outbox in self.outboxes
@@ -125,12 +121,11 @@ class EventResult:
 
 
 class EventRunner:
-    """Plays events of one server, by position, on copies of real objects of *replica_class*."""
+    """Runs the events of the server with index *server*, on copies of a real *replica_class*."""
 
     def __init__(
         self, server: int, bounds: ChainBounds, replica_class: type[BaseReplicatedValue]
     ) -> None:
-        """Play for the *server*."""
         self.server = server
         self.bounds = bounds
         self.replica_class = replica_class
@@ -139,13 +134,14 @@ class EventRunner:
         self.membership = Membership(cluster=CLUSTER, uid=bounds.uids[server], servers=bounds.uids)
         self.settings = bounds.settings
         self.rng = DeterministicRandom(server)
+        # Link 0 bootstraps the chain, with the initial members, their incarnation ids ("births")
+        # and the replicated settings ("rules"). Together, these make up the "charter".
+        replica = throwaway_server(replica_class, bounds.founders, bounds.settings, bounds.machine)
         self.founding = Founding(
             chain_id=CHAIN_ID,
             machine_kind=bounds.machine.kind,
             founders=tuple((uid, f"birth-of-{uid}") for uid in bounds.founders),
-            rules=throwaway_server(
-                replica_class, bounds.founders, bounds.settings, bounds.machine
-            ).first_rules(),
+            rules=replica.first_rules(),
         )
 
     def start(
@@ -154,7 +150,9 @@ class EventRunner:
         """Start the server's process on *disk*, or on one that holds only link 0."""
         disk = disk or self._new_disk(disk_losses)
         rng = self.rng
-        rng.restarts, rng.id_counter, rng.owner = restarts, (0, 0), None
+        rng.restarts = restarts
+        rng.id_counter = (0, 0)
+        rng.owner = None
         replica = self.replica_class(
             membership=self.membership,
             settings=self.settings,
@@ -170,14 +168,16 @@ class EventRunner:
         return result
 
     def run_event(self, process: ProcessState, event: Event) -> EventResult:
-        """Play *event* on a copy of *process*."""
+        """Run *event* on a copy of *process*."""
         if isinstance(event, Restart):
             return self._restart(process, event)
         if isinstance(event, LoseDisk):
             return self._lose_disk(process)
         replica = clone(process.replica)
         rng = replica.rng = self.rng
-        rng.restarts, rng.id_counter, rng.owner = process.restarts, process.id_counter, replica
+        rng.restarts = process.restarts
+        rng.id_counter = process.id_counter
+        rng.owner = replica
         result = EventResult(process._replace(replica=replica))
         match event:
             case Receive(envelope):
@@ -197,11 +197,14 @@ class EventRunner:
         return result
 
     def _new_disk(self, disk_losses: int) -> DurableState:
-        """Return the disk after this number of *disk_losses*, perhaps 0: link 1 is in progress."""
-        uid, founding = self.membership.uid, self.founding
+        """Return a disk that holds only link 0, for the incarnation after *disk_losses* losses."""
+        uid = self.membership.uid
+        founding = self.founding
+        incarnation_id = f"birth-{disk_losses + 1}-of-{uid}" if disk_losses else f"birth-of-{uid}"
+        is_initial_member = uid in self.bounds.founders and not disk_losses
         return DurableState(
-            birth=f"birth-{disk_losses + 1}-of-{uid}" if disk_losses else f"birth-of-{uid}",
-            founders=founding.founders if uid in self.bounds.founders and not disk_losses else (),
+            birth=incarnation_id,
+            founders=founding.founders if is_initial_member else (),
             founding=founding,
             instance=1,
             snapshot=Snapshot(
@@ -210,12 +213,10 @@ class EventRunner:
         )
 
     def _restart(self, process: ProcessState, restart: Restart) -> EventResult:
-        during = restart.during
-        sent_before_crash = (
-            None
-            if during is None
-            else effects_before_save(self.run_event(process, during).outboxes)
-        )
+        sent_before_crash = None
+        if restart.during is not None:
+            interrupted = self.run_event(process, restart.during)
+            sent_before_crash = effects_before_save(interrupted.outboxes)
         result = self.start(
             process.disk, restarts=process.restarts + 1, disk_losses=process.disk_losses
         )
@@ -261,14 +262,16 @@ class EventRunner:
 
 
 def _submit(replica: BaseReplicatedValue, call: ClientRequest) -> None:
-    """Do what ``Driver.submit`` does. Its look at the clock is a step of its own here."""
-    request_id, lease = call.request_id, replica.lease
+    """Mirror ``Driver.submit``, except that checking the clock is a separate event, CheckLease."""
+    request_id = call.request_id
+    lease = replica.lease
     is_busy = replica.paxos.asked_to_accept
     read_results = replica.read_at_once({request_id: call.command}) if is_busy else {}
     if lease is None or not read_results:
         replica.propose_update(request_id, call.command, call.since)
         return
-    replica._awaiting_answer.add(request_id)  # noqa: SLF001 - so that it is answered like any local read
+    # Register the request, so that it is answered like any local read.
+    replica._awaiting_answer.add(request_id)  # noqa: SLF001
     update = Update(request_id=request_id, command=call.command, since=replica.instance)
     outcome = Chosen(link=replica.instance - 1, result=read_results[request_id])
     replica.read_locally(LocalRead(update=update, origin=replica.uid, outcome=outcome, lease=lease))
@@ -277,7 +280,7 @@ def _submit(replica: BaseReplicatedValue, call: ClientRequest) -> None:
 def effects_before_save(
     outboxes: Iterable[tuple[DurableState, Outbox]],
 ) -> tuple[DurableState, Outbox] | None:
-    """Return the disk and the effects that leave before the first save, or None if none do."""
+    """Return the disk and the effects that precede the first save, or None if there are none."""
     for disk, outbox in outboxes:
         if outbox.save is not None:
             return None if outbox.before_save is None else (disk, outbox.before_save)
@@ -285,5 +288,5 @@ def effects_before_save(
 
 
 def split_at_save(outbox: Outbox) -> tuple[Outbox, ...]:
-    """Return what leaves before the save, if anything, and what leaves after it."""
+    """Return the effects that precede the save, if any, and the effects that follow it."""
     return (outbox,) if outbox.before_save is None else (outbox.before_save, outbox)

@@ -1,4 +1,4 @@
-"""The part of a run's history that affects the bounds or a verdict."""
+"""The part of a run's history that the model checker needs for its bounds and invariants."""
 
 from dataclasses import dataclass, replace
 
@@ -13,22 +13,19 @@ from multipaxos.machines.charter import MULTIPAXOS
 
 @dataclass(frozen=True, slots=True)
 class CallState:
-    """
-    A client's call, with just the timing that linearizability needs.
-
-    *preceding_calls* holds the positions of the calls that had returned before this one was made. *contacted_servers* is
-    the bit set of the servers that were asked, and 0 before the call is made. *outcome* is None
-    until it returns.
-    """
+    """A client's call, with just the timing that linearizability needs."""
 
     preceding_calls: frozenset[int] = frozenset()
+    """The indexes of the calls that had returned before this call was made."""
     contacted_servers: int = 0
+    """The bit set of the servers that it was sent to; 0 before the call is made."""
     outcome: Outcome | None = None
+    """None until the call returns."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunHistory:
-    """What a run has used of the bounds, its clients' calls, and its chosen links from 1."""
+    """A run's counts of bounded events, its clients' calls, and its chosen links after link 0."""
 
     crashes: int = 0
     disk_losses: int = 0
@@ -41,7 +38,7 @@ class RunHistory:
     """The arguments of the InvariantViolation with which its last step ended the run."""
 
     def with_call(self, call: int, server: int) -> "RunHistory":
-        """Return the past after the client of *call* asks *server*, for the first time or again."""
+        """Return the history after *call* is sent to *server*, for the first time or as a retry."""
         calls = list(self.calls)
         before = calls[call]
         if before.contacted_servers:
@@ -54,18 +51,16 @@ class RunHistory:
         return replace(self, calls=tuple(calls))
 
     def may_call(self, call: int, server: int, bounds: ChainBounds, first_server: int) -> bool:
-        """Tell whether the client of *call* may ask *server*; it begins at the server *first_server*."""
+        """Return whether *call* may be sent to *server*. Its first try goes to *first_server*."""
         call_state = self.calls[call]
         if call_state.outcome is not None or call_state.contacted_servers >> server & 1:
             return False
-        return (
-            self.retries < bounds.retries
-            if call_state.contacted_servers
-            else server == first_server
-        )
+        if call_state.contacted_servers:
+            return self.retries < bounds.retries
+        return server == first_server
 
     def with_answer(self, call: int, answer: Answer) -> "RunHistory":
-        """Return the past after the client of *call* got its first *answer*."""
+        """Return the history after *answer* arrives for *call*. Only the first answer counts."""
         calls = list(self.calls)
         if calls[call].outcome is None:
             calls[call] = replace(calls[call], outcome=answer.outcome)
@@ -79,35 +74,37 @@ def client_operations(history: RunHistory, bounds: ChainBounds) -> list[Operatio
     The number of calls that have returned only grows, so it serves as the clock.
     """
     latest = len(history.calls) + 0.5
-    return [
-        build_operation(
+    operations = []
+    for index, (call, request) in enumerate(zip(history.calls, bounds.requests, strict=True)):
+        _, request_id, command = request
+        is_admin_command = command[0] == MULTIPAXOS
+        if is_admin_command or not call.contacted_servers:
+            continue
+        returned_at = None
+        if call.outcome is not None:
+            # It returned just before the first call that it preceded.
+            upper_bounds = (
+                len(other.preceding_calls) - 0.5
+                for other in history.calls
+                if index in other.preceding_calls
+            )
+            returned_at = min(upper_bounds, default=latest)
+        operation = build_operation(
             request_id,
             command,
             call.outcome,
             called_at=float(len(call.preceding_calls)),
-            returned_at=None
-            if call.outcome is None
-            else min(
-                (
-                    len(other.preceding_calls) - 0.5
-                    for other in history.calls
-                    if index in other.preceding_calls
-                ),
-                default=latest,
-            ),
+            returned_at=returned_at,
             tries=call.contacted_servers.bit_count(),
         )
-        for index, (call, (_, request_id, command)) in enumerate(
-            zip(history.calls, bounds.requests, strict=True)
-        )
-        if call.contacted_servers and command[0] != MULTIPAXOS
-    ]
+        operations.append(operation)
+    return operations
 
 
 def find_linearizability_violation(
     history: RunHistory, bounds: ChainBounds
 ) -> InvariantViolation | None:
-    """Return the violation of I11 if the clients' history is not linearizable."""
+    """Return a violation if the clients' history is not linearizable."""
     try:
         check_linearizable(client_operations(history, bounds), bounds.machine)
     except InvariantViolation as violation:

@@ -1,14 +1,14 @@
 """
-Time as a partial order: which lease timers still run, and which must end before which.
+Time in the model checker, as a partial order: which lease timers run, and which must expire first.
 
-A master times its lease with a lease timer. The other servers time their respect for that lease.
-Any timer may fire at any moment, with one exception that bounded clock error guarantees: a respect
-that is long enough outlasts a lease timer that started before it.
-The model derives this from the timers that the servers really set.
+A master times its lease with one of its two lease timers. Each follower waits out that lease with
+its FOREIGN_LEASE timer. Any timer may fire at any moment, with one exception that bounded clock
+error guarantees: a follower's wait, if long enough, outlasts a lease timer that started before it.
+The model derives this order from the timers that the servers really set.
 
-Running out is no separate event. It happens at the last possible moment: when the master checks its
-clock, when its timer fires, or when a respect ends that must outlast it. That is the worst case,
-because the master trusts its lease for longest.
+Expiry is not a separate event. It happens at the last possible moment: when the master checks its
+clock, when its timer fires, or when a follower's wait ends that must outlast it. That is the worst
+case, because the master relies on its lease for longest.
 """
 
 from collections.abc import Iterable, Sequence
@@ -29,7 +29,7 @@ class TimerState(NamedTuple):
     """
     The running lease timers: *running* has a bit for each, and *seconds* holds their durations.
 
-    *must_expire_first* has, for each server, the lease timers that its respect outlasts.
+    *must_expire_first* has, for each server, the lease timers that its wait as a follower outlasts.
     """
 
     running: int
@@ -54,7 +54,7 @@ class TimerChange(NamedTuple):
 
 
 TimerUpdate: TypeAlias = tuple[int, tuple[TimerChange, ...]]
-"""A server's position, and the changes that one event makes to its lease timers, in order."""
+"""A server's index, and the changes that one event makes to its lease timers, in order."""
 
 
 def timer_bit(server: int, lease_timer: Timer) -> int:
@@ -73,61 +73,57 @@ class LeaseTimerModel:
     """The clocks of all *servers*, each within *rate_error* of true time."""
 
     def __init__(self, servers: int, *, rate_error: float) -> None:
-        """Begin with no lease timer running."""
         self._slowest_to_fastest = (1 - rate_error) / (1 + rate_error)
         idle = TimerState(0, (0,) * servers, (0.0,) * (len(OWN_LEASE_TIMERS) * servers))
         self._states = Numbering(idle)
-        """The known readings of the clocks, by number. In reading 0, no timer runs."""
+        """The known timer states, by number. In state 0, no timer runs."""
         self._updates = Numbering[TimerUpdate]((0, ()))
-        """The known moves, by number. Move 0 changes nothing."""
+        """The known updates, by number. Update 0 changes nothing."""
         self.next_state = cache(self._next_state)
-        """Returns the reading that follows a move, from a cache."""
 
     def running(self, state: int) -> int:
         """Return the bit set of the lease timers that run in *state*."""
         return self._states.by_number[state].running
 
     def update_number(self, server: int, changes: Iterable[TimerChange]) -> int:
-        """Return the number of the move that consists of *changes* at *server*."""
+        """Return the number of the update that consists of *changes* at *server*."""
         relevant = tuple(change for change in changes if change.timer in LEASE_TIMERS)
         return self._updates[server, relevant] if relevant else 0
 
     def _next_state(self, state: int, update: int) -> int:
-        """Return the number of the reading after *update*."""
-        return self._states[
-            self._apply_update(self._states.by_number[state], self._updates.by_number[update])
-        ]
+        """Return the number of the timer state after *update*."""
+        updated = self._apply_update(self._states.by_number[state], self._updates.by_number[update])
+        return self._states[updated]
 
     def _apply_update(self, state: TimerState, update: TimerUpdate) -> TimerState:
-        running, must_expire_first, durations = (
-            state.running,
-            list(state.must_expire_first),
-            list(state.seconds),
-        )
+        running = state.running
+        must_expire_first = list(state.must_expire_first)
+        durations = list(state.seconds)
         server, changes = update
         for timer, action, seconds in changes:
             if timer is not Timer.FOREIGN_LEASE:
                 bit = timer_bit(server, timer)
                 durations[bit.bit_length() - 1] = seconds
-                # An earlier respect need not outlast a restarted lease timer.
+                # A follower's earlier wait need not outlast a restarted lease timer.
                 must_expire_first = [mask & ~bit for mask in must_expire_first]
-                running = running | bit if action is TimerAction.SET else running & ~bit
+                if action is TimerAction.SET:
+                    running |= bit
+                else:
+                    running &= ~bit
                 continue
             if action is TimerAction.FIRED:
                 running &= ~must_expire_first[server]
-            must_expire_first[server] = (
-                running & self._timers_expiring_within(durations, seconds)
-                if action is TimerAction.SET
-                else 0
-            )
-        return TimerState(
-            running,
-            tuple(mask & running for mask in must_expire_first),
-            tuple(
-                duration if running >> index & 1 else 0.0
-                for index, duration in enumerate(durations)
-            ),
-        )
+            if action is TimerAction.SET:
+                outlasted = self._timers_expiring_within(durations, seconds)
+                must_expire_first[server] = running & outlasted
+            else:
+                must_expire_first[server] = 0
+        # Clear what is known about stopped timers, so that equivalent states are equal.
+        must_expire_first = [mask & running for mask in must_expire_first]
+        for index in range(len(durations)):
+            if not running >> index & 1:
+                durations[index] = 0.0
+        return TimerState(running, tuple(must_expire_first), tuple(durations))
 
     def _timers_expiring_within(self, durations: Sequence[float], seconds: float) -> int:
         """Return the lease timers that surely run out within *seconds* on any other clock."""

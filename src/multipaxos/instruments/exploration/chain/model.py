@@ -1,7 +1,7 @@
 """
-The chain model: every order of events among a few servers, with or without a master.
+The model checker's model of whole servers: every order of events, with or without a master.
 
-The servers are real instances of composed classes, which may have a planted bug.
+The servers are instances of the real protocol class, possibly with an injected bug.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -43,17 +43,16 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.speed.pipelining import Pipelining
 
 State: TypeAlias = tuple[int, ...]
-"""The numbers of each server's local state, of the clocks' reading, and of the past."""
+"""Interned ids: each server's local state, then the lease timers (-2) and the history (-1)."""
 
 Action: TypeAlias = tuple[int, Event]
-"""A server, by position, and what happens to it."""
+"""A server's index, and the event that happens to it."""
 
 
 class ChainModel(Model[State, Action]):
     """Servers of *replica_class* within *bounds*."""
 
     def __init__(self, bounds: ChainBounds, replica_class: type[BaseReplicatedValue]) -> None:
-        """Begin before anything has happened."""
         self.bounds = bounds
         self.lease_timers = LeaseTimerModel(
             bounds.servers, rate_error=bounds.settings.clock_rate_error
@@ -65,7 +64,7 @@ class ChainModel(Model[State, Action]):
         ]
         for server in self.servers:
             server.all_servers = self.servers
-        # If the chain forgets clients, they must state that they have seen no link yet.
+        # If client sessions can be evicted, a request must name the earliest link it may be in.
         since = None if bounds.sessions is None else 1
         self.calls = [
             (first_server, ClientRequest(request_id, command, since))
@@ -126,7 +125,7 @@ class ChainModel(Model[State, Action]):
 
     @override
     def successors(self, state: State) -> Iterator[tuple[Action, State]]:
-        """Yield what may happen to each server, and what that leads to."""
+        """Yield each enabled action, with the state that it leads to."""
         history = self.histories[state[-1]]
         firings_max = self.bounds.firings
         may_fire = firings_max is None or history.timer_firings < firings_max
@@ -159,24 +158,19 @@ class ChainModel(Model[State, Action]):
                     and event.timer not in UNCOUNTED_TIMERS
                 ):
                     continue
-                yield (
-                    (server_index, event),
-                    self._next_state(state, server_index, outcome, local_state, facts),
-                )
+                successor = self._next_state(state, server_index, outcome, local_state, facts)
+                yield (server_index, event), successor
             for call in self._possible_calls(server_index, state[-1]):
-                for outcome, local_state in server.call_outcomes(
-                    state[server_index], call, may_crash=may_crash
-                ):
-                    yield (
-                        (server_index, outcome.event),
-                        self._next_state(state, server_index, outcome, local_state, facts),
-                    )
+                outcomes = server.call_outcomes(state[server_index], call, may_crash=may_crash)
+                for outcome, local_state in outcomes:
+                    successor = self._next_state(state, server_index, outcome, local_state, facts)
+                    yield (server_index, outcome.event), successor
 
     @override
     def violation(self, state: State) -> InvariantViolation | None:
-        """Return the violation of the last step, or of I10 if two servers trust a lease."""
+        """Return a violation if two servers hold a lease, or if the history has a violation."""
         trusted = self._trusted_leases(state)
-        if trusted & (trusted - 1):
+        if trusted & (trusted - 1):  # More than one bit is set. Each server has two bits.
             lease_holders = [
                 uid
                 for server_index, uid in enumerate(self.bounds.uids)
@@ -191,12 +185,7 @@ class ChainModel(Model[State, Action]):
     def _sometimes_properties(self) -> Iterator[tuple[str, Callable[[State], bool]]]:
         """Yield what must happen in some run, or the bounds are too small to show much."""
         if self.bounds.requests:
-            yield (
-                "a client is answered",
-                lambda state: any(
-                    call.outcome is not None for call in self.histories[state[-1]].calls
-                ),
-            )
+            yield "a client is answered", self._has_answered_call
         if self.bounds.master:
             yield "a server trusts a lease", lambda state: bool(self._trusted_leases(state))
         if self.bounds.master and self.bounds.links > 1:
@@ -209,11 +198,14 @@ class ChainModel(Model[State, Action]):
             yield "a server restarts within a link", self._has_restarted_mid_link
 
     def _can_change_master(self) -> bool:
-        return bool(self.bounds.handovers) or (
-            self.bounds.proposer_count > 1 and self.bounds.firings != 0
-        )
+        has_competitor = self.bounds.proposer_count > 1 and self.bounds.firings != 0
+        return bool(self.bounds.handovers) or has_competitor
+
+    def _has_answered_call(self, state: State) -> bool:
+        return any(call.outcome is not None for call in self.histories[state[-1]].calls)
 
     def _uses_number_one(self, state: State) -> bool:
+        """Return whether a server has accepted the proposal number reserved for the master."""
         return any(
             process.disk.acceptor.accepted_id.number == MASTERS_NUMBER
             for process in self._processes(state)
@@ -224,6 +216,7 @@ class ChainModel(Model[State, Action]):
         return len({link.uid for _, link in chosen if isinstance(link, NewMaster)}) > 1
 
     def _has_new_member(self, state: State) -> bool:
+        """Return whether any membership (charter) lists a new incarnation id (birth)."""
         incarnation_ids = dict(self.servers[0].runner.founding.founders)
         return any(
             member.birth and incarnation_ids.get(member.uid) != member.birth
@@ -245,7 +238,7 @@ class ChainModel(Model[State, Action]):
         ]
 
     def _trusted_leases(self, state: State) -> int:
-        """Return the bit set of the lease timers that still run and that their server trusts."""
+        """Return the bit set of the running lease timers whose servers rely on their lease."""
         trusted = 0
         for server, local_state in zip(self.servers, state, strict=False):
             trusted |= server.local_states[local_state].trusted_lease
@@ -262,9 +255,9 @@ class ChainModel(Model[State, Action]):
         facts: tuple[int, int],
     ) -> State:
         """
-        Return the successor of *state* in which *outcome* takes server *server_index* to *local_state*.
+        Return the successor of *state* in which *outcome* takes a server to *local_state*.
 
-        *facts* are the votes that this server shows in *state*, and those that all servers show.
+        *facts* has two bit sets of votes: those visible at this server, and at all servers.
         """
         count = self.bounds.servers
         step = outcome.step
@@ -280,23 +273,23 @@ class ChainModel(Model[State, Action]):
         relevant_facts = facts[step.needs_all_votes] & self.checker.facts_about_links(outcome.links)
         history = outcome.next_histories.get((state[-1], relevant_facts))
         if history is None:
-            history = outcome.next_histories[state[-1], relevant_facts] = (
-                self._check_and_extend_history(state, server_index, outcome, relevant_facts)
-            )
+            history = self._check_and_extend_history(state, server_index, outcome, relevant_facts)
+            outcome.next_histories[state[-1], relevant_facts] = history
         next_state[-1] = history
         return tuple(next_state)
 
     def _send_stateless_replies(self, next_state: list[int], changed: list[int]) -> None:
+        """Add the replies that the *changed* servers can send without changing their own state."""
         servers = self.servers
         while changed:
             server_index = changed.pop()
             sender = servers[server_index].local_states[next_state[server_index]]
-            for receiver, messages in (
-                servers[server_index].stateless_replies(sender)
-                if sender.stateless_replies is None
-                else sender.stateless_replies
-            ):
-                server, before = servers[receiver], next_state[receiver]
+            replies = sender.stateless_replies
+            if replies is None:
+                replies = servers[server_index].stateless_replies(sender)
+            for receiver, messages in replies:
+                server = servers[receiver]
+                before = next_state[receiver]
                 if messages & ~server.local_states[before].inbox:
                     next_state[receiver] = server.receive(before, messages)
                     if next_state[receiver] != before:
@@ -311,7 +304,8 @@ class ChainModel(Model[State, Action]):
             return state[-1]
         history = self._count_against_bounds(history, server_index, outcome.event)
         for answer in outcome.step.answers:
-            history = history.with_answer(self.bounds.find_request(answer.request_id)[0], answer)
+            call, _ = self.bounds.find_request(answer.request_id)
+            history = history.with_answer(call, answer)
         if chosen:
             history = replace(history, chosen=(*history.chosen, *chosen))
         if violation is not None:
@@ -323,12 +317,10 @@ class ChainModel(Model[State, Action]):
     ) -> RunHistory:
         match event:
             case Restart(during=during):
-                crashed = replace(history, crashes=history.crashes + 1)
-                return (
-                    crashed
-                    if during is None
-                    else self._count_against_bounds(crashed, server_index, during)
-                )
+                history = replace(history, crashes=history.crashes + 1)
+                if during is not None:
+                    history = self._count_against_bounds(history, server_index, during)
+                return history
             case LoseDisk():
                 return replace(history, disk_losses=history.disk_losses + 1)
             case HandOver():
@@ -338,7 +330,8 @@ class ChainModel(Model[State, Action]):
             ):
                 return replace(history, timer_firings=history.timer_firings + 1)
             case ClientRequest(request_id=request_id):
-                return history.with_call(self.bounds.find_request(request_id)[0], server_index)
+                call, _ = self.bounds.find_request(request_id)
+                return history.with_call(call, server_index)
             case _:
                 return history
 
@@ -352,8 +345,6 @@ class ChainModel(Model[State, Action]):
 
     def _find_violation(self, history: int) -> InvariantViolation | None:
         violation_arguments = self.histories[history].violation
-        return (
-            InvariantViolation(*violation_arguments)
-            if violation_arguments
-            else find_linearizability_violation(self.histories[history], self.bounds)
-        )
+        if violation_arguments:
+            return InvariantViolation(*violation_arguments)
+        return find_linearizability_violation(self.histories[history], self.bounds)
