@@ -1,5 +1,5 @@
 """
-The explorer: it visits every reachable state of a model, and finds a shortest violation.
+The model checker: it visits every reachable state of a model, and finds a shortest violation.
 
 The search is breadth-first, so each state is discovered on a shortest path. With several processes,
 the states are divided among their stores by fingerprint. In a round, each store expands some of its
@@ -56,7 +56,7 @@ def explore(
 
 @dataclass(eq=False)
 class _Search(Generic[State, Action]):
-    """A search of *model* in as many stores as *jobs*. *call_each_store* has each store take one call."""
+    """A search of *model* in *jobs* stores. *call_each_store* runs one method call per store."""
 
     model: Model[State, Action]
     jobs: int
@@ -81,8 +81,13 @@ class _Search(Generic[State, Action]):
             if self.jobs == 1:  # Other processes may be in the middle of a call.
                 self.statuses = self._call_all_stores("status")
         violations = [status.first_violation for status in self.statuses if status.first_violation]
-        violation, state_id = violations[0] if violations and not interrupted else (None, NO_PARENT)
-        progress, states = self._progress(), self._path_to(state_id)
+        violation = None
+        state_id = NO_PARENT
+        if violations and not interrupted:
+            violation, state_id = violations[0]
+        progress = self._progress()
+        states = self._path_to(state_id)
+        # The "sometimes" properties must each hold in at least one state, of any store.
         missing = [status.missing for status in self.statuses]
         return Exploration(
             **vars(progress),
@@ -97,7 +102,7 @@ class _Search(Generic[State, Action]):
         )
 
     def total(self, count: str) -> int:
-        """Return the sum of a *count* over all standings."""
+        """Return the sum of the status field named *count* over all stores."""
         return sum(getattr(status, count) for status in self.statuses)
 
     def _search(self, states_max: int | None, on_progress: OnProgress | None) -> bool:
@@ -140,8 +145,12 @@ class _Search(Generic[State, Action]):
         """Return the path from an initial state to the one at *state_id*."""
         states: list[State] = []
         while state_id != NO_PARENT:
-            stored, state_id = self._call_all_stores("state_at", state_id)[state_id % self.jobs]
-            states += self.model.resident(stored) if self.jobs > 1 else stored
+            replies = self._call_all_stores("state_at", state_id)
+            stored, state_id = replies[state_id % self.jobs]
+            if self.jobs > 1:
+                # Translate from the worker's numbering of states into this process's.
+                stored = self.model.resident(stored)
+            states += stored
         return tuple(reversed(states))
 
     def _action_between(self, before: State, after: State) -> Action:

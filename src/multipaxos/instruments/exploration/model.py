@@ -1,4 +1,4 @@
-"""The interface of a model: its states, and the actions that are possible in each."""
+"""What the model checker needs of a model: its states, and the actions possible in each."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""An exploration as a command requests it, its progress, and its result."""
+"""The input of the model checker, its progress reports, and its result."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -40,7 +40,8 @@ class Exploration(Progress, Generic[State, Action]):
     The result of an exploration.
 
     The search is *complete* if it expanded every reachable state. A *violation* comes with a
-    shortest *path* of actions to it. *missing* names the "sometimes" properties that no state had.
+    shortest *path* of actions to it. *missing* names the properties that should hold in at least
+    one state, but held in none.
     """
 
     complete: bool
@@ -69,9 +70,9 @@ class ExplorationCase:
     """
     A *model* to explore, with a *title* and its *bounds* by name.
 
-    *warning* says why the search will be slow, if it will. *build_trace* turns a counterexample into a
-    trace, and *violations_on_path* lists each invariant that breaks along it. *jobs_max* limits the number
-    of processes (None: no limit).
+    *warning* says why the search will be slow, if it will. *build_trace* turns a counterexample
+    into a trace, and *violations_on_path* lists each invariant that breaks along it. *jobs_max*
+    limits the number of processes (None: no limit).
     """
 
     model: Model[Any, Any]

@@ -1,7 +1,7 @@
 """
-Copies of real servers and roles, and hashable keys for their content.
+Clones servers and Paxos instances for the model checker, and computes hashable keys for them.
 
-The explorer moves between thousands of states of one server, each a real instance of a composed
+The model checker moves between thousands of states of one server, each a real instance of its
 class. An event runs on a copy that shares only immutable objects. A shared mutable object would
 leak changes from one branch of the search into another, and hide violations.
 
@@ -31,12 +31,12 @@ SHARED_ATTRIBUTES = frozenset(
 """Attributes that all copies of a server share: constant, or reset before each event."""
 
 IGNORED_ATTRIBUTES = SHARED_ATTRIBUTES | {
-    "_durable",  # a copy of what stands in other attributes, kept to compare faster
+    "_durable",  # a copy of other attributes, kept for faster comparison
     "_fast_path_id",  # whether the fast path is open, which changes no behaviour
     "saved",  # what is on the disk
     "outbox",  # empty between two events
     "backoff_seconds",  # how long a timer runs: here each may fire at any moment
-    "is_catch_up_pending",  # whether a Sync is on its way: see NEEDLESS
+    "is_catch_up_pending",  # whether a Sync is in flight: see chain.process.IGNORED_TIMERS
     "deferred_prepares",  # deferred requests: the network can deliver each of them again
 }
 """Attributes that make no difference to what a server does next in this model."""
@@ -52,16 +52,14 @@ class UncopiableError(MultipaxosError, TypeError):
     """A server holds an object that the explorer cannot copy."""
 
     def __init__(self, text: str, attribute: str = "") -> None:
-        """Report *text*, and the server's *attribute* if it is known."""
         super().__init__(f"{text} (attribute {attribute!r})" if attribute else text)
         self.attribute = attribute
 
 
 class UnsupportedRandomnessError(MultipaxosError, NotImplementedError):
-    """A strategy uses randomness that the explorer cannot follow."""
+    """A strategy (a mixin of the server) uses randomness that the explorer cannot model."""
 
     def __init__(self) -> None:
-        """Say what to do instead."""
         super().__init__(
             "the explorer supports randomness only in timer delays: let the strategy decide by "
             "the link or the proposal number"
@@ -72,7 +70,6 @@ class KeyBuilder:
     """Computes keys for the content of objects, examining each frozen object only once."""
 
     def __init__(self) -> None:
-        """Begin with empty caches."""
         self._tokens: dict[Hashable, object] = {}
         """A token for each distinct frozen content."""
         self._tokens_by_object_id: dict[int, tuple[object, object]] = {}
@@ -86,7 +83,7 @@ class KeyBuilder:
         """
         Return an immutable key that is equal for values with equal content.
 
-        The order of a dictionary counts, because the queue's order decides what is proposed next.
+        Dictionary order matters, because the request queue's order decides what is proposed next.
         """
         return _KEY_FUNCTIONS[type(value)](value, self)
 
@@ -99,18 +96,18 @@ class KeyBuilder:
         return cached[1]
 
     def fields_key(self, value: Any) -> Hashable:
-        """Return what the fields of a dataclass hold."""
+        """Return the key of a dataclass, built from its fields."""
         kind: type = type(value)
         return kind, *self.item_keys([getattr(value, name) for name in _field_names(kind)])
 
     def mapping_key(self, value: Mapping[Any, Any]) -> Hashable:
-        """Return what a mapping holds, in its order."""
+        """Return the key of a mapping, which depends on the order of its items."""
         return tuple([(key, self.key(item)) for key, item in value.items()])
 
     def item_keys(self, values: Iterable[Any]) -> list[Hashable]:
-        """Return the content of each of *values*."""
+        """Return the key of each of *values*."""
         key_functions = _KEY_FUNCTIONS
-        # Most values are text, numbers and the like, which need no call.
+        # This is an inner loop. Most values are scalars, which need no call.
         return [
             v if (key_function := key_functions[type(v)]) is _identity else key_function(v, self)
             for v in values
@@ -122,7 +119,6 @@ class PortableKeyBuilder(KeyBuilder):
 
     @override
     def frozen_key(self, value: Any) -> Hashable:
-        """Return all that *value* holds."""
         return self.fields_key(value)
 
 
@@ -141,7 +137,7 @@ def paxos_instance_key(roles: PaxosInstance) -> Hashable:
 
 
 def is_frozen(kind: type) -> bool:
-    """Tell whether *kind* is a frozen dataclass, or a ``record``."""
+    """Return whether *kind* is a frozen dataclass, or a ``fast_dataclass`` (treated as frozen)."""
     parameters = getattr(kind, "__dataclass_params__", None)
     return parameters is not None and bool(parameters.frozen or parameters.unsafe_hash)
 
@@ -150,7 +146,6 @@ class TypeCache(dict[type, T]):
     """Caches what *find* returns for each type. A lookup is quicker than a cached call."""
 
     def __init__(self, find: Callable[[type], T]) -> None:
-        """Begin empty."""
         self._find = find
 
     def __missing__(self, kind: type) -> T:
@@ -158,7 +153,7 @@ class TypeCache(dict[type, T]):
 
 
 class Numbering(dict[T, int]):
-    """Gives each key the next number when it is first looked up. *listed* has them by number."""
+    """Gives each key the next number when it is first looked up. *by_number* is the inverse."""
 
     def __init__(self, *first: T) -> None:
         super().__init__({key: number for number, key in enumerate(first)})
@@ -204,11 +199,11 @@ def _attributes_key(value: Any, builder: KeyBuilder) -> Hashable:
     for name in names:
         part = attributes[name]
         try:
-            parts.append(
-                part
-                if (key_function := _KEY_FUNCTIONS[type(part)]) is _identity
-                else key_function(part, builder)
-            )
+            key_function = _KEY_FUNCTIONS[type(part)]
+            if key_function is _identity:
+                parts.append(part)
+            else:
+                parts.append(key_function(part, builder))
         except UncopiableError as error:
             if error.attribute:
                 raise
@@ -272,10 +267,10 @@ def _clone_object(value: Any) -> Any:
     duplicate = object.__new__(type(value))
     attributes = duplicate.__dict__ = vars(value).copy()
     for name, item in vars(value).items():
+        if name in SHARED_ATTRIBUTES:
+            continue
+        copy = _CLONE_FUNCTIONS[type(item)]
         # Most attributes are immutable and need no call.
-        if (
-            name not in SHARED_ATTRIBUTES
-            and (copy := _CLONE_FUNCTIONS[type(item)]) is not _identity
-        ):
+        if copy is not _identity:
             attributes[name] = copy(item)
     return duplicate

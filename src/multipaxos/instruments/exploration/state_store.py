@@ -1,5 +1,6 @@
-"""The visited states, level by level, and the path back from each to an initial state."""
+"""The states that the model checker's breadth-first search has visited, with their parents."""
 
+import math
 import pickle
 import sys
 from array import array
@@ -13,15 +14,19 @@ from multipaxos.instruments.exploration.model import Action, Model, State
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.gc_tuning import collecting_seldom
 
-FINAL_SAMPLE_SIZE, PROGRESS_SAMPLE_SIZE = 1_000, 20
-"""Sample sizes for estimating memory: for the result, and for progress reports."""
+FINAL_SAMPLE_SIZE = 1_000
+"""States sampled to estimate the memory use for the final result."""
+PROGRESS_SAMPLE_SIZE = 20
+"""States sampled to estimate the memory use for a progress report."""
+
+POINTER_BYTES = 8
 
 NO_PARENT = 2**64 - 1
 
 EXPANSIONS_PER_CHECK = 256
 """States to expand between checks of the clock and the state limit."""
 EXPANSIONS_PER_ROUND = 4_000
-"""The same for one of several processes. This keeps batches at a few megabytes."""
+"""States to expand per round of a parallel search. This keeps batches at a few megabytes."""
 
 HASH_MULTIPLIER = 0x9E3779B97F4A7C15
 """An odd number with well spread bits: neighbouring fingerprints go to different processes."""
@@ -29,10 +34,10 @@ HASH_MULTIPLIER = 0x9E3779B97F4A7C15
 
 class StoreStatus(NamedTuple):
     """
-    How far the search of one Store has come.
+    The progress of one :class:`StateStore`.
 
     *unexpanded* counts the rest of its level, and *discovered* the next level. *missing* names the
-    "sometimes" properties that none of its states has.
+    properties that some state should have (``Model.sometimes``), but none in this store has.
     """
 
     states: int
@@ -51,14 +56,12 @@ class StateStore(Generic[State, Action]):
     A dictionary without values provides both the set and the order. Whole states are stored because
     a collision of fingerprints would skip a state, and in Python a fingerprint is hardly smaller.
 
-    It is the store with this *number*, one of *jobs*. Its state *i* has the *place*
-    ``i * jobs + number``, and ``parents[i]`` is the place of its parent, which costs eight bytes.
-    *level* holds the states still to expand, and *frontier* the next level. *found* is the first
-    violation, with the place of its state.
+    The store is shard number *shard* of *jobs*. Its state *i* has the id ``i * jobs + shard``, and
+    ``parents[i]`` is the id of its parent, which costs eight bytes. *level* holds the states still
+    to expand, and *frontier* the next level. *first_violation* includes the id of its state.
     """
 
     def __init__(self, model: Model[State, Action], *, jobs: int) -> None:
-        """Begin without any state of *model*."""
         self.model = model
         self.jobs = jobs
         self.shard = 0
@@ -72,11 +75,11 @@ class StateStore(Generic[State, Action]):
 
     @collecting_seldom()
     def __call__(self, call: methodcaller) -> Any:
-        """Do what the search asks."""
+        """Run a method call that the coordinating process has sent."""
         return call(self)
 
     def begin(self, shard: int) -> StoreStatus:
-        """Store this one's share of the initial states."""
+        """Store the initial states that belong to *shard*."""
         self.shard = shard
         self._add_new(
             (state, NO_PARENT)
@@ -87,7 +90,8 @@ class StateStore(Generic[State, Action]):
 
     def begin_level(self) -> StoreStatus:
         """Make the frontier the current level."""
-        self.level, self.frontier = deque(self.frontier), []
+        self.level = deque(self.frontier)
+        self.frontier = []
         return self.status()
 
     def expand(self) -> list[bytes]:
@@ -104,27 +108,37 @@ class StateStore(Generic[State, Action]):
         ]
 
     def receive(self, batches: Iterable[bytes]) -> StoreStatus:
-        """Store the new states of the *batches*."""
+        """Translate the states in *batches* into this process's form, and store any new state."""
         for batch in filter(None, batches):
             portable, parents = pickle.loads(batch)  # noqa: S301 - written by our own processes
             self._add_new(zip(self.model.resident(portable), parents, strict=True))
         return self.status()
 
     def status(self) -> StoreStatus:
-        """Return how far its search has come."""
-        sizes = len(self.visited), self.transitions, len(self.level), len(self.frontier)
-        return StoreStatus(*sizes, self._memory_bytes(), self.first_violation, tuple(self.missing))
+        """Return the progress of this store."""
+        return StoreStatus(
+            states=len(self.visited),
+            transitions=self.transitions,
+            unexpanded=len(self.level),
+            discovered=len(self.frontier),
+            memory_bytes=self._memory_bytes(),
+            first_violation=self.first_violation,
+            missing=tuple(self.missing),
+        )
 
     def state_at(self, state_id: int) -> tuple[Any, int] | None:
-        """Return the state at *state_id*, if it is here, and its parent's place. Slow: it scans."""
+        """Return the state *state_id*, if it is here, and its parent's id. Takes linear time."""
         position, shard = divmod(state_id, self.jobs)
         if shard != self.shard:
             return None
         states = list(islice(self.visited, position, position + 1))
-        return self.model.portable(states) if self.jobs > 1 else states, self.parents[position]
+        if self.jobs > 1:
+            return self.model.portable(states), self.parents[position]
+        return states, self.parents[position]
 
     def _expand_next(self, batches: list[dict[State, int]]) -> None:
-        visited, has_successor = self.visited, False
+        visited = self.visited
+        has_successor = False
         state_id = self._state_id(len(visited) - len(self.frontier) - len(self.level))
         state = self.level.popleft()
         for _, successor in self.model.successors(state):
@@ -132,14 +146,17 @@ class StateStore(Generic[State, Action]):
             has_successor = has_successor or successor != state
             if successor in visited:
                 continue
-            if (owner := self._owning_shard(successor)) != self.shard:
+            owner = self._owning_shard(successor)
+            if owner != self.shard:
                 batches[owner].setdefault(successor, state_id)
                 continue
             self._add(successor, state_id)
             if self.first_violation is not None:
                 return
-        if not has_successor and (violation := self.model.dead_end(state)) is not None:
-            self.first_violation = violation, state_id
+        if not has_successor:
+            violation = self.model.dead_end(state)
+            if violation is not None:
+                self.first_violation = violation, state_id
 
     def _add_new(self, states: Iterable[tuple[State, int]]) -> None:
         for state, parent in states:
@@ -147,12 +164,14 @@ class StateStore(Generic[State, Action]):
                 self._add(state, parent)
 
     def _add(self, state: State, parent: int) -> None:
-        """Store and check a new *state*, discovered from the one at the place *parent*."""
+        """Store and check a new *state*, a successor of the state with the id *parent*."""
         self.visited[state] = None
         self.parents.append(parent)
         self.frontier.append(state)
-        if self.first_violation is None and (violation := self.model.violation(state)) is not None:
-            self.first_violation = violation, self._state_id(len(self.parents) - 1)
+        if self.first_violation is None:
+            violation = self.model.violation(state)
+            if violation is not None:
+                self.first_violation = violation, self._state_id(len(self.parents) - 1)
         if self.missing:
             self.missing = [name for name in self.missing if not self.model.sometimes[name](state)]
 
@@ -160,11 +179,9 @@ class StateStore(Generic[State, Action]):
         return position * self.jobs + self.shard
 
     def _owning_shard(self, state: State) -> int:
-        return (
-            (self.model.fingerprint(state) * HASH_MULTIPLIER >> 32) % self.jobs
-            if self.jobs > 1
-            else 0
-        )
+        if self.jobs <= 1:
+            return 0
+        return (self.model.fingerprint(state) * HASH_MULTIPLIER >> 32) % self.jobs
 
     def _memory_bytes(self) -> int:
         """
@@ -173,15 +190,15 @@ class StateStore(Generic[State, Action]):
         If there is a frontier, the sample comes from there, which avoids a full scan.
         """
         containers = sys.getsizeof(self.visited) + sys.getsizeof(self.parents)
-        containers += 8 * (len(self.frontier) + len(self.level))
-        count, newest = (
-            len(self.visited),
-            self.frontier or list(islice(self.level, PROGRESS_SAMPLE_SIZE)),
-        )
+        containers += POINTER_BYTES * (len(self.frontier) + len(self.level))
+        count = len(self.visited)
+        newest = self.frontier or list(islice(self.level, PROGRESS_SAMPLE_SIZE))
         if newest:
-            sample = newest[:: -(-len(newest) // PROGRESS_SAMPLE_SIZE)]
+            stride = math.ceil(len(newest) / PROGRESS_SAMPLE_SIZE)
+            sample = newest[::stride]
         else:
-            sample = list(islice(self.visited, 0, None, -(-count // FINAL_SAMPLE_SIZE) or 1))
+            stride = max(1, math.ceil(count / FINAL_SAMPLE_SIZE))
+            sample = list(islice(self.visited, 0, None, stride))
         return containers + sum(_object_sizes(sample)) * count // max(1, len(sample))
 
 

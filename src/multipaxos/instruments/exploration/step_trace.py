@@ -1,4 +1,4 @@
-"""The trace of a path through a model. Its clock counts the steps."""
+"""The base class for recording a model checker's path as a trace. Its clock counts the steps."""
 
 from collections.abc import Hashable, Mapping, Sequence
 
@@ -14,7 +14,7 @@ class StepTrace:
     """A trace whose time is the number of the current *step*."""
 
     def __init__(self, uids: Sequence[PeerID], metadata: Mapping[str, object]) -> None:
-        """Begin with the header, in which *metadata* describes the run."""
+        """Trace the header, in which *metadata* describes the run."""
         self.trace = TraceList()
         self.step = 0
         self._arrived: set[Hashable] = set()
@@ -26,6 +26,7 @@ class StepTrace:
             )
             for uid in ("", *uids)
         }
+        """An observer for each server, and under "" an observer for cluster-wide events."""
         self.observers[""].header(
             "exploration", cluster=CLUSTER, servers=uids, clock="steps", about=metadata
         )
@@ -34,7 +35,8 @@ class StepTrace:
         return self._numbers[PORTABLE_KEYS.key(envelope)] + 1
 
     def _trace_delivery(self, envelope: Envelope) -> None:
-        if (key := PORTABLE_KEYS.key(envelope)) in self._arrived:
+        key = PORTABLE_KEYS.key(envelope)
+        if key in self._arrived:
             self.observers[envelope.receiver].duplicated(envelope)
         self._arrived.add(key)
         self.observers[envelope.receiver].delivered(envelope)

@@ -1,9 +1,10 @@
 """
 The invariants: what must hold whatever happens, checked from outside.
 
-They apply to every engine, and use none of the protocol's own logic.
+The simulator, the model checker and the trace checker share these checks, which use none of the
+protocol's own logic.
 
-Read it in this order: names, violation; cluster, which tells the watchers what happens; the
-watchers, such as votes, safety and leases; steps and service_steps, which hold a run to the proved
-rules; history, linearizability; conformance.
+Reading order: names, violation; cluster, which passes events to the checkers; the checkers, such as
+votes, accept_requests and leases; refinement and service_refinement, which check a run against the
+proved specification; linearizability; conformance.
 """

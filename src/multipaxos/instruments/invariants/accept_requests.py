@@ -1,8 +1,8 @@
 """
-Requests to accept: whether the value is safe (I4), and the quorums meet (I6).
+Checks Accept requests: the value is safe (invariant I4), and the quorums intersect (I6).
 
-Paxos Made Simple, 2.2, P2c: some quorum has promised the number, and its highest acceptance below,
-if there is any, is of the value that is asked for.
+Paxos Made Simple, 2.2, P2c: some quorum has promised the proposal number, and that quorum's highest
+acceptance below the number, if there is any, has the proposed value.
 """
 
 from typing import TypeAlias
@@ -20,15 +20,14 @@ NumberedBallot: TypeAlias = tuple[ProposalID, Ballot]
 def check_accept_request(
     quorums: QuorumTables, record: LinkRecord, link: int, proposal_id: ProposalID
 ) -> None:
-    """Check the first request to accept under *proposal_id*, which is not number 1."""
+    """Check the first Accept of *proposal_id*. Not for the master's number, which skips phase 1."""
     ballot = record.ballots[proposal_id]
     proposer_bit = quorums.bits[proposal_id.uid]
     if record.promised.get(proposal_id.uid, LOWEST) >= proposal_id:
         ballot.promises |= proposer_bit
     ballot.promises_at_accept = ballot.promises
-    if ballot.promises & ~proposer_bit and not quorums.is_promise_quorum(
-        proposal_id.uid, ballot.promises
-    ):
+    peer_promises = ballot.promises & ~proposer_bit
+    if peer_promises and not quorums.is_promise_quorum(proposal_id.uid, ballot.promises):
         _raise_too_few_promises(quorums, link, proposal_id, ballot)
     for lower, other in record.ballots.items():
         if lower < proposal_id and quorums.is_accept_quorum[other.accepted_by]:
@@ -39,18 +38,20 @@ def check_accept_request(
 def check_quorums_intersect(
     quorums: QuorumTables, link: int, proposal: NumberedBallot, accepted: NumberedBallot
 ) -> None:
-    """I6: the promise quorum of a proposal meets the acceptance quorum of a lower one."""
-    (higher, higher_ballot), (lower, lower_ballot) = proposal, accepted
-    had_promise_quorum = quorums.is_promise_quorum(higher.uid, higher_ballot.promises_at_accept)
-    if not had_promise_quorum or higher_ballot.promises_at_accept & lower_ballot.accepted_by:
+    """Check that the promise quorum of *proposal* intersects a lower ballot's accept quorum."""
+    higher, higher_ballot = proposal
+    lower, lower_ballot = accepted
+    promised_by = higher_ballot.promises_at_accept
+    had_promise_quorum = quorums.is_promise_quorum(higher.uid, promised_by)
+    if not had_promise_quorum or promised_by & lower_ballot.accepted_by:
         return
     proposed, chosen = format_differing_links(higher_ballot.value, lower_ballot.value)
     raise InvariantViolation(
         QUORUMS_INTERSECT,
         link,
-        f"{higher} was promised by {quorums.format_set(higher_ballot.promises_at_accept)} and asks to accept {proposed}; "
-        f"{lower} was accepted by {format_names(lower_ballot.acceptors)} with {chosen}: both were taken for "
-        "quorums, and no server is in both",
+        f"{higher} was promised by {quorums.format_set(promised_by)} and asks to accept "
+        f"{proposed}; {lower} was accepted by {format_names(lower_ballot.acceptors)} with "
+        f"{chosen}: both were taken for quorums, and no server is in both",
     )
 
 
@@ -62,8 +63,8 @@ def _raise_too_few_promises(
         f"{quorums.format_set(ballot.promises)} only"
     )
     why = (
-        f": that is not a quorum, and {quorums.format_complement(ballot.promises)} may have chosen another "
-        "value without any of them"
+        f": that is not a quorum, and {quorums.format_complement(ballot.promises)} may have "
+        "chosen another value without any of them"
     )
     raise server_violation(QUORUMS_INTERSECT, link, proposal_id.uid, action, why)
 
@@ -71,7 +72,7 @@ def _raise_too_few_promises(
 def check_value_is_safe(
     quorums: QuorumTables, record: LinkRecord, link: int, proposal_id: ProposalID
 ) -> None:
-    """I4: the value of *proposal_id* is safe at that number, by all that is on *record*."""
+    """Check that the value of *proposal_id* is safe at that number, given the votes in *record*."""
     value = record.ballots[proposal_id].value
     promised_by = record.unobserved_voters
     for uid, promised in record.promised.items():
@@ -79,11 +80,10 @@ def check_value_is_safe(
             promised_by |= quorums.bits[uid]
     for quorum in quorums.minimal_promise_quorums(proposal_id.uid, promised_by):
         highest_accepted = _highest_accepted_below(record, proposal_id, quorum)
-        if (
-            highest_accepted is None
-            or quorum & record.unobserved_voters
-            or highest_accepted[1].value == value
-        ):
+        if highest_accepted is None or quorum & record.unobserved_voters:
+            return
+        _, highest_ballot = highest_accepted
+        if highest_ballot.value == value:
             return
     _raise_unsafe_value(quorums, record, link, proposal_id, promised_by)
 
@@ -91,7 +91,7 @@ def check_value_is_safe(
 def _highest_accepted_below(
     record: LinkRecord, proposal_id: ProposalID, members: int
 ) -> NumberedBallot | None:
-    """Return the highest that any of *members* accepted below *proposal_id*."""
+    """Return the highest ballot below *proposal_id* that any of *members* (a bit set) accepted."""
     below = [
         (number, ballot)
         for number, ballot in record.ballots.items()
@@ -103,21 +103,23 @@ def _highest_accepted_below(
 def _raise_unsafe_value(
     quorums: QuorumTables, record: LinkRecord, link: int, proposal_id: ProposalID, promised_by: int
 ) -> None:
-    uid, value = proposal_id.uid, record.ballots[proposal_id].value
+    uid = proposal_id.uid
+    value = record.ballots[proposal_id].value
     highest_accepted = _highest_accepted_below(record, proposal_id, promised_by)
     if highest_accepted is None or not quorums.is_promise_quorum(uid, promised_by):
         action = f"asks to accept {format_link(value)} under {proposal_id}"
         why = (
-            f", which only {quorums.format_set(promised_by)} promised: {quorums.format_complement(promised_by)} may accept "
-            "something lower"
+            f", which only {quorums.format_set(promised_by)} promised: "
+            f"{quorums.format_complement(promised_by)} may accept something lower"
         )
         raise server_violation(VALUE_IS_SAFE, link, uid, action, why)
     number, other = highest_accepted
     proposed, accepted = format_differing_links(value, other.value)
     action = f"asks to accept {proposed} under {proposal_id}"
+    acceptors = quorums.format_set(other.accepted_by & promised_by)
     why = (
-        f". {quorums.format_set(promised_by)} promised that, and the highest that they had accepted is "
-        f"{accepted} under {number}, by {quorums.format_set(other.accepted_by & promised_by)}: only that is "
+        f". {quorums.format_set(promised_by)} promised that, and the highest that they had "
+        f"accepted is {accepted} under {number}, by {acceptors}: only that is "
         "safe, for it may be chosen"
     )
     raise server_violation(VALUE_IS_SAFE, link, uid, action, why)

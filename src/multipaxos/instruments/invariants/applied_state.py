@@ -1,6 +1,11 @@
-"""I7 and I9: what a server resolves, holds, sends and answers follows from the chosen links."""
+"""
+Checks that a server's decisions, state and answers follow from the chosen links.
 
-from collections.abc import Iterable, Mapping, Sequence
+What a server resolves (considers decided) must have been chosen: invariant I7. Each link and each
+request must be applied once, in order: invariant I9.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
 
 from immutables import Map
 
@@ -38,10 +43,9 @@ STATE_TRANSFER_MESSAGES = frozenset({Decided, CatchUp, SnapshotPart})
 
 
 class AppliedStateChecker:
-    """Checks the servers against the chosen links and their *model*."""
+    """Compares the servers with a reference *model* that applies the chosen links."""
 
     def __init__(self, votes: VoteTracker, machine: StateMachine, *, sessions_max: int) -> None:
-        """Apply the links chosen by *votes* to a model of *machine*."""
         self.votes = votes
         self.model = ReferenceModel(machine, sessions_max)
         self._digests: dict[int, int] = {}
@@ -87,13 +91,12 @@ class AppliedStateChecker:
     def _describe_acceptances(self, link: int) -> str:
         ballots = sorted(self.votes.link_record(link).ballots.items())
         accepted = [(number, ballot) for number, ballot in ballots if ballot.accepted_by]
-        return (
-            "; ".join(
-                f"{format_link(ballot.value)} under {number} was accepted by "
-                f"{format_names(ballot.acceptors)} only"
-                for number, ballot in accepted
-            )
-            or "nobody has accepted anything there"
+        if not accepted:
+            return "nobody has accepted anything there"
+        return "; ".join(
+            f"{format_link(ballot.value)} under {number} was accepted by "
+            f"{format_names(ballot.acceptors)} only"
+            for number, ballot in accepted
         )
 
     # -- snapshots ---------------------------------------------------------------------------------
@@ -104,8 +107,8 @@ class AppliedStateChecker:
         """
         Check what *uid* has applied before *instance*.
 
-        *in_full* compares all sessions; otherwise those that the last link changed, and the number
-        of all.
+        With *in_full*, compare all client sessions. Otherwise compare only their count, and the
+        sessions that the last link changed.
         """
         if instance > self.model.length:
             self.check_position(uid, self.model.length + 1)
@@ -114,7 +117,8 @@ class AppliedStateChecker:
 
     def _describe_difference(self, instance: int, snapshot: Snapshot, *, in_full: bool) -> str:
         prefix = self.model.state_before(instance)
-        # Charters are slow to compare, and rarely change. A tuple compares identities first.
+        # Charters (members and shared settings) are slow to compare, and rarely change. A tuple
+        # compares identities first.
         if (snapshot.charter, prefix.charter) != self._equal_charters.get(id(snapshot.charter)):
             if snapshot.charter != prefix.charter:
                 return f"goes by {snapshot.charter}; the chosen links give {prefix.charter}"
@@ -128,25 +132,16 @@ class AppliedStateChecker:
             )
         if snapshot.value != prefix.value or snapshot.master != prefix.master:
             actual, expected = format_differing_states(snapshot.value, prefix.value)
-            actual, expected = (
-                _format_state_with_master(actual, snapshot.master),
-                _format_state_with_master(expected, prefix.master),
-            )
+            actual = _format_state_with_master(actual, snapshot.master)
+            expected = _format_state_with_master(expected, prefix.master)
             return f"has {actual}; the chosen links give {expected}"
         proxies = snapshot.proxies or NO_SESSIONS
         if proxies is not prefix.proxies and proxies != prefix.proxies:
             return "has sessions of proxies that differ from the chosen links"
-        actual_sessions, expected_sessions = snapshot.sessions, prefix.sessions
-        clients = (
-            {*actual_sessions, *expected_sessions}
-            if in_full or len(actual_sessions) != len(expected_sessions)
-            else prefix.changed_clients
-        )
-        return (
-            _describe_session_differences(actual_sessions, expected_sessions, clients)
-            if clients
-            else ""
-        )
+        clients: Collection[str] = prefix.changed_clients
+        if in_full or len(snapshot.sessions) != len(prefix.sessions):
+            clients = {*snapshot.sessions, *prefix.sessions}
+        return _describe_session_differences(snapshot.sessions, prefix.sessions, clients)
 
     def check_position(self, uid: PeerID, instance: int) -> None:
         """I7: *uid* is at *instance* only if the link before it was chosen."""
@@ -158,19 +153,21 @@ class AppliedStateChecker:
             raise server_violation(RESOLVED_MEANS_CHOSEN, previous_link, uid, action, why)
 
     def check_caught_up_value(self, uid: PeerID, instance: int, value: State) -> None:
-        """I7, I9: check the *value* that *uid* took over with the links below *instance*."""
+        """I7, I9: check the state *value* with which *uid* caught up to link *instance*."""
         self.check_position(uid, instance)
-        if instance <= self.model.length and self.model.state_before(instance).value != value:
-            actual, expected = format_differing_states(
-                value, self.model.state_before(instance).value
-            )
+        if instance > self.model.length:
+            return
+        expected_value = self.model.state_before(instance).value
+        if expected_value != value:
+            actual, expected = format_differing_states(value, expected_value)
             action = f"caught up with {actual}"
             why = f"; the chosen links give {expected}"
             raise server_violation(APPLIED_ONCE, instance - 1, uid, action, why)
 
     def check_transfer(self, envelope: Envelope) -> None:
         """Check any links or state in *envelope*, whether or not its receiver will use them."""
-        uid, message = envelope.sender, envelope.message
+        uid = envelope.sender
+        message = envelope.message
         match message:
             case Decided():
                 self.check_decided(uid, message.links, since=0, until=envelope.instance)
@@ -181,7 +178,8 @@ class AppliedStateChecker:
 
     def _check_chunk(self, uid: PeerID, chunk: SnapshotPart) -> None:
         self.check_position(uid, min(chunk.at, self.model.length + 1))
-        entries, full_state = chunk.snapshot.value, self.model.state_before(chunk.at).value
+        entries = chunk.snapshot.value
+        full_state = self.model.state_before(chunk.at).value
         expected = full_state
         if isinstance(full_state, Map):
             full_state = flatten_databases(full_state)
@@ -200,18 +198,20 @@ class AppliedStateChecker:
         """
         Check what *uid* answers to a *command* against the chosen links (I7, I9).
 
-        A link is chosen once it is on a quorum's disks, and an answer reveals no more than that
-        (I8). The server need not have saved it, because its crash cannot undo what the others hold.
+        A link is chosen once it is on a quorum's disks, and an answer reveals no more than that.
+        The server need not have saved the link, because its crash cannot undo what the others hold.
 
         *earlier* is the previous answer to the same request, if any. A read must return what the
         chain held at the link it names; the linearizability check decides whether that is recent
         enough.
         """
-        request_id, outcome = answer.request_id, answer.outcome
+        request_id = answer.request_id
+        outcome = answer.outcome
         if not isinstance(outcome, Chosen):
             return
         machine = self.model.machine
-        # A server may answer by itself that the chain's version lacks a command.
+        # A server may reject a command locally if the chain's state machine version lacks it.
+        # The machine's "forms" are its command declarations, by name.
         is_unknown = (
             machine.is_built_in and command[0] in COMMANDS and command[0] not in machine.forms
         )
@@ -227,11 +227,10 @@ class AppliedStateChecker:
         if chosen is None and self.votes.may_be_chosen_unobserved(outcome.link):
             return
         if chosen is None or not contains_request(chosen.value, request_id):
-            link_content = (
-                "nothing is chosen there"
-                if chosen is None
-                else f"it holds {format_link(chosen.value)}"
-            )
+            if chosen is None:
+                link_content = "nothing is chosen there"
+            else:
+                link_content = f"it holds {format_link(chosen.value)}"
             action = f"says that request {request_id} is in it"
             why = f", and {link_content}"
             raise server_violation(RESOLVED_MEANS_CHOSEN, outcome.link, uid, action, why)
@@ -251,18 +250,15 @@ class AppliedStateChecker:
             return  # The trace begins in the middle of the chain, so the state is unknown.
         applied_request = self.model.applied_requests.get(request_id)
         if applied_request is None or applied_request.link != outcome.link:
-            actual_outcome = (
-                "skipped in every link"
-                if applied_request is None
-                else f"applied in link {applied_request.link}"
-            )
+            if applied_request is None:
+                actual_outcome = "skipped in every link"
+            else:
+                actual_outcome = f"applied in link {applied_request.link}"
             action = f"answers {request_id} with this link"
             why = f", but the request was {actual_outcome}"
             raise server_violation(APPLIED_ONCE, outcome.link, uid, action, why)
-        answered, acceptable = (
-            outcome.result,
-            self._acceptable_results(outcome.link, applied_request.result),
-        )
+        answered = outcome.result
+        acceptable = self._acceptable_results(outcome.link, applied_request.result)
         if not any(
             results_equal(answered, result) or may_be_cached_as(result, answered)
             for result in acceptable
@@ -272,7 +268,7 @@ class AppliedStateChecker:
             raise server_violation(APPLIED_ONCE, outcome.link, uid, action, why)
 
     def _acceptable_results(self, link: int, result: Result) -> tuple[Result, ...]:
-        """Return *result*, and what a server makes of it while the upgrade is not finished."""
+        """Return *result*, and the form that a server converts it to during a rolling upgrade."""
         return result, upgrade_output(self.model.machine_for_link(link), result)
 
     def _check_read(
@@ -284,13 +280,11 @@ class AppliedStateChecker:
             return  # The trace begins in the middle of the chain, so the state is unknown.
         forms = (model.machine.forms.get(command[0]) for command in commands_of(read))
         if any(form is not None and form.tells_time for form in forms):
-            return
+            return  # The result depends on the time of the read.
         results = model.possible_read_results(outcome.link, read)
-        acceptable = [
-            variant
-            for result in results
-            for variant in self._acceptable_results(outcome.link, result)
-        ]
+        acceptable: list[Result] = []
+        for result in results:
+            acceptable += self._acceptable_results(outcome.link, result)
         if not any(results_equal(outcome.result, result) for result in acceptable):
             action = (
                 f"answers the read {request_id} ({format_command(read)}) with "
@@ -301,8 +295,10 @@ class AppliedStateChecker:
 
 
 def _describe_session_differences(
-    actual: Mapping[str, Session], expected: Mapping[str, AppliedRequest], clients: Iterable[str]
+    actual: Mapping[str, Session], expected: Mapping[str, AppliedRequest], clients: Collection[str]
 ) -> str:
+    if not clients:
+        return ""
     mismatched = {
         client
         for client in clients
@@ -311,7 +307,8 @@ def _describe_session_differences(
     if not mismatched:
         return ""
     return "has sessions that differ from the chosen links: " + "; ".join(
-        f"of {client} {_format_last_request(actual.get(client))}, and not {_format_last_request(expected.get(client))}"
+        f"of {client} {_format_last_request(actual.get(client))}, "
+        f"and not {_format_last_request(expected.get(client))}"
         for client in sorted(mismatched)
     )
 
@@ -319,13 +316,11 @@ def _describe_session_differences(
 def _session_matches(session: Session | None, applied_request: AppliedRequest | None) -> bool:
     if session is None or applied_request is None:
         return session is None and applied_request is None
-    return (
-        session.sequence == applied_request.sequence
-        and session.link == applied_request.link
-        and (results_equal if applied_request.keeps_full_result else may_be_cached_as)(
-            applied_request.result, session.result
-        )
-    )
+    if session.sequence != applied_request.sequence or session.link != applied_request.link:
+        return False
+    if applied_request.keeps_full_result:
+        return results_equal(applied_request.result, session.result)
+    return may_be_cached_as(applied_request.result, session.result)
 
 
 def _format_state_with_master(state_text: str, master: object) -> str:
@@ -335,4 +330,5 @@ def _format_state_with_master(state_text: str, master: object) -> str:
 def _format_last_request(applied_request: Session | AppliedRequest | None) -> str:
     if applied_request is None:
         return "none"
-    return f"number {applied_request.sequence} in link {applied_request.link}, {format_result(cached_result(applied_request.result))}"
+    result = format_result(cached_result(applied_request.result))
+    return f"number {applied_request.sequence} in link {applied_request.link}, {result}"

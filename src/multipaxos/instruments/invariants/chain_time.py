@@ -1,4 +1,4 @@
-"""I13: the chain's time, by which keys expire, never runs faster than true time."""
+"""Checks that the chain's replicated clock, by which keys expire, never outruns real time."""
 
 from math import inf
 
@@ -12,22 +12,21 @@ ROUNDING_SECONDS = 1e-6
 
 class ChainTimeChecker:
     """
-    Compares the chain's time with true time, link by link.
+    Compares the chain's time with real time (in the simulator: virtual time), link by link.
 
-    A link is proposed after the event began in which the one before it was chosen, and before it is
-    chosen itself. So from a key's link to any later one, the chain's time may grow by as much as
-    true time between these two instants. For a link that was proposed early, the first instant is
-    the start of the event that proposed it. For the link of a slow script, it is the script's call.
+    A link is proposed after the start of the event that chose the previous link, and before it is
+    chosen itself. So from a key's link to any later link, the chain's time may grow by as much as
+    real time between these two instants. For a pipelined link, the first instant is the start of
+    the event that proposed it. For the link of a slow Lua script, it is the script's call.
     """
 
     def __init__(self) -> None:
-        """Begin before the first link."""
         self.time = 0.0
         """The chain's time."""
         self._last_event_started_at = 0.0
         """When the event began that chose the last link."""
         self._lowest_offset = inf
-        """The chain's time minus true time, at the moment when it lagged the most."""
+        """The chain's time minus real time, at the moment when it lagged the most."""
 
     def check_chosen(
         self,
@@ -39,9 +38,10 @@ class ChainTimeChecker:
         created_at: float = inf,
     ) -> None:
         """
-        Check *link*, the chain's *number*-th, chosen *now* in an event that *event_started_at* then.
+        Check the link *number*, chosen *now* in an event that began at *event_started_at*.
 
-        If it may have been formed before the last link was chosen, *created_at* is the earliest time.
+        If *link* may have been created before the previous link was chosen, *created_at* is the
+        earliest possible time.
         """
         if isinstance(link, Updates):
             self.time += link.passed / MICROSECONDS_PER_SECOND

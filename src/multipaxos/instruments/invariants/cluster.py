@@ -1,5 +1,5 @@
 """
-The invariants of one cluster, watched from outside, event by event.
+Checks the invariants of one cluster from outside, event by event.
 
 The checkers see what no server does: every disk, message and answer. They use none of the
 protocol's own logic. The same checkers serve the simulator and the traces of a real cluster.
@@ -38,11 +38,14 @@ __all__ = ["UNSEEN_SNAPSHOT", "ChosenLink", "Disk", "Invariants", "ServerCheck"]
 UNSEEN_SNAPSHOT = Snapshot()
 """The placeholder for an unknown snapshot; traces contain none."""
 
-ACCEPTED, ACCEPTED_EARLY = EventKind.ACCEPTED, EventKind.ACCEPTED_EARLY  # Enums are slow.
+# Looking up an enum member is slow.
+ACCEPTED = EventKind.ACCEPTED
+ACCEPTED_EARLY = EventKind.ACCEPTED_EARLY
+"""An early vote is for a pipelined link. It counts only if the expected predecessor is chosen."""
 VOTE_EVENTS = frozenset({ACCEPTED, ACCEPTED_EARLY, EventKind.PROMISED})
 """The kinds of outbox event that are checked."""
 VOTE_REVEALING_MESSAGES = frozenset({Prepare, Promise, Accept, Accepted, AcceptedEarly})
-"""The kinds of message that tell of more than their sender's link."""
+"""The message types that reveal more than which link their sender has reached."""
 
 
 class Disk(Protocol):
@@ -50,6 +53,7 @@ class Disk(Protocol):
 
     state: DurableState | None
     life: int
+    """The incarnation number, which grows each time the disk is lost."""
 
 
 @dataclass(slots=True)
@@ -79,7 +83,7 @@ class Invariants:
         quorums: QuorumTables | None = None,
     ) -> None:
         """
-        Watch *disks*; tell *on_chosen* of each choice at the instant it is made.
+        Observe *disks*, and call *on_chosen* at the instant when a link is chosen.
 
         Links are applied to *machine*, which remembers *sessions_max* clients. *quorums* defaults
         to majorities until servers report their own. *unseen* returns a bit set of the servers that
@@ -92,11 +96,12 @@ class Invariants:
         self.quorums = quorums or QuorumTables(tuple(disks))
         self.votes = VoteTracker(self.quorums, self._record_chosen, unseen, self._report_violation)
         self.applied = AppliedStateChecker(self.votes, machine, sessions_max=sessions_max)
+        # The charter is the cluster's membership and shared settings.
         self.votes.charter_before = self.applied.model.charter_before
         self.run_check = self.votes.run_check
         self.leases = LeaseChecker()
         self.seen: dict[PeerID, tuple[int, DurableState]] = {}
-        """For each server, the life of its disk and the state that was last seen on it."""
+        """For each server, its incarnation number and the state that was last seen on its disk."""
 
     @property
     def chosen(self) -> Mapping[int, ChosenLink]:
@@ -110,7 +115,7 @@ class Invariants:
         return ServerCheck(self, uid, self.disks[uid])
 
     def take_as_chosen(self, link: int, value: Link) -> None:
-        """Take *value*, and what the disks hold now, as given: the run begins after it."""
+        """Assume that *value* was chosen before the run, and trust what the disks hold now."""
         for uid, disk in self.disks.items():
             if disk.state is not None:
                 self.seen[uid] = (disk.life, disk.state)
@@ -134,16 +139,15 @@ class Invariants:
 
 
 class ServerCheck:
-    """Watches one process: what it makes durable, and what it sends."""
+    """Checks what one server process saves and sends."""
 
     def __init__(self, cluster: Invariants, uid: PeerID, disk: Disk) -> None:
-        """Begin with what *disk* holds when the process starts."""
         self.cluster = cluster
         self.uid = uid
         self.disk = disk
         incarnation, before = cluster.seen.get(uid, (disk.life, None))
-        """The durable state before the newest save, as far as it was seen."""
         self.before = before if incarnation == disk.life else None
+        """The durable state before the newest save, as far as it was seen."""
         self._last_counted_votes: tuple[int, object] = (-1, None)
         """The link and the votes that were counted last."""
         self._last_checked_message: tuple[object, int, DurableState | None] = (None, 0, None)
@@ -152,14 +156,13 @@ class ServerCheck:
             self._check_start(disk.state)
 
     def saved(self, outbox: Outbox) -> None:
-        """Check the state that is on the disk now against the one before."""
+        """Check the state that is on the disk now against the previous state."""
         assert outbox.save is not None
-        state, before = outbox.save.state, self.before
+        state = outbox.save.state
+        before = self.before
         acceptor = state.acceptor
-        is_counted = (
-            self._last_counted_votes[1] is acceptor
-            and self._last_counted_votes[0] == state.instance
-        )
+        counted_link, counted_acceptor = self._last_counted_votes
+        is_counted = counted_acceptor is acceptor and counted_link == state.instance
         # Several votes may have been cast before one save: an acceptance first.
         self._count_votes(state, outbox)
         # This comes last, so that links that are chosen in one save are reported in order.
@@ -176,15 +179,17 @@ class ServerCheck:
 
     def sent(self, envelope: Envelope) -> None:
         """Check what the message reveals against the disk of its sender."""
-        message, link, state = envelope.message, envelope.instance, self.disk.state
+        message = envelope.message
+        link = envelope.instance
+        state = self.disk.state
         if (
             type(message) not in VOTE_REVEALING_MESSAGES
             and state is not None
             and link <= state.instance
         ):
             return
-        checked = self._last_checked_message
-        if checked[0] is message and checked[1] == link and checked[2] is state:
+        last_message, last_link, last_state = self._last_checked_message
+        if last_message is message and last_link == link and last_state is state:
             return
         self._last_checked_message = (message, link, state)
         votes = self.cluster.votes
@@ -198,7 +203,7 @@ class ServerCheck:
             votes.record_accept_request(link, message.proposal_id, message.value)
 
     def delivered(self, envelope: Envelope) -> None:
-        """Note whose promises reach this server: they are the quorum that it will count."""
+        """Record whose promises reach this server: they form the quorum that it will count."""
         message = envelope.message
         if type(message) is Promise and message.proposal_id.uid == self.uid:
             self.cluster.votes.record_promise_delivery(
@@ -206,8 +211,9 @@ class ServerCheck:
             )
 
     def _check_applied(self, save: Save, before: DurableState | None) -> None:
-        """I7, I9: the resolved links were chosen, and the state is their result."""
-        state, applied = save.state, self.cluster.applied
+        """Check that the saved decisions were chosen, and that the state is their result."""
+        state = save.state
+        applied = self.cluster.applied
         if save.decided:
             since = 0 if before is None else before.instance
             applied.check_decided(self.uid, save.decided, since=since, until=state.instance)
@@ -220,7 +226,7 @@ class ServerCheck:
             applied.check_snapshot(self.uid, state.instance, state.snapshot, in_full=in_full)
 
     def _check_start(self, state: DurableState) -> None:
-        """I3, I9: the disk of a process that starts holds what was saved before."""
+        """Check that the disk of a starting process holds what was saved before."""
         self._check_no_rollback(state)
         self.cluster.votes.record_promise(
             state.instance, state.acceptor.promised_id, self.uid, incarnation=self.disk.life
@@ -235,8 +241,11 @@ class ServerCheck:
             )
 
     def _check_position(self, state: DurableState, *, is_counted: bool) -> None:
-        acceptor, votes, link = state.acceptor, self.cluster.votes, state.instance
-        accepted_id, promised_id = acceptor.accepted_id, acceptor.promised_id
+        acceptor = state.acceptor
+        votes = self.cluster.votes
+        link = state.instance
+        accepted_id = acceptor.accepted_id
+        promised_id = acceptor.promised_id
         if accepted_id > promised_id:
             self.cluster.run_check(
                 check_accepted_within_promise, link, accepted_id, promised_id, self.uid
@@ -244,10 +253,10 @@ class ServerCheck:
         self._check_no_rollback(state)
         if is_counted:
             return
-        # An early vote that takes effect is not cast anew.
-        early_votes = (
-            votes.link_record(link).early_votes if promised_id.number == MASTERS_NUMBER else None
-        )
+        # An early vote that takes effect is not a new vote.
+        early_votes = None
+        if promised_id.number == MASTERS_NUMBER:
+            early_votes = votes.link_record(link).early_votes
         is_promoted = early_votes and (self.uid, tag_of(acceptor.accepted_value)) in early_votes
         if promised_id.number > 0 and not is_promoted:
             votes.record_voter(link, acceptor.promised_id, self.uid, incarnation=self.disk.life)
@@ -256,14 +265,16 @@ class ServerCheck:
     def _count_votes(self, state: DurableState, outbox: Outbox) -> None:
         acceptor = state.acceptor
         for event in outbox.events:
-            # An acceptance that completes a quorum closes its link in the same save, and so do
-            # votes that were counted at last: what was promised there is on no disk any more.
+            # A vote and the decision of its link may share one save. The saved state is then at a
+            # later link, and only the events show the vote.
             if event.kind not in VOTE_EVENTS:
                 continue
             details: Mapping[str, Any] = event.details
-            link, proposal_id = details["instance"], details["proposal_id"]
+            link = details["instance"]
+            proposal_id = details["proposal_id"]
             if event.kind is ACCEPTED_EARLY:
-                after, value = details["after"], details["value"]
+                after = details["after"]
+                value = details["value"]
                 vote = EarlyVote(link=link, after=after, proposal_id=proposal_id, value=value)
                 self.cluster.votes.record_early_vote(vote, self.uid, incarnation=self.disk.life)
             elif event.kind is ACCEPTED:

@@ -1,10 +1,10 @@
 """
-I8: state is durable before the message that reveals it.
+Checks invariant I8: state is durable before a message reveals it.
 
 A Prepare, a Promise and an Accepted reveal their sender's own vote, which must be on its disk. Any
 other message reveals which links are decided; that must be on a quorum's disks, so the sender's
 crash cannot undo it. An Accept reveals a proposal whose number must have been promised, except that
-number 1 needs no promise.
+number 1, which is reserved for the master, needs no promise.
 """
 
 from composable_paxos import (
@@ -31,11 +31,13 @@ def check_saved_before_sent(
     envelope: Envelope, state: DurableState | None, votes: VoteTracker, uid: PeerID
 ) -> None:
     """Check that what *envelope* reveals of *uid* is in the *state* on its disk."""
-    message, link = envelope.message, envelope.instance
+    message = envelope.message
+    link = envelope.instance
     reveals_vote = type(message) in (Accepted, Prepare, Promise) or (
         type(message) is Accept and message.proposal_id.number > MASTERS_NUMBER
     )
     if type(message) is AcceptedEarly:
+        # An early vote is for a pipelined link; the tag identifies the proposed value.
         if (uid, message.tag) not in votes.link_record(message.link).early_votes:
             raise _violation(uid, envelope, f"its disk has no such vote on link {message.link}")
     elif type(message) is Accepted and votes.link_record(link).early_votes:
@@ -53,7 +55,7 @@ def check_saved_before_sent(
 
 
 def check_vote_saved(envelope: Envelope, saved: AcceptorState, uid: PeerID) -> None:
-    """Check that the vote of *uid* that *envelope* reveals is among those that it has *saved*."""
+    """Check that *uid* has *saved* the vote that *envelope* reveals."""
     message = envelope.message
     if type(message) is Accepted:
         if saved.accepted_id < message.proposal_id:

@@ -1,4 +1,4 @@
-"""Formats links, states and numbers for explanations."""
+"""Formats links, states and proposal numbers for the messages of invariant violations."""
 
 from collections.abc import Callable
 
@@ -13,7 +13,7 @@ from multipaxos.trace.plain import plain
 
 
 def format_link(link: object) -> str:
-    """Return in words what *link* holds, as the traces and the history do: ``"hello"``."""
+    """Describe *link* from its JSON ("plain") form, as traces do: ``"hello"``."""
     return describe_link(plain(link))
 
 
@@ -26,18 +26,21 @@ def format_differing_links(first: object, second: object) -> tuple[str, str]:
         lambda link: str(plain(link)),
     )
     pairs = [(formatter(first), formatter(second)) for formatter in formatters]
-    return next((pair for pair in pairs if pair[0] != pair[1]), pairs[0])
+    for first_text, second_text in pairs:
+        if first_text != second_text:
+            return first_text, second_text
+    return pairs[0]
 
 
 def format_command(command: Command) -> str:
-    """Return *command* as a person writes it, its arguments in quotes: ``SET "x"``."""
+    """Format *command* with its arguments in quotes: ``SET "x"``."""
     (name, *arguments), database = split_database(command)
     where = f" in database {database}" if database else ""
     return " ".join((printable(name), *(quoted(argument) for argument in arguments))) + where
 
 
 def format_result(result: Result) -> str:
-    """Return in words what the client of a command is told."""
+    """Describe the result of a command."""
     match result:
         case None:
             return "nothing"
@@ -54,7 +57,7 @@ def format_result(result: Result) -> str:
 
 
 def format_state(state: State) -> str:
-    """Return in words what a state machine holds: ``"hello"``, or ``a "1", b "2"``."""
+    """Describe a state machine's state: ``"hello"``, or ``a "1", b "2"``."""
     return describe_state(plain(state))
 
 
@@ -62,14 +65,13 @@ def format_differing_states(first: State, second: State) -> tuple[str, str]:
     """Describe two different states; for dictionaries, only the keys that differ."""
     if isinstance(first, Map) and isinstance(second, Map) and first != second:
         keys = {key for key in (*first, *second) if first.get(key) != second.get(key)}
-        first, second = (
-            Map({_format_key(key): state.get(key) for key in keys}) for state in (first, second)
-        )
+        first = Map({_format_key(key): first.get(key) for key in keys})
+        second = Map({_format_key(key): second.get(key) for key in keys})
     return format_state(first), format_state(second)
 
 
 def format_upper_bound(proposal_id: ProposalID, noun: str) -> str:
-    """Say up to which number there is a *noun*: ``no promise at all``, ``no promise above 2.A``."""
+    """Describe the highest vote: ``no promise at all``, or ``no promise above 2.A``."""
     return f"no {noun} at all" if proposal_id == LOWEST else f"no {noun} above {proposal_id}"
 
 
@@ -83,11 +85,12 @@ def _format_with_request_ids(link: object) -> str:
 def _format_with_time(link: object) -> str:
     if not isinstance(link, Updates):
         return format_link(link)
-    return f"{format_link(link)} with {link.passed / 1e6:.3f} s since the link before"
+    seconds = link.passed / 1e6
+    return f"{format_link(link)} with {seconds:.3f} s since the link before"
 
 
 def _format_key(stored_key: object) -> object:
-    database, key = (
-        split_qualified_key(stored_key) if isinstance(stored_key, str) else (0, stored_key)
-    )
+    if not isinstance(stored_key, str):
+        return stored_key
+    database, key = split_qualified_key(stored_key)
     return f"{key} in database {database}" if database else key

@@ -1,4 +1,4 @@
-"""I10: at one instant at most one server believes that it may answer reads alone."""
+"""Checks invariant I10: at any instant, at most one server relies on a lease for local reads."""
 
 from collections.abc import Callable
 
@@ -13,14 +13,13 @@ ROUNDING_SECONDS = 1e-6
 
 class LeaseChecker:
     """
-    Checks after each event that no two servers trust a lease.
+    Checks after each event that no two servers trust a lease (consider their own lease valid).
 
     A server starts to trust a lease only during one of its own events. So it is enough to check
-    that server and those that trusted one at the last check.
+    that server and the lease holders of the last check.
     """
 
     def __init__(self) -> None:
-        """Begin with no lease holder."""
         self._lease_holders: dict[PeerID, Callable[[], bool]] = {}
         """The servers that trusted a lease at the last check, each with a function to ask again."""
 
@@ -56,9 +55,9 @@ def check_lease_respected(
     *, master: PeerID, trusted_seconds: float, follower: PeerID, respected_seconds: float
 ) -> None:
     """
-    Check that a *follower* that knows of a lease respects it for as long as its *master* trusts it.
+    Check that a *follower* waits out a known lease for as long as the *master* trusts it.
 
-    Both durations are what remains now, in true time.
+    Both durations are what remains now, in real time rather than by the servers' clocks.
     """
     if respected_seconds + ROUNDING_SECONDS < trusted_seconds:
         action = f"trusts its lease for another {trusted_seconds:.4f} s"

@@ -1,7 +1,7 @@
 """
-The invariants by name, each with its rule in one line: the one place where they are written.
+The names of all invariants, each with a one-line statement of its rule.
 
-A violation begins with such a name, a bug says which of them it breaks, a table lists them.
+Violation messages begin with these names, and each injectable bug lists the names that it breaks.
 """
 
 from collections.abc import Mapping
@@ -73,8 +73,13 @@ CONSEQUENCES: Mapping[str, str] = MappingProxyType(
 
 SINGLE_DECREE_INVARIANTS = frozenset(
     {
-        *(AGREEMENT, ONE_VALUE_PER_NUMBER, PROMISE_KEPT, VALUE_IS_SAFE, ACCEPTED_WITHIN_PROMISE),
-        *(RESOLVED_MEANS_CHOSEN, SAVED_BEFORE_SENT),
+        AGREEMENT,
+        ONE_VALUE_PER_NUMBER,
+        PROMISE_KEPT,
+        VALUE_IS_SAFE,
+        ACCEPTED_WITHIN_PROMISE,
+        RESOLVED_MEANS_CHOSEN,
+        SAVED_BEFORE_SENT,
     }
 )
 """The invariants that a single instance of Paxos can break."""
@@ -96,4 +101,4 @@ ALL_RULES: Mapping[str, str] = MappingProxyType(
         NEWEST_USERS: "all members end up with the newest users' file, and keep it",
     }
 )
-"""Also the rules for Redis clients that wait, and for operators. The lab does not check them."""
+"""RULES, plus the rules for waiting Redis clients and operators, which the web lab omits."""

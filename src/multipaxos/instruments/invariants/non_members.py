@@ -1,4 +1,4 @@
-"""I20: a server that the chain does not list learns nothing of what came after its removal."""
+"""Checks invariant I20: a removed server receives no data from after its removal."""
 
 from collections.abc import Callable
 
@@ -13,9 +13,9 @@ def check_receiver_is_member(
     envelope: Envelope, charter_before: Callable[[int], Charter | None]
 ) -> None:
     """
-    Check that the receiver of any data in *envelope* is listed now, or was at the data's link.
+    Check that the receiver of any data in *envelope* is a member now, or was at the data's link.
 
-    *charter_before* returns the members that the chosen links name for a link.
+    *charter_before* returns the charter (the cluster's membership) that applies to a link.
     """
     match envelope.message:
         case Decided(links=links):

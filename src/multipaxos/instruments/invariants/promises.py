@@ -1,4 +1,4 @@
-"""I3 and I5: a server's votes on a link respect its promises."""
+"""Checks that a server's votes on a link respect its promises (invariants I3 and I5)."""
 
 from composable_paxos import LOWEST, PeerID, ProposalID
 from multipaxos.instruments.invariants.formatting import format_link, format_upper_bound
@@ -29,8 +29,7 @@ def check_accepted_within_promise(
 ) -> None:
     """I5: the accepted number on the disk of *uid* is at most the promised one."""
     if accepted_id > promised_id:
-        action = (
-            f"has accepted {accepted_id} and knows of {format_upper_bound(promised_id, 'promise')}"
-        )
+        highest_promise = format_upper_bound(promised_id, "promise")
+        action = f"has accepted {accepted_id} and knows of {highest_promise}"
         why = ": a proposal between the two could still be accepted"
         raise server_violation(ACCEPTED_WITHIN_PROMISE, link, uid, action, why)

@@ -1,5 +1,5 @@
 """
-The quorums in use: the sets of servers that each server considers sufficient (I6).
+Lookup tables for the invariant checkers: which sets of servers each server considers a quorum.
 
 This module does not count quorums itself. It asks each server about every set of servers once, and
 caches the answers separately for each membership of the chain.
@@ -17,46 +17,42 @@ from multipaxos.machines.charter import Charter, Rules, quorums_of
 from multipaxos.trace.descriptions.values import join_with_and
 
 QuorumPolicy: TypeAlias = Callable[[Sequence[PeerID], Rules | None], Quorums]
-"""A server's function from voters and rules to quorums."""
+"""How a server derives its quorums from the voters and the replicated settings (``Rules``)."""
 
 
 class QuorumTables:
-    """What each of the *servers* takes for a quorum; sets of servers are bits of a number."""
+    """What each of the *servers* considers a quorum. Sets of servers are bit sets."""
 
     def __init__(self, servers: Sequence[PeerID], default: Quorums | None = None) -> None:
-        """Begin with majorities of *servers*, or other quorums of some of them."""
         self.servers = tuple(servers)
         self.bits = {uid: 1 << index for index, uid in enumerate(self.servers)}
         self._default_quorums = default or Quorums.majority(self.servers)
-        """The quorums that a server uses until it says otherwise."""
+        """The quorums that a server uses until :meth:`set_quorums` is called for it."""
         self._policies: dict[PeerID, QuorumPolicy] = {}
         self._tables_by_membership: dict[tuple[tuple[PeerID, ...], Rules], QuorumTables] = {}
-        """An object like this one for each other group of members and rules that the chain had."""
+        """The tables for each combination of voters and settings that the chain has had."""
         self._last_lookup: tuple[Charter | None, QuorumTables] = (None, self)
         promise_table, accept_table = _build_tables(self.servers, self._default_quorums)
         self._promise_tables = dict.fromkeys(self.servers, promise_table)
-        """
-        For each server and each set of servers, whether it takes that for a quorum in phase 1.
-        """
+        """For each server and each set of servers, whether the set is a phase 1 quorum."""
         self._accept_tables = dict.fromkeys(self.servers, accept_table)
-        """
-        For each server and each set of servers, whether it takes that for a quorum in phase 2.
-        """
+        """For each server and each set of servers, whether the set is a phase 2 quorum."""
         self.is_accept_quorum = accept_table
         """For each set of acceptors, whether any server considers it a quorum."""
 
     def unanimous(self, founders: tuple[PeerID, ...]) -> "QuorumTables":
-        """Return the quorums for founding a chain, which takes all *founders*."""
+        """Return the quorums for creating a chain, which needs all *founders* (first members)."""
         size = len(founders)
         quorums = Quorums(acceptors=frozenset(founders), promise_size=size, accept_size=size)
         return QuorumTables(self.servers, quorums)
 
     def for_membership(self, charter: Charter | None) -> "QuorumTables":
-        """Return the quorums in use on a link before which the chain has *charter*."""
+        """Return the quorums that apply under *charter* (the members and shared settings)."""
         if charter is None:
             return self
-        if charter is self._last_lookup[0]:
-            return self._last_lookup[1]
+        last_charter, last_tables = self._last_lookup
+        if charter is last_charter:
+            return last_tables
         key = (charter.voters, charter.rules)
         tables = self._tables_by_membership.get(key)
         if tables is None:
@@ -74,7 +70,7 @@ class QuorumTables:
         return tables
 
     def set_policy(self, uid: PeerID, policy: QuorumPolicy) -> None:
-        """Let *uid* make its own *policy* for each group of voters from now on."""
+        """Derive the quorums of *uid* from *policy*, for every membership."""
         self._policies[uid] = policy
         founders = [uid for uid in self.servers if uid in self._default_quorums.acceptors]
         self.set_quorums(uid, policy(founders, None))
@@ -88,19 +84,19 @@ class QuorumTables:
         self.is_accept_quorum = bytes(map(max, zip(*self._accept_tables.values(), strict=True)))
 
     def is_promise_quorum(self, uid: PeerID, promised_by: int) -> bool:
-        """Tell whether the promises of *promised_by* suffice for *uid* to ask for acceptance."""
+        """Return whether the promises of *promised_by* suffice for *uid* to send an Accept."""
         return bool(self._promise_tables[uid][promised_by])
 
     def is_safe_promise_quorum(self, uids: Collection[PeerID]) -> bool:
-        """Tell whether the promises of *uids* suffice, and the others can choose nothing."""
+        """Return whether the promises of *uids* suffice, and the others can choose nothing."""
         members = self.to_bit_set(uids)
         others = (1 << len(self.servers)) - 1 & ~members
-        return not self.is_accept_quorum[others] and any(
-            table[members] for table in self._promise_tables.values()
-        )
+        if self.is_accept_quorum[others]:
+            return False
+        return any(table[members] for table in self._promise_tables.values())
 
     def can_decide(self, uids: Collection[PeerID]) -> bool:
-        """Tell whether every server considers *uids* sufficient to decide."""
+        """Return whether every server considers *uids* sufficient to decide."""
         members = self.to_bit_set(uids)
         tables = (*self._promise_tables.values(), *self._accept_tables.values())
         return all(is_quorum[members] for is_quorum in tables)
@@ -118,7 +114,7 @@ class QuorumTables:
         return tuple(uid for uid, bit in self.bits.items() if members & bit)
 
     def check_intersection(self) -> None:
-        """I6: every set that suffices to promise meets every set that suffices to accept."""
+        """Check that every phase 1 quorum intersects every phase 2 quorum."""
         everybody = (1 << len(self.servers)) - 1
         for proposer, promise_table in self._promise_tables.items():
             for promised_by in _minimal_quorums(promise_table, everybody):
@@ -132,17 +128,17 @@ class QuorumTables:
     ) -> None:
         action = f"takes the promises of {self.format_set(promised_by)} for a quorum"
         why = (
-            f", and {learner} takes the acceptances of {self.format_set(accepted_by)} for one: no server is "
-            "in both"
+            f", and {learner} takes the acceptances of {self.format_set(accepted_by)} for one: "
+            "no server is in both"
         )
         raise server_violation(QUORUMS_INTERSECT, None, proposer, action, why)
 
     def format_set(self, members: int) -> str:
-        """Write *members* as people do: ``A, B and C``."""
+        """Format the bit set *members*: ``A, B and C``."""
         return format_names(self.to_uids(members))
 
     def format_complement(self, members: int) -> str:
-        """Write who is not among *members*."""
+        """Format the servers that are not in *members*."""
         return self.format_set((1 << len(self.servers)) - 1 & ~members)
 
 
@@ -169,8 +165,8 @@ def _minimal_quorums(is_quorum: bytes, within: int) -> tuple[int, ...]:
     for size in range(len(bits) + 1):
         for members in combinations(bits, size):
             candidate = sum(members)
-            if is_quorum[candidate] and not any(
-                smaller & candidate == smaller for smaller in minimal
-            ):
+            if not is_quorum[candidate]:
+                continue
+            if not any(smaller & candidate == smaller for smaller in minimal):
                 minimal.append(candidate)
     return tuple(minimal)

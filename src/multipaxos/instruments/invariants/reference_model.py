@@ -1,4 +1,4 @@
-"""The checkers' own model of the state that the chosen links produce."""
+"""The invariant checkers' independent model of the state that the chosen links produce."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -37,19 +37,17 @@ class AppliedRequest(NamedTuple):
 
 
 class PrefixState(NamedTuple):
-    """
-    The state after a prefix of the chain: its value, master, charter and time.
-
-    *changed_clients* names the clients whose *sessions* the last link changed. *intermediate_states* holds the state before
-    each request of that link.
-    """
+    """The replicated state after a prefix of the chain."""
 
     value: State
     master: NewMaster | None
     changed_clients: Sequence[str]
+    """The clients whose sessions the last link changed."""
     sessions: Map[str, AppliedRequest]
     intermediate_states: tuple[State, ...] = ()
+    """The state before each request of the last link."""
     charter: Charter | None = None
+    """The cluster's members and replicated settings (``charter.rules``)."""
     time: int = 0
     proxies: ProxySessions = NO_SESSIONS
 
@@ -58,39 +56,36 @@ class ReferenceModel:
     """The chain so far, applied link by link to *machine*."""
 
     def __init__(self, machine: StateMachine, sessions_max: int) -> None:
-        """Begin before link 0."""
         self._newest_machine = machine
         self.machine = machine
         self.prefixes = [PrefixState(machine.initial(), None, (), Map())]
-        """The state of the chain after each link. The first entry is that before link 0."""
+        """The state before the first link, and then the state after each link."""
         self.first_link = 0
-        """The link at which a successor begins."""
+        """The first link: above 0 if this chain succeeds an older chain, as after a restore."""
         self.length = 0
         """The number of the first link that is not known."""
         self.applied_requests: dict[RequestID, AppliedRequest] = {}
         """The link and the result of each request that was applied."""
         self.backup: Snapshot | None = None
         self.backup_at = 1
-        """The link at which a successor is founded with *backup*."""
+        """The first link of a chain that is restored from *backup*."""
         self._empty = self.prefixes[0]
         self._sessions_max = sessions_max
-        """The limit on the clients, until the chain has rules of its own."""
+        """The limit on client sessions. The replicated settings override it."""
         self._quota_mib = 0
         self._sized_state = measure_state(None)
         self._charter: Charter | None = None
         self._sessions = self._empty.sessions
         self._clients: dict[str, None] = {}
-        """The clients of the newest prefix, least recently heard first."""
+        """The clients of the newest prefix, least recently active first."""
         self._evicted_before = 0
         self._proxies = NO_SESSIONS
 
     def state_before(self, instance: int) -> PrefixState:
         """Return the state before link *instance*, which is at most :attr:`length`."""
-        return (
-            self.prefixes[instance - self.first_link]
-            if instance >= self.first_link
-            else self._empty
-        )
+        if instance < self.first_link:
+            return self._empty
+        return self.prefixes[instance - self.first_link]
 
     def begin_at(self, first: int, snapshot: Snapshot) -> None:
         """Skip to the link *first*, and take *snapshot* as the state before it."""
@@ -105,31 +100,31 @@ class ReferenceModel:
             )
             for name, session in snapshot.sessions.items()
         }
-        sessions = self._sessions = Map(last_requests)
+        self._sessions = Map(last_requests)
         self._clients = dict.fromkeys(last_requests)
-        self.prefixes = [
-            PrefixState(
-                snapshot.value,
-                snapshot.master,
-                (),
-                sessions,
-                (),
-                self._charter,
-                snapshot.time,
-                self._proxies,
-            )
-        ]
+        first_prefix = PrefixState(
+            value=snapshot.value,
+            master=snapshot.master,
+            changed_clients=(),
+            sessions=self._sessions,
+            charter=self._charter,
+            time=snapshot.time,
+            proxies=self._proxies,
+        )
+        self.prefixes = [first_prefix]
 
     def add(self, link: Link) -> None:
-        """Append what is chosen for the next link."""
+        """Apply the next chosen *link*."""
         last = self.prefixes[-1]
         number = self.length
-        value, master, time = last.value, last.master, last.time
+        value = last.value
+        master = last.master
+        time = last.time
         changed_clients: list[str] = []
         intermediate_states: tuple[State, ...] = ()
         if isinstance(link, NewMaster):
             master = link
-        elif isinstance(link, Founding):
+        elif isinstance(link, Founding):  # The link that creates the chain.
             self._charter = initial_charter(link)
             self.machine = self._newest_machine.of_version(version_of_machine(self._charter))
             if self.backup is not None:
@@ -160,15 +155,17 @@ class ReferenceModel:
         self.length += 1
 
     def assume_charter(self, charter: Charter) -> None:
-        """Take *charter* as given, where the link that it stems from is not known."""
+        """Assume *charter* if the link that introduced it was not observed."""
         if self._charter is None and charter.since < self.length:
             self._charter = charter
 
     def charter_before(self, link: int) -> Charter | None:
-        """Return the charter that counts on *link*, as far as the links before are known."""
+        """Return the charter that applies to *link*, as far as the earlier links are known."""
         if link >= self.length:
             return self.prefixes[-1].charter
-        return None if link < self.first_link else self.prefixes[link - self.first_link].charter
+        if link < self.first_link:
+            return None
+        return self.prefixes[link - self.first_link].charter
 
     def machine_for_link(self, link: int) -> StateMachine:
         """Return the machine in the version that applies *link*."""
@@ -181,14 +178,16 @@ class ReferenceModel:
         if version_of_machine(self.charter_before(link)) < self.machine.version:
             machines.append(self.machine_for_link(link))  # The upgrade has been finished since.
         for machine, value in product(machines, (prefix.value, *prefix.intermediate_states)):
-            yield apply_safely(machine.at(prefix.time), value, read)[1]
+            _, result = apply_safely(machine.at(prefix.time), value, read)
+            yield result
 
     def _upgrade_state(self, value: State) -> State:
         """Return *value* upgraded to the machine version that the chain now requires."""
         version = version_of_machine(self._charter)
         if self.machine.version < version:
-            old, self.machine = self.machine, self._newest_machine.of_version(version)
-            value = self.machine.upgraded_from(old.version, value)
+            old_version = self.machine.version
+            self.machine = self._newest_machine.of_version(version)
+            value = self.machine.upgraded_from(old_version, value)
         return value
 
     def _master_if_still_member(self, master: NewMaster | None) -> NewMaster | None:
@@ -201,7 +200,7 @@ class ReferenceModel:
     ) -> State:
         if self.machine.is_read(update.command):
             return value
-        client, sequence = update.request_id.client, update.request_id.sequence
+        client, sequence = update.request_id
         if client.startswith(PROXY_CLIENT_PREFIX):
             return self._apply_proxy_update(number, value, update, time)
         session = self._sessions.get(client)
@@ -215,19 +214,18 @@ class ReferenceModel:
         if update.command[0] == MULTIPAXOS:
             self._charter, result = apply_charter_command(self._charter, number, update.command)
         else:
-            sized_state = (
-                self._sized_state if self._sized_state.state is value else measure_state(value)
-            )
+            sized_state = self._sized_state
+            if sized_state.state is not value:
+                sized_state = measure_state(value)
             self._sized_state, result, *_ = apply_within_quota(
                 self._quota_mib, self.machine, sized_state, update.command, time
             )
             value = self._sized_state.state
         keeps_full_result = must_remember_in_full(self.machine, update.command, result)
-        applied = self.applied_requests[update.request_id] = AppliedRequest(
-            sequence, number, result, keeps_full_result
-        )
+        applied = AppliedRequest(sequence, number, result, keeps_full_result)
+        self.applied_requests[update.request_id] = applied
         self._sessions = self._sessions.set(client, applied)
-        self._clients[client] = self._clients.pop(client, None)
+        self._clients[client] = self._clients.pop(client, None)  # Move it to the end.
         changed_clients.append(client)
         while len(self._clients) > self._sessions_max:
             oldest = next(iter(self._clients))
@@ -240,16 +238,14 @@ class ReferenceModel:
     def _apply_proxy_update(self, number: int, value: State, update: Update, time: int) -> State:
         client, sequence = update.request_id
         session = self._proxies.sessions.get(client)
-        if (
-            session.sequence >= sequence
-            if session
-            else update.since < self._proxies.forgotten_before
-        ):
+        if session and session.sequence >= sequence:
+            return value
+        if not session and update.since < self._proxies.forgotten_before:
             return value
         self._check_not_applied_before(number, update.request_id)
-        sized_state = (
-            self._sized_state if self._sized_state.state is value else measure_state(value)
-        )
+        sized_state = self._sized_state
+        if sized_state.state is not value:
+            sized_state = measure_state(value)
         after, result, *_ = apply_within_quota(
             self._quota_mib, self.machine, sized_state, update.command, time
         )
@@ -275,7 +271,7 @@ class ReferenceModel:
 
 
 def contains_request(link: Link, request_id: RequestID) -> bool:
-    """Tell whether *link* holds the request."""
-    return isinstance(link, Updates) and any(
-        update.request_id == request_id for update in link.updates
-    )
+    """Return whether *link* holds the request."""
+    if not isinstance(link, Updates):
+        return False
+    return any(update.request_id == request_id for update in link.updates)

@@ -1,8 +1,13 @@
 """
-I14: what the servers do is a sequence of steps that the specification allows.
+Checks refinement (invariant I14): the servers take only steps that the specification allows.
 
-This module has no condition of its own. It finds the step that an action stands for, and its
-arguments, and takes that step in ``spec/rules.py``.
+This module has no conditions of its own. It maps each action of a server to a step and its
+arguments, and executes that step in ``spec/rules.py``.
+
+The specification arranges all proposed links in a tree. A link's ``place`` is its number, its
+``charter`` the latest link that changed the membership, and its ``office`` the master's process
+(a ``Run``). A server's ``life`` is its incarnation id, and ``known`` the newest link that it has
+learned. An "early" vote is for a pipelined link, whose parent is not decided yet.
 """
 
 from collections.abc import Callable, Iterator
@@ -18,15 +23,18 @@ from multipaxos.instruments.invariants.quorums import QuorumTables, format_names
 from multipaxos.instruments.invariants.specification import rules
 from multipaxos.instruments.invariants.violation import server_violation
 
-NONE, ONE = rules.NONE, rules.ONE
+NONE = rules.NONE
+"""The ballot that stands for no promise, or no acceptance."""
+ONE = rules.ONE
+"""The ballot reserved for the master, which needs no phase 1."""
 NO_MASTER = rules.Run(uid="", is_named=True)
-"""The office behind a link that grants no lease."""
+"""The ``office`` of a link after which nobody holds a lease."""
 ROUNDING_SECONDS = 2e-6
 
 
 @dataclass(eq=False, kw_only=True, repr=False)
 class LinkNode(rules.Link):
-    """A link of the specification, with the *content* that the servers know it by."""
+    """A link of the specification, with the *content* that the servers proposed for it."""
 
     checker: "RefinementChecker"
     content: Any
@@ -39,15 +47,15 @@ class LinkNode(rules.Link):
 
     @override
     def is_promise_quorum(self, quorum: rules.Quorum) -> bool:
-        # The proof assumes that quorums overlap, so one that might not is none.
-        return self.checker.quorums_on(self.place + 1).is_safe_promise_quorum(
-            [s.uid for s in quorum]
-        )
+        # The proof assumes that quorums intersect, so a set that might not is rejected.
+        quorums = self.checker.quorums_on(self.place + 1)
+        return quorums.is_safe_promise_quorum([server.uid for server in quorum])
 
     @override
     def is_accept_quorum(self, quorum: rules.Quorum) -> bool:
         quorums = self.checker.quorums_on(self.place + 1)
-        return bool(quorums.is_accept_quorum[quorums.to_bit_set([s.uid for s in quorum])])
+        members = quorums.to_bit_set([server.uid for server in quorum])
+        return bool(quorums.is_accept_quorum[members])
 
     @override
     def changes(self, read: rules.Read) -> bool:
@@ -67,13 +75,13 @@ class LinkNode(rules.Link):
 
 class RefinementChecker(rules.World):
     """
-    Takes the actions of servers, and raises InvariantViolation for one that breaks a rule.
+    Checks the actions of servers, and raises InvariantViolation if an action breaks a rule.
 
-    *number* is always that of a link, and *content* what it holds.
+    In all methods, *number* is a link's number, and *content* that link's value.
     """
 
     def __init__(self, quorums_on: Callable[[int], QuorumTables], now: Callable[[], float]) -> None:
-        """Begin at link 1; *now* returns the true time."""
+        """Start at link 1. *now* returns real time, not the time of a server's clock."""
         self.quorums_on = quorums_on
         self.now = now
         root = self.founding = LinkNode(
@@ -95,9 +103,9 @@ class RefinementChecker(rules.World):
         self.received_promises: dict[
             PeerID, dict[tuple[int, ProposalID], dict[PeerID, Promise]]
         ] = {}
-        """The promises that each process has heard, by link and proposal, and then by sender."""
+        """The promises that each process has received, by link and ballot, and then by sender."""
         self.action: tuple[rules.Server, int, str, ProposalID]
-        """The action in progress, for the explanation of a violation."""
+        """The action in progress, for error messages: server, link, message template, ballot."""
         self._last_action_on_link: tuple[object, LinkNode | None] = None, None
         """The last action that was about a link's content, and that link."""
         self.trusted_until = -inf
@@ -106,19 +114,18 @@ class RefinementChecker(rules.World):
     @override
     def require(self, rule: str, condition: bool, /) -> None:
         if not condition:
-            server, number, verb, ballot = self.action
+            server, number, template, ballot = self.action
             why = f', against the rule "{rule}": {rules.RULES[rule]}'
             last_action, node = self._last_action_on_link
             if last_action is self.action and node is not None:
                 why += self._describe_competing_values(node)
             if facts := self._describe_conflict(rule, server):
                 why += f". {facts}"
-            raise server_violation(
-                STEPS_ALLOWED, number, server.uid, verb.format(_format_ballot(ballot)), why
-            )
+            action = template.format(_format_ballot(ballot))
+            raise server_violation(STEPS_ALLOWED, number, server.uid, action, why)
 
     def _describe_conflict(self, rule: str, server: rules.Server) -> str:  # noqa: C901, PLR0911 - a case for each rule
-        """Return a sentence with the facts that the action of *server* conflicts with, if it has any."""
+        """Return a sentence with any facts that the action of *server* conflicts with."""
         parent = server.known
         master = parent.office.uid
         match rule:
@@ -131,19 +138,19 @@ class RefinementChecker(rules.World):
                 return f"It has accepted {value} under {_format_ballot(server.accepted)}"
             case "members-only":
                 is_listed = parent.charter.life_of(server) in server.lives
-                return f"The chain names {'only an earlier' if is_listed else 'no'} life of {server.uid}"
+                which = "only an earlier" if is_listed else "no"
+                return f"The chain names {which} life of {server.uid}"
             case "promise-quorum":
                 _, number, _, ballot = self.action
-                received = {
-                    server.uid,
-                    *self.received_promises.get(server.uid, {}).get((number, ballot), ()),
-                }
+                promises_by_round = self.received_promises.get(server.uid, {})
+                received = {server.uid, *promises_by_round.get((number, ballot), ())}
                 promised = {
                     peer.uid
                     for peer, promised_ballot, _, _ in parent.promises
                     if promised_ballot == ballot
                 }
-                return f"It knows that {format_names(sorted(received & promised))} promised that number"
+                names = format_names(sorted(received & promised))
+                return f"It knows that {names} promised that number"
             case "own-office" if master == server.uid:
                 return "It has restarted since it became the master"
             case "own-office":
@@ -158,7 +165,8 @@ class RefinementChecker(rules.World):
                 return f"The lease of {master} runs until {parent.expires:.3f} s"
             case "keep-grant":
                 renewal = max(server.granted, key=lambda renewal: renewal.expires)
-                return f"It has granted {renewal.link.office.uid} a lease until {renewal.expires:.3f} s"
+                holder = renewal.link.office.uid
+                return f"It has granted {holder} a lease until {renewal.expires:.3f} s"
             case "wait-for-own-links" | "give-up-first" | "same-term":
                 proposed = [
                     cast("LinkNode", node)
@@ -174,67 +182,71 @@ class RefinementChecker(rules.World):
 
     def _describe_competing_values(self, node: LinkNode) -> str:
         """Return a sentence that names the content of *node*, and what else was proposed for it."""
-        competitors = [
-            f"{self._format_competitor(other_node, node)} under {' and '.join(map(_format_ballot, sorted(other_node.requests)))}"
-            for other_node in cast("LinkNode", node.parent).children
-            if other_node is not node and other_node.requests
-        ]
+        competitors = []
+        for sibling in cast("LinkNode", node.parent).children:
+            if sibling is not node and sibling.requests:
+                ballots = " and ".join(map(_format_ballot, sorted(sibling.requests)))
+                competitors.append(f"{self._format_competitor(sibling, node)} under {ballots}")
         also = f"; also proposed: {', '.join(competitors)}" if competitors else ""
         return f". The value is {self.format_content(node.content)}{also}"
 
     def _format_competitor(self, other_node: LinkNode, node: LinkNode) -> str:
-        """Return the content of *other_node* in words that tell it from that of *node*."""
+        """Describe *other_node* so that it can be distinguished from *node*."""
         text = self.format_content(other_node.content)
-        return f"{text} of another request" if text == self.format_content(node.content) else text
+        if text == self.format_content(node.content):
+            return f"{text} of another request"
+        return text
 
     def server(self, uid: PeerID) -> rules.Server:
         """Return the server *uid*."""
         server = self.servers.get(uid)
         if server is None:
-            root, run = self.founding, rules.Run(uid=uid, is_named=True)
+            root = self.founding
+            run = rules.Run(uid=uid, is_named=True)
             server = rules.Server(
                 uid=uid, life="", saved=root, value=root, known=root, run=run, promised_in=root
             )
-            self.servers[uid], self.received_promises[uid] = server, {}
+            self.servers[uid] = server
+            self.received_promises[uid] = {}
         return server
 
-    # -- what depends on the program ---------------------------------------------------------------
+    # -- hooks for the implementation under test ---------------------------------------------------
 
     def format_content(self, content: Any) -> str:
-        """Return the *content* of a link in words."""
+        """Describe the *content* of a link."""
         return str(content)
 
     def init_link_node(self, node: LinkNode, proposer: rules.Server) -> None:
-        """Give the new link *node* its own charter or office, if it has one."""
+        """Record in the new *node* any change of membership or master that its content makes."""
 
     def voting_incarnation(self, number: int, server: rules.Server) -> str:  # noqa: ARG002 - for subclasses
-        """Return the life of *server* that votes on the link *number*: by default, any."""
+        """Return the incarnation that may vote on the link *number*: by default, the current."""
         return server.life
 
     def usable_renewal(self, server: rules.Server, parent: rules.Link) -> rules.Renewal:  # noqa: ARG002 - the same
-        """Return the renewal that *server* may rely on behind *parent*: by default, one that is void."""
+        """Return the lease renewal that is usable after *parent*: by default, an expired one."""
         return rules.Renewal(link=parent, expires=-inf)
 
     def changes_read_result(self, node: LinkNode, read: rules.Read) -> bool:  # noqa: ARG002 - the same
-        """Tell whether *node* changes the result of *read*: by default, yes."""
+        """Return whether *node* changes the result of *read*: by default, True."""
         return True
 
     # -- the actions -------------------------------------------------------------------------------
 
     def on_prepare(self, server: rules.Server, number: int, ballot: ProposalID) -> None:
-        """Begin a round, unless this run has begun it before."""
+        """Check the start of a round, unless this process has started it before."""
         if (number, ballot) not in self.received_promises[server.uid]:
             self.received_promises[server.uid][number, ballot] = {}
             self.action = server, number, "begins round {}", ballot
             self.prepare(server, self.decided_link_before(number), ballot)
 
     def on_promise_received(self, server: rules.Server, number: int, promise: Promise) -> None:
-        """Note a *promise* that reaches *server*."""
+        """Record a *promise* that reaches *server*."""
         received = self.received_promises[server.uid].get((number, promise.proposal_id), {})
         received.setdefault(promise.acceptor, promise)
 
     def on_promise(self, server: rules.Server, number: int, ballot: ProposalID) -> None:
-        """Take a saved promise, unless it is a repetition."""
+        """Check a saved promise, unless it is a repetition."""
         self.advance_to_link(server, number)
         if ballot != server.promised:
             self.action = server, number, "promises {}", ballot
@@ -244,7 +256,7 @@ class RefinementChecker(rules.World):
     def on_propose(
         self, server: rules.Server, number: int, ballot: ProposalID, content: Any
     ) -> LinkNode:
-        """Take a request to accept, unless it is a repetition."""
+        """Check an Accept request, unless it is a repetition."""
         ballot = to_spec_ballot(ballot)
         self.action = server, number, "proposes under {}", ballot
         parent = self.decided_link_before(number)
@@ -261,7 +273,7 @@ class RefinementChecker(rules.World):
     def on_accept(
         self, server: rules.Server, number: int, ballot: ProposalID, content: Any
     ) -> None:
-        """Take a saved vote, unless it is a repetition."""
+        """Check a saved acceptance, unless it is a repetition."""
         ballot = to_spec_ballot(ballot)
         self.advance_to_link(server, number)
         node = self.find_or_add_child(server, self.decided_link_before(number), content)
@@ -271,7 +283,7 @@ class RefinementChecker(rules.World):
             self.accept(server, ballot, node)
 
     def on_learn(self, server: rules.Server, number: int, content: Any) -> None:
-        """Take the decision that the link *number* holds *content*."""
+        """Check that *server* may learn *content* as the decision for the link *number*."""
         self.action = server, number, "takes it for decided", NONE
         node = self.find_or_add_child(server, self.decided_link_before(number), content)
         self._last_action_on_link = self.action, node
@@ -292,13 +304,11 @@ class RefinementChecker(rules.World):
             self.enter(server, parent, NONE, self.founding)
 
     def on_disk_state(self, server: rules.Server, number: int, acceptor: AcceptorState) -> None:
-        """Take a disk with *acceptor* on the link *number*, and any vote on it that is new."""
+        """Check the saved *acceptor* state for the link *number*, including any new vote."""
         if number <= self.founding.place:
             return
-        promised, accepted = (
-            to_spec_ballot(acceptor.promised_id),
-            to_spec_ballot(acceptor.accepted_id),
-        )
+        promised = to_spec_ballot(acceptor.promised_id)
+        accepted = to_spec_ballot(acceptor.accepted_id)
         self.advance_to_link(server, number, has_vote=accepted != NONE)
         if accepted > server.accepted:
             self.on_accept(server, number, acceptor.accepted_id, acceptor.accepted_value)
@@ -307,13 +317,12 @@ class RefinementChecker(rules.World):
         self.action = server, number, f"has {_format_votes(promised, accepted)} on its disk", NONE
         node: Any = server.value
         if node.content is not acceptor.accepted_value and accepted != NONE:
-            node = self.find_or_add_child(
-                server, self.decided_link_before(number), acceptor.accepted_value
-            )
+            parent = self.decided_link_before(number)
+            node = self.find_or_add_child(server, parent, acceptor.accepted_value)
         self.rewrite(server, promised, accepted, node)
 
     def on_lease_trusted(self, uid: PeerID, number: int, until: float) -> None:
-        """Take the belief of *uid*, which is at the link *number*, that it may read alone."""
+        """Check that *uid*, at the link *number*, may serve local reads *until* that time."""
         server = self.server(uid)
         self.action = server, number, "trusts a lease", NONE
         self.trusted_until = until
@@ -324,34 +333,35 @@ class RefinementChecker(rules.World):
 
     def decided_link_before(self, number: int) -> LinkNode:
         """Return the decided link before the link *number*; count the votes up to it."""
-        chain, index = self.chain, number - 1 - self.founding.place
+        chain = self.chain
+        index = number - 1 - self.founding.place
         while index >= len(chain):
             parent = chain[-1]
             competitors = parent.children or [self.find_or_add_child(None, parent, None)]
-            self.decide_by_votes(
-                competitors[0] if len(competitors) == 1 else max(competitors, key=_most_votes)
-            )
+            if len(competitors) == 1:
+                self.decide_by_votes(competitors[0])
+            else:
+                self.decide_by_votes(max(competitors, key=_most_votes))
         return chain[index] if index > 0 else chain[0]
 
     def decide_by_votes(self, node: LinkNode) -> None:
-        """Decide *node*, under a number that has a quorum, or else the most votes."""
-        voters, is_quorum = _voters_by_ballot(node), node.parent.charter.is_accept_quorum
+        """Decide *node*, under a ballot that has a quorum, or else the most votes."""
+        voters = _voters_by_ballot(node)
+        is_quorum = node.parent.charter.is_accept_quorum
         ballot = next(iter(voters), NONE)
         if len(voters) > 1:
-            ballot = max(
-                voters,
-                key=lambda other_ballot: (
-                    is_quorum(frozenset(voters[other_ballot])),
-                    len(voters[other_ballot]),
-                ),
-            )
+            ranks = {
+                candidate: (is_quorum(frozenset(servers)), len(servers))
+                for candidate, servers in voters.items()
+            }
+            ballot = max(ranks, key=ranks.__getitem__)
         self.decide(ballot, node, frozenset(voters.get(ballot, ())))
         self.chain.append(node)
 
     def find_or_add_child(
         self, server: rules.Server | None, parent: LinkNode, content: Any
     ) -> LinkNode:
-        """Return the child of *parent* with this *content*. If it is new, *server* proposes it now."""
+        """Return the child of *parent* with *content*. If it is new, *server* proposes it now."""
         for node in parent.children:
             if node.content is content or node.content == content:
                 return node
@@ -373,7 +383,7 @@ class RefinementChecker(rules.World):
     def grant_lease(
         self, node: LinkNode, run: rules.Run, lease_seconds: float, rate_error: float
     ) -> None:
-        """Make *node* a bid of *run*."""
+        """Make *node* a link that grants the master's lease to the process *run*."""
         node.office = run
         node.expires = rules.lease_end(node.sent_at, lease_seconds, rate_error) - ROUNDING_SECONDS
 
@@ -381,37 +391,33 @@ class RefinementChecker(rules.World):
         self, server: rules.Server, ballot: ProposalID, node: LinkNode
     ) -> None:
         parent = self.decided_link_before(node.place)
-        accepted, value = {}, {}
-        for peer, promised, other_ballot, other_node in parent.promises:
-            if (
-                peer is server and promised == ballot
-            ):  # A server's promise to itself may never travel.
-                accepted[peer], value[peer] = other_ballot, other_node
-        for uid, promise in (
-            self.received_promises[server.uid].get((node.place, ballot), {}).items()
-        ):
-            peer, other_ballot = self.server(uid), promise.accepted_id
-            accepted[peer] = to_spec_ballot(other_ballot)
-            value[peer] = (
-                self.founding
-                if other_ballot == NONE
-                else self.find_or_add_child(peer, parent, promise.accepted_value)
-            )
+        # The last accepted ballot and value that each promise reports.
+        accepted: dict[rules.Server, ProposalID] = {}
+        value: dict[rules.Server, rules.Link] = {}
+        for peer, promised, reported, reported_node in parent.promises:
+            # A server's promise to itself may never be sent.
+            if peer is server and promised == ballot:
+                accepted[peer] = reported
+                value[peer] = reported_node
+        received = self.received_promises[server.uid].get((node.place, ballot), {})
+        for uid, promise in received.items():
+            peer = self.server(uid)
+            accepted[peer] = to_spec_ballot(promise.accepted_id)
+            if promise.accepted_id == NONE:
+                value[peer] = self.founding
+            else:
+                value[peer] = self.find_or_add_child(peer, parent, promise.accepted_value)
         # A proposer may leave out any promises, as long as a quorum remains.
-        highest = max(
-            (other_ballot for peer, other_ballot in accepted.items() if value[peer] is node),
-            default=NONE,
-        )
-        quorum = frozenset(
-            peer for peer, other_ballot in accepted.items() if other_ballot <= highest
-        )
+        matching = (reported for peer, reported in accepted.items() if value[peer] is node)
+        highest = max(matching, default=NONE)
+        quorum = frozenset(peer for peer, reported in accepted.items() if reported <= highest)
         if len(quorum) < len(accepted) and not parent.charter.is_promise_quorum(quorum):
             quorum = frozenset(accepted)
         self.propose(server, ballot, node, quorum, accepted, value)
 
 
 def to_spec_ballot(ballot: ProposalID) -> ProposalID:
-    """Return *ballot* as the specification has it: the master's number is one, whoever uses it."""
+    """Convert *ballot* for the specification, in which all masters share the ballot ONE."""
     return ONE if ballot.number == 1 else ballot
 
 

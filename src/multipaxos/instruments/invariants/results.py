@@ -1,4 +1,4 @@
-"""Results of commands, as the checkers compare them."""
+"""Compares command results, allowing for the size limits on what a client session caches."""
 
 from multipaxos.machines.requests import PIPELINED_CHARACTERS_MAX, RESULT_CHARACTERS_MAX
 from multipaxos.machines.state_machine import Failure, Result
@@ -6,17 +6,17 @@ from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 
 
 def results_equal(first: object, second: object) -> bool:
-    """Tell whether two results are equal; unlike Python, distinguish True from 1."""
+    """Return whether two results are equal; unlike Python, distinguish True from 1."""
     return first == second and isinstance(first, bool) is isinstance(second, bool)
 
 
 def cached_result(result: Result) -> Result:
-    """Return what a session keeps of *result*; a long text is replaced by an error."""
+    """Return what a session caches for retries: *result*, or an error if it is too large."""
     return result if _character_count(result) <= RESULT_CHARACTERS_MAX else RESULT_TOO_LARGE
 
 
 def may_be_cached_as(result: Result, cached: object) -> bool:
-    """Tell whether a session may keep *result* as *cached*; a long pipeline keeps short parts."""
+    """Return whether *cached* is valid for *result*. A large pipeline keeps its small items."""
     if results_equal(cached, cached_result(result)):
         return True
     if not isinstance(result, tuple) or cached_result(result) != RESULT_TOO_LARGE:

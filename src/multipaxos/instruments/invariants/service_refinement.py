@@ -1,4 +1,12 @@
-"""I14 for the service: the steps that its saves, messages and answers stand for."""
+"""
+Maps the servers' saves, messages and answers to steps of the specification, ``spec/rules.py``.
+
+The specification arranges all proposed links in a tree, whose root is ``founding``. A link's
+``place`` is its number, its ``charter`` the latest link that changed the membership, and its
+``office`` the master's process (a ``Run``). A server's ``life`` is its incarnation id, which the
+servers call ``birth``. ONE is the master's ballot. An "early" vote is for a pipelined link, and
+names its undecided parent by a unique tag.
+"""
 
 from bisect import bisect_left, insort
 from collections.abc import Callable, Mapping
@@ -46,7 +54,7 @@ DISK_ROLLBACK_REASON = "an old copy of a disk takes part, which the proof assume
 
 
 class ServiceRefinementChecker(RefinementChecker):
-    """Follows one chain behind its founding. The *model* tells what the decided links amount to."""
+    """Checks the steps on one chain. The *model* provides the state after each decided link."""
 
     CHECKED_ON_SEND = frozenset({Prepare, Accept, AcceptEarly, Answered, RenewLease, LeaseRenewed})
     CHECKED_ON_DELIVERY = frozenset({Promise, Forward, Answered, RenewLease})
@@ -55,15 +63,15 @@ class ServiceRefinementChecker(RefinementChecker):
     def __init__(
         self, applied: AppliedStateChecker, now: Callable[[], float], rate_error: float
     ) -> None:
-        """Begin behind the founding of the chain in *applied*; clocks drift by *rate_error*."""
+        """Check the chain that *applied* tracks. Clocks may drift by *rate_error*."""
         super().__init__(applied.votes.quorums_on, now)
         self.model = applied.model
         self.rate_error = rate_error
         self.abandoned_reason = ""
-        """Why the run can no longer be followed; empty while it can."""
+        """Why checking had to stop; empty while it continues."""
         self._last_sent: object = None
         self.rolled_back_servers: set[PeerID] = set()
-        """The servers that were put back to an old copy of their disk, and have no new life yet."""
+        """The servers whose disk was rolled back, and that have no new incarnation yet."""
         self._nodes_by_tag: dict[tuple[int, str], LinkNode] = {}
         """The links that have a tag, by their number and that tag."""
         self._forwarded: dict[tuple[PeerID, RequestID], tuple[Command, float]] = {}
@@ -73,21 +81,21 @@ class ServiceRefinementChecker(RefinementChecker):
         self._read_barriers: dict[PeerID, list[tuple[float, int]]] = {}
         """The read barriers of each server, each with its time and its link."""
         self._lease_seconds: dict[rules.Run, float] = {}
-        """The length of the lease of each run of a server."""
+        """The lease duration of each server process."""
         self._renewals: dict[rules.Run, dict[tuple[str, int], rules.Renewal]] = {}
-        """The renewals that each run has asked for."""
+        """The lease renewals that each process has requested."""
         self._state_at_renewal_request: dict[rules.Run, rules.Server] = {}
-        """The state of each run when it was last asked for a renewal."""
+        """The state of each process when it last received a renewal request."""
 
     # -- what the servers do -----------------------------------------------------------------------
 
     def run_check(self, action: Callable[[*Ts], None], *arguments: *Ts) -> None:
-        """Call *action*, one of the methods below, while the run can be followed."""
+        """Call *action*, one of the methods below, unless checking was abandoned."""
         if not self.abandoned_reason:
             action(*arguments)
 
     def on_start(self, uid: PeerID, state: DurableState | None) -> None:
-        """Take a start with *state* on the disk."""
+        """Check a process start with *state* on the disk."""
         server = self.server(uid)
         self.restart(server, rules.Run(uid=uid))
         self.received_promises[uid] = {}
@@ -96,9 +104,10 @@ class ServiceRefinementChecker(RefinementChecker):
             self.on_disk_state(server, state.instance, state.acceptor)
 
     def on_save(self, uid: PeerID, outbox: Outbox) -> None:
-        """Take the votes and decisions in a save, in their order."""
+        """Check the votes and decisions in a save, in their order."""
         assert outbox.save is not None
-        server, state = self.server(uid), outbox.save.state
+        server = self.server(uid)
+        state = outbox.save.state
         if uid in self.rolled_back_servers and state.birth in server.lives:
             if any(event.kind in VOTE_EVENTS for event in outbox.events):
                 self.abandoned_reason = DISK_ROLLBACK_REASON
@@ -116,7 +125,7 @@ class ServiceRefinementChecker(RefinementChecker):
             else:
                 self.on_promise(server, vote["instance"], vote["proposal_id"])
             if early_votes:
-                # A master notes its early votes before its vote for the link that they follow.
+                # A master records its early votes before its vote for the link that they follow.
                 early_votes = [
                     vote for vote in early_votes if not self._on_early_vote(server, vote)
                 ]
@@ -126,8 +135,10 @@ class ServiceRefinementChecker(RefinementChecker):
         self.on_disk_state(server, state.instance, state.acceptor)
 
     def on_send(self, envelope: Envelope) -> None:
-        """Take a request, a grant, or the answer to a forwarded read."""
-        uid, number, message = envelope.sender, envelope.instance, envelope.message
+        """Check a request, the grant of a lease renewal, or the answer to a forwarded read."""
+        uid = envelope.sender
+        number = envelope.instance
+        message = envelope.message
         is_no_grant = type(message) is LeaseRenewed and not (message.is_granted and message.count)
         if number <= self.founding.place or message is self._last_sent or is_no_grant:
             return
@@ -143,10 +154,7 @@ class ServiceRefinementChecker(RefinementChecker):
         elif type(message) is Prepare:
             self.on_prepare(server, number, message.proposal_id)
         elif isinstance(message, RenewLease | LeaseRenewed):
-            handle = (
-                self._on_renewal_request if type(message) is RenewLease else self._on_renewal_grant
-            )
-            handle(server, number, (message.bid, message.count))
+            self._on_renewal_message(server, number, message)
         elif type(message) is AcceptEarly:
             self.action = server, message.link, "proposes early", ONE
             self.learn(server, self.decided_link_before(number))
@@ -154,14 +162,15 @@ class ServiceRefinementChecker(RefinementChecker):
                 self._propose_early(server, self.find_or_add_child(server, parent, message.value))
 
     def on_delivery(self, envelope: Envelope) -> None:
-        """Note a promise, a request for a renewal, a forwarded read, or its answer."""
-        uid, message = envelope.receiver, envelope.message
+        """Record a promise, a renewal request, a forwarded read, or its answer."""
+        uid = envelope.receiver
+        message = envelope.message
         if type(message) is Promise:
             self.on_promise_received(self.server(uid), envelope.instance, message)
         elif type(message) is Answered:
             self._answered_by_master.add((uid, message.link))
         elif type(message) is RenewLease:
-            # The grant leaves after the event, in which later messages may have moved the disk on.
+            # The grant is sent after the event, in which later messages may advance the disk.
             server = self.server(uid)
             self._state_at_renewal_request[server.run] = copy(server)
         elif type(message) is Forward:
@@ -170,15 +179,15 @@ class ServiceRefinementChecker(RefinementChecker):
 
     def on_answer(self, uid: PeerID, number: int, command: Command, called_at: float) -> None:
         """
-        Take the answer to *command* as of the link *number*: a decision, or a local read.
+        Check the answer to *command* as of the link *number*: a decision, or a local read.
 
-        A long read is neither. It relies on an empty read that its server made after the call.
+        A costly read is neither. It relies on a read barrier (an empty read) that its server made
+        after the call.
         """
         barriers = self._read_barriers.setdefault(uid, [])
         is_from_master = (uid, number) in self._answered_by_master
-        is_covered = any(
-            link <= number for _, link in barriers[bisect_left(barriers, (called_at,)) :]
-        )
+        later_barriers = barriers[bisect_left(barriers, (called_at,)) :]
+        is_covered = any(link <= number for _, link in later_barriers)
         if not commands_of(command):
             insort(barriers, (called_at, number))
         if is_from_master or number < self.founding.place:
@@ -187,28 +196,25 @@ class ServiceRefinementChecker(RefinementChecker):
         self.action = server, number, "answers a client", NONE
         parent = self.decided_link_before(number + 1)
         self.learn(server, parent)
-        if self.model.machine.is_read(command) and not (
-            is_covered or _contains_read(parent.content, command)
-        ):
-            self.action = server, number, "reads alone", NONE
-            self.trusted_until = called_at
-            try:
-                self.read(
-                    server,
-                    parent,
-                    command,
-                    called_at - 4 * ROUNDING_SECONDS,
-                    self.usable_renewal(server, parent),
-                )
-            except InvariantViolation as violation:
-                violation.explanation += f". The read is {format_command(command)}"
-                violation.link = number
-                raise
+        if not self.model.machine.is_read(command):
+            return
+        if is_covered or _contains_read(parent.content, command):
+            return
+        self.action = server, number, "reads alone", NONE
+        self.trusted_until = called_at
+        try:
+            renewal = self.usable_renewal(server, parent)
+            self.read(server, parent, command, called_at - 4 * ROUNDING_SECONDS, renewal)
+        except InvariantViolation as violation:
+            violation.explanation += f". The read is {format_command(command)}"
+            violation.link = number
+            raise
 
     def _update_incarnation(self, server: rules.Server, state: DurableState) -> None:
         first = self.model.first_link
         if first > self.founding.place + 1:
-            # A successor begins far above 0. A vote that a recovery carries over founds it, too.
+            # A chain that succeeds an older chain begins far above link 0. A vote that a recovery
+            # carried over counts as part of its initial state.
             is_carried = state.instance == first and state.acceptor.accepted_id != NONE
             self.founding.place = first if is_carried else first - 1
         if state.birth != server.life:
@@ -218,7 +224,7 @@ class ServiceRefinementChecker(RefinementChecker):
 
     @override
     def on_promise(self, server: rules.Server, number: int, ballot: ProposalID) -> None:
-        """Take a promise; one to itself shows a round before its Prepare leaves."""
+        """Check a promise. A promise to oneself reveals a round before its Prepare is sent."""
         if ballot.uid == server.uid:
             self.on_prepare(server, number, ballot)
         super().on_promise(server, number, ballot)
@@ -227,13 +233,13 @@ class ServiceRefinementChecker(RefinementChecker):
     def on_accept(
         self, server: rules.Server, number: int, ballot: ProposalID, content: Any
     ) -> None:
-        """Take a vote; one for its own proposal shows that before its Accept leaves."""
+        """Check a vote. A proposer's own vote reveals its proposal before the Accept is sent."""
         if ballot.uid == server.uid:
             self.on_propose(server, number, ballot, content)
         super().on_accept(server, number, ballot, content)
 
     def _on_early_vote(self, server: rules.Server, vote: Mapping[str, Any]) -> bool:
-        """Take an early vote; return False if the link before it was not seen yet."""
+        """Check an early vote; return False if its parent link has not been seen yet."""
         parent = self._nodes_by_tag.get((vote["instance"] - 1, vote["after"]))
         if parent is None:
             return False
@@ -251,28 +257,39 @@ class ServiceRefinementChecker(RefinementChecker):
         if not node.early:
             self.propose_early(server, node)
 
-    # -- renewals without a link -------------------------------------------------------------------
+    # -- lease renewals by heartbeat ---------------------------------------------------------------
 
     def on_self_renewal(self, uid: PeerID, number: int, until: float) -> None:
-        """Take a lease *until* that time. If *uid* is a quorum by itself, no message shows it."""
-        server, parent = self.server(uid), self.decided_link_before(number)
+        """Infer a renewal *until* that time if *uid* alone is a quorum: it sends no message."""
+        server = self.server(uid)
+        parent = self.decided_link_before(number)
         is_alone = parent.charter.is_accept_quorum(frozenset({server}))
         if is_alone and until > max(parent.expires, self.usable_renewal(server, parent).expires):
-            self._on_renewal_request(server, number, (uid, len(self._renewals.get(server.run, ()))))
+            renewal_count = len(self._renewals.get(server.run, ()))
+            self._on_renewal_request(server, number, (uid, renewal_count))
 
     @override
     def on_lease_trusted(self, uid: PeerID, number: int, until: float) -> None:
         self.on_self_renewal(uid, number, until - 2 * ROUNDING_SECONDS)
         super().on_lease_trusted(uid, number, until)
 
+    def _on_renewal_message(
+        self, server: rules.Server, number: int, message: RenewLease | LeaseRenewed
+    ) -> None:
+        # The bid for mastership identifies the lease, and the count its renewal.
+        renewal_id = (message.bid, message.count)
+        if type(message) is RenewLease:
+            self._on_renewal_request(server, number, renewal_id)
+        else:
+            self._on_renewal_grant(server, number, renewal_id)
+
     def _on_renewal_request(
         self, server: rules.Server, number: int, renewal_id: tuple[str, int]
     ) -> None:
         renewals = self._renewals.setdefault(server.run, {})
         if renewal_id not in renewals:
-            end = rules.lease_end(
-                self.now(), self._lease_seconds.get(server.run, 0.0), self.rate_error
-            )
+            lease_seconds = self._lease_seconds.get(server.run, 0.0)
+            end = rules.lease_end(self.now(), lease_seconds, self.rate_error)
             renewals[renewal_id] = rules.Renewal(
                 link=self.decided_link_before(number), expires=end - ROUNDING_SECONDS
             )
@@ -285,9 +302,8 @@ class ServiceRefinementChecker(RefinementChecker):
         self.action = server, number, "grants a renewal", NONE
         for renewals in self._renewals.values():
             if renewal_id in renewals:
-                self.grant_renewal(
-                    self._state_at_renewal_request.get(server.run, server), renewals[renewal_id]
-                )
+                granter = self._state_at_renewal_request.get(server.run, server)
+                self.grant_renewal(granter, renewals[renewal_id])
 
     @override
     def usable_renewal(self, server: rules.Server, parent: rules.Link) -> rules.Renewal:
@@ -311,7 +327,7 @@ class ServiceRefinementChecker(RefinementChecker):
     def find_or_add_child(
         self, server: rules.Server | None, parent: LinkNode, content: Any
     ) -> LinkNode:
-        """Find a link with a tag wherever it was first proposed: a tag stands for one link."""
+        """Look a tagged link up by its tag, under whichever parent it was first proposed."""
         if parent.children and parent.children[0].content is content:
             return parent.children[0]
         tag = tag_of(content)
@@ -319,9 +335,8 @@ class ServiceRefinementChecker(RefinementChecker):
             return super().find_or_add_child(server, parent, content)
         node = self._nodes_by_tag.get((parent.place + 1, tag))
         if node is None or not (node.content is content or node.content == content):
-            node = self._nodes_by_tag[parent.place + 1, tag] = super().find_or_add_child(
-                server, parent, content
-            )
+            node = super().find_or_add_child(server, parent, content)
+            self._nodes_by_tag[parent.place + 1, tag] = node
         return node
 
     @override
@@ -335,35 +350,39 @@ class ServiceRefinementChecker(RefinementChecker):
             self._lease_seconds[proposer.run] = link.lease_seconds
             self.grant_lease(node, proposer.run, link.lease_seconds, self.rate_error)
         elif isinstance(link, NewMaster):
-            node.office, node.expires = NO_MASTER, -inf
-        elif reconfigurations := [
-            candidate for candidate in _link_commands(link) if candidate[0] == MULTIPAXOS
-        ]:
-            # Whether they take effect is certain only once the link is decided: see count().
-            node.charter, charter = node, self.model.charter_before(node.place)
+            node.office = NO_MASTER
+            node.expires = -inf
+        else:
+            commands = _link_commands(link)
+            reconfigurations = [command for command in commands if command[0] == MULTIPAXOS]
+            if not reconfigurations:
+                return
+            # Whether they take effect is certain only in decide_by_votes().
+            node.charter = node
+            charter = self.model.charter_before(node.place)
             for command in reconfigurations:
-                charter = apply_charter_command(charter, node.place, command)[0]
+                charter, _ = apply_charter_command(charter, node.place, command)
             if charter is not None and charter.member(node.office.uid) is None:
-                node.office, node.expires = NO_MASTER, -inf
+                node.office = NO_MASTER
+                node.expires = -inf
 
     @override
     def decide_by_votes(self, node: LinkNode) -> None:
         super().decide_by_votes(node)
         if node.charter is node and node.place < self.model.length:
-            before, after = (
-                self.model.state_before(node.place),
-                self.model.state_before(node.place + 1),
-            )
+            before = self.model.state_before(node.place)
+            after = self.model.state_before(node.place + 1)
             if after.charter == before.charter:
                 node.charter = node.parent.charter
             lease_source = self.founding if after.master is None else node.parent
-            node.office, node.expires = lease_source.office, lease_source.expires
+            node.office = lease_source.office
+            node.expires = lease_source.expires
 
     @override
     def voting_incarnation(self, number: int, server: rules.Server) -> str:
         charter = self.model.charter_before(number)
         if charter is None:
-            return server.life  # A chain of an older version does not name lives.
+            return server.life  # A chain of an older version does not list incarnations.
         for member in charter.members:
             if member.uid == server.uid:
                 return member.birth
@@ -371,14 +390,14 @@ class ServiceRefinementChecker(RefinementChecker):
 
     @override
     def changes_read_result(self, node: LinkNode, read: rules.Read) -> bool:
-        """Apply *node*, and compare. The keys that it claims to change are not taken on trust."""
+        """Apply *node* and compare the results, rather than trust its declared keys."""
         machine, before = self._state_after(node.parent)
         _, after = self._state_after(node)
         if not commands_of(read):
-            return bool(before != after)  # An empty read vouches for the whole state.
-        return not results_equal(
-            *(apply_safely(machine, state, read)[1] for state in (before, after))
-        )
+            return bool(before != after)  # A read barrier covers the whole state.
+        _, result_before = apply_safely(machine, before, read)
+        _, result_after = apply_safely(machine, after, read)
+        return not results_equal(result_before, result_after)
 
     def _state_after(self, node: rules.Link) -> tuple[StateMachine, State]:
         """Return the machine at the chain's time, and the state that *node* leaves once decided."""
@@ -388,7 +407,7 @@ class ServiceRefinementChecker(RefinementChecker):
             return model.machine.at(prefix.time), prefix.value
         machine, state = self._state_after(node.parent)
         for command in _link_commands(cast("LinkNode", node).content):
-            state = apply_safely(machine, state, command)[0]
+            state, _ = apply_safely(machine, state, command)
         return machine, state
 
 
@@ -397,7 +416,7 @@ def _link_commands(link: Link) -> list[Command]:
 
 
 def _contains_read(link: Link, read: Command) -> bool:
-    """Tell whether *link* holds all commands of *read*, be it in a coalesced request."""
+    """Return whether *link* holds all commands of *read*, possibly in a coalesced request."""
     contained = {
         _as_bytes(command)
         for request in _link_commands(link)

@@ -1,4 +1,8 @@
-"""Loads ``spec/rules.py``: from beside this file in a wheel, or from the root of a checkout."""
+"""
+Loads the protocol's executable specification, ``spec/rules.py``.
+
+A wheel has it beside this file, and a checkout under its root.
+"""
 
 import sys
 from importlib.util import module_from_spec, spec_from_file_location
@@ -11,7 +15,7 @@ if not PATH.exists():
     PATH = _HERE.parents[3] / "spec" / "rules.py"
 
 if TYPE_CHECKING:
-    from spec import rules as rules  # noqa: PLC0414 - for those who import it from here
+    from spec import rules as rules  # noqa: PLC0414 - an explicit re-export
 else:
     _module_spec = spec_from_file_location(f"{__package__}.rules", PATH)
     rules = sys.modules[_module_spec.name] = module_from_spec(_module_spec)

@@ -1,4 +1,4 @@
-"""Which steps of the specification a run takes: a check shows nothing about the others."""
+"""Records which steps of the specification a run covers. It shows nothing about other steps."""
 
 from collections.abc import Mapping
 from functools import partialmethod
@@ -12,24 +12,31 @@ from multipaxos.instruments.invariants.service_refinement import ServiceRefineme
 from multipaxos.instruments.invariants.specification import rules
 
 SPEC_STEPS = tuple(name for name in vars(rules.World) if name[0] != "_" and name != "require")
-HAND_OVER, NEW_MEMBERS = "decide a hand-over", "decide new members or rules"
-"""Two cases of ``decide``, for which other steps have rules of their own."""
+# Two cases of the step "decide", for which other steps have special rules.
+HAND_OVER = "decide a hand-over"
+NEW_MEMBERS = "decide new members or rules"
 
 FAULTS = "faults"
 PREREQUISITES: Final[Mapping[str, tuple[str, ...]]] = {
     **dict.fromkeys(SPEC_STEPS, ()),
-    **dict.fromkeys(("propose_as_master", "trust"), ("master",)),
-    **dict.fromkeys(("propose_early", "vote_early"), ("pipelining",)),
+    "propose_as_master": ("master",),
+    "trust": ("master",),
+    "propose_early": ("pipelining",),
+    "vote_early": ("pipelining",),
     "read": ("reads",),
-    **dict.fromkeys(("ask_renewal", "grant_renewal", "count_grants"), ("heartbeats",)),
-    **dict.fromkeys(("restart", "lose_disk", NEW_MEMBERS), (FAULTS,)),
+    "ask_renewal": ("heartbeats",),
+    "grant_renewal": ("heartbeats",),
+    "count_grants": ("heartbeats",),
+    "restart": (FAULTS,),
+    "lose_disk": (FAULTS,),
+    NEW_MEMBERS: (FAULTS,),
     HAND_OVER: ("hand-over", FAULTS),
 }
-"""What a run needs to take each step: some strategies, or faults."""
+"""What a run needs for each step: certain strategies (server mixins), or injected faults."""
 
 
 class StepCoverageChecker(ServiceRefinementChecker):
-    """Notes the steps that are *taken*. A server's first start and first life do not count."""
+    """Records the *covered_steps*. A server's first start is neither restart nor disk loss."""
 
     def __new__(cls, *_arguments: Any) -> Self:
         """Give each instance a class of its own, which intercepts the steps not yet taken."""
@@ -37,7 +44,6 @@ class StepCoverageChecker(ServiceRefinementChecker):
         return super().__new__(type(cls.__name__, (cls,), interceptors))
 
     def __init__(self, *arguments: Any) -> None:
-        """Take the arguments of :class:`ServiceRefinementChecker`."""
         super().__init__(*arguments)
         self.covered_steps: set[str] = set()
         self._first_starts: set[tuple[str, rules.Server]] = set()
@@ -54,6 +60,7 @@ class StepCoverageChecker(ServiceRefinementChecker):
     def decide_by_votes(self, node: LinkNode) -> None:
         super().decide_by_votes(node)
         if isinstance(node.content, NewMaster) and node.office.uid != node.content.uid:
+            # The link names a master but grants it no lease, so another server proposed it.
             self.covered_steps.add(HAND_OVER)
-        elif node.charter is node:
+        elif node.charter is node:  # The link changes the members or the settings.
             self.covered_steps.add(NEW_MEMBERS)

@@ -8,21 +8,21 @@ from typing_extensions import override
 from multipaxos.instruments.invariants.names import INVARIANT_NAMES
 
 
-class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name says so
+class InvariantViolation(Exception):  # noqa: N818 - "violation" already means an error
     """
     An invariant does not hold.
 
-    *name* is one of :data:`multipaxos.instruments.invariants.names.INVARIANT_NAMES`, and *link* the link
-    concerned, if any. *explanation* says which servers, quorums, numbers and values conflict.
-    *first_link* is the oldest link that takes part in the conflict, if it is known. *calls* are
-    the names of the clients' calls that conflict. The exception can be pickled, so that a
-    campaign's workers can return it.
+    *name* is one of :data:`multipaxos.instruments.invariants.names.INVARIANT_NAMES`, and *link*
+    the link concerned, if any. *explanation* says which servers, quorums, numbers and values
+    conflict. *first_link* is the oldest link that takes part in the conflict, if it is known.
+    *calls* are the names of the clients' calls that conflict. The exception can be pickled, so
+    that worker processes can return it.
     """
 
     server = ""
-    """The server whose step is to blame, if there is one."""
+    """The server whose action caused the violation, if any."""
     deed = ""
-    """What that server does, in a few words."""
+    """That server's action, in a few words."""
 
     def __init__(
         self,
@@ -32,7 +32,6 @@ class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name say
         first_link: int | None = None,
         calls: Sequence[str] = (),
     ) -> None:
-        """Describe a violation of the invariant *name* at *link*."""
         super().__init__(name, link, explanation, first_link)
         self.name = name
         self.link = link
@@ -42,13 +41,12 @@ class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name say
 
     @override
     def __str__(self) -> str:
-        """Write the name, the link and the explanation in one line."""
         at = "" if self.link is None else f" at link {self.link}"
         return f"{self.name}{at}: {self.explanation}"
 
     @property
     def traced(self) -> dict[str, object]:
-        """The fields of its ``violated`` event."""
+        """The fields of the ``violated`` trace event."""
         return {
             "name": self.name,
             "link": self.link,
@@ -60,9 +58,10 @@ class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name say
 def server_violation(
     name: str, link: int | None, server: str, action: str, why: str = ""
 ) -> InvariantViolation:
-    """Return a violation by a *action* of *server*. Its explanation continues with *why*."""
+    """Return a violation by an *action* of *server*. Its explanation continues with *why*."""
     violation = InvariantViolation(name, link, f"{server} {action}{why}")
-    violation.server, violation.deed = server, action
+    violation.server = server
+    violation.deed = action
     return violation
 
 

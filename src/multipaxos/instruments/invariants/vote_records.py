@@ -1,4 +1,4 @@
-"""What is known of each link, as the checkers write it down."""
+"""The invariant checkers' records of the ballots, votes and decision of each link."""
 
 from dataclasses import dataclass, field
 from typing import Any
@@ -20,46 +20,40 @@ class ChosenLink:
 
     @property
     def traced(self) -> dict[str, Any]:
-        """The fields of its ``chosen`` event."""
+        """The fields of the ``chosen`` trace event, as plain JSON data."""
         fields = {"proposal_id": self.proposal_id, "value": self.value, "acceptors": self.acceptors}
         return {"instance": self.link, **plain(fields)}
 
 
 @dataclass(slots=True)
 class Ballot:
-    """
-    All that is known of one proposal number of one link.
-
-    *value* is the value sent under it. *acceptors* lists its acceptors in order of time, and
-    *accepted_by* is the same as a bit set. *promises* is the set of promises that reached its
-    proposer, and *promises_at_accept* those it had when it sent Accept: 0 before then, and for number 1,
-    which needs none.
-    """
+    """All that is known of one proposal number of one link."""
 
     value: Link | None = None
     acceptors: list[PeerID] = field(default_factory=list)
+    """The servers that accepted, in chronological order."""
     accepted_by: int = 0
+    """The acceptors as a bit set."""
     promises: int = 0
+    """The bit set of the servers whose promises reached the proposer."""
     promises_at_accept: int = 0
+    """*promises* when the Accept was sent. Stays 0 for the master's number, which needs none."""
     is_accept_sent: bool = False
 
 
 @dataclass(slots=True)
 class LinkRecord:
-    """
-    All that was ever durable or sent about one link.
-
-    *ballots* holds its ballots by number. *promised* holds each server's highest promise, and
-    *voter_incarnations* the life of the disk that it voted on. *unobserved_voters* is the set of servers that may have
-    voted in a gap of a trace. *early_votes* holds the early votes by voter and tag, each with the life of
-    the voter's disk.
-    """
+    """All that was ever durable or sent about one link."""
 
     ballots: dict[ProposalID, Ballot] = field(default_factory=dict)
     promised: dict[PeerID, ProposalID] = field(default_factory=dict)
+    """Each server's highest promise."""
     voter_incarnations: dict[PeerID, int] = field(default_factory=dict)
+    """The incarnation in which each server voted. A disk loss starts a new incarnation."""
     unobserved_voters: int = 0
+    """The bit set of the servers that may have voted during a gap in their trace."""
     early_votes: dict[tuple[PeerID, str], tuple[EarlyVote, int]] = field(default_factory=dict)
+    """Pipelined votes, each with its incarnation, by voter and the value's unique tag."""
 
     def ballot(self, proposal_id: ProposalID) -> Ballot:
         """Return what is known of *proposal_id*."""

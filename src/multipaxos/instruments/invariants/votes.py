@@ -1,7 +1,9 @@
 """
-All votes on each link, and the checks on them: I1 to I3, I5.
+Tracks all votes on each link, and checks them against the safety invariants of Paxos.
 
-It defines promised, accepted and chosen by itself, without using the roles' code.
+It defines promised, accepted and chosen by itself, without using the code under test. Proposal
+number 1 is reserved for the master. An early vote is a pipelined acceptance: it counts only on the
+condition that the value with a given tag is chosen for the previous link.
 """
 
 from collections.abc import Callable
@@ -45,9 +47,9 @@ class VoteTracker:
     The votes of the whole cluster, and the links that they have chosen.
 
     A cluster has one chain, so a number identifies a link. *on_chosen* is called at the instant of
-    each choice. *unobserved_voters* returns the servers that may have voted on a link unobserved: none, if all
-    disks are watched. *on_violation* receives each violation; if it does not raise, the vote still
-    counts. *charter_before* returns who votes on a link.
+    each choice. *unobserved_voters* returns the servers that may have voted on a link unobserved:
+    none, if all disks are observed. *on_violation* receives each violation; if it does not raise,
+    the vote still counts. *charter_before* returns the charter (the membership) for a link.
     """
 
     quorums: QuorumTables
@@ -61,6 +63,7 @@ class VoteTracker:
     def quorums_on(self, link: int, value: Link | None = None) -> QuorumTables:
         """Return the quorums in use on *link*, where *value* is voted on."""
         if isinstance(value, Founding) and value.rules is not None:
+            # The link that creates the chain needs the votes of all initial members.
             return self.quorums.unanimous(tuple(uid for uid, _ in value.founders))
         return self.quorums.for_membership(self.charter_before(link))
 
@@ -73,21 +76,19 @@ class VoteTracker:
 
     def may_be_chosen_unobserved(self, link: int, value: Link | None = None) -> bool:
         """
-        Tell whether *value*, or any, may have been chosen for *link* by votes that were not seen.
+        Return whether unobserved votes may have chosen *value* (None: any value) for *link*.
 
         If so, *value* is taken as chosen from now on.
         """
         record = self.link_record(link)
         if not record.unobserved_voters:
             return False
-        possible = [
-            (proposal_id, ballot)
-            for proposal_id, ballot in record.ballots.items()
-            if (value is None or ballot.value == value)
-            and self.quorums_on(link, ballot.value).is_accept_quorum[
-                ballot.accepted_by | record.unobserved_voters
-            ]
-        ]
+        possible = []
+        for proposal_id, ballot in record.ballots.items():
+            if value is None or ballot.value == value:
+                possible_voters = ballot.accepted_by | record.unobserved_voters
+                if self.quorums_on(link, ballot.value).is_accept_quorum[possible_voters]:
+                    possible.append((proposal_id, ballot))
         if self.quorums_on(link, value).is_accept_quorum[record.unobserved_voters]:
             possible = [(LOWEST, Ballot())]
         if possible and value is not None:
@@ -113,7 +114,7 @@ class VoteTracker:
         incarnation: int,
     ) -> None:
         """
-        Count that *uid*, in this *incarnation* of its disk, has accepted durably: I1, I2, I3.
+        Count and check a durable acceptance by this *incarnation* of *uid*.
 
         *value* is None if only the proposal number is known. The vote is then ignored unless that
         proposal's value was seen earlier.
@@ -146,16 +147,19 @@ class VoteTracker:
     def _check_early_vote_condition(
         self, link: int, proposal_id: ProposalID, value: Link, uid: PeerID
     ) -> None:
-        """I2: an early request is void once another value is chosen before it."""
-        early_vote = self.link_record(link).early_votes.get((proposal_id.uid, tag_of(value)))
+        """Check that *uid* does not accept an early request whose condition has failed."""
+        recorded = self.link_record(link).early_votes.get((proposal_id.uid, tag_of(value)))
         previous_link = self.chosen.get(link - 1)
-        if early_vote and previous_link and tag_of(previous_link.value) != early_vote[0].after:
+        if not recorded or not previous_link:
+            return
+        early_vote, _ = recorded
+        if tag_of(previous_link.value) != early_vote.after:
             action = "accepts an early request"
             why = f" although its condition is false: {proposal_id} may stand for another value now"
             self.on_violation(server_violation(ONE_VALUE_PER_NUMBER, link, uid, action, why))
 
     def record_early_vote(self, vote: EarlyVote, uid: PeerID, *, incarnation: int) -> None:
-        """Note a durable early *vote*, which counts once its condition is chosen."""
+        """Record a durable early *vote*, which counts once its condition holds."""
         early = self.link_record(vote.link).early_votes
         if (uid, tag_of(vote.value)) not in early:
             early[uid, tag_of(vote.value)] = vote, incarnation
@@ -171,13 +175,12 @@ class VoteTracker:
 
     def _count_early_votes(self, link: int) -> None:
         """Count the early votes on *link*, now that the link before it is known."""
-        for (uid, _), (vote, incarnation) in self.records.get(
-            link, _EMPTY_RECORD
-        ).early_votes.items():
+        record = self.records.get(link, _EMPTY_RECORD)
+        for (uid, _), (vote, incarnation) in record.early_votes.items():
             self._count_if_condition_holds(vote, uid, incarnation)
 
     def record_ballot_value(self, link: int, proposal_id: ProposalID, value: Link) -> Ballot:
-        """I2: under one number travels one value; number 1 has one owner."""
+        """Record *value*. Check that a ballot has one value, and that one server uses number 1."""
         record = self.link_record(link)
         ballot = record.ballot(proposal_id)
         earlier_value = ballot.value
@@ -190,7 +193,7 @@ class VoteTracker:
         return ballot
 
     def check_counted_vote(self, link: int, vote: Accepted, learner: PeerID) -> None:
-        """I2: a *learner* counts a *vote* only for the value that was proposed under its number."""
+        """Check that *learner* counts *vote* only for the value proposed under its number."""
         ballot = self.records.get(link, _EMPTY_RECORD).ballots.get(vote.proposal_id)
         # A proposer counts its own vote before the proposal is saved or sent.
         if ballot is None or ballot.value is None or vote.value in (ballot.value, None):
@@ -203,7 +206,7 @@ class VoteTracker:
         self.on_violation(server_violation(ONE_VALUE_PER_NUMBER, link, learner, action, why))
 
     def check_announced_decision(self, link: int, proposal_id: ProposalID, uid: PeerID) -> None:
-        """I7: a quorum has accepted the proposal that, as *uid* tells others, decided *link*."""
+        """Check that a quorum has accepted the proposal that *uid* announces as the decision."""
         ballot = self.records.get(link, _EMPTY_RECORD).ballots.get(proposal_id)
         if (
             ballot is None
@@ -233,7 +236,8 @@ class VoteTracker:
         )
         for higher, other in self.records[link].ballots.items():
             if higher > proposal_id and other.is_accept_sent:
-                proposal, accepted = (higher, other), (proposal_id, ballot)
+                proposal = (higher, other)
+                accepted = (proposal_id, ballot)
                 self.run_check(
                     check_quorums_intersect, self.quorums_on(link), link, proposal, accepted
                 )
@@ -249,14 +253,14 @@ class VoteTracker:
     # -- promises ----------------------------------------------------------------------------------
 
     def record_promise_delivery(self, link: int, proposal_id: ProposalID, acceptor: PeerID) -> None:
-        """Note that the promise of *acceptor* reached the proposer."""
+        """Record that the promise of *acceptor* reached the proposer."""
         bit = self.quorums.bits.get(acceptor, 0)
         self.link_record(link).ballot(proposal_id).promises |= bit
 
     def record_promise(
         self, link: int, promised_id: ProposalID, uid: PeerID, *, incarnation: int
     ) -> None:
-        """Note what *uid* has promised durably: I3 while its disk has the same *incarnation*."""
+        """Record a durable promise. Check that it never decreases within one *incarnation*."""
         record = self.records.get(link)
         if record is None:
             record = self.link_record(link) if promised_id.number > 0 else _EMPTY_RECORD
@@ -271,11 +275,10 @@ class VoteTracker:
     def record_voter(
         self, link: int, proposal_id: ProposalID, uid: PeerID, *, incarnation: int
     ) -> None:
-        """I3 across a loss of memory: nobody votes twice on a link of which it forgot a vote."""
+        """Check that *uid* does not vote on *link* again after a disk loss erased its vote."""
         record = self.link_record(link)
-        if record.voter_incarnations.setdefault(
-            uid, incarnation
-        ) != incarnation and not self._needs_unanimity(link):
+        first_incarnation = record.voter_incarnations.setdefault(uid, incarnation)
+        if first_incarnation != incarnation and not self._needs_unanimity(link):
             promised = record.promised.get(uid, LOWEST)
             action = f"votes on {proposal_id}"
             why = (
@@ -286,9 +289,9 @@ class VoteTracker:
 
     def _needs_unanimity(self, link: int) -> bool:
         """
-        Tell whether *link* needs every server's vote, so that one may safely forget its own.
+        Return whether *link* needs every server's vote, so that a server may safely forget its own.
 
-        All others remember theirs. Where nobody was asked to accept anything, nothing can be lost.
+        All others remember their votes. If no Accept was sent yet, nothing can be lost.
         """
         if link > 0:
             return False
@@ -298,7 +301,7 @@ class VoteTracker:
     # -- requests to accept ------------------------------------------------------------------------
 
     def record_accept_request(self, link: int, proposal_id: ProposalID, value: Link) -> None:
-        """Check a request to accept: I2; and, the first time, I4 and I6."""
+        """Record an Accept. The first time, check its quorum and that its value is safe."""
         ballot = self.record_ballot_value(link, proposal_id, value)
         if ballot.is_accept_sent:
             # Promises only grow: what was safe once is safe for ever.
@@ -308,16 +311,11 @@ class VoteTracker:
             return
         # A founder may lose its disk, and with it an acceptance of link 0. That is safe, because
         # all must accept, so the founders' ordinary quorums decide which value is safe.
-        charter = (
-            initial_charter(value) if isinstance(value, Founding) else self.charter_before(link)
-        )
-        self.run_check(
-            check_accept_request,
-            self.quorums.for_membership(charter),
-            self.records[link],
-            link,
-            proposal_id,
-        )
+        if isinstance(value, Founding):
+            quorums = self.quorums.for_membership(initial_charter(value))
+        else:
+            quorums = self.quorums.for_membership(self.charter_before(link))
+        self.run_check(check_accept_request, quorums, self.records[link], link, proposal_id)
 
     def run_check(self, check: Callable[[*Ts], object], *arguments: *Ts) -> None:
         """Run *check* with *arguments*, and report any violation that it raises."""
@@ -334,7 +332,7 @@ _EMPTY_RECORD = LinkRecord()
 def check_one_value(
     link: int, proposal_id: ProposalID, earlier_value: object, value: object
 ) -> None:
-    """I2: the *value* that travels under *proposal_id* is the one that is *earlier_value*."""
+    """Check that *value* equals the *earlier_value* that was seen under *proposal_id*."""
     if earlier_value != value:
         first, second = format_differing_links(earlier_value, value)
         raise InvariantViolation(
@@ -346,13 +344,13 @@ def check_one_value(
 
 
 def check_agreement(earlier: ChosenLink, later: ChosenLink) -> None:
-    """I1: two proposals that are chosen for the same link have the same value."""
+    """Check that two proposals that are chosen for the same link have the same value."""
     if earlier.value != later.value:
         first, second = format_differing_links(earlier.value, later.value)
         raise InvariantViolation(
             AGREEMENT,
             earlier.link,
             f"two values are chosen: {first} under {earlier.proposal_id}, accepted by "
-            f"{format_names(earlier.acceptors)}, and {second} under {later.proposal_id}, accepted by "
-            f"{format_names(later.acceptors)}",
+            f"{format_names(earlier.acceptors)}, and {second} under {later.proposal_id}, "
+            f"accepted by {format_names(later.acceptors)}",
         )

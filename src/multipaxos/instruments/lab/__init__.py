@@ -1,10 +1,12 @@
 """
-The lab: watch runs, step through them, and change them by hand.
+The lab: a web UI for watching simulated clusters, stepping through runs, and changing them.
 
-Python plays a script and explains its trace; the page draws it and sends commands. Reading order:
-script, play, calls, forking, trace_files, explain, corrections, run; catalogue, gallery, story,
-exploring, exercises; export, recording, notebook; service, json_api; live, web. Only web opens a
-socket, and only the page draws.
+Python runs a scenario script and explains its trace; the web page draws it and sends commands.
+Only the package web opens a socket.
+
+Reading order: script, script_runner, final_checks, forking, trace_files, explain,
+trace_corrections, run_json; catalogue, gallery, story, model_checking, exercises;
+regression_export, html_bundle, notebook; service, json_api; live, web.
 """
 
 from multipaxos.instruments.lab.notebook import Simulation, SimulationRun

@@ -1,4 +1,9 @@
-"""The lab behind ``multipaxos attack --lab``: step through another program's run, and fork it."""
+"""
+The back end of the web UI that ``multipaxos attack --lab`` opens.
+
+An attack tests another program under injected faults. The user can step through the run, and fork
+it by inserting a step. Forking needs a lockstep run, in which the harness controls time.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
@@ -18,7 +23,7 @@ from multipaxos.instruments.lab.service import BadRequestError, LabService, Requ
 from multipaxos.trace.descriptions.values import truncate
 
 CONTEXT_STEPS = 60
-"""The page gets the rows of this many steps before and after the one that it shows."""
+"""The page gets the diagram rows of this many steps before and after the current step."""
 
 IN_FLIGHT_MAX = 40
 VALUE_LENGTH_MAX = 300
@@ -33,10 +38,9 @@ class ViewRequest(msgspec.Struct):
 
 
 class AttackService(LabService):
-    """The lab for one run of an attack."""
+    """Serves the web page's requests about one run and its forks."""
 
     def __init__(self, program: Program, run: AttackRun) -> None:
-        """Show *run*, and play its forks on *program*."""
         super().__init__()
         self.first_page = "attack.html"
         self._program = program
@@ -54,7 +58,9 @@ class AttackService(LabService):
             raise BadRequestError("There is no such run.")
         run, scene = self._runs[request.run]
         last_step = sum(event.kind == "step" for event in run.events)
-        step = last_step if request.step is None else min(max(request.step, 0), last_step)
+        step = last_step
+        if request.step is not None:
+            step = min(max(request.step, 0), last_step)
         if request.fork is not None:
             self._add_fork(run, step, request.fork)
             return self.call(name, {"run": len(self._runs) - 1, "step": step + 1})
@@ -71,14 +77,13 @@ class AttackService(LabService):
         }
 
     def _add_fork(self, run: AttackRun, step_count: int, step: ScheduleStep) -> None:
-        """Take *step* after *step_count* steps of *run*, and then the rest, where possible."""
+        """Replay *run* with *step* inserted after *step_count* steps; keep the rest if possible."""
         if not run.is_lockstep:
             raise BadRequestError("A run in real time cannot be forked.")
         number = max((old_step.number for old_step in run.steps), default=0) + 1
         remaining_steps = run.steps[step_count : run.fault_free_from]
-        forked = self._replay(
-            run, [*run.steps[:step_count], replace(step, number=number, at=0.0), *remaining_steps]
-        )
+        new_step = replace(step, number=number, at=0.0)
+        forked = self._replay(run, [*run.steps[:step_count], new_step, *remaining_steps])
         self._runs.append((forked, build_scene(forked)))
 
     def _replay(self, run: AttackRun, steps: Sequence[ScheduleStep]) -> AttackRun:
@@ -89,6 +94,7 @@ class AttackService(LabService):
 
 
 def _diagram_rows(scene: Scene, step: int) -> list[dict[str, Any]]:
+    # A row's "place" is the number of its step.
     return [
         {**asdict(row), "shape": type(row).__name__, "time": scene.time(row.seconds)}
         for row in scene.steps
@@ -118,9 +124,14 @@ class _NodeView:
                 self.timers.remove(name)
 
     def apply_event(self, event: Event) -> None:
-        action = event.step.action if event.step and event.kind == "step" else None
+        action = None
+        if event.step and event.kind == "step":
+            action = event.step.action
+        # A "cut" is a crash in the middle of a step.
         if event.kind == "cut" or action is Action.CRASH:
-            self.up, self.state, self.timers = False, {}, []
+            self.up = False
+            self.state = {}
+            self.timers = []
         elif action is Action.RESTART:
             self.up = True
         elif action is Action.TIMER and event.step:
@@ -130,7 +141,7 @@ class _NodeView:
 
 
 def _state_after_steps(run: AttackRun, step_count: int) -> dict[str, Any]:
-    """Return the nodes and the messages in flight after *step_count* steps, and that step itself."""
+    """Return the nodes, the messages in flight and the current step after *step_count* steps."""
     nodes = {name: _NodeView(name) for name in run.setup.names}
     in_flight: dict[PacketID, tuple[ScheduleStep, Message]] = {}
     current_event: Event | None = None
@@ -138,7 +149,8 @@ def _state_after_steps(run: AttackRun, step_count: int) -> dict[str, Any]:
         if event.kind == "step":
             if not step_count:
                 break
-            step_count, current_event = step_count - 1, event
+            step_count -= 1
+            current_event = event
         if event.step is not None and event.message is not None:
             in_flight.pop(event.step.packet_id, None)
             if event.kind == "output":

@@ -1,4 +1,4 @@
-"""The strategies, bugs and settings of a run, as plain data for the page."""
+"""Lists, as JSON for the lab's web page, the strategies (server mixins), bugs and settings."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -13,11 +13,16 @@ from multipaxos.instruments.simulation.stage.setup import OPT_IN_STRATEGIES
 LAB_BUGS = [
     name for name, bug in BUGS.items() if bug.plant is None and bug.breaks[0] in INVARIANT_NAMES
 ]
-"""The bugs that the lab can show. Its servers have no client port, and it checks I1 to I14."""
+"""
+The injectable bugs that the lab can show.
+
+Its servers have no client port, which a bug with a ``plant`` function needs. It checks only the
+invariants in INVARIANT_NAMES.
+"""
 
 
 def build_catalogue() -> dict[str, Any]:
-    """Return what the switches of the page can write into a script."""
+    """Return the options that the page's controls can write into a scenario script."""
     return {
         "strategies": [_strategy_to_json(name) for name in STRATEGIES],
         "bugs": [_bug_to_json(BUGS[name]) for name in LAB_BUGS],
@@ -28,9 +33,10 @@ def build_catalogue() -> dict[str, Any]:
 
 def _strategy_to_json(name: str) -> Mapping[str, object]:
     is_opt_in = name in (*OPT_IN, *OPT_IN_STRATEGIES)
+    docstring = str(STRATEGIES[name].__doc__).strip()
     return {
         "name": name,
-        "says": str(STRATEGIES[name].__doc__).strip().splitlines()[0],
+        "says": docstring.splitlines()[0],
         "removable": not is_opt_in and name not in INDISPENSABLE,
         "master_only": name in MASTER_ONLY,
         "on_request": is_opt_in,

@@ -1,8 +1,8 @@
 """
-The exercises as the page gets them, and the verdicts on solutions.
+Lists the programming exercises for the lab's web page, and checks students' solutions.
 
-The reader's own browser checks a solution in its process, a worker that can be terminated. The
-lab's server uses a confined process instead.
+Python in the student's own browser checks a solution in-process, in a worker that can be
+terminated. The lab's web server uses a sandboxed subprocess instead.
 """
 
 from collections.abc import Mapping
@@ -32,7 +32,7 @@ CHECKED_INVARIANTS = [
 
 
 def list_exercises() -> list[Mapping[str, str]]:
-    """Return all exercises as plain data, the easiest first."""
+    """Return all exercises as JSON data, the easiest first."""
     return [
         {"name": name, "title": exercise.title, "skeleton": exercise.skeleton}
         for name, exercise in exercises().items()
@@ -45,17 +45,21 @@ def check_in_process(name: str, source: str) -> Mapping[str, Any]:
     Path(f"{name}.py").write_text(source, encoding="utf-8")
     with redirect_stdout(BoundedOutput()) as output:
         assessment = check_solution(name, with_trace=False)
-    with redirect_stdout(BoundedOutput()):
-        run = script_run_to_json(run_script(assessment.script)) if assessment.script else None
+    run = None
+    if assessment.script:
+        with redirect_stdout(BoundedOutput()):
+            run = script_run_to_json(run_script(assessment.script))
     return _verdict_to_json(assessment, run, output.getvalue()[:OUTPUT_LENGTH_MAX])
 
 
 def check_in_sandbox(name: str, source: str) -> Mapping[str, Any]:
-    """Check it in a confined process. The run comes from a trace: a replay would run the code."""
+    """Check *source*, a solution of the exercise *name*, in a sandboxed subprocess."""
     find_exercise(name)
     assessment, output = check_in_subprocess(name, source)
-    lines, run = assessment.trace.splitlines(keepends=True), None
-    with suppress(TraceError):  # There may be none, and a solution can write what it likes there.
+    # Build the run from its trace, because a replay would execute the solution in this process.
+    lines = assessment.trace.splitlines(keepends=True)
+    run = None
+    with suppress(TraceError):  # The trace may be missing, or the solution may have corrupted it.
         events = [event for _, event in numbered_events(lines) if event]
         run = trace_to_json(
             events, title=f"What {name}.py does", checked_invariants=CHECKED_INVARIANTS
@@ -64,5 +68,5 @@ def check_in_sandbox(name: str, source: str) -> Mapping[str, Any]:
 
 
 def _verdict_to_json(assessment: Assessment, run: RunJson | None, output: str) -> Mapping[str, Any]:
-    """Return plain data, with the *run* that shows a mistake and what the solution *output*."""
+    """Return JSON data, with the *run* that shows a mistake and the solution's *output*."""
     return asdict(assessment) | {"headline": assessment.headline, "run": run, "printed": output}

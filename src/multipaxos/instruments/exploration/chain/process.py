@@ -1,4 +1,4 @@
-"""A server process as a value: copied before each event, and identified by its content."""
+"""A server process in the model checker: copied before each event, and compared by content."""
 
 from collections.abc import Hashable
 from random import Random
@@ -31,18 +31,20 @@ class DeterministicRandom(Random):
     """
     A deterministic stand-in for the random generator of a server.
 
-    Delays do not matter, because a timer may fire at any moment. A name is built from the server,
-    its life, the link and a counter. That is as unique as 64 random bits, and independent of what
-    happened elsewhere.
+    Delays do not matter, because a timer may fire at any moment. A random id is built from the
+    server, its restart count, the link and a counter. Such an id is as unique as 64 random bits,
+    and independent of what happened on other servers.
+
+    One instance serves all processes of a server. Set *restarts*, *id_counter* and *owner* before
+    each event.
     """
 
     def __init__(self, server: int) -> None:
-        """Serve all processes of *server*; set *life*, *drawn* and *owner* before each event."""
         super().__init__(0)
         self.server = server
         self.restarts = 0
         self.id_counter = (0, 0)
-        """The link of the last draw, and the number of draws in that link."""
+        """The link in which the last id was generated, and the number of ids in that link."""
         self.owner: BaseReplicatedValue | None = None
 
     @override
@@ -52,33 +54,34 @@ class DeterministicRandom(Random):
 
     @override
     def choice(self, seq: Any) -> Any:
-        """Refuse: each option would need exploring. Only SYNC chooses, and it is left out."""
+        """Raise: each option would need exploring. Only the ignored SYNC timer calls this."""
         raise UnsupportedRandomnessError
 
     @override
     def random(self) -> float:
-        """Refuse: it would be the same number each time."""
+        """Raise, because the result would be the same each time."""
         raise UnsupportedRandomnessError
 
     @override
     def getrandbits(self, k: int, /) -> int:
-        """Draw a name of *k* = 64 bits: 16 each for server, life, link and count."""
+        """Generate an id of *k* = 64 bits: 16 each for server, restarts, link and count."""
         if k != RANDOM_ID_BITS:
             raise UnsupportedRandomnessError
         assert self.owner is not None, "the chance belongs to a process"
         link, count = self.id_counter
         instance = self.owner.instance
-        self.id_counter = (instance, count + 1 if instance == link else 1)
-        return (self.server + 1) << 48 | self.restarts << 32 | instance << 16 | self.id_counter[1]
+        count = count + 1 if instance == link else 1
+        self.id_counter = (instance, count)
+        return (self.server + 1) << 48 | self.restarts << 32 | instance << 16 | count
 
 
 class ProcessState(NamedTuple):
     """
     One server between two events.
 
-    *replica* is the protocol object; call it only on a :func:`copy_of`. *disk* is the last saved
-    state, *timers* the running timers, and *pending_reads* the reads that wait for a check of the clock.
-    *restarts* counts the restarts, and *disk_losses* those without memory. *id_counter* is the state of
+    *replica* is the protocol object; run events only on a clone of it. *disk* is the last saved
+    state, *timers* the running timers, and *pending_reads* the reads that have yet to check their
+    lease. *disk_losses* counts the restarts with an empty disk. *id_counter* is the state of
     :class:`DeterministicRandom`.
     """
 
@@ -93,7 +96,7 @@ class ProcessState(NamedTuple):
 
     @property
     def is_listening(self) -> bool:
-        """Whether it takes messages and calls: it has not halted, and no read is pending."""
+        """Whether the process can handle messages and client requests."""
         return not (self.pending_reads or self.halted)
 
     def key(self, key_builder: KeyBuilder = PORTABLE_KEYS) -> Hashable:
@@ -110,7 +113,7 @@ class ProcessState(NamedTuple):
         )
 
     def after_outbox(self, outbox: Outbox) -> "ProcessState":
-        """Return the process after its driver performed *outbox*."""
+        """Return the process after the effects in *outbox* have been performed."""
         timers = set(self.timers)
         for timer, seconds in outbox.timers.items():
             timers.discard(timer)

@@ -1,7 +1,7 @@
 """
-Replays a path through the chain model as a trace, for a viewer to draw and explain.
+Replays a path that the model checker found as a trace, for a viewer to draw and explain.
 
-A path omits echoes: deliveries whose only effect is a reply. The replay restores them.
+A path omits stateless replies: deliveries whose only effect is a reply. The replay restores them.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -45,9 +45,9 @@ def _add_sent_messages(network: dict[object, Envelope], result: EventResult) -> 
 
 
 def with_stateless_replies(model: ChainModel, path: Sequence[Action]) -> list[Action]:
-    """Return the prologue and *path*, with the echoes that their steps depend on."""
+    """Return the model's set-up steps and *path*, with the stateless replies that they need."""
     if not model.prologue:
-        tuple(model.initial())  # It finds the prologue, if this model has not been explored.
+        tuple(model.initial())  # Computes the prologue, if this model has not been explored.
     steps: list[tuple[Action, list[object] | None]] = []
     network: dict[object, Envelope] = {}
     processes: list[ProcessState] = []
@@ -68,8 +68,8 @@ def with_stateless_replies(model: ChainModel, path: Sequence[Action]) -> list[Ac
 def _drop_unused_replies(steps: Sequence[tuple[Action, list[object] | None]]) -> list[Action]:
     needed: list[Action] = []
     delivered: set[object] = set()
-    for (index, event), answers in reversed(steps):
-        if answers is None or not delivered.isdisjoint(answers):
+    for (index, event), reply_keys in reversed(steps):
+        if reply_keys is None or not delivered.isdisjoint(reply_keys):
             needed.append((index, event))
             if isinstance(event, Receive):
                 delivered.add(PORTABLE_KEYS.key(event.envelope))
@@ -101,24 +101,24 @@ LEASE_START_EVENTS = {
     EventKind.LEASE_BEGAN.value: None,
     EventKind.FOREIGN_LEASE.value: Timer.FOREIGN_LEASE.value,
 }
-"""The events that claim a lease, each with the timer that ends it (None: the event names it)."""
+"""The events that start a lease, each with the timer that ends it (None: the event names it)."""
 
 
 class ChainReplay(StepTrace):
     """Replays a path and records its trace."""
 
     def __init__(self, model: ChainModel, metadata: Mapping[str, object]) -> None:
-        """Begin with the header, in which *metadata* describes the run, and the servers' start."""
+        """Trace the header, in which *metadata* describes the run, and the servers' start."""
         throwaway = throwaway_server(model.servers[0].runner.replica_class, model.bounds.founders)
-        super().__init__(
-            model.bounds.uids, {**quorums_for_header(throwaway.usual_quorums), **metadata}
-        )
+        quorum_fields = quorums_for_header(throwaway.usual_quorums)
+        super().__init__(model.bounds.uids, {**quorum_fields, **metadata})
         self.model = model
         invariants = model.checker.new_invariants(lambda _: None)
         self.votes = invariants.votes
-        """The checker of votes, which finds the chosen links."""
+        """Counts the votes, to find out when a link is chosen."""
         self._applied = invariants.applied
-        self.votes.on_chosen, self.votes.on_violation = self._trace_chosen, lambda _: None
+        self.votes.on_chosen = self._trace_chosen
+        self.votes.on_violation = lambda _: None
         self.processes = []
         for index, server in enumerate(model.servers):
             result = server.runner.start()
@@ -127,7 +127,7 @@ class ChainReplay(StepTrace):
             self.processes.append(result.process)
 
     def replay(self, path: Sequence[Action]) -> list[TraceEvent]:
-        """Return the trace with the steps of *path*, including the echoes that it omits."""
+        """Return the trace of *path*, including the stateless replies that the path omits."""
         for index, event in with_stateless_replies(self.model, path):
             self.step += 1
             self._trace_cause(index, event)
@@ -194,7 +194,8 @@ class ChainReplay(StepTrace):
         return self.processes[index].timers if index < len(self.processes) else frozenset()
 
     def _count_vote(self, envelope: Envelope) -> None:
-        link, message = envelope.instance, envelope.message
+        link = envelope.instance
+        message = envelope.message
         if isinstance(message, Accept):
             self.votes.record_ballot_value(link, message.proposal_id, message.value)
         elif isinstance(message, Accepted):
@@ -210,16 +211,13 @@ class ChainReplay(StepTrace):
 
 
 def _with_lease_end_times(events: Sequence[TraceEvent], end: int) -> list[TraceEvent]:
-    """Let each claim of a lease last as long as its timer runs in this run, or to its *end*."""
-    return [
-        event
-        if event.kind not in LEASE_START_EVENTS
-        else replace(
-            event,
-            fields={**event.fields, "until": _lease_end_time(event, events[index + 1 :], end)},
-        )
-        for index, event in enumerate(events)
-    ]
+    """Return *events*, with each lease lasting until its timer stops, or else until *end*."""
+    updated = list(events)
+    for index, event in enumerate(events):
+        if event.kind in LEASE_START_EVENTS:
+            until = _lease_end_time(event, events[index + 1 :], end)
+            updated[index] = replace(event, fields={**event.fields, "until": until})
+    return updated
 
 
 def _lease_end_time(lease_event: TraceEvent, later: Iterable[TraceEvent], end: int) -> float:

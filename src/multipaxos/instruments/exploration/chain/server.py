@@ -1,5 +1,5 @@
 """
-One server of the chain model: its local states, and the effect of each event on them.
+One server in the model checker: its local states, and the effect of each event on them.
 
 A local state is a process and an inbox, which holds all messages to it that may still matter. An
 event's effect depends only on the process, so it is computed once and cached.
@@ -54,7 +54,7 @@ PAXOS_MESSAGES = (Prepare, Promise, Accept, Accepted, Nack)
 
 @dataclass(eq=False)
 class ChainServer:
-    """All that has been discovered about the server at position *index*."""
+    """The states and transitions discovered so far for the server at position *index*."""
 
     index: int
     bounds: ChainBounds
@@ -69,14 +69,14 @@ class ChainServer:
         self.messages: list[Envelope] = []
         """The messages to this server. Each has one bit in a set of messages."""
         self.sender_disk_losses: list[int] = []
-        """How often the sender of each message had lost its memory."""
+        """For each message, how often its sender had lost its disk."""
         self.local_states: list[LocalState] = []
-        """Its local states, by number."""
+        """The local states, by number."""
         self.process_numbers: dict[object, int] = {}
         self._message_bits: dict[object, int] = {}
         self._local_numbers: dict[tuple[int, int], int] = {}
         self._outcome_caches: dict[int, OutcomeCache] = {}
-        """The reactions of each of its processes, by the number of the process."""
+        """The cached event outcomes, by process number."""
         self._relevant_messages_by_link: list[int] = [0] * (self.bounds.links + 2)
         self._observable_effects: dict[object, tuple[int, Outboxes]] = {}
         """The number and the outboxes of each kind of step that the checkers can tell apart."""
@@ -107,7 +107,7 @@ class ChainServer:
     # -- what can happen ---------------------------------------------------------------------------
 
     def outcomes(self, local_state: int) -> Iterator[tuple[EventOutcome, int]]:
-        """Yield each outcome that changes something, except calls, with the next local state."""
+        """Yield (outcome, next local state) for each effective event except client requests."""
         before = self.local_states[local_state]
         if before.outcomes is None:
             cached = self._outcome_cache(before)
@@ -116,12 +116,10 @@ class ChainServer:
                 if bit & before.inbox:
                     outcomes += cached.deliveries[bit]
             before.outcomes = outcomes
-            before.next_states = tuple(
-                [
-                    self.local_state_number(outcome.step.process, before.inbox)
-                    for outcome in outcomes
-                ]
-            )
+            next_states = [
+                self.local_state_number(outcome.step.process, before.inbox) for outcome in outcomes
+            ]
+            before.next_states = tuple(next_states)
         return zip(before.outcomes, before.next_states, strict=True)
 
     def stateless_replies(self, local_state: LocalState) -> MessagesByReceiver:
@@ -135,9 +133,8 @@ class ChainServer:
             for bit, replies in sorted(self._outcome_cache(local_state).stateless_replies.items()):
                 if bit & local_state.inbox:
                     for receiver, messages in replies:
-                        replies_by_receiver[receiver] = (
-                            replies_by_receiver.get(receiver, 0) | messages
-                        )
+                        earlier_messages = replies_by_receiver.get(receiver, 0)
+                        replies_by_receiver[receiver] = earlier_messages | messages
             local_state.stateless_replies = tuple(replies_by_receiver.items())
         return local_state.stateless_replies
 
@@ -159,13 +156,12 @@ class ChainServer:
             yield outcome, self.local_state_number(outcome.step.process, before.inbox)
 
     def _outcome_cache(self, local_state: LocalState) -> OutcomeCache:
-        """Return the reactions of the process of *local_state*, after trying its whole inbox on it."""
+        """Return the cache for the process of *local_state*, filled for its whole inbox."""
         process = local_state.process
         cached = self._outcome_caches.get(process)
         if cached is None:
-            cached = self._outcome_caches[process] = OutcomeCache(
-                tuple(self._spontaneous_outcomes(process))
-            )
+            cached = OutcomeCache(tuple(self._spontaneous_outcomes(process)))
+            self._outcome_caches[process] = cached
         untried = local_state.inbox & ~cached.tried_messages
         if untried and self.processes[process].is_listening:
             cached.tried_messages |= untried
@@ -191,23 +187,19 @@ class ChainServer:
             if uninterrupted is not None:
                 yield from self._crash_outcomes(process, uninterrupted)
                 is_crash = isinstance(event, Restart | LoseDisk)
-                if (
-                    is_crash
-                    or uninterrupted.step.messages
-                    or not _only_sends(uninterrupted.step, process)
-                ):
+                step = uninterrupted.step
+                if is_crash or step.messages or not _only_sends(step, process):
                     yield uninterrupted
 
     def _crash_outcomes(
         self, process: int, uninterrupted: EventOutcome
     ) -> tuple[EventOutcome, ...]:
-        """Return the outcome of a crash during *uninterrupted*, unless it equals a crash before it."""
+        """Return the outcome of a crash during the event, unless it equals a crash before it."""
         if not (self.bounds.crashes and effects_before_save(uninterrupted.step.outboxes)):
             return ()
-        assert not isinstance(uninterrupted.event, Restart | LoseDisk), (
-            "a start saves before it sends"
-        )
-        interrupted = self._outcome(process, Restart(during=uninterrupted.event))
+        event = uninterrupted.event
+        assert not isinstance(event, Restart | LoseDisk), "a start saves before it sends"
+        interrupted = self._outcome(process, Restart(during=event))
         assert interrupted is not None, "it sends no more than the whole event"
         return (interrupted,)
 
@@ -253,7 +245,7 @@ class ChainServer:
             # A sole member decides without messages, and would renew its lease for ever.
             return None
         if isinstance(before.replica, Pipelining):
-            # One vote may make the early votes behind it count.
+            # One vote may make the pipelined ("early") votes on later links take effect.
             last = max(last, self.bounds.links)
         return EventOutcome(event, step, tuple(range(first, last + 1)), needs_timer)
 
@@ -263,13 +255,21 @@ class ChainServer:
         if any(self._exceeds_round_bound(envelope) for envelope in sent):
             return None
         outboxes = tuple(result.outboxes)
-        first, last = outboxes[0][0], result.process.disk
+        disk_before, _ = outboxes[0]
+        disk_after = result.process.disk
         effects_key = self.key_builder.key(
             tuple(_checker_view(outbox, disk) for disk, outbox in outboxes)
         )
         # Steps that look the same to the checkers share their outboxes, which saves much memory.
         number, outboxes = self._observable_effects.setdefault(
             (effects_key, result.process.disk_losses), (len(self._observable_effects), outboxes)
+        )
+        affects_votes = (
+            disk_before.snapshot is not disk_after.snapshot
+            or disk_before.instance != disk_after.instance
+            or disk_before.acceptor.accepted_id != disk_after.acceptor.accepted_id
+            or disk_before.early_votes != disk_after.early_votes
+            or any(isinstance(outgoing.message, Accept | Accepted) for outgoing in sent)
         )
         return Transition(
             effects_number=number,
@@ -286,11 +286,7 @@ class ChainServer:
                 for answer in part.answers
             ),
             outboxes=outboxes,
-            affects_votes=first.snapshot is not last.snapshot
-            or first.instance != last.instance
-            or first.acceptor.accepted_id != last.acceptor.accepted_id
-            or first.early_votes != last.early_votes
-            or any(isinstance(outgoing.message, Accept | Accepted) for outgoing in sent),
+            affects_votes=affects_votes,
             disk_losses=result.process.disk_losses,
         )
 
@@ -304,7 +300,7 @@ class ChainServer:
         return InvariantViolation(name, before.replica.instance, description)
 
     def _failing_transition(self, process: int, violation: InvariantViolation) -> Transition:
-        """Return a step that reports a *violation* that needs no other server to be seen."""
+        """Return a step that reports a *violation* detected on this server alone."""
         before = self.processes[process]
         return Transition(
             effects_number=-1,
@@ -327,7 +323,7 @@ class ChainServer:
         )
 
     def _is_dropped(self, envelope: Envelope) -> bool:
-        """Tell whether *envelope* is dropped: it is beyond the last link, or a redundant Sync."""
+        """Return whether *envelope* is beyond the last link, or is a redundant Sync."""
         if isinstance(envelope.message, Sync):
             return envelope.instance > 1 and envelope.decided_by is None
         return (
@@ -341,7 +337,7 @@ class ChainServer:
             self.processes.append(process)
         return number
 
-    # -- mail --------------------------------------------------------------------------------------
+    # -- messages ----------------------------------------------------------------------------------
 
     def _messages_by_receiver(
         self, sent: Iterable[Envelope], *, disk_losses: int
@@ -357,18 +353,15 @@ class ChainServer:
         """
         Return the bit of *envelope*, which is addressed to this server.
 
-        *disk_losses* counts the sender's losses of memory: votes before and after a loss are distinct.
+        *disk_losses* is the sender's count: votes before and after a disk loss are distinct.
         """
-        # The receiver of these two ignores which link the sender was at.
-        ignores_link = isinstance(envelope.message, Forward | Answered)
-        content_key = self.key_builder.key(
-            replace(envelope, instance=0) if ignores_link else envelope
-        )
-        key = (
-            (content_key, disk_losses)
-            if isinstance(envelope.message, (*PAXOS_MESSAGES, AcceptedEarly))
-            else content_key
-        )
+        comparable = envelope
+        if isinstance(envelope.message, Forward | Answered):
+            # The receiver of these messages ignores which link the sender was at.
+            comparable = replace(envelope, instance=0)
+        key: object = self.key_builder.key(comparable)
+        if isinstance(envelope.message, (*PAXOS_MESSAGES, AcceptedEarly)):
+            key = (key, disk_losses)
         bit = self._message_bits.get(key)
         if bit is None:
             bit = self._message_bits[key] = 1 << len(self.messages)
@@ -381,9 +374,9 @@ class ChainServer:
 
     def _is_relevant(self, envelope: Envelope, instance: int) -> bool:
         """
-        Tell whether *envelope* can still affect a receiver that is at link *instance*.
+        Return whether *envelope* can still affect a receiver that is at link *instance*.
 
-        Votes on a closed link no longer count. A request about a closed link only triggers a
+        Votes on a decided link no longer count. A request about a decided link only triggers a
         catch-up, as does the initial Sync of each server, which is always deliverable.
         """
         if isinstance(envelope.message, PAXOS_MESSAGES):
@@ -395,7 +388,11 @@ class ChainServer:
 
 
 def _check_receivers(result: EventResult) -> None:
-    """I20: a step that only replies is not shown to the checkers, so it is checked here."""
+    """
+    Check that no data goes to a server that was removed from the charter (the membership).
+
+    This is checked here because the other checkers do not see steps that only reply.
+    """
     charter = result.process.replica.snapshot.charter
     for envelope in result.sent:
         check_receiver_is_member(
@@ -404,7 +401,7 @@ def _check_receivers(result: EventResult) -> None:
 
 
 def _only_sends(step: Transition, process: int) -> bool:
-    """Tell whether *step* leaves *process*, the clocks, the clients and the votes unchanged."""
+    """Return whether *step* leaves *process*, the clocks, the clients and the votes unchanged."""
     return step.process == process and not (step.timer_update or step.answers or step.affects_votes)
 
 

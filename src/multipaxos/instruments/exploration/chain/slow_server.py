@@ -1,4 +1,4 @@
-"""A server at which every link with updates takes long, and is done at any later moment."""
+"""A server for the model checker that may take any amount of time to apply a link's updates."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 
 
 class _DeferredBackground:
-    """A :class:`~multipaxos.chain.evaluation.BackgroundApplier` that leaves all work to an event."""
+    """A ``BackgroundApplier`` that leaves all work to :meth:`SlowServer.finish_applying`."""
 
     def try_inline(self, *_: Any, **_named: Any) -> None:
         """Do nothing."""
@@ -23,10 +23,11 @@ class SlowServer(BaseReplicatedValue):
     background = _DeferredBackground()
 
     def finish_applying(self) -> None:
-        """End the work on a link. If it is not yet known to be chosen, it will take long again."""
+        """Finish applying a link. If it is not yet known to be chosen, it will be slow again."""
         assert self._applying is not None, "only work that has begun can end"
-        (_, link, began), previous_estimate = self._applying, self._precomputed
-        # In a copy of a server, the work refers to a separate copy of the roles.
+        _, link, began = self._applying
+        previous_estimate = self._precomputed
+        # Cloning the server gave _applying a separate copy of the Paxos instance. Undo that.
         self._applying = self.paxos, link, began
         self.link_applied(self._lazy_effect_of(link))
         self._precomputed = previous_estimate

@@ -1,5 +1,5 @@
 """
-The model of one decision, made by the roles of :mod:`composable_paxos`.
+The model of single-decree Paxos: the proposer, acceptor and learner of :mod:`composable_paxos`.
 
 Reading order: bounds, server, model, network, states; checker; replay, case.
 """

@@ -1,4 +1,4 @@
-"""The bounds of the roles model."""
+"""The bounds for model checking the roles of single-decree Paxos."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields
@@ -24,14 +24,19 @@ def bounded_field(
 
 def check_ranges(bounds: Any) -> None:
     """Raise BoundsError if a field of *bounds* is outside its range."""
-    for declared in fields(bounds):
-        if declared.metadata and (number := getattr(bounds, declared.name)) is not None:
-            minimum, maximum = declared.metadata["range"]
-            maximum = maximum(bounds) if callable(maximum) else maximum
-            if not minimum <= number <= maximum:
-                raise BoundsError(
-                    f"{declared.name} must be from {minimum} to {maximum} here, not {number}"
-                )
+    for bound in fields(bounds):
+        if not bound.metadata:
+            continue
+        number = getattr(bounds, bound.name)
+        if number is None:
+            continue
+        minimum, maximum = bound.metadata["range"]
+        if callable(maximum):
+            maximum = maximum(bounds)
+        if not minimum <= number <= maximum:
+            raise BoundsError(
+                f"{bound.name} must be from {minimum} to {maximum} here, not {number}"
+            )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

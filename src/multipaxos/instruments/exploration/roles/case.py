@@ -1,4 +1,4 @@
-"""Builds an exploration of the roles from a command's options."""
+"""Sets up the model checking of single-decree Paxos from command-line options."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
@@ -19,8 +19,8 @@ def role_case(bounds: Mapping[str, int], bug: Bug | None = None) -> ExplorationC
     """
     Return the exploration of the roles within *bounds*. Raises BoundsError.
 
-    A *bug* supplies defaults for the bounds. If two chosen values are known to be in reach, the
-    search continues until then, and the invariants that broke earlier are reported afterwards.
+    An injected *bug* supplies defaults for the bounds. If it is known to break agreement, the
+    search continues until it does, and the invariants that broke earlier are reported afterwards.
     """
     # Without a crash there is less to search, and most bugs need none.
     defaults = {} if bug is None else {"crashes": 0, **bug.bounds}
@@ -38,29 +38,30 @@ def role_case(bounds: Mapping[str, int], bug: Bug | None = None) -> ExplorationC
 
 
 def _build_model(bounds: RoleBounds, bug: Bug | None, checked: Sequence[str]) -> RolesModel:
-    roles = (bug and bug.roles) or PaxosInstance
-    quorums = (bug and bug.quorums) or Quorums.majority
+    if bug is None:
+        return RolesModel(bounds, checked=checked)
+    roles = bug.roles or PaxosInstance
+    quorums = bug.quorums or Quorums.majority
     return RolesModel(bounds, roles=roles, quorums_of=quorums, checked=checked)
 
 
 def _counterexample_trace(
     bounds: RoleBounds, bug: Bug | None, exploration: Exploration[int, Any]
 ) -> list[TraceEvent]:
-    """Return the trace of the path that was *exploration*."""
     violation = exploration.violation
     metadata = {
         "model": "roles",
         **asdict(bounds),
-        "bug": bug and bug.name,
-        "broken": violation and violation.name,
+        "bug": bug.name if bug else None,
+        "broken": violation.name if violation else None,
     }
-    model = _build_model(bounds, bug, INVARIANT_NAMES if violation is None else (violation.name,))
+    checked = INVARIANT_NAMES if violation is None else (violation.name,)
+    model = _build_model(bounds, bug, checked)
     replay = RoleReplay(model, metadata)
     replay.replay(exploration.path)
     if violation is not None:
-        replay.trace_wrong_resolutions(
-            model.verdict(_states_on_path(model, exploration.path)[-1]).wrong_resolutions
-        )
+        final_state = _states_on_path(model, exploration.path)[-1]
+        replay.trace_wrong_resolutions(model.verdict(final_state).wrong_resolutions)
     return replay.trace.events
 
 
@@ -88,7 +89,6 @@ def _states_on_path(model: RolesModel, path: Sequence[Any]) -> list[int]:
     (state,) = model.initial()
     states = [state]
     for event in path:
-        states.append(
-            next(after for action, after in model.successors(states[-1]) if action == event)
-        )
+        state = next(after for action, after in model.successors(state) if action == event)
+        states.append(state)
     return states

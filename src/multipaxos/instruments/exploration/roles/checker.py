@@ -1,9 +1,9 @@
 """
-Checks the messages and disks of the roles model against the invariants.
+Checks the messages and disks in the model of single-decree Paxos against the invariants.
 
 The rules come from :mod:`multipaxos.instruments.invariants`, which normally sees votes as they are
 cast. A state here has no order of votes, so each rule is applied to all of them. Only the check of
-what a learner could resolve is specific to this module.
+what a learner could resolve (consider chosen) is specific to this module.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -38,7 +38,7 @@ from multipaxos.instruments.invariants.vote_records import ChosenLink, LinkRecor
 from multipaxos.instruments.invariants.votes import check_agreement, check_one_value
 
 LINK = 1
-"""The link that is decided; link 0 would only name the chain."""
+"""The link that is decided; link 0 would only create the chain."""
 
 BrokenInvariant: TypeAlias = tuple[str, str]
 """The name of a broken invariant, and how it broke."""
@@ -50,10 +50,10 @@ ServerView: TypeAlias = tuple[ProposalID, tuple[ProposalID, Value] | None]
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Findings:
     """
-    The verdict on some proposals and views.
+    The result of checking one state.
 
-    *broken* is the first broken rule, and *chosen* lists the chosen proposals. *wrong_resolutions* are the
-    learners' wrong resolutions, if those broke the rule.
+    *broken* is the first broken rule, and *chosen* lists the chosen proposals.
+    *wrong_resolutions* are the learners' resolutions that broke the rule, if any did.
     """
 
     broken: BrokenInvariant | None
@@ -62,12 +62,11 @@ class Findings:
 
 
 class RoleChecker:
-    """Applies the rules *checked*, causes before their consequences."""
+    """Checks the invariants named in *checked*, causes before their consequences."""
 
     def __init__(
         self, uids: tuple[PeerID, ...], quorums: Quorums, checked: Collection[str]
     ) -> None:
-        """Check the servers *uids*, which use *quorums*."""
         self.uids = uids
         self.quorums = quorums
         self.checked = checked
@@ -93,12 +92,16 @@ class RoleChecker:
         if learners is not None:
             resolutions = learners.possible_resolutions(accepted)
         else:
-            resolutions = [LearnerResolution(*view[1], ()) for view in views if view[1] is not None]
-        for broken, wrong in (
+            resolutions = [
+                LearnerResolution(*resolved, ()) for _, resolved in views if resolved is not None
+            ]
+        violations = (
             *_unchosen_resolutions(resolutions, chosen),
             *_conflicting_resolutions(resolutions),
-        ):
-            if broken[0] in self.checked:
+        )
+        for broken, wrong in violations:
+            invariant, _ = broken
+            if invariant in self.checked:
                 return Findings(broken=broken, chosen=chosen, wrong_resolutions=wrong)
         return Findings(broken=None, chosen=chosen)
 
@@ -136,9 +139,8 @@ class RoleChecker:
         chosen: Sequence[ChosenLink],
         views: tuple[ServerView, ...],
     ) -> Iterator[Callable[[], None]]:
-        record = LinkRecord(
-            promised={uid: view[0] for uid, view in zip(self.uids, views, strict=True)}
-        )
+        promised = {uid: promise for uid, (promise, _) in zip(self.uids, views, strict=True)}
+        record = LinkRecord(promised=promised)
         for message in proposals:
             ballot = record.ballot(message.proposal_id)
             if ballot.value is not None:

@@ -1,4 +1,4 @@
-"""Separate learners: what one can resolve from each set of acceptances."""
+"""Finds, for the model checker, all that a learner can conclude from a set of acceptances."""
 
 from collections.abc import Callable, Iterable
 from functools import cache
@@ -9,7 +9,7 @@ from multipaxos.instruments.exploration.state_keys import Numbering, clone, paxo
 
 
 class LearnerResolution(NamedTuple):
-    """A learner's resolution: *value* and *proposal_id*, based on the acceptances in *acceptances*."""
+    """A learner's conclusion from *acceptances* that *value* was chosen under *proposal_id*."""
 
     proposal_id: ProposalID
     value: Value
@@ -17,10 +17,9 @@ class LearnerResolution(NamedTuple):
 
 
 class LearnerModel:
-    """Plays every order of deliveries of acceptances to one real learner."""
+    """Delivers acceptances to one real learner in every order."""
 
     def __init__(self, new_instance: Callable[[], PaxosInstance], quorums: Quorums) -> None:
-        """Begin with a learner as *new_instance* makes it."""
         # The learner's attributes. Learning must change no others.
         self.learner_attributes = frozenset(vars(Learner(quorums)))
         self.instances = [new_instance()]

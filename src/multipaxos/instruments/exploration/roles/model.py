@@ -1,7 +1,7 @@
 """
 The roles model: every order of events among a few servers that agree on one value.
 
-The servers are real :class:`composable_paxos.PaxosInstance` objects, which may have a planted bug.
+The servers are real :class:`composable_paxos.PaxosInstance` objects, possibly with an injected bug.
 A client may ask a proposer for a value, a proposer may time out and begin another round, a message
 may arrive, and a server may crash and restart from its disk.
 
@@ -22,14 +22,14 @@ later.
 
 There are two reductions. Tests compare the verdicts with and without them.
 
-**Separate learners** (*learners_apart*). Learning sends nothing, and neither proposer nor acceptor
-reads the learner's state. What a learner can resolve thus depends only on the set of acceptances
-sent. So the model delivers no acceptances to the servers. For each set that occurs, it plays all
-orders of delivery to one learner, once, and checks each resolution against what is chosen.
+**Separate learners** (*separate_learners*). Learning sends nothing, and neither proposer nor
+acceptor reads the learner's state. What a learner can conclude thus depends only on the set of
+acceptances sent. So the model delivers no acceptances to the servers. For each set that occurs, it
+runs all delivery orders on one learner, once, and checks each conclusion against what is chosen.
 
-**Values by first use** (*values_in_order*). Roles only compare values for equality, so renaming the
-values of a run gives another run. A client therefore asks for only the first of the values that
-occur in no server and no message.
+**Value symmetry** (*value_symmetry*). Roles only compare values for equality, so renaming the
+values of a run gives another run. Of the values that occur in no server and no message, a client
+therefore proposes only the first.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -65,7 +65,7 @@ class RolesModel(Model[int, Event]):
     Servers that agree on one value, within *bounds*; the invariants *checked* must hold.
 
     A state is an int: the number of crashes so far, the number of each server's local state, and a
-    bit for each message that was sent. Local states and messages are numbered as they are met.
+    bit for each message that was sent. Local states and messages are numbered on discovery.
     """
 
     bounds: RoleBounds = field(default_factory=RoleBounds)
@@ -81,19 +81,18 @@ class RolesModel(Model[int, Event]):
         self.values = tuple(VALUES[: self.bounds.values])
         self.quorums = self.quorums_of(self.uids)
         self.checker = RoleChecker(self.uids, self.quorums, self.checked)
-        lowest = CRASH_BITS + LOCAL_STATE_BITS * len(self.uids)
-        self.network = RoleNetwork(self.uids, first_bit=1 << lowest)
+        message_shift = CRASH_BITS + LOCAL_STATE_BITS * len(self.uids)
+        self.network = RoleNetwork(self.uids, first_bit=1 << message_shift)
         self.state_tables = [self._new_state_table(position) for position in range(len(self.uids))]
-        self.learners = (
-            LearnerModel(lambda: self.state_tables[0].server.initial().instance, self.quorums)
-            if self.separate_learners
-            else None
-        )
+        self.learners: LearnerModel | None = None
+        if self.separate_learners:
+            first_server = self.state_tables[0].server
+            self.learners = LearnerModel(lambda: first_server.initial().instance, self.quorums)
         self._cached_check = cache(self._check)
         self.sometimes = dict(self._sometimes_properties())
 
     def new_server(self, uid: PeerID, *, separate_learners: bool) -> RoleServer:
-        """Return the player of events for server *uid*."""
+        """Return the object that runs events on server *uid*."""
         return RoleServer(
             uid,
             quorums=self.quorums,
@@ -117,22 +116,20 @@ class RolesModel(Model[int, Event]):
 
     @override
     def initial(self) -> Iterable[int]:
-        return [
-            sum(
-                states.number_of(states.server.initial()) << states.shift
-                for states in self.state_tables
-            )
-        ]
+        state = 0
+        for table in self.state_tables:
+            state += table.number_of(table.server.initial()) << table.shift
+        return [state]
 
     @override
     def successors(self, state: int) -> Iterable[tuple[Event, int]]:
         transitions: list[tuple[Event, int]] = []
         deliverable = self.network.deliverable
-        for states in self.state_tables:
-            entry = states.entries[state >> states.shift & LOCAL_STATE_MASK]
-            untried = state & deliverable[states.position] & ~entry.tried_messages
+        for table in self.state_tables:
+            entry = table.entries[state >> table.shift & LOCAL_STATE_MASK]
+            untried = state & deliverable[table.position] & ~entry.tried_messages
             if untried:
-                states.try_messages(entry, untried)
+                table.try_messages(entry, untried)
             effects = entry.effects
             bits = state & entry.effective_messages
             while bits:
@@ -143,56 +140,54 @@ class RolesModel(Model[int, Event]):
                 # An answer that was sent before changes nothing.
                 if after != state:
                     transitions.append((event, after))
-            for event, flipped, sent in (
-                states.try_spontaneous_events(entry)
-                if entry.round_effects is None
-                else entry.round_effects
-            ):
+            round_effects = entry.round_effects
+            if round_effects is None:
+                round_effects = table.try_spontaneous_events(entry)
+            for event, flipped, sent in round_effects:
                 after = (state ^ flipped) | sent
                 if after != state and self._is_allowed_by_symmetry(event, state):
                     transitions.append((event, after))
             if entry.restart_effect is not None and state & CRASH_MASK < self.bounds.crashes:
-                transitions.append((entry.restart_effect[0], (state ^ entry.restart_effect[1]) + 1))
+                event, flipped, _ = entry.restart_effect
+                # The lowest bits count the crashes.
+                transitions.append((event, (state ^ flipped) + 1))
         return transitions
 
     @override
     def violation(self, state: int) -> InvariantViolation | None:
-        for states in self.state_tables:
-            if (
-                states.violating_states
-                and state >> states.shift & LOCAL_STATE_MASK in states.violating_states
-            ):
-                broken = states.entry_in(state).state.broken
+        for table in self.state_tables:
+            violating = table.violating_states
+            if violating and state >> table.shift & LOCAL_STATE_MASK in violating:
+                broken = table.entry_in(state).state.broken
                 assert broken is not None
-                return InvariantViolation(broken[0], LINK, broken[1])
+                name, explanation = broken
+                return InvariantViolation(name, LINK, explanation)
         broken = self.verdict(state).broken
-        return None if broken is None else InvariantViolation(broken[0], LINK, broken[1])
+        if broken is None:
+            return None
+        name, explanation = broken
+        return InvariantViolation(name, LINK, explanation)
 
     def verdict(self, state: int) -> Findings:
         """Return the verdict on the proposals and disks of *state*."""
-        views = tuple(
-            [
-                states.entries[state >> states.shift & LOCAL_STATE_MASK].view
-                for states in self.state_tables
-            ]
-        )
-        return self._cached_check(state & self.network.proposals, views)
+        views = [
+            table.entries[state >> table.shift & LOCAL_STATE_MASK].view
+            for table in self.state_tables
+        ]
+        return self._cached_check(state & self.network.proposals, tuple(views))
 
     def _check(self, proposals: int, views: tuple[ServerView, ...]) -> Findings:
         messages: Any = [sent.message for sent in self.network.from_bit_set(proposals)]
         return self.checker.check(messages, views, self.learners)
 
     def has_new_accept(self, before: int, after: int) -> bool:
-        """Tell whether an Accept was sent on the way from the state *before* to *after*."""
-        return any(
-            isinstance(sent.message, Accept)
-            for sent in self.network.from_bit_set(after & ~before & self.network.proposals)
-        )
+        """Return whether an Accept was sent between the states *before* and *after*."""
+        new_messages = self.network.from_bit_set(after & ~before & self.network.proposals)
+        return any(isinstance(sent.message, Accept) for sent in new_messages)
 
-    # -- the reduction of values -------------------------------------------------------------------
+    # -- value symmetry ----------------------------------------------------------------------------
 
     def _is_allowed_by_symmetry(self, event: Event, state: int) -> bool:
-        """Tell whether the reduction of values allows *event*."""
         if not self.value_symmetry or not isinstance(event, Propose):
             return True
         before = self.values[: self.values.index(event.value)]
@@ -203,8 +198,8 @@ class RolesModel(Model[int, Event]):
 
     def _values_used(self, state: int) -> set[str]:
         used: set[str] = set()
-        for states in self.state_tables:
-            used |= states.entry_in(state).values
+        for table in self.state_tables:
+            used |= table.entry_in(state).values
         used.update(value for value, bits in self.network.messages_by_value.items() if state & bits)
         return used
 
@@ -214,30 +209,26 @@ class RolesModel(Model[int, Event]):
     def fingerprint(self, state: int) -> int:
         # The local states spread the work well enough without the messages.
         fingerprint = state & CRASH_MASK
-        for states in self.state_tables:
-            entry = states.entries[state >> states.shift & LOCAL_STATE_MASK]
-            fingerprint ^= entry.fingerprint << states.position
+        for table in self.state_tables:
+            entry = table.entries[state >> table.shift & LOCAL_STATE_MASK]
+            fingerprint ^= entry.fingerprint << table.position
         return fingerprint
 
     @override
     def portable(self, states: Sequence[int]) -> Any:
         # Send the states unchanged, with the meaning of their numbers and bits.
         bits = single_bits(reduce(or_, states) & -self.network.first_bit)
-        pickled_states = [
-            {
-                number: table.entries[number].pickled
-                for number in {state >> table.shift & LOCAL_STATE_MASK for state in states}
-            }
-            for table in self.state_tables
-        ]
+        pickled_states = []
+        for table in self.state_tables:
+            numbers = {state >> table.shift & LOCAL_STATE_MASK for state in states}
+            pickled_states.append({number: table.entries[number].pickled for number in numbers})
         return states, pickled_states, {bit: self.network.messages[bit] for bit in bits}
 
     @override
     def resident(self, portable: Any) -> list[int]:
+        # Translate the result of portable() in another process into this process's numbering.
         states, pickled_states, messages = portable
-        bits = {
-            foreign_bits: self.network.message_bit(sent) for foreign_bits, sent in messages.items()
-        }
+        bits = {bit: self.network.message_bit(sent) for bit, sent in messages.items()}
         # Many states have the same messages.
         translate = cache(
             lambda foreign_bits: sum(map(bits.__getitem__, single_bits(foreign_bits)))
@@ -246,14 +237,12 @@ class RolesModel(Model[int, Event]):
         for state in states:
             new = state & CRASH_MASK | translate(state & -self.network.first_bit)
             for table, pickled in zip(self.state_tables, pickled_states, strict=True):
-                new |= (
-                    table.number_of_pickled(pickled[state >> table.shift & LOCAL_STATE_MASK])
-                    << table.shift
-                )
+                foreign_number = state >> table.shift & LOCAL_STATE_MASK
+                new |= table.number_of_pickled(pickled[foreign_number]) << table.shift
             translated.append(new)
         return translated
 
-    # -- what must happen, or the search shows less than it seems to -------------------------------
+    # -- properties that some state must have, or the search passes vacuously ----------------------
 
     def _sometimes_properties(self) -> Iterator[tuple[str, Callable[[int], bool]]]:
         network = self.network

@@ -1,4 +1,4 @@
-"""The network of the roles model: all that was ever sent, a bit for each message."""
+"""The model checker's network for single-decree Paxos: one bit for each message ever sent."""
 
 from collections.abc import Iterator, Sequence
 

@@ -1,4 +1,4 @@
-"""A path through the roles model as a trace: what a viewer needs to draw and explain it."""
+"""Turns a path through the model of single-decree Paxos into a trace that a viewer can draw."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -33,12 +33,11 @@ class RoleReplay(StepTrace):
     """Replays a path on servers that also learn, and records its trace."""
 
     def __init__(self, model: RolesModel, metadata: Mapping[str, object]) -> None:
-        """Begin with the header, in which *metadata* describes the run."""
+        """Trace the header, in which *metadata* describes the run, and the servers' start."""
         super().__init__(model.uids, metadata)
         self.quorums = model.quorums
         self.servers = {uid: model.new_server(uid, separate_learners=False) for uid in model.uids}
         self.local_states: dict[PeerID, RoleState] = {}
-        """The state of each server."""
         self.sent: dict[tuple[Message, PeerID], SentMessage] = {}
         """The messages that were sent, by content and receiver."""
         self.accepted: dict[Accepted, None] = {}
@@ -59,15 +58,16 @@ class RoleReplay(StepTrace):
         """
         Trace the deliveries that make a different server resolve each of *targets*.
 
-        They belong to the last step, because the model does not count what learners hear. A server
+        They belong to the last step, because the model has no steps for learning. A server
         receives its own acceptance at once, so it may have resolved a value already.
         """
         unused_servers = list(self.servers)
         for target in targets:
-            candidates = [(uid, self._deliveries_to_resolve(uid, target)) for uid in unused_servers]
-            possible = [
-                (uid, deliveries) for uid, deliveries in candidates if deliveries is not None
-            ]
+            possible = []
+            for uid in unused_servers:
+                needed = self._deliveries_to_resolve(uid, target)
+                if needed is not None:
+                    possible.append((uid, needed))
             if possible:
                 uid, deliveries = min(possible, key=lambda candidate: len(candidate[1]))
                 unused_servers.remove(uid)
@@ -75,14 +75,16 @@ class RoleReplay(StepTrace):
                     self._replay_event(event)
 
     def _deliveries_to_resolve(self, uid: PeerID, target: LearnerResolution) -> list[Event] | None:
-        local_state, deliveries = self.local_states[uid], []
+        local_state = self.local_states[uid]
+        deliveries: list[Event] = []
         for message in target.acceptances:
             if message.acceptor == uid or _has_resolved(local_state, target):
                 continue
             deliveries.append(Deliver(uid, self.sent[message, uid]))
             step = self.servers[uid].run_event(local_state, deliveries[-1])
-            local_state = local_state if step is None else step.after
-        return list(deliveries) if _has_resolved(local_state, target) else None
+            if step is not None:
+                local_state = step.after
+        return deliveries if _has_resolved(local_state, target) else None
 
     def _replay_event(self, event: Event) -> None:
         self._trace_cause(event)
@@ -92,7 +94,8 @@ class RoleReplay(StepTrace):
             self.local_states[event.server] = step.after
 
     def _trace_cause(self, event: Event) -> None:
-        uid, observer = event.server, self.observers[event.server]
+        uid = event.server
+        observer = self.observers[uid]
         match event:
             case Propose(value=value):
                 self.calls[uid] += 1
@@ -108,6 +111,7 @@ class RoleReplay(StepTrace):
     def _trace_transition(self, uid: PeerID, before: RoleState, step: RoleTransition) -> None:
         observer = self.observers[uid]
         if step.after.saved != before.saved:
+            # The model loses no disks, so the uid can serve as the incarnation id ("birth").
             state = DurableState(birth=uid, instance=LINK, acceptor=step.after.saved)
             observer.saved(Outbox(save=Save(state=state)))
         for message, reply in step.handled:
@@ -130,10 +134,9 @@ class RoleReplay(StepTrace):
 
 def _has_resolved(local_state: RoleState, target: LearnerResolution) -> bool:
     resolution = local_state.instance.resolution
-    return resolution is not None and (resolution.proposal_id, resolution.value) == (
-        target.proposal_id,
-        target.value,
-    )
+    if resolution is None:
+        return False
+    return resolution.proposal_id == target.proposal_id and resolution.value == target.value
 
 
 def _reply_events(message: Message, reply: Reply) -> Iterator[tuple[str, dict[str, Any]]]:
@@ -147,16 +150,14 @@ def _reply_events(message: Message, reply: Reply) -> Iterator[tuple[str, dict[st
             yield "accepted", {**details, "text": f"accepted {reply.proposal_id}"}
         case Prepare() | Accept(), Nack():
             request = f"{type(message).__name__} {message.proposal_id}"
-            yield (
-                "refused",
-                {
-                    "message": message,
-                    "sender": message.proposal_id.uid,
-                    "reason": "promised",
-                    "promised_id": reply.promised_id,
-                    "text": f"refused {request}: promised {format_proposal(str(reply.promised_id))}",
-                },
-            )
+            refusal = {
+                "message": message,
+                "sender": message.proposal_id.uid,
+                "reason": "promised",
+                "promised_id": reply.promised_id,
+                "text": f"refused {request}: promised {format_proposal(str(reply.promised_id))}",
+            }
+            yield "refused", refusal
         case Nack(), Prepare() | Accept():
             details = {"proposal_id": message.proposal_id, "promised_id": message.promised_id}
             yield "round lost", {**details, "text": f"too many refuse {message.proposal_id}"}

@@ -1,8 +1,8 @@
 """
-One server of the roles model: the effect of an event on a real :class:`PaxosInstance`.
+One server in the model of single-decree Paxos: what an event does to a real :class:`PaxosInstance`.
 
-The effect depends only on the local state. So the explorer runs the real roles once for each pair
-of local state and event, and caches the result.
+The effect depends only on the local state. So the model checker runs the real roles (proposer,
+acceptor, learner) once for each pair of local state and event, and caches the result.
 """
 
 from collections import deque
@@ -42,7 +42,7 @@ class SentMessage:
 
     @property
     def envelope(self) -> Envelope:
-        """The message as it travels to the first of the receivers."""
+        """The message, addressed to the first of the receivers."""
         return Envelope(
             cluster="",
             sender=self.sender,
@@ -109,7 +109,7 @@ class RoleState:
 
     @property
     def saved(self) -> AcceptorState:
-        """What is on the disk: each event saves before anything leaves."""
+        """The state on disk. Each event saves before it sends anything."""
         return self.instance.state
 
 
@@ -130,11 +130,11 @@ class RoleTransition:
 @dataclass(frozen=True, slots=True)
 class RoleServer:
     """
-    Plays events on one server, as the driver and the chain would.
+    Runs events on one server, as a real server would.
 
     As in :meth:`multipaxos.chain.replicated_value.BaseReplicatedValue.take_outbox`, the server
-    first receives its own messages, then saves, then sends. With *separate_learners*, acceptances are
-    not delivered.
+    first receives its own messages, then saves, then sends. With *separate_learners*, acceptances
+    are not delivered.
     """
 
     uid: PeerID
@@ -188,7 +188,7 @@ class _EventExecution:
     def execute(self, event: Event) -> None:
         match event:
             case Propose(value=value):
-                if self.instance.wish is None:
+                if self.instance.wish is None:  # The proposer has no value of its own yet.
                     self._send(self.instance.propose_value(value))
                     self._begin_round(self.instance.prepare())
             case Timeout():
@@ -205,14 +205,14 @@ class _EventExecution:
             self._receive(self.to_self.popleft())
 
     def finish(self, assertion: AssertionError | None = None) -> RoleTransition | None:
-        server, before, state = self.server, self.before, self.instance.state
+        server = self.server
+        before = self.before
         sent = [outgoing.envelope for outgoing in self.sent]
-        broken = server.checker.check_step(server.uid, before.saved, state, sent)
-        if (
-            assertion
-            and (failed := violation_from_assertion(assertion)).name in server.checker.checked
-        ):
-            broken = failed.name, failed.explanation
+        broken = server.checker.check_step(server.uid, before.saved, self.instance.state, sent)
+        if assertion:
+            violation = violation_from_assertion(assertion)
+            if violation.name in server.checker.checked:
+                broken = violation.name, violation.explanation
         after = RoleState(self.rounds, paxos_instance_key(self.instance), broken, self.instance)
         if after.key == before.key and not self.sent and broken is None:
             return None

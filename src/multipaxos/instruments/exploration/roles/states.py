@@ -1,4 +1,4 @@
-"""The numbered local states of one server of the roles model, and the effects of events on them."""
+"""Numbers a server's states in the model of single-decree Paxos, and caches what events do."""
 
 import pickle
 import zlib
@@ -32,13 +32,12 @@ class LocalStateEntry:
     """
     One local state of one server, with its cached effects.
 
-    *known* is the bit set of the messages tried on it, *effective* the subset that does something,
-    and *effects* what each of those does. *rounds* are the effects of beginning or repeating a
-    round, and *restart* that of a crash; both are None until they are computed.
+    *tried_messages* is the bit set of the messages tried on it, *effective_messages* the subset
+    that does something, and *effects* what each effective message does. *round_effects* come from
+    beginning or repeating a round, and *restart_effect* from a crash; both are None until computed.
     """
 
     def __init__(self, number: int, local_state: RoleState, values: Sequence[str]) -> None:
-        """Note which of *values* occur in *local_state*."""
         self.number = number
         self.state = local_state
         self.tried_messages = 0
@@ -47,11 +46,10 @@ class LocalStateEntry:
         self.round_effects: list[Effect] | None = None
         self.restart_effect: Effect | None = None
         resolution = local_state.instance.resolution
-        self.view: ServerView = (
-            local_state.saved.promised_id,
-            None if resolution is None else (resolution.proposal_id, resolution.value),
-        )
+        resolved = None if resolution is None else (resolution.proposal_id, resolution.value)
+        self.view: ServerView = (local_state.saved.promised_id, resolved)
         self.values = frozenset(values).intersection(_flatten(local_state.key))
+        """The proposal values that occur anywhere in the state."""
 
     @cached_property
     def fingerprint(self) -> int:
@@ -67,7 +65,7 @@ class LocalStateEntry:
 
 @dataclass(eq=False)
 class LocalStateTable:
-    """The known local states of *server*. A global state holds the number of one at bit *shift*."""
+    """The known local states of *server*. A global state holds a state's number at bit *shift*."""
 
     server: RoleServer
     network: RoleNetwork
@@ -97,7 +95,7 @@ class LocalStateTable:
         return number
 
     def _unpickle(self, pickled: bytes) -> int:
-        """Return the number of a local state that another process packed."""
+        """Return the number of a local state that another process pickled."""
         return self.number_of(pickle.loads(pickled))  # noqa: S301 - written by our own processes
 
     def entry_in(self, state: int) -> LocalStateEntry:
@@ -105,7 +103,7 @@ class LocalStateTable:
         return self.entries[state >> self.shift & LOCAL_STATE_MASK]
 
     def try_messages(self, entry: LocalStateEntry, untried: int) -> None:
-        """Work out what each of the messages *untried* does to the server of *entry*."""
+        """Compute and cache the effect on *entry* of each message in the bit set *untried*."""
         entry.tried_messages |= untried
         for bit in single_bits(untried):
             effect = self._effect(entry, Deliver(self.server.uid, self.network.messages[bit]))
@@ -114,14 +112,13 @@ class LocalStateTable:
                 entry.effective_messages |= bit
 
     def try_spontaneous_events(self, entry: LocalStateEntry) -> list[Effect]:
-        """Work out what may happen to the server of *entry* without a message."""
-        uid, is_proposer = self.server.uid, self.position < self.bounds.proposers
-        events: list[Event] = [
-            *(Propose(uid, v) for v in self.values),
-            Timeout(uid),
-            Retransmit(uid),
-        ]
-        effects = [self._effect(entry, event) for event in events if is_proposer]
+        """Compute and cache the effects on *entry* of the events that need no message."""
+        uid = self.server.uid
+        events: list[Event] = []
+        if self.position < self.bounds.proposers:
+            events += [Propose(uid, value) for value in self.values]
+            events += [Timeout(uid), Retransmit(uid)]
+        effects = [self._effect(entry, event) for event in events]
         entry.round_effects = [effect for effect in effects if effect is not None]
         if self.bounds.crashes:
             entry.restart_effect = self._effect(entry, Restart(uid))

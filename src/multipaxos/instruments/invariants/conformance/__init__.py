@@ -1,7 +1,7 @@
 """
 Checks the traces of real servers with the same checkers as the simulator.
 
-Read it in this order: source, merge, gaps, calls, feed, verdict.
+Reading order: trace_files, merge, gaps, client_history, trace_replay, trace_refinement, verdict.
 """
 
 from multipaxos.instruments.invariants.conformance.trace_files import BadTracesError

@@ -1,4 +1,4 @@
-"""Builds a history of client operations from traces."""
+"""Builds a history of client operations from server traces, for the linearizability check."""
 
 import math
 from collections.abc import Iterable, Mapping
@@ -27,8 +27,9 @@ BEFORE_TRACE_START = -math.inf
 
 
 def parse_traced_command(line: TraceLine) -> Command:
-    """Return the command that a ``called`` or ``returned`` is about. Raises BadTracesError."""
-    operation, arguments = line.event.fields["operation"], line.event.fields["arguments"]
+    """Return the command of a ``called`` or ``returned`` event. Raises BadTracesError."""
+    operation = line.event.fields["operation"]
+    arguments = line.event.fields["arguments"]
     match operation, arguments:
         case str(), [*_] if all(isinstance(argument, str) for argument in arguments):
             return (operation.upper(), *map(str, arguments))
@@ -39,12 +40,13 @@ def parse_traced_command(line: TraceLine) -> Command:
 
 
 def parse_traced_outcome(line: TraceLine) -> Outcome:
-    """Return what a ``returned`` says. Raises BadTracesError."""
+    """Return the outcome of a ``returned`` event. Raises BadTracesError."""
     fields = line.event.fields
     reason = str(fields["reason"])
     match fields["status"]:
         case "ok":
-            link, result = fields["link"], fields["result"]
+            link = fields["link"]
+            result = fields["result"]
             if not isinstance(link, int):
                 raise BadTracesError(f"{line.location}: an ok answer needs a link and a result.")
             serialized = {"type": "Chosen", "link": link, "result": result}
@@ -80,14 +82,13 @@ class _TracedRequest:
 
 class HistoryBuilder:
     """
-    Gathers calls and returns, in the order of time.
+    Collects calls and returns in chronological order.
 
     Retries keep their request id. A write is one operation, from the first call to the first
     successful return. A read changes nothing, so each attempt is a separate operation.
     """
 
     def __init__(self, machine: StateMachine) -> None:
-        """Begin with an empty history for *machine*."""
         self.machine = machine
         self.lines_by_request: dict[str, list[TraceLine]] = {}
         """The trace lines of each request."""
@@ -95,29 +96,25 @@ class HistoryBuilder:
         self._requests: dict[RequestID, _TracedRequest] = {}
 
     def record_call(self, line: TraceLine) -> None:
-        """Take a ``called``."""
+        """Record a ``called`` event."""
         request = self._request(line)
-        request.pending_by_server[line.event.server] = attempt = _Attempt(line.event.seconds)
+        attempt = _Attempt(line.event.seconds)
+        request.pending_by_server[line.event.server] = attempt
         request.attempts.append(attempt)
 
     def record_return(self, line: TraceLine) -> Outcome | None:
-        """Record a ``returned``; return the request's earlier chosen outcome, if any."""
+        """Record a ``returned`` event; return the request's earlier chosen outcome, if any."""
         request = self._request(line)
         self.return_count += 1
-        earlier = next(
-            (
-                previous.outcome
-                for previous in request.attempts
-                if isinstance(previous.outcome, Chosen)
-            ),
-            None,
-        )
+        outcomes = (previous.outcome for previous in request.attempts)
+        earlier = next((outcome for outcome in outcomes if isinstance(outcome, Chosen)), None)
         attempt = request.pending_by_server.pop(line.event.server, None)
         if attempt is None:
             # The call was made before the trace began.
             attempt = _Attempt(BEFORE_TRACE_START)
             request.attempts.append(attempt)
-        attempt.returned_at, attempt.outcome = line.event.seconds, parse_traced_outcome(line)
+        attempt.outcome = parse_traced_outcome(line)
+        attempt.returned_at = line.event.seconds
         return earlier
 
     def called_at(self, line: TraceLine) -> float:
@@ -135,11 +132,10 @@ class HistoryBuilder:
     def history(self, links: Mapping[int, Link]) -> list[Operation]:
         """Return the clients' history; the chosen *links* show what became of each request."""
         chosen_requests = _chosen_requests(links)
-        return [
-            operation
-            for request_id, request in self._requests.items()
-            for operation in self._operations(request_id, request, chosen_requests.get(request_id))
-        ]
+        operations: list[Operation] = []
+        for request_id, request in self._requests.items():
+            operations += self._operations(request_id, request, chosen_requests.get(request_id))
+        return operations
 
     @property
     def are_keyless(self) -> bool:
@@ -166,11 +162,9 @@ class HistoryBuilder:
         assert isinstance(unwrap_machine(self.machine), Register), (
             "the earlier values of the others are unknown"
         )
-        results = [
-            pair
-            for operation in (*self.history(links), *untraced)
-            for pair in _commands_with_results(operation)
-        ]
+        results: list[tuple[Command, Result]] = []
+        for operation in (*self.history(links), *untraced):
+            results += _commands_with_results(operation)
         written = {command[-1] for command, _ in results if len(command) > 1}
         observed = {result for command, result in results if command == ("GET",)}
         observed |= {
@@ -192,29 +186,33 @@ class HistoryBuilder:
                 for read_attempt in request.attempts
             ]
         if request.command[0] == SCRIPT and chosen is None:
-            return []  # Only its link says what a script has done.
+            return []  # Only the chosen link records the effects of a Lua script.
         successful = [
             attempt for attempt in request.attempts if isinstance(attempt.outcome, Chosen)
         ]
         is_refused = all(isinstance(attempt.outcome, Refused) for attempt in request.attempts)
         last = min(successful, key=attrgetter("returned_at"), default=request.attempts[-1])
         combined = replace(last, called_at=min(attempt.called_at for attempt in request.attempts))
+        # With more than one try, a final refusal leaves the outcome unknown.
         tries = 1 if successful or is_refused else 2
-        link = None if chosen is None else chosen[0]
-        is_replaced = chosen is not None and (
-            _is_noop_placeholder(chosen[1]) or is_script_effects(chosen[1])
-        )
-        command = chosen[1] if chosen is not None and is_replaced else request.command
+        link = None
+        command = request.command
+        if chosen is not None:
+            link, chosen_command = chosen
+            if _is_noop_placeholder(chosen_command) or is_script_effects(chosen_command):
+                command = chosen_command
         return [combined.to_operation(request_id, command, tries=tries, link=link)]
 
     def _request(self, line: TraceLine) -> _TracedRequest:
         name = str(line.event.fields["request"])
         self.lines_by_request.setdefault(name, []).append(line)
-        request_id, command = parse_request(name), parse_traced_command(line)
+        request_id = parse_request(name)
+        command = parse_traced_command(line)
         request = self._requests.setdefault(request_id, _TracedRequest(command))
         if request.command != command and not _is_noop_placeholder(command):
             raise BadTracesError(
-                f"{line.location}: request {name} is {command}, and it was {request.command} before."
+                f"{line.location}: request {name} is {command}, "
+                f"and it was {request.command} before."
             )
         return request
 
@@ -224,7 +222,7 @@ _ChosenRequest: TypeAlias = tuple[int, Command]
 
 
 def _is_noop_placeholder(command: Command) -> bool:
-    """Tell whether *command* asks for nothing. A server puts that in place of a request."""
+    """Return whether *command* is a no-op, which a server may substitute for a request."""
     return command == PLACEHOLDER_COMMAND or not commands_of(command)
 
 
@@ -239,7 +237,8 @@ def _chosen_requests(links: Mapping[int, Link]) -> dict[RequestID, _ChosenReques
 
 def _commands_with_results(operation: Operation) -> Iterable[tuple[Command, Result]]:
     """Yield the command of *operation* with its result, or each command of a pipeline."""
-    commands, result = commands_of(operation.command), operation.result
+    commands = commands_of(operation.command)
+    result = operation.result
     if (
         operation.command[0] in PIPELINE_NAMES
         and isinstance(result, tuple)

@@ -26,30 +26,27 @@ POST_SAVE_EVENTS = frozenset(
 
 @dataclass(slots=True)
 class TraceGaps:
-    """
-    On which links which server may have voted unseen.
-
-    *untraced_servers* servers have no trace and may have voted on any link. *untraced_link_ranges* are half open, by
-    server. *first_link* is the lowest link in any save. *starts_after_kill* holds the ``started`` lines
-    of processes whose disks may contain an untraced save. *servers_without_saves* holds the servers whose
-    traces show no save at all.
-    """
+    """Which server may have cast untraced votes on which links."""
 
     untraced_servers: tuple[str, ...] = ()
+    """The servers without a trace, which may have voted on any link."""
     untraced_link_ranges: dict[str, list[tuple[int, int]]] = field(default_factory=dict)
+    """Half-open ranges of links, by server."""
     first_link: int | None = None
+    """The lowest link in any save."""
     starts_after_kill: set[str] = field(default_factory=set)
+    """The locations of the ``started`` events of processes that may have an untraced save."""
     servers_without_saves: set[str] = field(default_factory=set)
 
     def update_first_link(self, saved: Mapping[str, Any]) -> None:
-        """Note the lowest link in a *saved* state. A newcomer's blank one shows no founding."""
+        """Record the lowest link in a *saved* state, unless it is a new server's blank state."""
         link = _LastSave.from_event(saved).lowest_link
         is_blank = not saved["chain"] and saved["promised"] == NO_PROPOSAL
         if not is_blank and (self.first_link is None or link < self.first_link):
             self.first_link = link
 
     def unobserved_voters(self, bits: Mapping[str, int], link: int) -> int:
-        """Return who may have voted on *link* unseen, as a set of *bits*."""
+        """Return the bit set of the servers that may have cast untraced votes on *link*."""
         voters = 0
         for uid in self.untraced_servers:
             voters |= bits[uid]
@@ -77,6 +74,7 @@ def find_gaps(trace_files: Sequence[ParsedTrace], servers: Sequence[str]) -> Tra
 
 def _starts_with_saved_state(lines: Sequence[TraceLine]) -> bool:
     starts = [line.event for line in lines if line.event.kind == "started"]
+    # The field "memory" is true if the process found saved state on its disk.
     return bool(starts) and bool(starts[0].fields["memory"])
 
 
@@ -86,7 +84,7 @@ def _find_server_gaps(
     """
     Find the possible gap between the saves before and after each process start.
 
-    If the chain *chain_predates_traces* than the traces, earlier processes may have voted too.
+    If the chain is older than the traces, earlier processes may have voted too.
     """
     last_save = _LastSave()
     gap_from: int | None = 0 if chain_predates_traces else None
@@ -103,38 +101,39 @@ def _find_server_gaps(
             last_save = _LastSave.from_event(event.fields)
             gaps.update_first_link(event.fields)
             if gap_from is not None:
-                gaps.untraced_link_ranges.setdefault(uid, []).append(
-                    (gap_from, last_save.highest_link)
-                )
+                gap = (gap_from, last_save.highest_link)
+                gaps.untraced_link_ranges.setdefault(uid, []).append(gap)
                 gap_from = None
         elif event.kind in POST_SAVE_EVENTS:
             last_save.is_complete = True
     if not last_save.exists:
         gaps.servers_without_saves.add(uid)
     elif not last_save.is_complete:
-        # That save may also hold votes on the links that it closed.
-        gaps.untraced_link_ranges.setdefault(uid, []).append(
-            (last_save.lowest_link, last_save.highest_link)
-        )
+        # That save may also hold votes on the links that it decided.
+        gap = (last_save.lowest_link, last_save.highest_link)
+        gaps.untraced_link_ranges.setdefault(uid, []).append(gap)
 
 
 def _gap_start_after_kill(
     line: TraceLine, gaps: TraceGaps, last_save: "_LastSave", gap_from: int | None
 ) -> int | None:
-    """Return from which link on a process that starts after a kill may have voted unseen."""
+    """Return the first link that may have untraced votes, for a start after a kill."""
     has_saved_state = bool(line.event.fields["memory"])
     if has_saved_state:
         gaps.starts_after_kill.add(line.location)
-    return last_save.first_uncertain_link if has_saved_state or last_save.exists else gap_from
+    if has_saved_state or last_save.exists:
+        return last_save.first_uncertain_link
+    return gap_from
 
 
 @dataclass(slots=True)
 class _LastSave:
     """
-    The newest save: the *lowest_link* link it deals with, the *highest_link* below which it may vote unseen.
+    A server's newest save.
 
-    It is complete once an unrelated event follows. Until then, some of its events may have been cut
-    off.
+    *lowest_link* is the first link that it concerns. Any untraced votes are below *highest_link*.
+    The save is complete once an unrelated event follows. Until then, some of its events may have
+    been cut off.
     """
 
     lowest_link: int = 0

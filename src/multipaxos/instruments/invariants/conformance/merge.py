@@ -25,27 +25,22 @@ EVENTS_TRACED_WITH_SAVE: frozenset[str] = frozenset({"chosen", *(kind.value for 
 
 
 class CausalMerge:
-    """One order of all lines of the *trace_files*."""
+    """Puts all lines of the *trace_files* into one causal order."""
 
     def __init__(self, trace_files: Sequence[ParsedTrace]) -> None:
-        """Begin before the first line of each."""
         self._unread = [deque(trace_file.lines) for trace_file in trace_files]
         self.delivery_count = 0
-        """How many messages have arrived."""
         self.deliveries_without_send: list[TraceLine] = []
-        """The arrivals of messages without an earlier departure."""
         self.traced_servers = {
             uid for trace_file in trace_files for uid in trace_file.traced_servers
         }
         self._sent_so_far: set[str] = set()
-        """The messages that were sent so far."""
         self._all_sent: set[str] = set()
         """The messages that are sent anywhere in the traces."""
         self._start_time_by_clock: dict[str, float] = {}
         for line in all_lines(trace_files):
-            self._start_time_by_clock[line.clock] = min(
-                self._start_time_by_clock.get(line.clock, inf), line.event.seconds
-            )
+            start_time = self._start_time_by_clock.get(line.clock, inf)
+            self._start_time_by_clock[line.clock] = min(start_time, line.event.seconds)
             if line.event.kind == "sent":
                 self._all_sent.add(message_key(line))
 
@@ -87,16 +82,15 @@ class CausalMerge:
 
 class MergedTrace:
     """
-    The *events* of all sources, for a viewer that wants one trace.
+    The *events* of all trace files, for a viewer that needs a single trace.
 
-    Instants of choice are added unless the engine recorded them. Without a common clock, an event's
-    time is its position in the order.
+    ``chosen`` events are added unless the traces already have some. Without a common clock, an
+    event's time is its position in the order.
     """
 
     def __init__(
         self, trace_files: Sequence[ParsedTrace], clocks: Sequence[str], servers: Sequence[str]
     ) -> None:
-        """Begin with a header that stands for all of them."""
         lines = all_lines(trace_files)
         self._has_one_clock = len(clocks) == 1
         self._adds_chosen_events = all(line.event.kind != "chosen" for line in lines)
@@ -118,12 +112,13 @@ class MergedTrace:
         self.events.append(replace(event, seconds=seconds))
 
     def add_chosen_event(self, chosen: ChosenLink) -> None:
-        """Add a choice right behind the save that made it, which is the newest one."""
+        """Insert a ``chosen`` event after the newest save, which completed the quorum."""
         if not self._adds_chosen_events:
             return
         index = len(self.events)
         while index > 1 and self.events[index - 1].kind != "saved":
             index -= 1
-        seconds, server = self.events[index - 1].seconds, chosen.acceptors[-1]
+        seconds = self.events[index - 1].seconds
+        server = chosen.acceptors[-1]
         event = TraceEvent(seconds=seconds, server=server, kind="chosen", fields=chosen.traced)
         self.events.insert(index, event)

@@ -1,4 +1,4 @@
-"""Reads trace files, and checks what their headers say: the cluster, machine and strategies."""
+"""Reads trace files, and validates their cluster, state machine and strategies (server mixins)."""
 
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -16,7 +16,7 @@ from multipaxos.trace import TraceError, TraceEvent
 from multipaxos.trace.file import numbered_events
 
 CHECKABLE_ENGINES = ("server", "simulation", "scenario")
-
+"""The kinds of program whose traces can be checked, as named in a trace's header."""
 
 SIZE_POLLS_MAX = 10_000
 """The maximum number of attempts to read stable file sizes; each takes microseconds."""
@@ -105,7 +105,7 @@ def consistent_file_sizes(paths: Sequence[Path]) -> Mapping[Path, int]:
 
 
 def parse_trace_file(path: Path, lines: Iterable[str]) -> ParsedTrace:
-    """Return the trace on *lines*, which are those of the file at *path*. Raises BadTracesError."""
+    """Parse *lines*, the content of the file at *path*. Raises BadTracesError."""
     trace: ParsedTrace | None = None
     clock = ""
     try:
@@ -141,7 +141,8 @@ def validate_traces(traces: Sequence[ParsedTrace]) -> Sequence[ParsedTrace]:
 
 
 def _apply_header(trace: ParsedTrace | None, path: Path, event: TraceEvent) -> ParsedTrace:
-    engine, cluster = str(event.fields["engine"]), str(event.fields["cluster"])
+    engine = str(event.fields["engine"])
+    cluster = str(event.fields["cluster"])
     servers: tuple[str, ...] = tuple(event.fields["servers"])
     if trace is None:
         return ParsedTrace(path, engine, cluster, servers)
@@ -166,8 +167,8 @@ def _check_one_cluster(traces: Sequence[ParsedTrace]) -> None:
     if len(path_by_chain) > 1 and first.engine == "server":
         listing = "; ".join(f"{chain} in {path}" for chain, path in path_by_chain.items())
         raise BadTracesError(
-            f"The traces cover more than one chain: {listing}. Each chain is judged by itself: give "
-            "traces that begin after the older one was left."
+            f"The traces cover more than one chain: {listing}. Each chain is judged by itself: "
+            "give traces that begin after the older one was left."
         )
 
 
@@ -183,8 +184,8 @@ def _check_one_file_per_server(traces: Sequence[ParsedTrace]) -> None:
         for uid in trace.traced_servers:
             if uid in path_by_server:
                 raise BadTracesError(
-                    f"{path_by_server[uid]} and {trace.path} are both traces of server {uid}: give one "
-                    "file for each server."
+                    f"{path_by_server[uid]} and {trace.path} are both traces of server {uid}: "
+                    "give one file for each server."
                 )
             if uid not in members:
                 raise BadTracesError(
@@ -220,7 +221,7 @@ def traced_state_machine(
 
 
 def _machine_kinds(traces: Sequence[ParsedTrace]) -> Iterator[str]:
-    """Yield the kinds that headers name, then those that a chain's first link does."""
+    """Yield the state machine kinds named in headers, then in a chain's first link (Founding)."""
     for trace in traces:
         if isinstance(trace.metadata.get("state"), str):
             yield trace.metadata["state"]
@@ -233,7 +234,7 @@ def _machine_kinds(traces: Sequence[ParsedTrace]) -> Iterator[str]:
 def check_strategies(
     traces: Sequence[ParsedTrace], *, extra: Sequence[str] = (), without: Sequence[str] = ()
 ) -> None:
-    """Raise BadTracesError unless all had the *extra* strategies, and none of the others."""
+    """Raise BadTracesError unless all servers had the *extra* strategies, and none in *without*."""
     for trace in traces:
         strategies = trace.metadata.get("strategies")
         if not isinstance(strategies, list) and (extra or without):
@@ -247,7 +248,7 @@ def check_strategies(
 
 
 def message_key(line: TraceLine) -> str:
-    """Return the key that matches a message's departure with its arrival."""
+    """Return the key that matches a message's ``sent`` event with its ``delivered`` event."""
     fields = line.event.fields
     if "id" in fields:
         return f"#{fields['id']}"

@@ -1,4 +1,8 @@
-"""I14 for traces, which show no births, may lack a save, and may have several clocks."""
+"""
+Checks that traced servers take only steps that the specification (``spec/rules.py``) allows.
+
+Unlike a simulation, traces show no incarnation ids, may lack a save, and may use several clocks.
+"""
 
 from collections.abc import Callable
 from typing import TypeVarTuple
@@ -14,28 +18,32 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 Ts = TypeVarTuple("Ts")
 
 UNTRACED_LINKS_MAX = 3
-"""How many new links one event may propose: a bid, updates, and one that follows early."""
+"""New links that one event may propose: a bid for mastership, updates, and a pipelined link."""
 TIMED_RULES = (
-    *("wait-out-lease", "lease-runs", "give-up-first", "wait-for-own-links"),
-    *("keep-grant", "own-renewal", "same-term"),
+    "wait-out-lease",
+    "lease-runs",
+    "give-up-first",
+    "wait-for-own-links",
+    "keep-grant",
+    "own-renewal",
+    "same-term",
 )
+"""The specification's rules about leases. Checking them requires a shared clock."""
 
 
 class TraceRefinementChecker(ServiceRefinementChecker):
-    """Follows a chain for as long as its traces show all that the rules speak of."""
+    """Checks a chain for as long as its traces show all that the rules depend on."""
 
     def __init__(self, applied: AppliedStateChecker, now: Callable[[], float]) -> None:
-        """Begin with clocks that keep true time."""
         super().__init__(applied, now, rate_error=0.0)
         self.has_shared_clock = True
-        """Whether the traces share a clock."""
         self.unverified_links: set[int] = set()
-        """The links on which a step was taken on trust, because a save may be missing."""
+        """The links on which a step was assumed valid, because a save may be missing."""
         self._unobserved_voters = applied.votes.unobserved_voters
         self._uncertain_link_ranges: list[range] = []
         """The ranges of links on which a save may be missing from the traces."""
         self._incarnations: dict[tuple[PeerID, str], str] = {}
-        """For each server and birth, the life that first used that birth."""
+        """Maps a server and incarnation id to the specification's name for it (``life``)."""
 
     @override
     def run_check(self, action: Callable[[*Ts], None], *arguments: *Ts) -> None:
@@ -47,23 +55,25 @@ class TraceRefinementChecker(ServiceRefinementChecker):
                 raise
 
     def allow_untraced_save(self, first_link: int) -> None:
-        """Allow for a save that was not traced, by a server that was seen at the link *first_link*."""
+        """Allow for an untraced save by a server that was last seen at *first_link*."""
         last = self.chain[-1]
-        newest = max(node.place for node in (last, *last.descendants()))
-        self._uncertain_link_ranges.append(
-            range(first_link, max(first_link, newest) + UNTRACED_LINKS_MAX + 1)
-        )
+        # A node's "place" is its link number.
+        newest_link = max(node.place for node in (last, *last.descendants()))
+        last_link = max(first_link, newest_link) + UNTRACED_LINKS_MAX
+        self._uncertain_link_ranges.append(range(first_link, last_link + 1))
 
     @override
     def require(self, rule: str, condition: bool, /) -> None:
         if condition or (rule in TIMED_RULES and not self.has_shared_clock):
             return
         is_decision = rule == "accept-quorum"
-        number = len(self.chain) if is_decision else self.action[1]
-        if self._unobserved_voters(number) or any(
-            number in links for links in self._uncertain_link_ranges
-        ):
-            # Without a quorum in sight, only a link that has no rival is known to be the one.
+        if is_decision:
+            number = len(self.chain)
+        else:
+            _, number, _, _ = self.action
+        is_uncertain = any(number in links for links in self._uncertain_link_ranges)
+        if self._unobserved_voters(number) or is_uncertain:
+            # Without an observed quorum, the decision is known only if one value was proposed.
             candidates = self.chain[-1].children
             if not is_decision or (len(candidates) == 1 and candidates[0].content):
                 self.unverified_links.add(number)
@@ -74,6 +84,6 @@ class TraceRefinementChecker(ServiceRefinementChecker):
     @override
     def voting_incarnation(self, number: int, server: rules.Server) -> str:
         incarnation_id = super().voting_incarnation(number, server)
-        return incarnation_id and self._incarnations.setdefault(
-            (server.uid, incarnation_id), server.life
-        )
+        if not incarnation_id:
+            return ""
+        return self._incarnations.setdefault((server.uid, incarnation_id), server.life)

@@ -1,4 +1,4 @@
-"""Feeds trace events to the checkers."""
+"""Replays the events of server traces through the invariant checkers."""
 
 import json
 from collections import Counter
@@ -56,7 +56,7 @@ def _parse_vote_event(kind: str, fields: Any) -> Event:
 
 
 def _parse_link_or_string(value: object) -> Any:
-    """Return the link in *value*; for another program's value, a text that compares like it."""
+    """Parse *value* as a link. Another program's value becomes a string, for comparing only."""
     try:
         return parse_link(value)
     except ValueError:
@@ -77,18 +77,19 @@ class TracedServer:
     uid: PeerID
     invariants: Invariants
     steps: TraceRefinementChecker
+    """Checks each step against the specification."""
     disk: ObservedDisk
+    """The saved state, and the incarnation number (``life``)."""
     gaps: TraceGaps
     process_checker: ServerCheck | None = None
     """The checker of its process, once that has started."""
     may_have_untraced_save: bool = False
     """True until its next save, if its disk may hold more than the trace has shown."""
     first_line_without_save: TraceLine | None = None
-    """The first line that shows it taking part without a save to back that up."""
+    """The first line that shows a vote or decision without a corresponding save."""
     lease_ends_at: float = 0.0
     """The trace time at which its lease ends."""
     clock_rate: float = 1.0
-    """The rate of its clock."""
     pending_save: TraceLine | None = None
     """The line of a save whose event is not complete yet."""
     _incarnation_count: int = 0
@@ -96,7 +97,7 @@ class TracedServer:
     _pending_catch_ups: list[Any] = field(default_factory=list)
 
     def process_line(self, line: TraceLine, now: Callable[[], float]) -> None:
-        """Take the next event; *now* tells the time of the newest one."""
+        """Process the server's next event; *now* returns the current trace time."""
         fields = line.event.fields
         kind = line.event.kind
         match kind:
@@ -125,22 +126,23 @@ class TracedServer:
                 self._process_other_event(line, now)
 
     def _process_unsaved_vote(self, line: TraceLine) -> None:
-        """Take a vote that comes without a save, as it should only if it repeats a saved one."""
+        """Process a vote without a save, which is valid only if it repeats a saved vote."""
         fields = line.event.fields
-        link, number = fields["instance"], parse_proposal(fields["proposal_id"])
-        state, is_acceptance = self.disk.state, line.event.kind == "accepted"
+        link = fields["instance"]
+        number = parse_proposal(fields["proposal_id"])
+        state = self.disk.state
+        is_acceptance = line.event.kind == "accepted"
         if state is not None and link <= state.instance:
             saved = state.acceptor.accepted_id if is_acceptance else state.acceptor.promised_id
             if link < state.instance or number <= saved:
                 return
         voters = (uid for uid, _ in self.invariants.votes.link_record(link).early_votes)
         if is_acceptance and number.number == MASTERS_NUMBER and self.uid in voters:
-            return  # An early vote, which was saved, has taken effect.
+            return  # An early (pipelined) vote, which was saved, has taken effect.
         if not self.may_have_untraced_save:
             self.first_line_without_save = self.first_line_without_save or line
-            self.steps.abandoned_reason = (
-                self.steps.abandoned_reason or f"saves of {self.uid} are missing"
-            )
+            if not self.steps.abandoned_reason:
+                self.steps.abandoned_reason = f"saves of {self.uid} are missing"
         if is_acceptance:
             value = _parse_link_or_string(fields["value"])
             self.invariants.votes.record_acceptance(
@@ -156,7 +158,7 @@ class TracedServer:
                 self.invariants.leases.check_server(
                     self.uid, lambda: now() < self.lease_ends_at, link=link
                 )
-                if self.pending_save is None:  # Otherwise a bid has won.
+                if self.pending_save is None:  # Otherwise a chosen link granted the lease.
                     self.steps.run_check(
                         self.steps.on_self_renewal, self.uid, link + 1, self.lease_ends_at
                     )
@@ -166,21 +168,22 @@ class TracedServer:
                 self._incarnation_count += 1
             case "clock rate":
                 remaining_seconds = max(0.0, self.lease_ends_at - line.event.seconds)
-                self.lease_ends_at = (
-                    line.event.seconds + remaining_seconds * self.clock_rate / fields["rate"]
-                )
+                remaining_seconds = remaining_seconds * self.clock_rate / fields["rate"]
+                self.lease_ends_at = line.event.seconds + remaining_seconds
                 self.clock_rate = fields["rate"]
 
     def finish_save(self) -> None:
         """Treat the latest save as complete: no more events belong to it."""
-        line, self.pending_save = self.pending_save, None
+        line = self.pending_save
+        self.pending_save = None
         if line is None:
             return
         fields = line.event.fields
-        promised, accepted = parse_proposal(fields["promised"]), parse_proposal(fields["accepted"])
+        promised = parse_proposal(fields["promised"])
+        accepted = parse_proposal(fields["accepted"])
         check_accepted_within_promise(fields["instance"], accepted, promised, self.uid)
         state = DurableState(
-            birth=f"life {self._incarnation_count}",
+            birth=f"life {self._incarnation_count}",  # Traces lack the real incarnation id.
             instance=fields["instance"],
             votes_from=fields["votes_from"],
             acceptor=AcceptorState(
@@ -190,8 +193,10 @@ class TracedServer:
             ),
             snapshot=UNSEEN_SNAPSHOT,
         )
+        # unplain() converts JSON data into objects, and plain() does the reverse.
         decided: tuple[DecidedLink, ...] = unplain(fields["decided"], tuple[DecidedLink, ...])
-        vote_events, self._votes = tuple(self._votes), []
+        vote_events = tuple(self._votes)
+        self._votes = []
         checker = self._current_checker()
         self.disk.state = state
         self.may_have_untraced_save = False
@@ -201,14 +206,15 @@ class TracedServer:
         self.steps.run_check(self.steps.on_save, self.uid, outbox)
 
     def _check_catch_ups(self) -> None:
-        caught_up, self._pending_catch_ups = self._pending_catch_ups, []
+        caught_up = self._pending_catch_ups
+        self._pending_catch_ups = []
         for fields in caught_up:
             self.invariants.applied.check_caught_up_value(
                 self.uid, fields["instance"], freeze(fields["value"])
             )
 
     def check_answer(self, line: TraceLine, earlier: Outcome | None, called_at: float) -> None:
-        """Check what a client was told, who first asked at that time."""
+        """Check the reply to a client request that was first sent at *called_at*."""
         outcome = parse_traced_outcome(line)
         command = parse_traced_command(line)
         request_id = parse_request(line.event.fields["request"])
@@ -220,7 +226,8 @@ class TracedServer:
     def _start(self, line: TraceLine, *, has_saved_state: bool) -> None:
         if not has_saved_state and self.disk.state is not None:
             self._lose_disk()
-        self._incarnation_count += not has_saved_state
+        if not has_saved_state:
+            self._incarnation_count += 1
         self.lease_ends_at = 0.0
         is_state_untraced = has_saved_state and self.disk.state is None
         self.may_have_untraced_save = (
@@ -230,7 +237,8 @@ class TracedServer:
         if is_state_untraced and self.disk.life:
             self.steps.rolled_back_servers.add(self.uid)
         elif self.may_have_untraced_save:
-            self.steps.allow_untraced_save(self.disk.state.instance if self.disk.state else 0)
+            first_link = self.disk.state.instance if self.disk.state else 0
+            self.steps.allow_untraced_save(first_link)
         self.steps.run_check(self.steps.on_start, self.uid, None)
 
     def _lose_disk(self) -> None:
@@ -239,7 +247,7 @@ class TracedServer:
 
     def _current_checker(self) -> ServerCheck:
         if self.process_checker is None:
-            # The trace begins in the midst of a process's life.
+            # The process was already running when the trace began.
             self.may_have_untraced_save = True
             self.steps.allow_untraced_save(0)
             self.process_checker = self.invariants.observer(self.uid)
@@ -255,8 +263,9 @@ class TracedServer:
             self.steps.run_check(self.steps.on_send, envelope)
 
     def _record_votes_unchecked(self, envelope: Envelope) -> None:
-        """Take what the server says about its disk, which may hold an untraced save."""
-        message, votes = envelope.message, self.invariants.votes
+        """Trust the vote in *envelope*, because the sender's disk may hold an untraced save."""
+        message = envelope.message
+        votes = self.invariants.votes
         match message:
             case Accepted():
                 votes.record_acceptance(
@@ -273,7 +282,7 @@ class TracedServer:
 
 
 def parse_envelope(fields: Mapping[str, Any]) -> Envelope:
-    """Return the envelope that a ``sent`` or a ``delivered`` is about."""
+    """Return the envelope of a ``sent`` or ``delivered`` event."""
     return Envelope(
         cluster="",
         chain_id=fields["chain"],
@@ -285,7 +294,7 @@ def parse_envelope(fields: Mapping[str, Any]) -> Envelope:
 
 
 class TraceReplay:
-    """Hands merged lines to the checkers."""
+    """Passes the merged lines of all traces to the checkers."""
 
     def __init__(
         self,
@@ -296,7 +305,6 @@ class TraceReplay:
         sessions_max: int,
         on_chosen: Callable[[Any], None],
     ) -> None:
-        """Begin before the first line; the links are applied to *machine*."""
         disks = {uid: ObservedDisk() for uid in servers}
         self.invariants = Invariants(
             disks,
@@ -310,7 +318,7 @@ class TraceReplay:
         """The line that is being checked."""
         self.time = 0.0
         self.event_counts: Counter[str] = Counter()
-        """How often each kind of thing has happened, for the report."""
+        """The number of events of each kind, for the report."""
         self.lines_by_link: dict[int, list[TraceLine]] = {}
         """For each link, the lines that would explain a violation on it."""
         self.lease_lines: dict[PeerID, TraceLine] = {}
@@ -322,7 +330,7 @@ class TraceReplay:
         }
         self._saving_server: TracedServer | None = None
         self._charters: dict[int, Charter] = {}
-        """The reported charters, by the link that created them."""
+        """The reported charters (members and shared settings), by the link that created them."""
         self._has_custom_quorums = False
         self._gaps = gaps
         self.invariants.votes.charter_before = self._charter_before
@@ -333,14 +341,14 @@ class TraceReplay:
             self._process_line(line)
 
     def finish(self) -> None:
-        """Treat the last events as complete. Raises as :meth:`take` does."""
+        """Treat the last events as complete. Raises as :meth:`process_line` does."""
         with self._reject_invalid_trace(self.line):
             self._finish_pending_save()
         for link, lines in self.lines_by_link.items():
             self._find_decisions_without_votes(link, lines)
 
     def _find_decisions_without_votes(self, link: int, lines: Sequence[TraceLine]) -> None:
-        """Note the servers that report a decision of *link* which the saved votes do not show."""
+        """Flag the servers that report a decision of *link* which the saved votes do not show."""
         chosen = self.invariants.chosen.get(link)
         if chosen is None and self.invariants.votes.link_record(link).unobserved_voters:
             return
@@ -385,16 +393,16 @@ class TraceReplay:
         if event.kind == "called":
             self.history_builder.record_call(line)
         elif event.kind == "returned":
-            server.check_answer(
-                line, self.history_builder.record_return(line), self.history_builder.called_at(line)
-            )
+            earlier_outcome = self.history_builder.record_return(line)
+            server.check_answer(line, earlier_outcome, self.history_builder.called_at(line))
         else:
             if event.kind == "saved":
                 self._saving_server = server
             server.process_line(line, lambda: self.time)
 
     def _finish_pending_save(self) -> None:
-        unfinished, self._saving_server = self._saving_server, None
+        unfinished = self._saving_server
+        self._saving_server = None
         if unfinished is not None:
             self.line = unfinished.pending_save or self.line
             unfinished.finish_save()
@@ -405,14 +413,16 @@ class TraceReplay:
         quorums = quorums_from_header(line.event.fields)
         metadata = line.event.fields["about"]
         self._has_custom_quorums = self._has_custom_quorums or "quorums" in metadata
-        for uid in [line.event.server] if line.event.server else servers:
+        if line.event.server:
+            servers = [line.event.server]
+        for uid in servers:
             if uid in self.servers:
                 self.invariants.quorums.set_quorums(uid, quorums)
 
     def _charter_before(self, link: int) -> Charter | None:
-        """Return who the members are on *link*, by what the servers told; None: all servers."""
+        """Return the reported membership for *link*; None means that all servers are members."""
         if self._has_custom_quorums:
-            return None  # Those in the header count, whoever votes.
+            return None  # The header's quorums apply, regardless of the membership.
         since = max((since for since in self._charters if since < link), default=None)
         return None if since is None else self._charters[since]
 

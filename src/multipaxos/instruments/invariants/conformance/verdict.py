@@ -1,4 +1,4 @@
-"""The verdict on the traces of a cluster: what was checked, what could not be, what is wrong."""
+"""Checks a cluster's traces against the invariants, and reports what could not be checked."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -49,6 +49,7 @@ from multipaxos.trace.descriptions.events import event_sentence
 from multipaxos.trace.descriptions.values import pluralize
 
 EVIDENCE_LINES_MAX = 12
+EVENTS_PER_PROGRESS_REPORT = 1000
 CHECKED_BY_SAVES = (
     AGREEMENT,
     ONE_VALUE_PER_NUMBER,
@@ -65,13 +66,13 @@ CHECKED_BY_SAVES = (
 @dataclass(slots=True)
 class Verdict:
     """
-    What was found.
+    The result of checking traces.
 
     *events*, *links* and *calls* are counts. For each invariant, *seen* says what was checked, or
     *not_judged* why nothing was; *remarks* lists other limits. *undecided* gives the reason if the
-    check of I11 gave up. A *violation* comes with trace lines as *evidence*. *history* is the
-    clients' view of *machine*. *merged* holds all events in order; the first *violated_at* of them
-    show the violation.
+    linearizability check gave up. A *violation* comes with trace lines as *evidence*. *history* is
+    the clients' view of *machine*. *merged* holds all events in order; the first *violated_at* of
+    them show the violation.
     """
 
     servers: tuple[str, ...]
@@ -93,7 +94,9 @@ class Verdict:
     @property
     def judged(self) -> tuple[str, ...]:
         """The invariants that were checked."""
-        left_out = {*self.not_judged, *([LINEARIZABLE] if self.undecided else [])}
+        left_out = set(self.not_judged)
+        if self.undecided:
+            left_out.add(LINEARIZABLE)
         return tuple(name for name in INVARIANT_NAMES if name not in left_out)
 
 
@@ -128,7 +131,7 @@ def check_parsed_traces(
 
 
 class _TraceChecker:
-    """One check of the traces; all state is the *verdict* and what feeds it."""
+    """Checks the traces once, and fills in the *verdict*."""
 
     def __init__(self, traces: Sequence[ParsedTrace], machine: StateMachine) -> None:
         self.traces = traces
@@ -147,13 +150,14 @@ class _TraceChecker:
         )
         self.covers_whole_chain = self.gaps.first_link in (0, 1)
         if self.gaps.first_link == 1:
-            # Link 0 gives the chain its name, and changes nothing.
+            # Link 0 only creates the chain, and changes no data.
             self.replay.invariants.applied.model.add(Nothing())
         self._record_limitations()
         self._configure_refinement_check()
 
     def run(self, on_progress: Callable[[int], None]) -> Verdict:
-        verdict, replay = self.verdict, self.replay
+        verdict = self.verdict
+        replay = self.replay
         try:
             self._check_quorums()
             for line in self.merge.lines():
@@ -161,7 +165,7 @@ class _TraceChecker:
                 self.merged_trace.add(line)
                 if verdict.violation is None:
                     self._process_line(line)
-                if verdict.events % 1000 == 0:
+                if verdict.events % EVENTS_PER_PROGRESS_REPORT == 0:
                     on_progress(verdict.events)
             if verdict.violation is None:
                 replay.finish()
@@ -174,9 +178,10 @@ class _TraceChecker:
         if replay.steps.abandoned_reason:
             verdict.not_judged[STEPS_ALLOWED] = replay.steps.abandoned_reason
         elif replay.steps.unverified_links:
+            unverified = replay.steps.unverified_links
             verdict.remarks.append(
-                f"{STEPS_ALLOWED} takes {pluralize(len(replay.steps.unverified_links), 'link')} on trust, from "
-                f"link {min(replay.steps.unverified_links)} on: a kill may have left a save untraced."
+                f"{STEPS_ALLOWED} takes {pluralize(len(unverified), 'link')} on trust, from "
+                f"link {min(unverified)} on: a kill may have left a save untraced."
             )
         self._exclude_checks_needing_saves()
         self._record_totals()
@@ -213,10 +218,11 @@ class _TraceChecker:
     def _chosen_links(self) -> dict[int, Link]:
         return {number: link.value for number, link in self.replay.invariants.chosen.items()}
 
-    # -- the limits of the check -- ----------------------------------------------------------------
+    # -- the limits of the check -------------------------------------------------------------------
 
     def _record_limitations(self) -> None:
-        verdict, gaps = self.verdict, self.gaps
+        verdict = self.verdict
+        gaps = self.gaps
         verdict.not_judged[PROGRESS] = "a trace does not tell when faults stop"
         verdict.not_judged[NOTHING_ENDS_EARLY] = "servers' clocks are not true time"
         if len(self.merge.clocks) > 1:
@@ -229,43 +235,44 @@ class _TraceChecker:
             )
         if gaps.untraced_servers:
             missing = format_names(gaps.untraced_servers)
+            pronoun = "its" if len(gaps.untraced_servers) == 1 else "their"
             verdict.remarks.append(
                 f"There is no trace of {missing}: what is not seen of "
-                f"{'its' if len(gaps.untraced_servers) == 1 else 'their'} votes is believed, so a "
+                f"{pronoun} votes is believed, so a "
                 "broken rule may go unnoticed; what is reported is broken all the same."
             )
         if not self.covers_whole_chain:
-            if not (
-                isinstance(unwrap_machine(self.machine), Register)
-                and self.replay.history_builder.are_keyless
-            ):
+            is_register = isinstance(unwrap_machine(self.machine), Register)
+            if not (is_register and self.replay.history_builder.are_keyless):
                 verdict.not_judged.setdefault(LINEARIZABLE, "the state at the beginning is unknown")
-            verdict.remarks.append(
-                "The traces have no save, so the state of the chain is not known."
-                if gaps.first_link is None
-                else f"The traces begin at link {gaps.first_link}: the earlier state of the chain "
-                "is not known, and values are compared only from there on."
-            )
-        truncated = [trace.path for trace in self.traces if trace.is_truncated]
+            if gaps.first_link is None:
+                remark = "The traces have no save, so the state of the chain is not known."
+            else:
+                remark = (
+                    f"The traces begin at link {gaps.first_link}: the earlier state of the chain "
+                    "is not known, and values are compared only from there on."
+                )
+            verdict.remarks.append(remark)
+        truncated = [str(trace.path) for trace in self.traces if trace.is_truncated]
         if truncated:
             verdict.remarks.append(
-                f"The last line of {format_names([str(path) for path in truncated])} is cut off, as a killed "
+                f"The last line of {format_names(truncated)} is cut off, as a killed "
                 "process leaves it: it was left out."
             )
 
     def _configure_refinement_check(self) -> None:
-        """Tell the check of I14 what the traces lack, and how far their clocks drift."""
-        steps, gaps = self.replay.steps, self.gaps
+        """Configure the check against the specification for the traces' gaps and clock drift."""
+        steps = self.replay.steps
+        gaps = self.gaps
         if gaps.untraced_servers or gaps.servers_without_saves or not self.covers_whole_chain:
             steps.abandoned_reason = "it needs the traces of all servers, from the founding on"
         steps.has_shared_clock = len(self.merge.clocks) == 1
-        errors = (
-            abs(line.event.fields["rate"] - 1) for line in all_lines(self.traces, "clock rate")
-        )
+        rate_changes = all_lines(self.traces, "clock rate")
+        errors = (abs(line.event.fields["rate"] - 1) for line in rate_changes)
         steps.rate_error = max(errors, default=0.0)
 
     def _exclude_checks_needing_saves(self) -> None:
-        """Give no verdict that rests on saves which the traces leave out."""
+        """Mark the invariants that depend on saves as unchecked, if the traces lack saves."""
         verdict = self.verdict
         lines_without_save = {
             uid: server.first_line_without_save
@@ -275,9 +282,10 @@ class _TraceChecker:
         if lines_without_save:
             names = format_names(list(lines_without_save))
             why = f"saves of {names} are missing"
+            first_line = next(iter(lines_without_save.values()))
             verdict.remarks.append(
                 f"The traces show {names} taking part without the saves that record it, first at "
-                f'{next(iter(lines_without_save.values())).location}. The checks rely on "saved" events.'
+                f'{first_line.location}. The checks rely on "saved" events.'
             )
         elif self.gaps.first_link is None:
             why = "the traces have no save"
@@ -287,47 +295,46 @@ class _TraceChecker:
         verdict.not_judged |= {name: why for name in CHECKED_BY_SAVES if name != violated}
 
     def _record_totals(self) -> None:
-        verdict, merge = self.verdict, self.merge
+        verdict = self.verdict
         verdict.links = len(self.replay.invariants.chosen)
         verdict.calls = len(self.replay.history_builder.lines_by_request)
         verdict.seen = self._coverage_by_invariant()
-        if merge.deliveries_without_send:
+        unsent = self.merge.deliveries_without_send
+        if unsent:
             verdict.remarks.append(
-                f"{len(merge.deliveries_without_send)} of {merge.delivery_count} messages arrived that their senders' "
-                f"traces do not show as sent before, first {merge.deliveries_without_send[0].location}."
+                f"{len(unsent)} of {self.merge.delivery_count} messages arrived that their "
+                f"senders' traces do not show as sent before, first {unsent[0].location}."
             )
-        if self.replay.history_builder.unanswered_count:
+        unanswered_count = self.replay.history_builder.unanswered_count
+        if unanswered_count:
             verdict.remarks.append(
-                f"{pluralize(self.replay.history_builder.unanswered_count, 'call')} had no answer when the traces end."
+                f"{pluralize(unanswered_count, 'call')} had no answer when the traces end."
             )
 
     def _coverage_by_invariant(self) -> dict[str, str]:
-        event_counts, invariants = self.replay.event_counts, self.replay.invariants
-        ballots = [
-            ballot
-            for record in invariants.votes.records.values()
-            for ballot in record.ballots.values()
-        ]
+        event_counts = self.replay.event_counts
+        records = self.replay.invariants.votes.records.values()
+        ballots = [ballot for record in records for ballot in record.ballots.values()]
+        proposal_count = sum(ballot.value is not None for ballot in ballots)
+        accept_count = sum(ballot.is_accept_sent for ballot in ballots)
+        catch_ups = pluralize(event_counts["caught up"], "catch-up")
+        lease_remark = "" if self.replay.steps.has_shared_clock else "; no lease"
         saves = pluralize(event_counts["saved"], "save")
         resolved = pluralize(event_counts["resolved"], "link") + " resolved"
         answers = pluralize(self.replay.history_builder.return_count, "answer")
         return {
             AGREEMENT: pluralize(self.verdict.links, "link") + " chosen",
-            ONE_VALUE_PER_NUMBER: pluralize(
-                sum(ballot.value is not None for ballot in ballots), "number"
-            ),
+            ONE_VALUE_PER_NUMBER: pluralize(proposal_count, "number"),
             PROMISE_KEPT: saves,
-            VALUE_IS_SAFE: pluralize(sum(ballot.is_accept_sent for ballot in ballots), "request")
-            + " to accept",
+            VALUE_IS_SAFE: pluralize(accept_count, "request") + " to accept",
             ACCEPTED_WITHIN_PROMISE: saves,
             QUORUMS_INTERSECT: f"quorums of {pluralize(len(self.verdict.servers), 'server')}",
             RESOLVED_MEANS_CHOSEN: resolved,
             SAVED_BEFORE_SENT: pluralize(event_counts["sent"], "message") + f" and {answers}",
-            APPLIED_ONCE: f"{resolved}, {pluralize(event_counts['caught up'], 'catch-up')}, {answers}",
+            APPLIED_ONCE: f"{resolved}, {catch_ups}, {answers}",
             ONE_READER: pluralize(event_counts["lease began"], "lease"),
             LINEARIZABLE: pluralize(self.verdict.calls, "call"),
-            STEPS_ALLOWED: f"{saves}, {answers}"
-            + ("" if self.replay.steps.has_shared_clock else "; no lease"),
+            STEPS_ALLOWED: f"{saves}, {answers}{lease_remark}",
         }
 
     # -- evidence ----------------------------------------------------------------------------------
@@ -351,13 +358,11 @@ class _TraceChecker:
         if violation.name == QUORUMS_INTERSECT and violation.link is None:
             return [trace.lines[0] for trace in self.traces]
         if violation.name == LINEARIZABLE:
-            lines_by_request = self.replay.history_builder.lines_by_request
-            return [
-                line
-                for call in lines_by_request
-                if call in violation.calls
-                for line in lines_by_request[call]
-            ]
+            evidence: list[TraceLine] = []
+            for request, lines in self.replay.history_builder.lines_by_request.items():
+                if request in violation.calls:
+                    evidence += lines
+            return evidence
         if violation.link is None:
             return []
         return self.replay.lines_by_link.get(violation.link, [])

@@ -1,9 +1,9 @@
 """
-Whether what the clients saw fits one order of single steps (I11 Linearizable).
+Checks whether a history of client operations is linearizable (invariant I11).
 
-Read it in this order: operation, stepping, parts, alike, search, detours, explanation.
-With interchange and edn a history is written for other checkers; with edn_values and
-reading one is read from a file.
+Reading order: operation, sequential_spec, subhistories, unobserved_values, search, indeterminate,
+explanation. jepsen_model and edn export a history for other checkers; edn_parser and history_files
+read a history from a file.
 """
 
 from multipaxos.instruments.invariants.linearizability.edn import (

@@ -4,14 +4,14 @@ Writes histories in EDN, for Jepsen and for Porcupine, with one invocation or co
     {:process 0, :type :invoke, :f :write, :value "x", :time 0, :index 0}
     {:process 0, :type :ok, :f :write, :value "x", :time 1500000, :index 1}
 
-Jepsen's times are nanoseconds since the history began. A process whose call ended with
-``:info`` (nobody knows whether it happened) makes no further call. A compare-and-set that met
-another value ends with ``:fail``, as every call that changed nothing. What is asked of one key is,
-as in Jepsen's ``independent``, a pair of the key and what belongs there.
+Jepsen's times are nanoseconds since the history began. A process whose call ended with ``:info``
+(unknown outcome) makes no further call. A compare-and-set that found another value ends with
+``:fail``, like every call that had no effect. An operation on one key has a pair of key and value,
+as in Jepsen's ``independent``.
 
-Jepsen's models know reads, writes and compare-and-sets of one key. Every other command goes under
-its own name, with its arguments as a vector and its result at the end; so all can be written, and a
-checker needs a model of its own for them.
+Jepsen's models support reads, writes and compare-and-sets of one key. Any other command is written
+under its own name, with its arguments as a vector in the invocation and its result in the
+completion. So every history can be exported, but such commands need a custom model.
 """
 
 import json
@@ -34,7 +34,7 @@ from multipaxos.instruments.invariants.linearizability.operation import (
 from multipaxos.machines.state_machine import Failure, StateMachine
 
 CAS_MISMATCH_ERROR = ":met-another-value"
-"""The ``:error`` of a compare-and-set that was done, and changed nothing."""
+"""The ``:error`` of a compare-and-set that was executed, but whose comparison failed."""
 
 PORCUPINE_NAMES = {"read": "get", "write": "put", "delete": "put", "append": "append"}
 
@@ -44,23 +44,23 @@ def edn_lines(history: History, machine: StateMachine) -> Iterator[str]:
     ordered_entries = history_entries(
         [_unknown_if_result_missing(operation, machine) for operation in history]
     )
-    # A trace that begins in the midst of a call does not know its beginning.
+    # A call that was in flight when the trace began has the start time -inf.
     start = next((entry.at for entry in ordered_entries if entry.at > -math.inf), 0.0)
     for index, entry in enumerate(ordered_entries):
-        time = round((max(entry.at, start) - start) * 1e9)
+        time_ns = round((max(entry.at, start) - start) * 1e9)
         invocation = to_invocation(entry.operation.command, machine)
         entry_type, error = _type_and_error(entry, invocation)
         value = _format_value(entry, invocation)
         if invocation.key is not None:
             value = f"[{_to_edn(invocation.key)} {value}]"
         yield (
-            f"{{:process {entry.process}, :type :{entry_type}, :f :{invocation.function}, :value {value}, "
-            f":time {time}, :index {index}{error}}}"
+            f"{{:process {entry.process}, :type :{entry_type}, :f :{invocation.function}, "
+            f":value {value}, :time {time_ns}, :index {index}{error}}}"
         )
 
 
 def _unknown_if_result_missing(operation: Operation, machine: StateMachine) -> Operation:
-    """Return *operation* as one of unknown outcome if an ``:ok`` would claim a result."""
+    """Make the outcome unknown if ``:ok`` needs a result, but none was recorded (UNTOLD)."""
     needs_result = to_invocation(operation.command, machine).function in ("read", "cas")
     if needs_result and operation.status is Status.OK and operation.result is UNTOLD:
         return replace(operation, status=Status.UNKNOWN)
@@ -75,7 +75,9 @@ def _type_and_error(entry: HistoryEntry, invocation: Invocation) -> tuple[str, s
         if invocation.function == "cas" and operation.result is False:
             return "fail", f", :error {CAS_MISMATCH_ERROR}"
         return "ok", ""
-    return ("fail" if operation.status is Status.REFUSED else "info"), ""
+    if operation.status is Status.REFUSED:
+        return "fail", ""
+    return "info", ""
 
 
 def _format_value(entry: HistoryEntry, invocation: Invocation) -> str:
@@ -83,7 +85,8 @@ def _format_value(entry: HistoryEntry, invocation: Invocation) -> str:
     has_result = entry.is_return and operation.status is Status.OK
     # A completion carries the result; a write has none, so it repeats its value.
     if has_result and invocation.function not in ("write", "cas"):
-        return _to_edn(None if operation.result is UNTOLD else operation.result)
+        result = None if operation.result is UNTOLD else operation.result
+        return _to_edn(result)
     return _to_edn(invocation.value)
 
 
@@ -96,7 +99,7 @@ def _to_edn(value: object) -> str:
         case list() | tuple():
             return f"[{' '.join(map(_to_edn, value))}]"
         case _:
-            # Texts, numbers and truth values look in EDN as they do in JSON.
+            # Strings, numbers and booleans look the same in EDN and JSON.
             return json.dumps(value)
 
 
@@ -111,27 +114,29 @@ def porcupine_lines(history: History, machine: StateMachine) -> Iterator[str]:
         {:process 4, :type :invoke, :f :put, :key "0", :value "x 0 0 y"}
         {:process 4, :type :ok, :f :put, :key "0", :value "x 0 0 y"}
 
-    The order of the lines is time. The form knows ``get``, ``put`` and ``append`` of one key, and
-    no result of the last two; an absent value is the empty one, so a deletion is written as a
-    ``put`` of that. A ``put`` or ``append`` of unknown outcome begins and has no end; a ``get``
-    without a result, and what was refused or failed, are left out. Nothing else can be written: no
-    condition, no number to add to, no command on several keys.
+    The lines are in chronological order. The format supports ``get``, ``put`` and ``append`` of
+    one key, and only ``get`` has a result. A missing value is the empty string, so a deletion is
+    written as a ``put`` of "". A ``put`` or ``append`` of unknown outcome has no completion.
+    Refused and failed operations are omitted, as is a ``get`` without a result.
 
-    Raises NotExpressibleError at a command that the form does not know.
+    Raises NotExpressibleError for anything else: conditions, increments, or multi-key commands.
     """
     for entry in history_entries([op for op in history if _belongs_in_porcupine_log(op, machine)]):
         operation = entry.operation
         invocation = to_invocation(operation.command, machine)
         if entry.is_return and operation.status is not Status.OK:
             continue
-        value: object = invocation.value
-        if invocation.function == "read":
-            value = operation.result if entry.is_return else None
-        is_invocation = not entry.is_return
+        if invocation.function != "read":
+            value = _quote(invocation.value)
+        elif entry.is_return:
+            value = _quote(operation.result)
+        else:
+            value = "nil"
+        entry_type = "ok" if entry.is_return else "invoke"
         yield (
-            f"{{:process {entry.process}, :type :{'invoke' if is_invocation else 'ok'}, "
+            f"{{:process {entry.process}, :type :{entry_type}, "
             f":f :{PORCUPINE_NAMES[invocation.function]}, :key {_quote(invocation.key)}, "
-            f":value {'nil' if is_invocation and invocation.function == 'read' else _quote(value)}}}"
+            f":value {value}}}"
         )
 
 
@@ -144,7 +149,7 @@ def _belongs_in_porcupine_log(operation: Operation, machine: StateMachine) -> bo
         )
     if function == "read":
         return operation.status is Status.OK and operation.result is not UNTOLD
-    # An append that would have made too long a text has changed nothing.
+    # An append that failed because the string would be too long has changed nothing.
     return operation.status is not Status.REFUSED and not isinstance(operation.result, Failure)
 
 

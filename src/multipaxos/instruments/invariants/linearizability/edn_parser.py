@@ -1,4 +1,4 @@
-"""EDN, the notation in which Jepsen and Knossos write histories: as much of it as they use."""
+"""Parses the subset of EDN that Jepsen and Knossos use for their histories."""
 
 import json
 import re
@@ -26,11 +26,12 @@ class Keyword(str):
 
 def parse_edn(text: str) -> Iterator[tuple[int, Any]]:
     """
-    Yield the values in *text*, each with its line, from 1. Raises BadHistoryError.
+    Yield the values in *text*, each with its line number, from 1. Raises BadHistoryError.
 
-    Maps become dictionaries by name, every other collection a list. Tags are passed over, and so is
-    a value behind ``#_``.
+    Maps become dictionaries with string keys, and other collections become lists. Tags are
+    ignored, and so is a value after ``#_``.
     """
+    # For each open bracket: the bracket, its line, and the items so far.
     open_brackets: list[tuple[str, int, list[Any]]] = []
     skipped = [0]  # The number of values still to skip in each open bracket.
     for line, kind, token in _tokens(text):
@@ -56,18 +57,19 @@ def parse_edn(text: str) -> Iterator[tuple[int, Any]]:
         if skipped[-1] > 0:
             skipped[-1] -= 1
         elif open_brackets:
-            open_brackets[-1][2].append(value)
+            _, _, items = open_brackets[-1]
+            items.append(value)
         else:
             yield start_line, value
     if open_brackets:
-        raise BadHistoryError(
-            f"line {open_brackets[-1][1]}: {open_brackets[-1][0]} is never closed"
-        )
+        bracket, start_line, _ = open_brackets[-1]
+        raise BadHistoryError(f"line {start_line}: {bracket} is never closed")
 
 
 def _tokens(text: str) -> Iterator[tuple[int, str, str]]:
     """Yield the tokens of *text* as (line, kind, text), skipping spaces, comments and tags."""
-    line, offset = 1, 0
+    line = 1
+    offset = 0
     while offset < len(text):
         token = _TOKEN.match(text, offset)
         if token is None:
@@ -79,7 +81,8 @@ def _tokens(text: str) -> Iterator[tuple[int, str, str]]:
 
 
 def _parse_map(items: list[Any], line: int) -> dict[str, Any]:
-    keys, values = items[::2], items[1::2]
+    keys = items[::2]
+    values = items[1::2]
     if len(keys) != len(values):
         raise BadHistoryError(f"line {line}: a map has a key without a value")
     return {str(key): value for key, value in zip(keys, values, strict=True)}

@@ -23,9 +23,9 @@ from multipaxos.machines.state_machine import Failure, StateMachine
 
 def check_linearizable(history: History, machine: StateMachine | None = None) -> None:
     """
-    Raise InvariantViolation (I11) if no order of single steps explains *history*.
+    Raise InvariantViolation if *history* is not linearizable.
 
-    The specification of a step is the *machine*, by default a register. Raises UndecidedError if
+    The sequential specification is *machine*, by default a register. Raises UndecidedError if
     the search gives up before all orders are tried.
     """
     machine = machine or Register()
@@ -34,9 +34,8 @@ def check_linearizable(history: History, machine: StateMachine | None = None) ->
         for culprit in dead_end.open_calls:
             if violation := _explain_read(culprit, dead_end, machine):
                 raise violation
-        raise _violation(
-            _generic_explanation(dead_end, machine), *dead_end.open_calls, *dead_end.last_steps
-        )
+        reason = _generic_explanation(dead_end, machine)
+        raise _violation(reason, *dead_end.open_calls, *dead_end.last_steps)
 
 
 def _violation(reason: str, *calls: Operation) -> InvariantViolation:
@@ -46,7 +45,7 @@ def _violation(reason: str, *calls: Operation) -> InvariantViolation:
 def _explain_read(
     read: Operation, dead_end: DeadEnd, machine: StateMachine
 ) -> InvariantViolation | None:
-    """Return what is wrong with *read* where it is clear who wrote what; else None."""
+    """Return what is wrong with *read*, or None if it is unclear which write it observed."""
     history = _operations_on_read_key(dead_end.subhistory.operations, read, machine)
     if history is None:
         return None
@@ -56,6 +55,7 @@ def _explain_read(
         return _violation(f"{read}: nobody ever wrote that", read)
     if len(sources) > 1:
         return None
+    # An operation's known_at is the latest time at which it can have taken effect.
     if not sources:
         overwritten = [write for write in writes if write.known_at < read.called_at]
         return _stale_read_violation(read, sources, overwritten)
@@ -67,9 +67,8 @@ def _explain_read(
         for write in writes
         if source.known_at < write.called_at and write.known_at < read.called_at
     ]
-    return _stale_read_violation(read, sources, later) or _read_inversion_violation(
-        read, source, writes, history
-    )
+    stale_read = _stale_read_violation(read, sources, later)
+    return stale_read or _read_inversion_violation(read, source, writes, history)
 
 
 def _stale_read_violation(
@@ -108,14 +107,14 @@ def _generic_explanation(dead_end: DeadEnd, machine: StateMachine) -> str:
     keys = ", ".join(map(repr, filter(None, dead_end.subhistory.keys)))
     on_keys = f" of {keys}" if keys else ""
     before = "; ".join(str(op) for op in dead_end.last_steps) or "nothing"
-    candidates = "; ".join(
-        f"{op}, which would be {format_result(apply_operation(machine, dead_end.state, op)[1])}"
-        for op in dead_end.open_calls
-    )
+    candidates = []
+    for operation in dead_end.open_calls:
+        _, result = apply_operation(machine, dead_end.state, operation)
+        candidates.append(f"{operation}, which would be {format_result(result)}")
     return (
         f"no order of single steps{on_keys} explains what the clients saw: the longest "
-        f"ends with {before}; then there is {format_state(dead_end.state)}, and none of these fits: "
-        f"{candidates}"
+        f"ends with {before}; then there is {format_state(dead_end.state)}, "
+        f"and none of these fits: {'; '.join(candidates)}"
     )
 
 
@@ -123,7 +122,7 @@ def _generic_explanation(dead_end: DeadEnd, machine: StateMachine) -> str:
 
 
 class _WriteEffect(Enum):
-    """The placeholder for a written value that is not a text."""
+    """What an operation does to a key, if it does not write a known string."""
 
     UNTOUCHED = "untouched"
     UNCLEAR = "unclear"
@@ -135,7 +134,7 @@ def _operations_on_read_key(
     """
     Return the operations on the value that *read* reads.
 
-    Return None unless it reads one text whose expected value follows from the commands alone.
+    Return None unless it reads one string whose expected value follows from the commands alone.
     """
     if not _is_get(read, machine):
         return None
@@ -149,7 +148,7 @@ def _operations_on_read_key(
 
 
 def _written_value(operation: Operation, read: Operation) -> str | _WriteEffect:
-    """Return the text that *operation* would write to the value that *read* reads."""
+    """Return the string that *operation* would write to the key of *read*."""
     name, *arguments = operation.command
     key = list(read.command[1:])
     result = operation.result
@@ -158,15 +157,15 @@ def _written_value(operation: Operation, read: Operation) -> str | _WriteEffect:
     if name in ("GET", "MGET", "EXISTS", READ_PIPELINE):
         return _WriteEffect.UNTOUCHED
     if name == "MSET" and key:
-        return dict(zip(arguments[::2], arguments[1::2], strict=True)).get(
-            key[0], _WriteEffect.UNTOUCHED
-        )
+        value_by_key = dict(zip(arguments[::2], arguments[1::2], strict=True))
+        return value_by_key.get(key[0], _WriteEffect.UNTOUCHED)
     if arguments[: len(key)] != key:
         return _WriteEffect.UNTOUCHED if name in ("SET", "CAS") else _WriteEffect.UNCLEAR
     return _value_written_on_success(operation, arguments[len(key) :])
 
 
 def _value_written_on_success(operation: Operation, arguments: list[str]) -> str | _WriteEffect:
+    # UNTOLD means that the result was not recorded, so a condition may have failed.
     is_effect_known = operation.status is not Status.OK or operation.result is not UNTOLD
     match operation.command[0], arguments:
         case "SET", [value]:
@@ -180,7 +179,7 @@ def _value_written_on_success(operation: Operation, arguments: list[str]) -> str
 
 
 def _is_get(operation: Operation, machine: StateMachine) -> bool:
-    """Tell whether *operation* reads one text, and was told it."""
+    """Return whether *operation* is a GET that returned a string or nil."""
     return (
         isinstance(unwrap_machine(machine), Register | Dictionary)
         and operation.command[0] == "GET"

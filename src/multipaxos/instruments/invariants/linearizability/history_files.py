@@ -1,10 +1,10 @@
 """
-Reads histories from files, in our JSON format or in the EDN of Jepsen and Knossos.
+Reads client histories for the linearizability check: our JSON, or the EDN of Jepsen and Knossos.
 
     {"name": "a/1", "command": ["SET", "x"], "status": "ok", "called_at": 0.0, "returned_at": 1.5}
 
-An operation a line. ``result``, ``returned_at``, ``called_at`` and ``link`` are left out where they
-are not known; an error is ``{"error": "ERR ..."}``.
+Each line holds one operation. ``result``, ``returned_at``, ``called_at`` and ``link`` are omitted
+if unknown; an omitted result is read as ``UNTOLD``. An error is ``{"error": "ERR ..."}``.
 """
 
 import json
@@ -30,7 +30,7 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, StateMachine
 
 COMMAND_BY_FUNCTION = {function: name for (name, _), function in JEPSEN_FUNCTIONS.items()}
-"""What the functions of one key are called here."""
+"""Our command for each of Jepsen's single-key functions."""
 
 OPTIONAL_FIELDS = ("result", "called_at", "returned_at")
 
@@ -60,28 +60,30 @@ def read_history(
     text: str, machine: StateMachine | None = None
 ) -> tuple[list[Operation], StateMachine]:
     """
-    Return the history in *text*, and the machine that it is of: *machine*, if it is given.
+    Return the history in *text*, and its state machine.
 
-    Otherwise its commands tell whether it has keys. Raises BadHistoryError.
+    Without a given *machine*, the commands decide: a dictionary if they have keys, or else a
+    register. Raises BadHistoryError.
     """
     if re.match(r'\s*\[\s*\{\s*"', text):
         raise BadHistoryError("it is a JSON array: write one operation per line instead")
     if text.lstrip().startswith('{"'):
-        history = [
-            _parse_operation(line, n) for n, line in enumerate(text.split("\n"), 1) if line.strip()
-        ]
+        lines = enumerate(text.split("\n"), start=1)
+        history = [_parse_operation(line, number) for number, line in lines if line.strip()]
         dictionary = PipelinedMachine(Dictionary())
         has_keys = all(dictionary.refusal(op.command) is None for op in history)
     else:
         events = _parse_client_events(text)
         if machine is None:
             events = [(line, _mutex_event_as_key_event(event)) for line, event in events]
-        has_keys = machine is not None and not isinstance(machine, Register)
-        has_keys = has_keys or (machine is None and any(_is_keyed(event) for _, event in events))
+            has_keys = any(_is_keyed(event) for _, event in events)
+        else:
+            has_keys = not isinstance(machine, Register)
         history = _pair_calls_with_returns(events, has_keys=has_keys)
     if not history:
         raise BadHistoryError("it is empty: nobody called anything")
-    machine = machine or (Dictionary() if has_keys else Register())
+    if not machine:
+        machine = Dictionary() if has_keys else Register()
     for operation in history:
         refusal = PipelinedMachine(machine).refusal(operation.command)
         if refusal is not None:
@@ -91,7 +93,7 @@ def read_history(
     return history, PipelinedMachine(machine)
 
 
-# -- the form of its own ---------------------------------------------------------------------------
+# -- JSON ------------------------------------------------------------------------------------------
 
 
 def _parse_operation(line: str, number: int) -> Operation:
@@ -115,22 +117,27 @@ def _parse_operation(line: str, number: int) -> Operation:
 
 
 def _refuse_misspelled(fields: dict[str, Any]) -> None:
-    """Refuse a near miss of an optional field: without that field, more histories would pass."""
+    """Reject a misspelled optional field: without that field, more histories would pass."""
     unknown_fields = fields.keys() - {"name", "command", "status", "link", *OPTIONAL_FIELDS}
-    for missing in (name for name in OPTIONAL_FIELDS if unknown_fields and name not in fields):
+    if not unknown_fields:
+        return
+    missing_fields = [name for name in OPTIONAL_FIELDS if name not in fields]
+    for missing in missing_fields:
         for misspelled in get_close_matches(missing, unknown_fields, n=1, cutoff=0.75):
             raise ValueError(f"it has {misspelled!r}, but no {missing!r}")
 
 
 def _parse_interval(fields: dict[str, Any]) -> tuple[float, float]:
-    times = fields.get("called_at", -math.inf), fields.get("returned_at", math.inf)
+    start = fields.get("called_at", -math.inf)
+    end = fields.get("returned_at", math.inf)
     try:
-        called_at, returned_at = map(float, times)
+        called_at = float(start)
+        returned_at = float(end)
     except (TypeError, ValueError):
         called_at = returned_at = math.nan
     # NaN fails every comparison.
     if not (called_at < math.inf and returned_at > -math.inf):
-        raise ValueError(f"its times must be finite numbers, not {times[0]!r} and {times[1]!r}")
+        raise ValueError(f"its times must be finite numbers, not {start!r} and {end!r}")
     if returned_at < called_at:
         raise ValueError("it returned before it was called")
     return called_at, returned_at
@@ -178,10 +185,10 @@ def _result_from_json(result: Any) -> Any:
 
 
 def _parse_client_events(text: str) -> list[tuple[int, dict[str, Any]]]:
-    """Return the beginnings and ends of calls, each with its line; of clients only."""
+    """Return the clients' invocations and completions, each with its line number."""
     events = []
     for line, value in parse_edn(text):
-        for event in value if isinstance(value, list) else [value]:
+        for event in _as_list(value):
             if not _is_event(event):
                 raise BadHistoryError(
                     f"line {line} is not an operation: it needs a :process, a :type and an :f"
@@ -195,11 +202,15 @@ def _parse_client_events(text: str) -> list[tuple[int, dict[str, Any]]]:
     ]
 
 
+def _as_list(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]
+
+
 def _is_event(event: Any) -> bool:
+    if not isinstance(event, dict):
+        return False
     kinds = {"process": int | str, "type": str, "f": str}
-    return isinstance(event, dict) and all(
-        isinstance(event.get(name), kind) for name, kind in kinds.items()
-    )
+    return all(isinstance(event.get(name), kind) for name, kind in kinds.items())
 
 
 def _mutex_event_as_key_event(event: dict[str, Any]) -> dict[str, Any]:
@@ -220,8 +231,9 @@ def _mutex_event_as_key_event(event: dict[str, Any]) -> dict[str, Any]:
 
 
 def _is_keyed(event: dict[str, Any]) -> bool:
-    """Tell whether *event* asks for a key, as a pair of it and the value."""
-    function, value = event["f"], event.get("value")
+    """Return whether *event* names a key, as in the pair ``[key value]``."""
+    function = event["f"]
+    value = event.get("value")
     if function == "cas":
         return isinstance(value, list) and any(isinstance(item, list) for item in value)
     return isinstance(value, list) or function not in COMMAND_BY_FUNCTION
@@ -230,11 +242,13 @@ def _is_keyed(event: dict[str, Any]) -> bool:
 def _pair_calls_with_returns(
     events: list[tuple[int, dict[str, Any]]], *, has_keys: bool
 ) -> list[Operation]:
-    """Return each call with its end; the order of *events* is time."""
+    """Match invocations with completions. An event's position in *events* serves as its time."""
     open_calls: dict[int | str, dict[str, Any]] = {}
     calls: list[dict[str, Any]] = []
     for time, (line, event) in enumerate(events):
-        process, kind, function = event["process"], event["type"], event["f"]
+        process = event["process"]
+        kind = event["type"]
+        function = event["f"]
         if kind == "invoke":
             if process in open_calls:
                 raise BadHistoryError(f"line {line}: process {process} has a call open already")
@@ -259,19 +273,18 @@ def _pair_calls_with_returns(
 
 def _parse_command(function: str, value: Any, line: int, *, has_keys: bool) -> Command:
     if function not in COMMAND_BY_FUNCTION:
-        arguments = value if isinstance(value, list) else [] if value is None else [value]
+        arguments = [] if value is None else _as_list(value)
         return (function.upper(), *map(_to_string, arguments))
     key: list[Any] = []
     if has_keys:
         if not isinstance(value, list) or not value:
             raise BadHistoryError(f"line {line}: a :{function} has no key, and others have one")
-        key, value = value[:1], value[1] if len(value) > 1 else None
+        key = value[:1]
+        value = value[1] if len(value) > 1 else None
     # Some histories include a read's result in its invocation.
-    arguments = [] if function == "read" else value if isinstance(value, list) else [value]
-    return (
-        COMMAND_BY_FUNCTION[function],
-        *(_to_string(argument) for argument in (*key, *arguments) if argument is not None),
-    )
+    arguments = [] if function == "read" else _as_list(value)
+    strings = [_to_string(argument) for argument in (*key, *arguments) if argument is not None]
+    return (COMMAND_BY_FUNCTION[function], *strings)
 
 
 def _to_string(value: Any) -> str:
@@ -279,20 +292,20 @@ def _to_string(value: Any) -> str:
 
 
 def _completion_fields(event: dict[str, Any], *, has_keys: bool) -> dict[str, Any]:
-    function, value = event["f"], event.get("value")
+    function = event["f"]
+    value = event.get("value")
     if event["type"] == "fail":
         is_cas_mismatch = event.get("error") == Keyword(CAS_MISMATCH_ERROR.removeprefix(":"))
-        return (
-            {"status": Status.OK, "result": False}
-            if is_cas_mismatch
-            else {"status": Status.REFUSED}
-        )
+        if is_cas_mismatch:
+            return {"status": Status.OK, "result": False}
+        return {"status": Status.REFUSED}
     if function == "cas":
         return {"status": Status.OK, "result": True}
     if has_keys and function in COMMAND_BY_FUNCTION and isinstance(value, list):
         value = value[1] if len(value) > 1 else None
     if function == "read":
-        return {"status": Status.OK, "result": None if value is None else _to_string(value)}
+        result = None if value is None else _to_string(value)
+        return {"status": Status.OK, "result": result}
     if function == "write" or value is None:
         return {"status": Status.OK}
     return {"status": Status.OK, "result": _result_from_json(value)}

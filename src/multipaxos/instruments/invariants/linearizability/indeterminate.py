@@ -1,9 +1,9 @@
 """
-Finds where operations with an unknown outcome may have taken effect.
+Finds linearization points for indeterminate operations, whose outcome the client never learned.
 
 Such an operation is placed only right before an operation that it affects. This loses no solution:
-in any valid order, an optional operation can be moved past the next definite one, or dropped, as
-long as no result and no later state changes. Repeating that gives an order of this form.
+in any valid order, an indeterminate operation can be moved past the next completed operation, or
+dropped, as long as no result and no later state changes. Repeating that gives such an order.
 """
 
 from collections.abc import Iterator, Sequence
@@ -21,10 +21,9 @@ from multipaxos.machines.state_machine import State, StateMachine
 @dataclass(frozen=True, slots=True)
 class Insertion:
     """
-    A sequence of optional operations, *inserted* by position, and its result.
+    The indices of indeterminate operations that are *inserted* before a completed operation.
 
-    *completed_index* is the definite operation that follows and needs them all. *state* is the state after
-    it.
+    The operation at *completed_index* needs them all. *state* is the state after that operation.
     """
 
     inserted: tuple[int, ...]
@@ -34,7 +33,7 @@ class Insertion:
 
 @dataclass(eq=False)
 class InsertionSearch:
-    """The ways between *completed* operations over *indeterminate* ones; both are in call order."""
+    """Inserts *indeterminate* operations between *completed* operations, both in call order."""
 
     completed: Sequence[Operation]
     indeterminate: Sequence[Operation]
@@ -56,10 +55,10 @@ class InsertionSearch:
         length_max: int | None,
     ) -> Iterator[Insertion]:
         """
-        Yield the detours from *state* to those definite operations at *indices*, shortest first.
+        Yield the insertions between *state* and a completed operation in *indices*, shortest first.
 
-        Skip operations that are *used_mask*, or were called after the *earliest_return* of a pending
-        one. A detour has at most *length_max* operations.
+        Skip operations that are in *used_mask*, or were called after the *earliest_return* of a
+        pending operation. An insertion has at most *length_max* operations.
         """
         available = self._relevant_indices(used_mask, indices, earliest_return)
         paths: list[tuple[tuple[int, ...], State, int]] = [((), state, used_mask)]
@@ -73,9 +72,8 @@ class InsertionSearch:
                     self.tries_left -= 1
                     if self.tries_left <= 0:
                         return
-                    next_state, _ = apply_operation(
-                        self.machine, path_state, self.indeterminate[index]
-                    )
+                    operation = self.indeterminate[index]
+                    next_state, _ = apply_operation(self.machine, path_state, operation)
                     next_mask = path_mask | 1 << index
                     if next_state == path_state or (next_mask, next_state) in seen:
                         continue
@@ -84,7 +82,7 @@ class InsertionSearch:
                         (next_mask & ~(1 << inserted_index), next_state) in seen
                         for inserted_index in inserted
                     ):
-                        continue  # The result is the same without it.
+                        continue  # A shorter insertion reaches the same state.
                     path = (*inserted, index)
                     longer_paths.append((path, next_state, next_mask))
                     yield from self._useful_insertions(state, path, next_state, indices)
@@ -105,10 +103,10 @@ class InsertionSearch:
         self, start_state: State, inserted: tuple[int, ...], position: int, index: int, after: State
     ) -> bool:
         """
-        Tell whether the optional operation at *position* makes a difference to the definite one.
+        Return whether the inserted operation at *position* affects the completed operation.
 
-        It makes none if the definite one has the same result without it, and the same state is
-        reached by applying the optional one afterwards or never.
+        It does not if the completed operation has the same result without it, and the same state
+        is reached by applying it afterwards or never.
         """
         state = start_state
         for inserted_index in (*inserted[:position], *inserted[position + 1 :]):
@@ -116,18 +114,17 @@ class InsertionSearch:
         state, result = apply_operation(self.machine, state, self.completed[index])
         if not result_matches(self.completed[index], result):
             return True
-        return after not in (
-            state,
-            apply_operation(self.machine, state, self.indeterminate[inserted[position]])[0],
-        )
+        omitted = self.indeterminate[inserted[position]]
+        state_if_postponed, _ = apply_operation(self.machine, state, omitted)
+        return after not in (state, state_if_postponed)
 
     def _relevant_indices(
         self, used_mask: int, indices: Sequence[int], earliest_return: float
     ) -> list[int]:
         """
-        Return the operations that may affect those at *indices*, through shared keys.
+        Return the indeterminate operations that may affect the completed operations at *indices*.
 
-        An operation that names keys touches only those; one that names none touches all.
+        An operation touches only the keys that it names, or all keys if it names none.
         """
         candidates = [
             index
@@ -145,7 +142,7 @@ class InsertionSearch:
         ]
 
     def _distinct_unused(self, available: Sequence[int], used_mask: int) -> Iterator[int]:
-        """Yield those not *used_mask*; among interchangeable ones, only the first called."""
+        """Yield the indices outside *used_mask*, but only the first for each distinct command."""
         tried = set()
         for index in available:
             command = self.indeterminate[index].command

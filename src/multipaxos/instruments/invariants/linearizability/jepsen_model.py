@@ -1,4 +1,4 @@
-"""A history in the terms of other checkers: numbered processes, each with one call at a time."""
+"""Converts a client history to Jepsen's model: numbered processes, each with one call at a time."""
 
 import math
 from dataclasses import dataclass
@@ -16,7 +16,7 @@ Value: TypeAlias = str | int | tuple[str | None, ...] | None
 @dataclass(frozen=True, slots=True)
 class Invocation:
     """
-    A *function*, of one *key* (None: of the state as a whole), with a *value*.
+    A call of *function* with *value*, on one *key* (None: on the whole state).
 
     ``read``, ``write`` and ``cas`` are named as in Jepsen's models. ``delete``, ``increment`` and
     ``append`` also concern one key. Any other function is the command's name in lower case, with
@@ -39,11 +39,11 @@ JEPSEN_FUNCTIONS = {
     ("APPEND", 1): "append",
     ("APPEND", 2): "append",
 }
-"""What a command of one key is called, by its name and how many arguments follow the key."""
+"""The function for each single-key command, by name and number of arguments after the key."""
 
 
 def to_invocation(command: Command, machine: StateMachine) -> Invocation:
-    """Return what *command* asks the *machine* for."""
+    """Translate a *command* of *machine* into Jepsen's terms."""
     name, *arguments = command
     machine = unwrap_machine(machine)
     key = None
@@ -82,26 +82,21 @@ class HistoryEntry:
 
 def history_entries(history: History) -> list[HistoryEntry]:
     """
-    Return the beginnings and ends of all calls in the order of time.
+    Return the calls and returns of all operations in chronological order.
 
-    A client is a process as long as each of its calls ends before the next one begins. Otherwise,
-    and after a call of unknown outcome, it goes on as another process. Of equal times beginnings go
-    first, so that the calls count as concurrent, as they do here.
+    A client keeps its process number as long as each of its calls ends before the next begins.
+    Otherwise, and after a call of unknown outcome, it continues as another process. At equal times,
+    calls precede returns, so that the operations count as concurrent, as they do in our checker.
     """
     idle_since: list[float] = []
     processes_by_client: dict[str, list[int]] = {}
     unsorted = []
     for operation in sorted(history, key=lambda op: (op.called_at, op.returned_at, op.name)):
         client_processes = processes_by_client.setdefault(operation.client, [])
-        process = next(
-            (
-                candidate
-                for candidate in client_processes
-                if idle_since[candidate] < operation.called_at
-            ),
-            None,
-        )
-        if process is None:
+        for process in client_processes:
+            if idle_since[process] < operation.called_at:
+                break
+        else:
             process = len(idle_since)
             idle_since.append(math.inf)
             client_processes.append(process)
@@ -115,7 +110,7 @@ def history_entries(history: History) -> list[HistoryEntry]:
 
 
 def _ended_at(operation: Operation) -> float:
-    """Return when *operation* ended. A refusal must end: what has no end may have happened."""
+    """Return when *operation* ended. A refused call needs an end, or it counts as indeterminate."""
     if operation.status is Status.REFUSED and operation.returned_at == math.inf:
         return operation.called_at
     return operation.returned_at

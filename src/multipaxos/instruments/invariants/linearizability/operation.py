@@ -1,4 +1,4 @@
-"""What one client asked of the state machine, when, and what it was told."""
+"""The input of the linearizability check: client operations, with their times and results."""
 
 import math
 from collections.abc import Sequence
@@ -44,9 +44,9 @@ class Operation:
     One call of one client.
 
     *called_at* and *returned_at* are its start and end; the end is infinite if it never returned.
-    *name* is the request's, as in ``client/7``; a client makes one call after the other. *result*
-    is the state machine's answer to *command*. *link* is the link that held the request, if the
-    client or an observer of the chain knows it.
+    *name* is the request id, as in ``client/7``; a client's calls are sequential. *result* is the
+    state machine's answer to *command*. *link* is the link that held the request, if the client or
+    an observer of the chain knows it.
     """
 
     name: str
@@ -64,14 +64,14 @@ class Operation:
 
     @property
     def client(self) -> str:
-        """Who called: the name up to its last slash."""
+        """The calling client: the name up to its last slash."""
         return self.name.rpartition("/")[0] or self.name
 
     @override
     def __str__(self) -> str:
-        """Write the operation with what it was told, and its interval."""
         command = format_command(self.command)
-        return f"{self.name} {command}{self._format_outcome()} [{self.called_at:.6f}, {self._format_return_time()}]"
+        interval = f"[{self.called_at:.6f}, {self._format_return_time()}]"
+        return f"{self.name} {command}{self._format_outcome()} {interval}"
 
     def _format_outcome(self) -> str:
         if self.status is not Status.OK:
@@ -85,7 +85,7 @@ class Operation:
 
 
 History: TypeAlias = Sequence[Operation]
-"""What all clients of one cluster asked and were told, in any order."""
+"""The operations of all clients of one cluster, in any order."""
 
 
 def build_operation(
@@ -104,14 +104,21 @@ def build_operation(
     A refusal after several *tries* leaves the outcome unknown, because an earlier try may have
     succeeded. *link* is the link that holds the request, if an observer knows it.
     """
-    chosen = outcome if isinstance(outcome, Chosen) else None
-    is_refused = isinstance(outcome, Refused) and tries == 1
+    result: Result = UNTOLD
+    if isinstance(outcome, Chosen):
+        status = Status.OK
+        result = outcome.result
+        link = outcome.link
+    elif isinstance(outcome, Refused) and tries == 1:
+        status = Status.REFUSED
+    else:
+        status = Status.UNKNOWN
     return Operation(
         name=str(request_id),
         command=command,
-        status=Status.OK if chosen else Status.REFUSED if is_refused else Status.UNKNOWN,
-        result=UNTOLD if chosen is None else chosen.result,
+        status=status,
+        result=result,
         called_at=called_at,
         returned_at=math.inf if returned_at is None else returned_at,
-        link=link if chosen is None else chosen.link,
+        link=link,
     )

@@ -1,8 +1,8 @@
 """
-The search for one order of single steps, part by part.
+Searches for a linearization of a client history, one independent subhistory at a time.
 
-It is the search of Wing and Gong (Testing and Verifying Concurrent Objects, 1993) with Lowe's
-memory of the configurations already seen (Testing for Linearizability, 2017).
+This is the algorithm of Wing and Gong (Testing and Verifying Concurrent Objects, 1993) with Lowe's
+memoization of visited configurations (Testing for Linearizability, 2017).
 """
 
 import math
@@ -30,23 +30,21 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import State, StateMachine
 
 EXPLAINED_STEPS_MAX = 3
-"""How many of the steps before the impasse are kept to explain it."""
+"""How many of the steps before a dead end are kept to explain it."""
 
 INSERTION_LENGTH_LIMITS = (1, 2, 4, None)
 """
 Limits on consecutive operations of unknown outcome; the next limit is tried if one fails.
 
-One is mostly enough, and there are far more ways to put many in a row.
+A limit of 1 is usually enough, and longer sequences have far more orders to try.
 """
 
 TRIES_MAX = 200_000
-"""
-The search gives up after this many configurations and detours.
-"""
+"""The search gives up after this many configurations and insertions."""
 
 
 class UndecidedError(MultipaxosError):
-    """The search gave up: a history may be linearizable or not; the message says so."""
+    """The search gave up, so the history may or may not be linearizable."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,7 +63,7 @@ class DeadEnd:
 
 def find_violation(history: History, machine: StateMachine | None = None) -> tuple[Operation, ...]:
     """
-    Return () if *history* is linearizable, else the calls that were open at the first impasse.
+    Return () if *history* is linearizable, else the calls that were open at the first dead end.
 
     The specification is the *machine*, by default a register. Refused operations did not happen;
     those of unknown status happened at any time after their call, or never. Raises UndecidedError
@@ -77,14 +75,13 @@ def find_violation(history: History, machine: StateMachine | None = None) -> tup
 
 def find_dead_end(history: History, machine: StateMachine) -> DeadEnd | None:
     """
-    Return None if *history* is linearizable, else where the search in the first wrong part ended.
+    Return None if *history* is linearizable, else the dead end of the first invalid subhistory.
 
-    Raises UndecidedError if no part is certainly wrong, but the search gave up on one.
+    Raises UndecidedError if no subhistory is certainly invalid, but a search gave up.
     """
     undecided: list[UndecidedError] = []
-    for subhistory in split_by_keys(
-        [op for op in history if _constrains_state(op, machine)], machine
-    ):
+    relevant = [op for op in history if _constrains_state(op, machine)]
+    for subhistory in split_by_keys(relevant, machine):
         if not is_linearizable_in_link_order(subhistory.operations, machine, machine.initial()):
             try:
                 if dead_end := _Search(subhistory, machine).run():
@@ -100,7 +97,7 @@ def is_linearizable_in_link_order(
     operations: Sequence[Operation], machine: StateMachine, initial: State
 ) -> bool:
     """
-    Tell whether the links' order explains *operations*, beginning with *initial*.
+    Return whether the order of the links linearizes *operations*, starting from *initial*.
 
     This is the fast path: it suffices for any history of a correct cluster. If this order fails,
     another may still succeed. A read follows the writes of its link. An unanswered request that is
@@ -111,10 +108,10 @@ def is_linearizable_in_link_order(
     state = initial
     newest_call = -math.inf
     linked = [op for op in operations if op.link is not None]
-    for operation in sorted(
-        linked, key=lambda op: (op.link, machine.is_read(op.command), op.called_at)
-    ):
-        # No earlier operation in the order may have been called after this one took effect.
+    linked.sort(key=lambda op: (op.link, machine.is_read(op.command), op.called_at))
+    for operation in linked:
+        # No earlier operation in the order may have been called after this operation took effect,
+        # which was at known_at or before.
         if operation.known_at < newest_call:
             return False
         newest_call = max(newest_call, operation.called_at)
@@ -125,9 +122,9 @@ def is_linearizable_in_link_order(
 
 
 def _constrains_state(operation: Operation, machine: StateMachine) -> bool:
-    """Tell whether *operation* says anything of the state: a read without a result does not."""
+    """Return whether *operation* may change or reveal the state. An unanswered read does not."""
     if operation.command[0] == MULTIPAXOS:
-        return False  # It is about the members or the rules.
+        return False  # An administrative command about the members or the settings.
     if operation.status is Status.UNKNOWN:
         return not machine.is_read(operation.command)
     return operation.status is Status.OK
@@ -135,27 +132,26 @@ def _constrains_state(operation: Operation, machine: StateMachine) -> bool:
 
 Configuration: TypeAlias = tuple[int, int, int, State]
 """
-What is done and what the state is then.
+The operations that are linearized ("done") so far, and the resulting state.
 
-The first definite operation that is not done; a bit for each one from there on that is; a bit for
-each optional one that is; the state.
+The items are: the index of the first completed operation that is not done; a bit mask of the done
+operations from that index on; a bit mask of the indeterminate operations used; the state.
 """
 
 Successor: TypeAlias = tuple[Configuration, tuple[Operation, ...]]
-"""A definite operation, any optional ones before it, and the resulting configuration."""
+"""The next configuration, and the operations that lead to it. Only the last is completed."""
 
 SearchPath: TypeAlias = "tuple[SearchPath, tuple[Operation, ...]] | None"
-"""A search path: the path before it, and its last operations. None is the empty one."""
+"""A linked list: the path so far, and the last operations. None is the empty path."""
 
 
 class _Search:
     """
     The search through all orders for one *subhistory*.
 
-    *definite* holds the operations that returned, each of which must have a place, and *optional*
-    those that may have none. Both are in the order of their calls. A configuration stays small
-    because it omits the definite operations before the first that is not done. The *detours* keep
-    the remaining budget.
+    The *completed* operations must all be linearized, while *indeterminate* operations may be left
+    out. Both lists are in call order. A configuration stays small because it omits the prefix of
+    completed operations that are done. *insertions* tracks the remaining budget.
     """
 
     def __init__(self, subhistory: Subhistory, machine: StateMachine) -> None:
@@ -172,15 +168,13 @@ class _Search:
         self._is_read_only = [changes_nothing(machine, op) for op in self.completed]
 
     def run(self) -> DeadEnd | None:
-        """Return None if there is an order that explains all. Raises UndecidedError."""
+        """Return None if the subhistory is linearizable. Raises UndecidedError."""
         for length_max in INSERTION_LENGTH_LIMITS:
             dead_end = self._run(length_max)
             if dead_end is not None and self.insertions.tries_left <= 0:
-                of_keys = (
-                    f" of {', '.join(map(repr, self.subhistory.keys))}"
-                    if self.subhistory.keys
-                    else ""
-                )
+                of_keys = ""
+                if self.subhistory.keys:
+                    of_keys = f" of {', '.join(map(repr, self.subhistory.keys))}"
                 raise UndecidedError(
                     f"cannot tell whether an order of single steps{of_keys} explains what the "
                     f"clients saw: {TRIES_MAX:,} were tried before giving up"
@@ -190,20 +184,23 @@ class _Search:
         raise AssertionError("the last of the DETOURS is no limit")
 
     def _run(self, length_max: int | None) -> DeadEnd | None:
-        """Return None if there is an order that explains all, with detours up to *length_max*."""
+        """Return None if there is a linearization with insertions up to *length_max*."""
         start: Configuration = (0, 0, 0, self.machine.initial())
         seen = _VisitedConfigurations()
         seen.add(start)
         stack: list[tuple[Configuration, SearchPath, Iterator[Successor]]]
         stack = [(start, None, self._successors(start, length_max))]
-        furthest, progress_max = stack[0], 0
+        furthest = stack[0]
+        progress_max = 0
         while stack and self.insertions.tries_left > 0:
             configuration, search_path, successors = stack[-1]
-            if configuration[0] == len(self.completed):
+            first, done_mask, _, _ = configuration
+            if first == len(self.completed):
                 return None
-            progress = configuration[0] + configuration[1].bit_count()
+            progress = first + done_mask.bit_count()
             if progress > progress_max:
-                furthest, progress_max = stack[-1], progress
+                furthest = stack[-1]
+                progress_max = progress
             for next_configuration, operations in successors:
                 if seen.add(next_configuration):
                     next_successors = self._successors(next_configuration, length_max)
@@ -211,7 +208,8 @@ class _Search:
                     break
             else:
                 stack.pop()
-        return self._build_dead_end(furthest[0], furthest[1])
+        configuration, search_path, _ = furthest
+        return self._build_dead_end(configuration, search_path)
 
     def _build_dead_end(self, configuration: Configuration, search_path: SearchPath) -> DeadEnd:
         steps: list[Operation] = []
@@ -222,7 +220,8 @@ class _Search:
         state = self.machine.initial()
         for operation in steps:
             state, _ = apply_operation(self.machine, state, operation)
-        indices, _ = self._next_candidates(configuration[0], configuration[1])
+        first, done_mask, _, _ = configuration
+        indices, _ = self._next_candidates(first, done_mask)
         return DeadEnd(
             subhistory=self.subhistory,
             state=state,
@@ -232,7 +231,7 @@ class _Search:
 
     def _next_candidates(self, first: int, done_mask: int) -> tuple[list[int], float]:
         """
-        Return which definite operations may come next, and when the first of them returned.
+        Return which completed operations may come next, and when the first of them returned.
 
         An operation may come next if no other that is not done returned before it was called.
         """
@@ -259,7 +258,8 @@ class _Search:
             after, result = apply_operation(self.machine, state, operation)
             if not result_matches(operation, result):
                 continue
-            successor = (*_mark_done(first, done_mask, index), used_mask, after), (operation,)
+            next_configuration = (*_mark_done(first, done_mask, index), used_mask, after)
+            successor = next_configuration, (operation,)
             if self._is_read_only[index] and after == state:
                 # An operation that fits and changes nothing can go first without excluding any
                 # order.
@@ -267,9 +267,8 @@ class _Search:
                 return
             direct.append(successor)
         yield from direct
-        for insertion in self.insertions.find(
-            state, used_mask, indices, earliest_return, length_max
-        ):
+        insertions = self.insertions.find(state, used_mask, indices, earliest_return, length_max)
+        for insertion in insertions:
             yield self._apply_insertion(configuration, insertion)
 
     def _apply_insertion(self, configuration: Configuration, insertion: Insertion) -> Successor:
@@ -289,15 +288,15 @@ class _VisitedConfigurations:
     """
     The configurations that were tried.
 
-    A configuration is redundant if it differs from an earlier one only by having used more optional
-    operations, because the earlier one can reach everything that it can.
+    A configuration is redundant if it differs from an earlier one only by having used more
+    indeterminate operations, because the earlier configuration can reach everything that it can.
     """
 
     def __init__(self) -> None:
         self._used_masks: dict[tuple[int, int, State], list[int]] = {}
 
     def add(self, configuration: Configuration) -> bool:
-        """Take *configuration*; return whether it may lead anywhere new."""
+        """Record *configuration*; return False if it is redundant."""
         first, done_mask, used_mask, state = configuration
         earlier_masks = self._used_masks.setdefault((first, done_mask, state), [])
         if any(mask & ~used_mask == 0 for mask in earlier_masks):
@@ -308,9 +307,9 @@ class _VisitedConfigurations:
 
 def _search_priority(operation: Operation) -> tuple[float, float]:
     """
-    Order what may come next: by link, and without links by return.
+    Return the sort key for candidates: by link, and then by return time.
 
-    It decides what is tried first and nothing else.
+    This heuristic only decides what is tried first.
     """
     link = math.inf if operation.link is None else operation.link
     return link, operation.returned_at

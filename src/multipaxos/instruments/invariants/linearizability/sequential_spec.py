@@ -1,4 +1,4 @@
-"""The sequential specification: the state machine's own pure function, as a step."""
+"""The sequential specification for the linearizability check: the state machine itself."""
 
 from typing import cast
 
@@ -11,7 +11,7 @@ from multipaxos.machines.state_machine import Failure, Result, State, StateMachi
 def apply_operation(
     machine: StateMachine, state: State, operation: Operation
 ) -> tuple[State, Result]:
-    """Return the state after *operation*, and what its caller is told; a quota may refuse it."""
+    """Return the state after *operation*, and its result. A quota error is always allowed."""
     observed = operation.result
     if is_over_quota(observed):
         return state, cast("Result", observed)
@@ -24,24 +24,23 @@ def apply_operation(
         # The quota refuses the commands of a pipeline one by one.
         results: list[Result] = []
         for command, observed_item in zip(commands, observed, strict=True):
-            state, result = (
-                (state, observed_item)
-                if is_over_quota(observed_item)
-                else apply_safely(machine, state, command)
-            )
-            results.append(result)
+            if is_over_quota(observed_item):
+                results.append(observed_item)
+            else:
+                state, result = apply_safely(machine, state, command)
+                results.append(result)
         return state, tuple(results)
     return apply_safely(machine, state, operation.command)
 
 
 def result_matches(operation: Operation, result: Result) -> bool:
-    """Tell whether the client of *operation* may have been told *result*."""
+    """Return whether *result* matches the recorded result. UNTOLD (not recorded) matches any."""
     return operation.result is UNTOLD or results_equal(operation.result, result)
 
 
 def changes_nothing(machine: StateMachine, operation: Operation) -> bool:
     """
-    Tell whether *operation*, given its result, leaves every state unchanged.
+    Return whether *operation*, given its result, leaves every state unchanged.
 
     That holds for reads, failed conditions and errors.
     """

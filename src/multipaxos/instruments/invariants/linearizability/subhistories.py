@@ -1,8 +1,8 @@
 """
-The parts of a history that can be checked one by one: those that share no key.
+Splits a history into subhistories that share no key, and can thus be checked separately.
 
-A history is linearizable exactly if its part for each object is (Herlihy and Wing, Linearizability,
-1990). Keys are objects of their own as long as no command is about two of them.
+A history is linearizable if and only if each object's subhistory is (Herlihy and Wing,
+Linearizability, 1990). Keys are separate objects as long as no command uses two of them.
 """
 
 from collections.abc import Iterable, Sequence
@@ -14,7 +14,7 @@ from multipaxos.machines.state_machine import StateMachine
 
 @dataclass(frozen=True, slots=True)
 class Subhistory:
-    """The *operations* on some *keys*, which no other part has; none: on the state as a whole."""
+    """The *operations* on a group of *keys*. Empty *keys* means the whole state."""
 
     keys: tuple[str, ...]
     operations: tuple[Operation, ...]
@@ -22,9 +22,9 @@ class Subhistory:
 
 def split_by_keys(operations: Sequence[Operation], machine: StateMachine) -> list[Subhistory]:
     """
-    Cut *operations* into parts, in the order of their keys.
+    Split *operations* into subhistories, sorted by their keys.
 
-    A command on several keys joins their parts; a command without keys joins all parts.
+    A command on several keys merges their subhistories; a command without keys merges all.
     """
     keys = [machine.keys(operation.command) for operation in operations]
     if not all(keys):

@@ -1,8 +1,8 @@
 """
-Replaces values that no client observed with one placeholder, so that more states are equal.
+Speeds up the linearizability search by replacing unobserved values with a placeholder.
 
-A text that appears in one write, and in no result or condition, is interchangeable with any other
-such text of the same length. The search then visits states that differ only in these texts once.
+A string that appears in one write, and in no result or condition, is interchangeable with any other
+such string of the same length. States that differ only in these strings are then visited once.
 """
 
 import json
@@ -21,7 +21,7 @@ SEPARATOR = "\n"
 SCANNED_CHARACTERS_MAX = 5_000_000_000
 """Scanning more characters than this costs more time than it saves."""
 PARTIALLY_OBSERVING_COMMANDS = frozenset({"GETRANGE", "SETRANGE", "FINGERPRINT", EXPECT})
-"""With these, a client can observe a text that no result holds as a whole."""
+"""Commands that let a client observe a string without receiving all of it."""
 
 
 def merge_unobserved_values(
@@ -54,10 +54,12 @@ def merge_unobserved_values(
 
 
 def _written_string(operation: Operation, machine: StateMachine) -> str:
-    """Return the text that *operation* writes, unless it may be a part of a number."""
+    """Return the string that *operation* writes; "" if none, or if it may be part of a number."""
     invocation = to_invocation(operation.command, machine)
-    is_string = invocation.function in ("write", "append") and isinstance(invocation.value, str)
-    return str(invocation.value) if is_string and str(invocation.value).strip("-0123456789") else ""
+    value = invocation.value
+    if invocation.function not in ("write", "append") or not isinstance(value, str):
+        return ""
+    return value if value.strip("-0123456789") else ""
 
 
 def _result_strings(result: object) -> Iterator[str]:
@@ -69,6 +71,6 @@ def _result_strings(result: object) -> Iterator[str]:
 
 
 def _raw_and_json_size(string: str) -> tuple[int, int]:
-    """Return how long *string* is for ``APPEND``: by itself, and in a message."""
+    """Return the sizes that ``APPEND`` depends on: in UTF-8, and as JSON in a message."""
     encoded = json.dumps(string, ensure_ascii=False)
     return len(string.encode(errors="surrogatepass")), len(encoded.encode(errors="surrogatepass"))

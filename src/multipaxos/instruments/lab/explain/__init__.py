@@ -5,8 +5,8 @@ This package runs no protocol, and does not describe events: :mod:`multipaxos.tr
 says what happened, and this package adds why. Each module of ``topics`` holds a few rules, beside
 the functions that apply them to an event. ``dispatch`` finds the function for each event.
 
-Reading order: ballots, state, folding, context; rules, topics, bug_rules, why; choice, lens,
-explanation.
+Reading order: ballots, state, state_updates, context; rules, topics, bug_rules, dispatch;
+value_choice, quorum_overlap, explanation.
 """
 
 from multipaxos.instruments.lab.explain.dispatch import RULES

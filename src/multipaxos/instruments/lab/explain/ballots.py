@@ -1,4 +1,4 @@
-"""The proposals of a run: who promised, what was reported, who accepted."""
+"""Tracks the promises and acceptances of each ballot in a trace, in order to explain the trace."""
 
 from bisect import bisect_left, insort
 from collections.abc import Collection, Mapping
@@ -41,24 +41,22 @@ class ReportedAcceptance:
 
 @dataclass(slots=True)
 class Ballot:
-    """
-    What the trace has shown so far of one proposal for one link.
-
-    *promises* holds the reports that reached the proposer, by acceptor. *accepted_by* holds the trace
-    position of each acceptance, and *refused_by* the refusals that the proposer knows of. *first_accept_index* is
-    the position of the first Accept, or None, and *value* is what it carried.
-    """
+    """What the trace has shown so far of one proposal for one link."""
 
     link: int
     proposal_id: str
     promises: dict[str, ReportedAcceptance] = field(default_factory=dict)
+    """The promises that reached the proposer, by acceptor."""
     accepted_by: dict[str, int] = field(default_factory=dict)
+    """The event index of each acceptance, by acceptor."""
     refused_by: set[str] = field(default_factory=set)
+    """The acceptors whose refusals reached the proposer."""
     value: Any = None
+    """The value in the first Accept."""
     first_accept_index: int | None = None
 
     def record_promise(self, uid: str, report: ReportedAcceptance) -> None:
-        """Note that the promise of *uid* reached the proposer: the first one counts."""
+        """Record that the promise of *uid* reached the proposer. Repeats are ignored."""
         if len(self.promises) < VOTERS_MAX:
             self.promises.setdefault(uid, report)
 
@@ -68,7 +66,7 @@ class Ballot:
             self.accepted_by.setdefault(uid, event_index)
 
     def record_refusal(self, uid: str) -> None:
-        """Record that the proposer heard a refusal from *uid*."""
+        """Record that the proposer received a refusal from *uid*."""
         if len(self.refused_by) < VOTERS_MAX:
             self.refused_by.add(uid)
 
@@ -79,13 +77,14 @@ class Ballot:
 
     @property
     def has_master_number(self) -> bool:
-        """Whether it is the number that belongs to the master."""
+        """Whether the proposal number is 1, which is reserved for the master."""
         return parse_proposal_id(self.proposal_id).number == 1
 
     @property
     def reports(self) -> list[tuple[str, ReportedAcceptance]]:
         """The acceptances that were reported, and by whom, in the order of their arrival."""
-        return [item for item in self.promises.items() if item[1].accepted != NO_PROPOSAL]
+        promises = self.promises.items()
+        return [(uid, report) for uid, report in promises if report.accepted != NO_PROPOSAL]
 
     @property
     def highest_report(self) -> tuple[str, ReportedAcceptance] | None:
@@ -97,7 +96,6 @@ class Ballots:
     """All proposals of a run, by link and number."""
 
     def __init__(self) -> None:
-        """Start empty."""
         self._by_link: dict[int, dict[str, Ballot]] = {}
         """The ballots of each link, in the order of their appearance."""
         self._sorted: dict[int, list[Ballot]] = {}
@@ -121,9 +119,8 @@ class Ballots:
     def below(self, link: int, proposal_id: str) -> list[Ballot]:
         """Return the ballots of *link* below *proposal_id*, the highest first."""
         ballots = self._sorted.get(link, [])
-        return ballots[
-            : bisect_left(ballots, parse_proposal_id(proposal_id), key=_ballot_sort_key)
-        ][::-1]
+        end = bisect_left(ballots, parse_proposal_id(proposal_id), key=_ballot_sort_key)
+        return list(reversed(ballots[:end]))
 
     def proposal_ids(self, link: object) -> Collection[str]:
         """Return the numbers seen in *link*, or in all links if it is None."""

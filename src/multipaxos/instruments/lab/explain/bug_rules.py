@@ -1,4 +1,9 @@
-"""Explain deliberate violations: the active bug is presented as a rule."""
+"""
+Adapts the explanation of a trace to a deliberately injected bug.
+
+An explanation cites the protocol rule behind each event. Where the bug breaks that rule, it cites
+the bug instead.
+"""
 
 import inspect
 from collections.abc import Mapping
@@ -82,7 +87,7 @@ RULES_BROKEN_BY_BUG: Mapping[str, tuple[str, ...]] = {
     "window-full-of-bids": ("bid", "propose-early"),
 }
 """
-The rules that each bug suspends, by the bug's name.
+The ids of the rules that each bug may break, by the bug's name.
 
 An explanation that cites one of them adds a warning, so that it never justifies the bug. Other bugs
 break their rule in an event that is visibly wrong.
@@ -100,16 +105,17 @@ def bug_as_rule(bug: Bug) -> Rule:
     """Return *bug* as a rule, with the code that makes the mistake."""
     bug_class = bug.culprit
     docstring = inspect.getdoc(bug_class) or ""
+    title = "A bug is switched on"
+    if docstring:
+        title += f": {docstring.splitlines()[0]}"
     return Rule(
         id=f"bug {bug.name}",
-        title=f"A bug is switched on: {docstring.splitlines()[0]}"
-        if docstring
-        else "A bug is switched on",
+        title=title,
         text=f"{bug.mistake} The rule: {bug.rule}",
         invariant=bug.breaks[0],
         paper="",
         function=f"{bug_class.__module__}:{bug_class.__qualname__}",
-        mark="def ",
+        mark="def ",  # Selects the source line to highlight.
     )
 
 
@@ -124,7 +130,7 @@ def add_bug_notice(bug: Bug | None, rule_id: str, paragraph: str) -> tuple[str, 
     """
     Return *rule_id* and *paragraph*, naming the cause of any broken rule.
 
-    The cause is the active *bug*, if there is one. If the bug may have suspended the rule, the
+    The cause is the active *bug*, if there is one. If the bug may have broken the rule, the
     paragraph ends with a warning.
     """
     if RULE_BROKEN_MARKER not in paragraph:

@@ -1,4 +1,4 @@
-"""An event's context: the event that triggered it, and the state of the cluster before it."""
+"""What is needed to explain a trace event: its trigger, and the cluster's state before it."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -51,14 +51,13 @@ class EventContext:
 
     def sibling_events(self, kind: str) -> tuple[list[TraceEvent], list[TraceEvent]]:
         """Return the events of this *kind* with the same trigger: the earlier, and the later."""
-        events, trigger_index = (
-            self.causes.events,
-            self.causes.trigger_by_effect.get(self.event_index),
-        )
+        events = self.causes.events
+        trigger_index = self.causes.trigger_by_effect.get(self.event_index)
         effects = () if trigger_index is None else self.causes.effects(trigger_index)
         same_kind = [index for index in effects if events[index].kind == kind]
         earlier = [events[index] for index in same_kind if index < self.event_index]
-        return earlier, [events[index] for index in same_kind if index > self.event_index]
+        later = [events[index] for index in same_kind if index > self.event_index]
+        return earlier, later
 
     @property
     def sent_message_types(self) -> set[str]:
@@ -81,7 +80,7 @@ class EventContext:
 
     @property
     def voter_count(self) -> int:
-        """How many servers vote on that link."""
+        """How many servers vote on the event's link."""
         return len(self.quorums.acceptors)
 
     def format_promise_quorum(self) -> str:

@@ -1,7 +1,7 @@
 """
-Explain each event: the rule that decided it, and how it applies.
+Finds the function that explains a trace event: which protocol rule decided it, and how.
 
-The function for an event is found among the topics by its name: ``why_round_lost`` for the kind
+The function is looked up by name in the modules of ``topics``: ``why_round_lost`` for the kind
 ``round lost``, and ``why_catch_up_sent`` or ``why_catch_up_arrived`` for the message CatchUp. A
 timer or a reason for refusal may have its own: ``why_backoff_set``, ``why_refused_too_far``.
 """
@@ -58,7 +58,7 @@ def _dispatch(context: EventContext) -> RuleExplanation | None:
         case "sent":
             return _explain_message(context, "sent")
         case "delivered":
-            # An arrival with a visible effect is explained by that instead.
+            # If the delivery has a visible effect, the effect's explanation replaces this later.
             return _explain_message(context, "arrived", "sent")
         case "violated":
             return _explain_violation(context)
@@ -73,13 +73,16 @@ def _dispatch(context: EventContext) -> RuleExplanation | None:
 
 
 def _explain_message(context: EventContext, *suffixes: str) -> RuleExplanation | None:
-    """Explain a message at the first of *stages* that has an explainer, else by its docstring."""
+    """Explain a message by the first of *suffixes* that has an explainer, else by its docstring."""
     kind = context.fields["message"]["type"]
     message_class = MESSAGES.get(kind)
-    for suffix in suffixes:
-        if message_class and (explain := EXPLAINERS.get(f"{snake_name(message_class)}_{suffix}")):
-            return explain(context)
-    purpose = getdoc(message_class) if message_class else "It comes from a user's strategy."
+    purpose: str | None = "It comes from a user's strategy."
+    if message_class:
+        for suffix in suffixes:
+            explain = EXPLAINERS.get(f"{snake_name(message_class)}_{suffix}")
+            if explain:
+                return explain(context)
+        purpose = getdoc(message_class)
     first_line = (purpose or "").partition("\n")[0].replace("*", "")
     paragraph = (
         f"{safe_text(kind, 60)} is not a message of Paxos itself. {safe_text(first_line, 400)}"
@@ -88,16 +91,16 @@ def _explain_message(context: EventContext, *suffixes: str) -> RuleExplanation |
 
 
 def _explain_violation(context: EventContext) -> RuleExplanation:
-    """Cite the bug that is switched on, or else the first rule that protects the invariant."""
-    protecting_rules = (rule for rule in RULES.values() if rule.invariant == context.fields["name"])
-    rule = (
-        bug_as_rule(context.cluster.bug)
-        if context.cluster.bug
-        else next(protecting_rules, RULES["chosen"])
-    )
-    link_clause = "" if context.fields["link"] is None else f" in link {context.fields['link']}"
+    """Cite the injected bug, or else the first rule that protects the invariant."""
+    fields = context.fields
+    if context.cluster.bug:
+        rule = bug_as_rule(context.cluster.bug)
+    else:
+        protecting_rules = (rule for rule in RULES.values() if rule.invariant == fields["name"])
+        rule = next(protecting_rules, RULES["chosen"])
+    link_clause = "" if fields["link"] is None else f" in link {fields['link']}"
     return rule.id, (
-        f"{safe_text(context.fields['name'], 60)} does not hold{link_clause}: "
-        f"{safe_text(context.fields['explanation'], 1000)}. This cannot happen if every rule is kept: look "
+        f"{safe_text(fields['name'], 60)} does not hold{link_clause}: "
+        f"{safe_text(fields['explanation'], 1000)}. This cannot happen if every rule is kept: look "
         "for the earlier event that broke one."
     )

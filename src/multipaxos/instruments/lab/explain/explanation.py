@@ -1,4 +1,4 @@
-"""A whole trace explained: its events, messages, decisions and violations."""
+"""Explains a whole trace for the lab's web page: its events, messages, decisions and violations."""
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -38,7 +38,12 @@ class ExplainedMessage:
     def plain(self) -> dict[str, object]:
         """Return the message as JSON data."""
         transmission = self.transmission
-        message, name = transmission.message, transmission.message["type"]
+        message = transmission.message
+        name = message["type"]
+        if name == "Sync":
+            label = f"Sync, at link {transmission.instance}"
+        else:
+            label = message_label(message)
         return {
             "id": self.id,
             "sender": transmission.sender,
@@ -46,22 +51,20 @@ class ExplainedMessage:
             "kind": name,
             "proposal": message.get("proposal_id"),
             "link": transmission.instance,
-            "text": f"Sync, at link {transmission.instance}"
-            if name == "Sync"
-            else message_label(message),
+            "text": label,
             "sent": transmission.sent,
             "ended": transmission.ended,
             "fate": transmission.fate.value,
             "refused": self.refused,
             "reason": self.reason,
-            "again": transmission.again,
+            "again": transmission.again,  # Whether this copy is a duplicate.
         }
 
 
 def explain_messages(
     events: Sequence[TraceEvent], causes: CausalIndex
 ) -> tuple[ExplainedMessage, ...]:
-    """Return the messages of *events*, in the order in which they left."""
+    """Return the messages of *events*, in the order in which they were sent."""
     transmissions = sorted(
         match_messages(events),
         key=lambda transmission: (_first_event_index(transmission), transmission.again),
@@ -78,14 +81,15 @@ def _first_event_index(transmission: Transmission) -> int:
 def _explain_message(
     events: Sequence[TraceEvent], causes: CausalIndex, transmission: Transmission
 ) -> ExplainedMessage:
-    refusal, reason = None, ""
-    if transmission.ended is not None and transmission.fate is Fate.DROPPED:
-        reason = events[transmission.ended].fields["reason"]
-    elif (
-        transmission.ended is not None
-        and (refusal := causes.refusal_index(transmission.ended)) is not None
-    ):
-        reason = why_refused(events[refusal].fields)
+    refusal = None
+    reason = ""
+    if transmission.ended is not None:
+        if transmission.fate is Fate.DROPPED:
+            reason = events[transmission.ended].fields["reason"]
+        else:
+            refusal = causes.refusal_index(transmission.ended)
+            if refusal is not None:
+                reason = why_refused(events[refusal].fields)
     message_id = events[_first_event_index(transmission)].fields.get("id")
     return ExplainedMessage(
         transmission, message_id, refused=refusal is not None, reason=safe_text(reason, 200)
@@ -109,7 +113,7 @@ RESULT_KINDS_BY_MESSAGE: Mapping[str, tuple[str, ...]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExplainedViolation:
-    """A violation at *place*: its *name*, *link* and text, and what the text mentions."""
+    """A violation at the event index *place*, with the servers and proposals in its *text*."""
 
     place: int
     name: str
@@ -119,7 +123,7 @@ class ExplainedViolation:
     proposals: tuple[str, ...]
 
     def plain(self) -> dict[str, object]:
-        """Return it as JSON data."""
+        """Return the violation as JSON data."""
         return fields_to_json(self)
 
 
@@ -189,31 +193,28 @@ class Explanation:
 
 def explain(events: Sequence[TraceEvent]) -> Explanation:
     """
-    Explain *events*, those of one trace, in their order.
+    Explain the *events* of one trace, in their order.
 
-    They were checked against the schema: :func:`multipaxos.trace.check_event`.
+    The caller must have validated them with :func:`multipaxos.trace.check_event`.
     """
-    causes, cluster = CausalIndex(events), ClusterState(events)
+    causes = CausalIndex(events)
+    cluster = ClusterState(events)
     reasons: list[RuleExplanation | None] = []
     proposals: list[Proposal] = []
     for event_index, event in enumerate(events):
         reasons.append(explain_event(EventContext(event, event_index, cluster, causes)))
         apply_event(cluster, event, event_index)
-        if (
-            cluster.last_proposed_ballot is not None
-            and cluster.last_proposed_ballot.first_accept_index == event_index
-        ):
-            proposals.append(explain_proposal(cluster, cluster.last_proposed_ballot))
+        ballot = cluster.last_proposed_ballot
+        if ballot is not None and ballot.first_accept_index == event_index:
+            proposals.append(explain_proposal(cluster, ballot))
+    # A delivery with a visible result shares the explanation of that result.
     for event_index, event in enumerate(events):
-        if (
-            event.kind == "delivered"
-            and (result := _result_event_index(causes, event_index)) is not None
-        ):
-            reasons[event_index] = reasons[result]
-    cited_rule_ids = dict.fromkeys(reason[0] for reason in reasons if reason is not None)
-    violation_indexes = [
-        event_index for event_index, event in enumerate(events) if event.kind == "violated"
-    ]
+        if event.kind == "delivered":
+            result_index = _result_event_index(causes, event_index)
+            if result_index is not None:
+                reasons[event_index] = reasons[result_index]
+    cited_rule_ids = dict.fromkeys(rule_id for rule_id, _ in filter(None, reasons))
+    violation_indexes = [index for index, event in enumerate(events) if event.kind == "violated"]
     return Explanation(
         said=tuple(_event_sentence(event, cluster.uids) for event in events),
         why=tuple(reasons),
@@ -236,9 +237,8 @@ def _event_sentence(event: TraceEvent, servers: Sequence[str]) -> str:
     name = str(event.fields["name"]) if event.kind == "violated" else ""
     if name not in CONSEQUENCES or not description.startswith(name):
         return description
-    return truncate(
-        CONSEQUENCES[name].capitalize() + description.removeprefix(name), SENTENCE_LENGTH_MAX
-    )
+    sentence = CONSEQUENCES[name].capitalize() + description.removeprefix(name)
+    return truncate(sentence, SENTENCE_LENGTH_MAX)
 
 
 def _cited_rules(cluster: ClusterState, cited_rule_ids: Iterable[str]) -> tuple[Rule, ...]:
@@ -250,7 +250,7 @@ def _cited_rules(cluster: ClusterState, cited_rule_ids: Iterable[str]) -> tuple[
 
 
 def _result_event_index(causes: CausalIndex, event_index: int) -> int | None:
-    """Return the place of the visible result of the message that arrived at *event_index*."""
+    """Return the index of the visible result of the message that arrived at *event_index*."""
     message = causes.events[event_index].fields["message"]
     for effect in causes.effects(event_index):
         event = causes.events[effect]
