@@ -1,10 +1,10 @@
 """
-Scenarios: a script that a person wrote, and the trace that it must give.
+Reads and runs scenarios: hand-written scripts, each with the trace that it must produce.
 
 A scenario file has four parts: a comment that says what happens, why, and what to look at; the
 commands, one per line; a line ``----``; and the expected (*golden*) trace. The script runs on a
-*stage*, a simulated cluster under its control. Messages are held until the script delivers them,
-and time passes only where the script lets it. See :data:`COMMANDS` for the vocabulary.
+``Stage``, a simulated cluster under its control. Messages are held until the script delivers them,
+and time passes only where the script lets it. :data:`COMMANDS` lists the commands.
 """
 
 from dataclasses import dataclass
@@ -33,11 +33,11 @@ class Scenario:
     golden: str
 
     def run(self) -> str:
-        """Play the script; return its trace as text. Raises ScenarioError or InvariantViolation."""
+        """Run the script; return its trace as text. Raises ScenarioError or InvariantViolation."""
         return "\n".join(self.play().lines) + "\n"
 
     def play(self) -> Stage:
-        """Play the script, and return the stage. Raises ScenarioError and InvariantViolation."""
+        """Run the script, and return its Stage. Raises ScenarioError or InvariantViolation."""
         stage = Stage()
         for number, line in enumerate(self.script.splitlines(), start=1):
             command = strip_comment(line)
@@ -49,13 +49,13 @@ class Scenario:
         return stage
 
     def rewrite(self, golden: str) -> None:
-        """Put *golden* in place of the file's trace."""
+        """Replace the file's expected trace with *golden*."""
         self.path.write_text(f"{self.script}{SEPARATOR}\n{golden}", encoding="utf-8")
 
 
 def strip_comment(line: str) -> str:
     """
-    Return the command on a *line* of a script; an empty text if it has none.
+    Return the command on a *line* of a script; an empty string if it has none.
 
     A word that starts with ``#`` begins a comment, which lasts to the end of the line. A message
     number, such as ``#12``, does not begin a comment.
@@ -75,7 +75,8 @@ def read_scenario(path: Path) -> Scenario:
     """
     text = read_text(path)
     script = extract_script(text)
-    return Scenario(path=path, script=script, golden=text[len(script) :].partition("\n")[2])
+    _separator, _, golden = text[len(script) :].partition("\n")
+    return Scenario(path=path, script=script, golden=golden)
 
 
 def extract_script(text: str) -> str:

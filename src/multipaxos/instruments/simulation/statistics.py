@@ -1,5 +1,5 @@
 """
-Statistics of runs: an observer that counts without a trace, and totals over many runs.
+Statistics of simulation runs: an observer that counts without a trace, and totals over many runs.
 
 A *round* is one attempt to decide a link under one Paxos proposal number.
 """
@@ -22,8 +22,8 @@ class CoverageEvent(StrEnum):
     """
     Events that a batch of simulated runs must see at least once, to prove that it has tested them.
 
-    A *duel* means that two servers outbid each other's proposals for one log entry. It is counted
-    at most once per entry. All other events are counted each time they happen.
+    A duel means that two proposers preempt each other for one link. It is counted at most once per
+    link. All other events are counted each time they happen.
     """
 
     DUEL = "duels"
@@ -93,15 +93,9 @@ class Statistics:
     """The simulated time."""
     event_counts: Counter[CoverageEvent] = field(default_factory=Counter)
     rollbacks_detected_early: int = 0
-    """
-    How often a disk was rolled back to an old copy, and its server noticed the rollback before it
-    acted on the old data.
-    """
+    """How often a server detected a disk rollback before it acted on the stale data."""
     rollbacks_detected_late: int = 0
-    """
-    How often a disk was rolled back to an old copy, and its server noticed the rollback only after
-    it had acted on the old data.
-    """
+    """How often a server detected a disk rollback only after it had acted on the stale data."""
     rollbacks_undetected: int = 0
     """How often a disk was rolled back to an old copy, and its server never noticed."""
     rollback_violations: int = 0
@@ -128,7 +122,6 @@ class StatisticsCollector:
     """Counts what the servers and the network do in one run, with very little overhead."""
 
     def __init__(self) -> None:
-        """Begin at zero."""
         self.counts: Counter[str] = Counter()
         """The counts so far, keyed by the names of the matching fields of Statistics."""
         self._sent = 0
@@ -203,7 +196,7 @@ class StatisticsCollector:
 
 def is_duel(rounds: Mapping[ProposalID, None]) -> bool:
     """
-    Tell whether a server was overtaken by another's proposal number, and then proposed again.
+    Return whether a server was preempted by another's proposal number, and then proposed again.
 
     *rounds* holds the proposal numbers that were used for one link.
     """

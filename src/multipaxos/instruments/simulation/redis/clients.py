@@ -45,14 +45,17 @@ class RedisClient:
         *,
         low_latency: bool,
     ) -> None:
-        """Connect to *endpoint*. If *low_latency* is true, the connection gets the lowest latency."""
-        self.connection, self._record, self._rng = connection, record, rng
+        """Connect to *endpoint*. The latency is random, unless *low_latency* is true."""
+        self.connection = connection
+        self._record = record
+        self._rng = rng
         self._reader = ReplyReader()
         self._pending_calls: deque[RecordedCall] = deque()
         """The commands and transactions that were sent and still lack a reply, oldest first."""
         self._on_replies: Callable[[], None] = lambda: None
         seconds = min(LATENCIES_SECONDS) if low_latency else rng.choice(LATENCIES_SECONDS)
-        other_end = endpoint.accept(Pipe(time, seconds, self, rng.random() < SLOW_READER_FRACTION))
+        is_slow = rng.random() < SLOW_READER_FRACTION
+        other_end = endpoint.accept(Pipe(time, seconds, self, is_slow))
         self._pipe = None if other_end is None else Pipe(time, seconds, other_end)
         if other_end is None:
             connection.closed_by_server = record.now()
@@ -72,10 +75,11 @@ class RedisClient:
             )
             self.connection.calls.append(call)
             self._pending_calls.append(call)
-        self._on_replies, data = on_replies, b"".join(map(self._encode, requests))
-        split_at = (
-            self._rng.randrange(len(data)) if self._rng.random() < SPLIT_WRITE_FRACTION else 0
-        )
+        self._on_replies = on_replies
+        data = b"".join(map(self._encode, requests))
+        split_at = 0
+        if self._rng.random() < SPLIT_WRITE_FRACTION:
+            split_at = self._rng.randrange(len(data))
         self._pipe.send(data[:split_at])
         self._pipe.send(data[split_at:])
 
@@ -87,9 +91,8 @@ class RedisClient:
     def disconnect(self) -> None:
         """Close the connection. Replies that are already on their way are still recorded."""
         if self._pipe is not None and not self._pipe.is_closed:
-            self.connection.closed_by_client = (
-                self.connection.closed_by_client or self._record.now()
-            )
+            if not self.connection.closed_by_client:
+                self.connection.closed_by_client = self._record.now()
             self._pipe.close()
 
     def receive(self, data: bytes) -> None:
@@ -102,6 +105,7 @@ class RedisClient:
             elif self._pending_calls:
                 self._record_reply(reply)
             else:
+                # Any other unsolicited reply is a change notification of MULTIPAXOS WATCH.
                 self.connection.changes.append(reply)
 
     def receive_close(self) -> None:
@@ -112,8 +116,9 @@ class RedisClient:
 
     def _record_reply(self, reply: object) -> None:
         call = self._pending_calls[0]
-        is_propose_reply = call.requests[0][:2] == PROPOSE and isinstance(reply, list)
-        call.replies.append(_from_json(reply) if is_propose_reply else reply)
+        if call.requests[0][:2] == PROPOSE and isinstance(reply, list):
+            reply = _from_json(reply)
+        call.replies.append(reply)
         if len(call.replies) == len(call.requests):
             call.returned = self._record.now()
             self._pending_calls.popleft()
@@ -129,11 +134,10 @@ def _from_json(reply: Any) -> Any:
 
 def _quote_inline(argument: bytes) -> bytes:
     """Return *argument* as it is written in an inline command."""
-    return (
-        argument
-        if argument.isalnum()
-        else b'"%b"' % b"".join(b"\\x%02x" % byte for byte in argument)
-    )
+    if argument.isalnum():
+        return argument
+    escaped = b"".join(b"\\x%02x" % byte for byte in argument)
+    return b'"%b"' % escaped
 
 
 def _group_transactions(requests: Sequence[RawCommand]) -> Iterator[tuple[RawCommand, ...]]:
@@ -141,6 +145,7 @@ def _group_transactions(requests: Sequence[RawCommand]) -> Iterator[tuple[RawCom
     begin = 0
     while begin < len(requests):
         is_transaction = requests[begin] == (b"MULTI",) and (b"EXEC",) in requests[begin:]
-        end = 1 + (requests.index((b"EXEC",), begin) if is_transaction else begin)
+        last = requests.index((b"EXEC",), begin) if is_transaction else begin
+        end = last + 1
         yield tuple(requests[begin:end])
         begin = end

@@ -14,15 +14,15 @@ class Receiver(Protocol):
     """One end of a connection."""
 
     def receive(self, data: bytes) -> None:
-        """Take *data* from the other end."""
+        """Handle *data* from the other end."""
 
     def receive_close(self) -> None:
-        """Learn that the other end has closed the connection, or has died."""
+        """Handle the other end closing the connection, or crashing."""
 
 
 @dataclass(eq=False)
 class Pipe:
-    """One direction of a connection, which delivers to *receiver* with a latency of *latency_seconds*."""
+    """One direction of a connection, which delivers to *receiver* after *latency_seconds*."""
 
     time: VirtualTime
     latency_seconds: float

@@ -1,8 +1,8 @@
 """
-The configuration of a run's servers and proxies, and stand-ins for their operating system.
+The configuration of a simulation run's servers and proxies, and fakes for their operating system.
 
-A *run* is one simulation. Afterwards, the *judge* checks the replies that the clients got, by
-running their commands on a single copy of the data.
+After the run, a checker verifies the clients' replies by repeating their commands on a reference
+model. So it must be able to reproduce the servers' wall clocks and random numbers.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -36,7 +36,7 @@ WALL_CLOCKS = (NOW_MILLISECONDS, NOW_MILLISECONDS - 500, NOW_MILLISECONDS - 3_60
 """
 The Unix times, in milliseconds, that a server's wall clock may show.
 
-A wall clock stands still during a run, so the judge only has to try these values.
+A wall clock stands still during a run, so the checker only has to try these values.
 """
 MEMORY_BYTES = 8 * 2**30
 
@@ -46,8 +46,10 @@ USERS: Mapping[str, User] = {
     "limited": User(passwords=(PASSWORD,), read=("b",), write=("a", "c", "q/"), databases=(0, 1)),
 }
 """The simulated users. Their passwords are not hashed, because hashing is slow on purpose."""
-USERS_PROBABILITY, AUDIT_LOG_PROBABILITY = 0.3, 0.2
-"""The probabilities that the servers of a run have users, and that they keep an audit log."""
+USERS_PROBABILITY = 0.3
+"""The probability that the servers of a run have users."""
+AUDIT_LOG_PROBABILITY = 0.2
+"""The probability that the servers of a run keep an audit log."""
 
 
 class RunEnvironment:
@@ -57,17 +59,17 @@ class RunEnvironment:
         """
         Choose everything at random, from the seed of *plan*.
 
-        *current_server* is a function that returns the name of the server whose code is running right now.
+        *current_server* returns the name of the server whose code is running right now.
         """
         self._rng = rng = Random(f"{plan.seed}/surroundings")
         self.thresholds, self.limits = choose_thresholds(plan.seed)
         self.users = USERS if rng.random() < USERS_PROBABILITY else None
+        audit_file = Path(devnull) if rng.random() < AUDIT_LOG_PROBABILITY else None
+        value_limits = (limit.value_bytes_max for limit in self.limits)
         self.config = replace(
             built_in_config(len(plan.uids), cluster=CLUSTER),
-            audit_file=Path(devnull) if rng.random() < AUDIT_LOG_PROBABILITY else None,
-            value_bytes_max=min(
-                (limit.value_bytes_max for limit in self.limits), default=VALUE_LIMIT_DEFAULT
-            ),
+            audit_file=audit_file,
+            value_bytes_max=min(value_limits, default=VALUE_LIMIT_DEFAULT),
         )
         wall_clocks = {uid: rng.choice(WALL_CLOCKS) for uid in plan.uids}
         self._wall_clock: Callable[[], int] = lambda: wall_clocks[current_server()]
@@ -75,12 +77,12 @@ class RunEnvironment:
         """
         The random number that servers give to commands with a random result, such as SPOP.
 
-        It is fixed for the whole run, so that the judge can reproduce those results.
+        It is fixed for the whole run, so that the checker can reproduce those results.
         """
 
     @contextmanager
     def patch_for_servers(self) -> Iterator[None]:
-        """Patch the code of servers and proxies to use these surroundings while the block runs."""
+        """Patch the code of servers and proxies to use this environment while the block runs."""
         rng = self._rng
         secrets = SimpleNamespace(
             token_hex=lambda count: rng.randbytes(count).hex(),
@@ -103,7 +105,8 @@ class RunEnvironment:
             "front_end.port.io_worker.select": SimpleNamespace(epoll=SimulatedEpoll, EPOLLIN=None),
             "front_end.port.file_limit.allowed_connections": lambda connections: connections,
         }
-        was_disabled, LOGGER.disabled = LOGGER.disabled, True
+        was_disabled = LOGGER.disabled
+        LOGGER.disabled = True
         # Each server adds itself to this global list, which would keep the whole run in memory.
         observers = [*internal_errors.observers]
         try:
@@ -115,7 +118,7 @@ class RunEnvironment:
 
     def patch_for_checker(self) -> AbstractContextManager[None]:
         """
-        Return a context in which the judge uses the same fixed random number as the servers did.
+        Return a context in which the checker uses the same fixed random number as the servers did.
 
         That number decides the result of commands such as SPOP.
         """

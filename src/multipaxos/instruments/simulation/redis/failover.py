@@ -1,8 +1,9 @@
 """
-Checks that writes resume within the promised time when the master dies (invariant I22).
+Checks that writes resume within the promised time when a simulated cluster's master crashes.
 
-Other faults would excuse any delay, so this is done once they have ended. Before the master dies,
-a write may have taken long. That is no excuse, because all servers have finished it.
+Other faults would justify any delay, so this check runs after they have ended. The last write
+before the crash may be slow to apply. That must not delay the failover, because all servers have
+finished applying it.
 """
 
 from collections.abc import Callable, Iterable
@@ -17,7 +18,7 @@ from multipaxos.instruments.simulation.nemesis.slow_apply import SimulatedApplyT
 from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
 
 FAILOVER_MARGIN_SECONDS = 1.0
-"""Writes resume within the master's lease and this much more."""
+"""Writes must resume within the duration of the master's lease plus this margin."""
 APPLY_DURATIONS_SECONDS = (0.0, 4.0, 4.0)
 """The choices for how long the last write before the master's death takes to apply."""
 CRASH_DELAYS_SECONDS = (0.05, 0.2, 1.0)
@@ -32,10 +33,12 @@ def check_failover(
     nemesis: Nemesis, write: Callable[[PeerID, RawCommand], None], rng: Random
 ) -> None:
     """Kill the master, if there is one. *write* returns once a server has answered a write."""
-    cluster, seconds = nemesis.cluster, rng.choice(APPLY_DURATIONS_SECONDS)
+    cluster = nemesis.cluster
+    seconds = rng.choice(APPLY_DURATIONS_SECONDS)
 
     def seconds_for(updates: Iterable[Update]) -> float:
-        return seconds if any({_KEY, "long"} <= {*update.command} for update in updates) else 0.0
+        has_slow_write = any({_KEY, "long"} <= {*update.command} for update in updates)
+        return seconds if has_slow_write else 0.0
 
     for uid in cluster.uids:
         write(uid, (b"SET", _KEY.encode(), uid.encode()))
@@ -53,14 +56,16 @@ def check_failover(
     master = next((server for server in cluster.live() if server.replica.lease), None)
     if master is None or len(cluster.live()) < max(SERVERS_MIN, len(cluster.uids)):
         return
-    limit_seconds, crashed_at = (
-        master.replica.settings.lease_seconds + FAILOVER_MARGIN_SECONDS,
-        cluster.time.now,
-    )
+    limit_seconds = master.replica.settings.lease_seconds + FAILOVER_MARGIN_SECONDS
+    crashed_at = cluster.time.now
     nemesis.log_fault(f"crash of the master, {master.uid}")
     cluster.crash(master.uid)
     write(rng.choice(cluster.live()).uid, (b"SET", _KEY.encode(), b"again"))
-    if (elapsed_seconds := cluster.time.now - crashed_at) > limit_seconds:
-        message = f"writes resume only {elapsed_seconds:.1f} s after the master's death, not in {limit_seconds:g} s"
+    elapsed_seconds = cluster.time.now - crashed_at
+    if elapsed_seconds > limit_seconds:
+        message = (
+            f"writes resume only {elapsed_seconds:.1f} s after the master's death, "
+            f"not in {limit_seconds:g} s"
+        )
         raise InvariantViolation(NO_NEEDLESS_WAIT, None, message)
     cluster.start(master.uid)

@@ -1,9 +1,9 @@
 """
-Checks that a request waits only for what the manual says (invariant I22).
+Checks that a slow Lua script does not block requests on other keys.
 
-Most scripts of a run end so soon that nobody would notice a needless wait. So at the end of a
-run without faults, one script takes long, and a crowd waits for its key. Then come *bystanders*:
-clients with short requests on other keys, who must be answered while the script still runs.
+Most scripts in a simulation end so soon that a needless wait would go unnoticed. So at the end of
+a run without faults, one script runs for a long time, and several clients block on its key. Then
+unrelated clients send short requests on other keys. They must get replies while the script runs.
 """
 
 from collections.abc import Callable, Sequence
@@ -33,50 +33,45 @@ from multipaxos.instruments.simulation.workloads.redis.scripts import (
 from multipaxos.machines.pipelines import SCRIPT
 
 BLOCKED_CLIENTS = 6
-"""How many clients wait for the script. That exceeds each limit that a run has made tight."""
+"""How many clients wait for the script. This exceeds every limit that a run may have lowered."""
 ARRIVAL_INTERVAL_SECONDS = 0.02
-"""The time between two clients. The first bystander arrives with the last of the crowd."""
+"""The time between two clients' requests."""
 REPLY_SECONDS_MAX = 1.0
-"""How long a bystander may wait."""
+"""How long an unrelated client may have to wait."""
 
 Send = Callable[[Endpoint, str, Sequence[RawCommand]], RecordedConnection]
-"""Begins a visit. It gets a server or a proxy, a kind of visit, and the requests."""
+"""Sends requests to a server or proxy. The string is the operation kind: "alone" is one command."""
 
 
 class HeadOfLineCheck:
-    """Sends the script, the crowd and the bystanders."""
+    """Sends the slow script, the writes that it blocks, and the unrelated writes."""
 
     def __init__(self, cluster: SimulatedCluster, send: Send, rng: Random) -> None:
-        """Prepare to *send* requests to the servers of *cluster*, or to its proxies."""
-        self._cluster, self._send, self._rng = cluster, send, rng
+        self._cluster = cluster
+        self._send = send
+        self._rng = rng
 
     def check(self, endpoints: Sequence[Endpoint]) -> None:
-        """Have a crowd wait at one of the *endpoints*, and bystanders come to all of them."""
-        rng, busy_endpoint = self._rng, self._rng.choice(endpoints)
-        self._send(
-            rng.choice(endpoints),
-            "alone",
-            [_write_command(b"slow", BLOCKED_CLIENTS, LONG_RUNNING_SCRIPT)],
-        )
+        """Block clients at one of the *endpoints*, and send unrelated writes to all of them."""
+        busy_endpoint = self._rng.choice(endpoints)
+        script_endpoint = self._rng.choice(endpoints)
+        slow_script = _write_command(b"slow", BLOCKED_CLIENTS, LONG_RUNNING_SCRIPT)
+        self._send(script_endpoint, "alone", [slow_script])
         clients: list[Callable[[], Any]] = [
-            *(
-                partial(self._send_write, busy_endpoint, b"slow", number)
-                for number in range(BLOCKED_CLIENTS)
-            ),
-            *(
-                partial(self._send_unrelated_write, *numbered_endpoint)
-                for numbered_endpoint in enumerate([busy_endpoint, *endpoints])
-            ),
+            partial(self._send_write, busy_endpoint, b"slow", number)
+            for number in range(BLOCKED_CLIENTS)
         ]
+        for number, endpoint in enumerate([busy_endpoint, *endpoints]):
+            clients.append(partial(self._send_unrelated_write, number, endpoint))
         for number, client in enumerate(clients, BLOCKED_CLIENTS):
             is_unrelated = number >= 2 * BLOCKED_CLIENTS
-            self._cluster.time.call_later(
-                (number - is_unrelated) * ARRIVAL_INTERVAL_SECONDS, client
-            )
+            # The first unrelated client arrives together with the last blocked client.
+            intervals = number - 1 if is_unrelated else number
+            self._cluster.time.call_later(intervals * ARRIVAL_INTERVAL_SECONDS, client)
         self._cluster.run_for(LONG_RUNNING_SCRIPT_SECONDS)
 
     def _send_write(self, endpoint: Endpoint, key: bytes, number: int) -> RecordedConnection:
-        """Send one of two kinds of write. Scripts have limits of their own."""
+        """Send a write directly or in a script, because separate limits apply to scripts."""
         script = self._rng.choice((None, SCRIPTS[0], SCRIPTS[0]))
         return self._send(endpoint, "alone", [_write_command(key, number, script)])
 
@@ -87,7 +82,7 @@ class HeadOfLineCheck:
         self._cluster.time.call_later(REPLY_SECONDS_MAX, check)
 
     def _check_answered(self, connection: RecordedConnection, call_count: int, key: str) -> None:
-        """Check that the last of the *call_count* on *connection* has a reply, or must wait."""
+        """Check that the write to *key* has a reply, unless the master had to defer it."""
         for call in connection.calls[call_count - 1 :]:
             is_late = call.returned is None and key.encode() in call.requests[0]
             if is_late and connection.is_open and not self._is_deferred_by_master(key):
@@ -97,7 +92,7 @@ class HeadOfLineCheck:
 
     def _is_deferred_by_master(self, key: str) -> bool:
         """
-        Tell whether the master itself holds a request on *key* back.
+        Return whether the master itself defers a request on *key*.
 
         It does so if that request is slow too, or if no thread is free for it.
         """
@@ -112,9 +107,13 @@ class HeadOfLineCheck:
 def _write_command(key: bytes, number: int, script: Script | None) -> RawCommand:
     """Return a write with an absolute expiry, by itself or in a *script*."""
     write = b"SET", key, b"%d" % number, b"PXAT", b"%d" % (NOW_MILLISECONDS + 600_000)
-    return (b"EVAL", script.source, *eval_arguments([write], [key])) if script else write
+    if script:
+        return (b"EVAL", script.source, *eval_arguments([write], [key]))
+    return write
 
 
 def _keys_or_arguments(update: Update) -> Sequence[str]:
     command = update.command
-    return [*decode_script_request(command).keys()] if command[0] == SCRIPT else command
+    if command[0] == SCRIPT:
+        return [*decode_script_request(command).keys()]
+    return command

@@ -1,4 +1,4 @@
-"""Faults that strike after the servers have committed a request, but before a proxy has a reply."""
+"""Injects faults after simulated servers commit a request, but before a proxy gets the reply."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -28,7 +28,12 @@ POP_FAULT_PROBABILITY = 0.5
 The probability of a fault when the reply gives a blocking command the data that it waited for.
 """
 FAULT_KINDS = ("reset", "mute", "cut", "isolate", "proxy", FaultKind.CRASH, FaultKind.PAUSE)
-"""The kinds of fault. Those given as strings hit a proxy or its network; the rest hit a server."""
+"""
+The kinds of fault. A FaultKind affects a server, and a string affects a proxy or its network.
+
+"reset" breaks a connection, "mute" stalls its replies, and "cut" stalls both of its directions.
+"isolate" disconnects all proxies, and "proxy" pauses one proxy.
+"""
 POP_FAULT_KINDS = (*FAULT_KINDS, *["isolate"] * len(FAULT_KINDS))
 """
 The kinds of fault that may hit the reply to a blocking pop.
@@ -43,10 +48,13 @@ class LostReplyInjector:
     """Observes the answers of servers to proxies, and keeps some of them from arriving."""
 
     def __init__(self, plan: RunPlan, nemesis: Nemesis, proxies: Sequence[SimulatedProxy]) -> None:
-        """Inject faults through the fault injector *nemesis*, during the fault phase of *plan*."""
-        self._nemesis, self._cluster, self._proxies = nemesis, nemesis.cluster, proxies
-        self._probability, self._faults_end = plan.fault_plan().lost_reply_probability, plan.seconds
-        self._seed, self._answer_counts = plan.seed, Counter[Command]()
+        self._nemesis = nemesis
+        self._cluster = nemesis.cluster
+        self._proxies = proxies
+        self._probability = plan.fault_plan().lost_reply_probability
+        self._faults_end = plan.seconds
+        self._seed = plan.seed
+        self._answer_counts = Counter[Command]()
 
     def answered(self, answer: Answer) -> None:
         """If *answer* is for a proxy, decide at random whether a fault delays or loses it."""
@@ -57,20 +65,16 @@ class LostReplyInjector:
         # Seed the random choice from this command alone, so that it stays the same when other
         # commands are removed to shrink a failing run.
         self._answer_counts[call.command] += 1
-        rng = Random(
-            f"{self._seed}/lost replies/{call.command!a}/{self._answer_counts[call.command]}"
-        )
+        answer_count = self._answer_counts[call.command]
+        rng = Random(f"{self._seed}/lost replies/{call.command!a}/{answer_count}")
         result = getattr(answer.outcome, "result", None)
-        has_popped = (
-            call.command[0] in BLOCKING_COMMANDS and result and not isinstance(result, Failure)
-        )
-        probability, kinds = (
-            (POP_FAULT_PROBABILITY, POP_FAULT_KINDS)
-            if has_popped
-            else (self._probability, FAULT_KINDS)
-        )
+        is_blocking = call.command[0] in BLOCKING_COMMANDS
+        has_popped = is_blocking and result and not isinstance(result, Failure)
+        probability = POP_FAULT_PROBABILITY if has_popped else self._probability
+        kinds = POP_FAULT_KINDS if has_popped else FAULT_KINDS
         if rng.random() < probability:
-            self._inject(self._cluster.acting, rng.choice(kinds), rng)
+            answering_server = self._cluster.acting
+            self._inject(answering_server, rng.choice(kinds), rng)
 
     def _inject(self, uid: PeerID, kind: str | FaultKind, rng: Random) -> None:
         """
@@ -80,7 +84,8 @@ class LostReplyInjector:
         the one that the reply is for.
         """
         proxy = rng.choice(self._proxies)
-        path, seconds = proxy.paths[uid], rng.choice(OUTAGES_SECONDS)
+        path = proxy.paths[uid]
+        seconds = rng.choice(OUTAGES_SECONDS)
         if not isinstance(kind, FaultKind):
             self._nemesis.log_fault(f"{kind}, between {proxy.name} and {uid}, for {seconds:.3f} s")
         match kind:
@@ -91,9 +96,8 @@ class LostReplyInjector:
             case "cut":
                 self._pause_for(seconds, path.reply_gate, path.request_gate)
             case "isolate":
-                for isolated_path in [
-                    path for any_proxy in self._proxies for path in any_proxy.paths.values()
-                ]:
+                all_paths = [path for proxy in self._proxies for path in proxy.paths.values()]
+                for isolated_path in all_paths:
                     isolated_path.reset()
                     self._pause_for(seconds, isolated_path.reply_gate)
             case "proxy":

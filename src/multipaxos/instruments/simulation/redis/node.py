@@ -35,7 +35,7 @@ SLOW_SCRIPT_FRACTIONS = (0.0, 0.05, 0.2, 0.2)
 """
 The choices for the fraction of slow Lua scripts in a server process.
 
-A script is *slow* if the server's event loop stops waiting for it and goes on with other work.
+A script is slow if the server's event loop stops waiting for it and continues with other work.
 """
 METRICS_PROBABILITY = 0.3
 """The fraction of server processes that collect metrics."""
@@ -58,16 +58,16 @@ class SimulatedNode(Server):
         """
         Build the server of *process*, and choose its options at random with *rng*.
 
-        *send_subscriber_counts* sends a message with Pub/Sub subscriber counts to another server. These
-        messages bypass the simulated network that carries the Paxos messages.
+        *send_subscriber_counts* sends Pub/Sub subscriber counts to another server. These messages
+        bypass the simulated network that carries the Paxos messages.
         """
-        self._process, self._rng, self._send_subscriber_counts = (
-            process,
-            rng,
-            send_subscriber_counts,
-        )
-        server, replica = process.server, process.replica
+        self._process = process
+        self._rng = rng
+        self._send_subscriber_counts = send_subscriber_counts
+        server = process.server
+        replica = process.replica
         self.gate = server.gate
+        """Defers callbacks while the process is paused."""
         self.transports: dict[Transport, None] = {}
         """The open client connections of this server."""
         super().__init__(
@@ -94,7 +94,8 @@ class SimulatedNode(Server):
         # Disable the server's own handling of internal errors. In a simulation, an exception either
         # fails the whole run or is the simulator's way to kill this process.
         driver = self._process.make_driver(replace(host, on_exception=lambda: None))
-        self._send, driver.messenger = driver.messenger.send, self
+        self._send = driver.messenger.send
+        driver.messenger = self  # Route outgoing messages through ``send`` below.
         return driver
 
     @override
@@ -108,12 +109,13 @@ class SimulatedNode(Server):
     # -- peers -------------------------------------------------------------------------------------
 
     def send(self, envelope: Envelope) -> None:
-        """Send *envelope* to another server. With probability ENCODED, encode and decode it."""
+        """Send *envelope* to another server. Occasionally encode and decode it first."""
         if self._rng.random() < ENCODING_PROBABILITY:
             envelope = decode_envelope(encode_envelope(envelope))
-        (self._send_subscriber_counts if type(envelope.message) is Subscribers else self._send)(
-            envelope
-        )
+        if type(envelope.message) is Subscribers:
+            self._send_subscriber_counts(envelope)
+        else:
+            self._send(envelope)
 
     def record_peer_message(self, envelope: Envelope) -> None:
         """Record that the sender of *envelope* is alive, as the real network layer would."""
@@ -134,7 +136,7 @@ class SimulatedNode(Server):
 
 
 class _CallReporter(Silence):
-    """A stand-in for a server's event tracer. It reports requests and outcomes to the simulator."""
+    """Replaces a server's no-op tracer, and reports requests and outcomes to the simulator."""
 
     def __init__(self, process: ProcessParts) -> None:
         super().__init__()
@@ -170,7 +172,8 @@ class SimulatedClientPort:
 
     def close(self) -> None:
         """Close all connections, as the system does for a process that has ended."""
-        node, self.node = self.node, None
+        node = self.node
+        self.node = None
         if node is not None:
             node.internal_errors.stop()
             for transport in node.transports:

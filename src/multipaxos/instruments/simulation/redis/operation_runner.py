@@ -1,9 +1,9 @@
 """
-Carries out *visits*. A visit is what one client does in one go, such as a transaction.
+Runs the operations of simulated Redis clients, such as a command, a transaction or a subscription.
 
-A visit reuses an idle connection if there is one, as with a connection pool. The exception is a
-*question*, a visit with commands about the server such as INFO. It gets a new connection, whose
-replies are not checked against the data.
+An operation reuses an idle connection if there is one, as with a connection pool. The exception is
+the kind "question", which sends introspection commands such as INFO. It gets a new connection,
+whose replies are not checked against the data.
 """
 
 from collections.abc import Callable, Sequence
@@ -26,7 +26,7 @@ from multipaxos.instruments.simulation.workloads.redis.command_generator import 
 
 INTROSPECTION_SECONDS = 0.3
 """
-How long a client stays connected for a *question* (a visit with commands such as INFO).
+How long a client stays connected after it starts sending introspection commands such as INFO.
 
 The client leaves after this fixed time, because some commands never stop sending replies.
 """
@@ -36,20 +36,21 @@ class OperationRunner:
     """The Redis clients of a run."""
 
     def __init__(self, record: ClientRecording, time: VirtualTime, seed: int) -> None:
-        """Keep what the clients see in *record*."""
-        self._record, self._time, self._seed = record, time, seed
+        self._record = record
+        self._time = time
+        self._seed = seed
         self._idle: dict[tuple[Route, bool], list[RedisClient]] = {}
         """
         The pools of idle clients.
 
         The key is the route (where a client connects, and with which settings), and a flag that
-        is true for clients whose visits were scheduled before the simulation began.
+        is true for clients whose operations were scheduled before the simulation began.
         """
         self._client_count = 0
         self._operations: list[_ActiveOperation] = []
 
     def stop(self) -> None:
-        """Freeze the visits that have begun: their clients send nothing more, and never leave."""
+        """Freeze the started operations: their clients send nothing more, and never disconnect."""
         for operation in self._operations:
             operation.is_stopped = True
 
@@ -60,22 +61,27 @@ class OperationRunner:
         idle = self._idle.setdefault((route, operation.is_scheduled), [])
         idle[:] = [client for client in idle if client.is_connected]
         is_new = operation.kind == "question" or not idle
-        client = self._connect(endpoint, route, operation) if is_new else idle.pop()
-        self._operations.append(_ActiveOperation(operation, client, idle, self._record, self._time))
-        self._operations[-1].begin(_handshake_commands(route) if is_new else [])
+        if is_new:
+            client = self._connect(endpoint, route, operation)
+            handshake = _handshake_commands(route)
+        else:
+            client = idle.pop()
+            handshake = []
+        active = _ActiveOperation(operation, client, idle, self._record, self._time)
+        self._operations.append(active)
+        active.begin(handshake)
         return client.connection
 
     def _connect(self, endpoint: Endpoint, route: Route, operation: ClientOperation) -> RedisClient:
         self._client_count += 1
-        connection = RecordedConnection(
-            name=f"client-{self._client_count} at {endpoint.name}", route=route
-        )
+        name = f"client-{self._client_count} at {endpoint.name}"
+        connection = RecordedConnection(name=name, route=route)
         if operation.kind != "question":
             self._record.connections.append(connection)
-        # Seed the client's random behaviour from this visit alone, so that it stays the same when
-        # other visits are removed to shrink a failing run.
+        # Seed the client's random behaviour from this operation alone, so that it stays the same
+        # when other operations are removed to shrink a failing run.
         rng = Random(f"{self._seed}/client/{operation.number}/{route}")
-        # Give the lowest latency to visits that were not scheduled in advance. Such a visit may be
+        # Give the lowest latency to an operation that was not scheduled in advance. It may be
         # a read that tests for stale data, and must arrive before a lagging server catches up.
         low_latency = not operation.is_scheduled
         return RedisClient(
@@ -85,7 +91,7 @@ class OperationRunner:
 
 @dataclass
 class _ActiveOperation:
-    """A visit in progress."""
+    """An operation in progress."""
 
     operation: ClientOperation
     client: RedisClient
@@ -98,19 +104,18 @@ class _ActiveOperation:
 
     def begin(self, handshake: Sequence[RawCommand]) -> None:
         """
-        Send the setup commands in *handshake* (AUTH, HELLO, SELECT), then the visit's requests.
+        Send the setup commands in *handshake* (AUTH, HELLO, SELECT), then the operation's requests.
 
-        If the visit has a time limit, also schedule the client's disconnection.
+        If the operation has a time limit, also schedule the client's disconnection.
         """
         if handshake:
             self.client.send(handshake, self._on_handshake_done)
         else:
             self._send(self.operation.pipelines)
-        seconds = (
-            INTROSPECTION_SECONDS
-            if self.operation.kind == "question"
-            else self.operation.timeout_seconds
-        )
+        if self.operation.kind == "question":
+            seconds = INTROSPECTION_SECONDS
+        else:
+            seconds = self.operation.timeout_seconds
         if seconds < inf:
             self._call_later(seconds, self._disconnect)
 
@@ -129,6 +134,7 @@ class _ActiveOperation:
         elif self.operation.kind == "backup":
             self.client.disconnect()  # The server then drops the backup, even if it is unfinished.
         elif self.operation.kind not in ("question", "subscribe", "follow"):
+            # Those kinds keep receiving on their connection ("follow" watches key changes).
             self.is_done = True
             self.idle_pool.append(self.client)
 
@@ -140,16 +146,17 @@ class _ActiveOperation:
 
     def _disconnect(self) -> None:
         """
-        Close the connection, unless the visit is done and its client is back in the pool.
+        Close the connection, unless the operation is done and its client is back in the pool.
 
-        Some subscribers unsubscribe before they close: those whose ``visit.pause_seconds`` is not
-        zero. The others just disconnect.
+        A subscriber unsubscribes first if ``operation.pause_seconds`` is not zero.
         """
-        operation, connection = self.operation, self.client.connection
+        operation = self.operation
+        connection = self.client.connection
         has_sent = any(call.requests == operation.pipelines[0] for call in connection.calls)
         if operation.kind == "subscribe" and has_sent and operation.pause_seconds:
             connection.closed_by_client = self.record.now()
-            command_name = operation.pipelines[0][0][0].replace(b"SUB", b"UNSUB")
+            subscribe_command = operation.pipelines[0][0]
+            command_name = subscribe_command[0].replace(b"SUB", b"UNSUB")
             self.client.send([(command_name,)], self.client.disconnect)
         elif not self.is_done:
             self.client.disconnect()

@@ -1,4 +1,4 @@
-"""What an operator does while Redis clients work: restarts, and the end of an upgrade."""
+"""Simulates an operator who restarts servers and finishes an upgrade while Redis clients work."""
 
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -23,23 +23,23 @@ class RollingRestarts:
     def __init__(
         self, plan: RunPlan, nemesis: Nemesis, ports: Mapping[PeerID, SimulatedClientPort]
     ) -> None:
-        """
-        Prepare to restart the servers of ``nemesis.cluster``.
-
-        *nemesis* is the fault injector. Once it has stopped, no more restarts are begun.
-        """
-        self._plan, self._nemesis, self._ports = plan, nemesis, ports
+        """Restarts begin only until *nemesis* has stopped."""
+        self._plan = plan
+        self._nemesis = nemesis
+        self._ports = ports
         self._cluster = nemesis.cluster
         self._has_master = plan.master
 
     def toggle_master_election(self) -> None:
         """
-        Switch leader election on or off, and restart all servers in turn to apply the change.
+        Switch master election on or off, and restart all servers in turn to apply the change.
 
         This imitates an operator who toggles the setting ``elect_master``.
         """
-        plan, self._has_master = self._plan, not self._has_master
+        plan = self._plan
+        self._has_master = not self._has_master
         strategies = strategy_names(master=self._has_master, without=plan.without, extra=plan.extra)
+        # ``equipment`` specifies the protocol strategies and settings that servers start with.
         self._cluster.equipment = plan.swarm.replica_specs(
             strategies, plan.sized_settings, bug=None, from_old_release=False
         )
@@ -52,7 +52,8 @@ class RollingRestarts:
             return
         cluster.time.call_later(RESTART_INTERVAL_SECONDS, partial(self.restart, uids[1:]))
         port = self._ports[uids[0]]
-        if (node := port.node) is not None and port.is_listening:
+        node = port.node
+        if node is not None and port.is_listening:
             self._nemesis.log_fault(f"restart of {uids[0]}, with elect_master = {self._has_master}")
             port.is_listening = False
             node.gate.run(partial(node.drain, partial(self._stop, port)))
@@ -72,7 +73,7 @@ def finish_upgrade_command(config_version: int) -> RawCommand:
     """
     Return the request that ``multipaxos upgrade finish`` sends to enable the newest features.
 
-    *config_version* is the number of the log entry that last changed the cluster's replicated settings.
+    *config_version* is the link that last changed the cluster's replicated settings (its rules).
     """
     return (
         b"MULTIPAXOS",

@@ -1,4 +1,4 @@
-"""Replaces constants and sources of randomness in the modules of a real server, for one run."""
+"""Replaces constants and sources of randomness in a real server's modules, for one simulation."""
 
 import sys
 from collections.abc import Iterator, Mapping

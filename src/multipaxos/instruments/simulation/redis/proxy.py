@@ -25,7 +25,7 @@ from multipaxos.proxy.server_connection import ProxyEnvironment
 
 @dataclass(eq=False)
 class _PausableReceiver:
-    """Holds back everything for a *receiver* while *gate* is closed, and delivers it afterwards."""
+    """Buffers everything for *receiver* while *gate* is paused, and delivers it afterwards."""
 
     gate: PauseGate
     receiver: Receiver
@@ -42,8 +42,11 @@ class NetworkPath:
 
     def __init__(self, time: VirtualTime, port: SimulatedClientPort, seconds: float) -> None:
         """Model the path to the server at *port*, with a latency of *seconds* in each direction."""
-        self.port, self._time, self._latency_seconds = port, time, seconds
-        self.request_gate, self.reply_gate = PauseGate(), PauseGate()
+        self.port = port
+        self._time = time
+        self._latency_seconds = seconds
+        self.request_gate = PauseGate()
+        self.reply_gate = PauseGate()
         self._receiver: Receiver | None = None
 
     def dial(self, receiver: Receiver) -> Pipe:
@@ -54,16 +57,14 @@ class NetworkPath:
         is closed.
         """
         self._receiver = receiver
-        reply_pipe = Pipe(
-            self._time, self._latency_seconds, _PausableReceiver(self.reply_gate, receiver)
-        )
+        reply_receiver = _PausableReceiver(self.reply_gate, receiver)
+        reply_pipe = Pipe(self._time, self._latency_seconds, reply_receiver)
         server_end = self.port.accept(reply_pipe)
         if server_end is None:
             reply_pipe.close()
             return reply_pipe
-        return Pipe(
-            self._time, self._latency_seconds, _PausableReceiver(self.request_gate, server_end)
-        )
+        request_receiver = _PausableReceiver(self.request_gate, server_end)
+        return Pipe(self._time, self._latency_seconds, request_receiver)
 
     def reset(self) -> None:
         """Break the connection. Replies on their way are lost, but requests still arrive."""
@@ -72,7 +73,7 @@ class NetworkPath:
 
 
 class SimulatedProxy:
-    """A real proxy that simulated clients can connect to. Closing its ``gate`` pauses it."""
+    """A real proxy that simulated clients can connect to. Its ``gate`` can pause it."""
 
     def __init__(
         self,
@@ -86,13 +87,15 @@ class SimulatedProxy:
         """
         Start a proxy for the servers at *ports*.
 
-        The proxy has one Account object for all clients with the same credentials. *inject_bug* is
-        called with each new account, and may put a deliberate bug into it.
+        The proxy has one LoginContext for all clients with the same credentials. *inject_bug* is
+        called with each new login context, and may put a deliberate bug into it.
         """
-        self.name, self.gate, self._inject_bug = name, PauseGate(), inject_bug
+        self.name = name
+        self.gate = PauseGate()
+        self._inject_bug = inject_bug
         self._time = time
         self.server_switches: list[tuple[float, str]] = []
-        """The moments at which it has begun to use another server, each with a description."""
+        """The times at which the proxy switched to another server, each with a description."""
         self.reactor: Any = SimulatedReactor(
             SimulatedClock(time, gate=self.gate), rng.choice(ITERATION_DURATIONS_SECONDS)
         )
@@ -114,13 +117,11 @@ class SimulatedProxy:
 
     @property
     def has_retried(self) -> bool:
-        """Whether it has sent a request to a second server."""
-        return any(
-            login_context.upstream.retries for login_context in self.proxy.login_contexts.values()
-        )
+        """Whether the proxy has sent a request to a second server."""
+        return any(context.upstream.retries for context in self.proxy.login_contexts.values())
 
     def may_switch_server_within(self, seconds: float) -> bool:
-        """Tell whether it returns to a master that it has avoided, within *seconds* around now."""
+        """Return whether the proxy stops avoiding a server within *seconds* before or after now."""
         upstreams = (login_context.upstream for login_context in self.proxy.login_contexts.values())
         ends = (
             connection.not_preferred_until
@@ -141,7 +142,7 @@ class SimulatedProxy:
         """Do nothing. A simulated proxy never stops, so it needs no list of its connections."""
 
     def info_event(self, event: str, text: str, **fields: object) -> None:  # noqa: ARG002
-        """Remember when the proxy turns to another server, and log nothing."""
+        """Act as the proxy's log: record its switches to another server, and drop other events."""
         if event == "server":
             ports = (path.port for path in self.paths.values())
             (port,) = (port for port in ports if format_endpoint(port.address) == fields["address"])
@@ -153,17 +154,15 @@ class SimulatedProxy:
         """
         Prepare a new *login_context* for the simulation, and return an I/O worker for it.
 
-        An *login_context* serves all clients of the proxy that have the same credentials. Its *I/O
-        worker* reads their sockets and serves simple commands without Twisted.
+        The I/O worker reads the clients' sockets and serves simple commands without Twisted.
 
-        Preparing the account installs the simulation's deliberate bug, if any. It also installs
-        :meth:`_check_gap`, a check that runs before the proxy disconnects subscribers that have
-        missed messages.
+        This installs the simulation's deliberate bug, if any. It also installs :meth:`_check_gap`,
+        which runs before the proxy disconnects subscribers that have missed messages.
         """
         feed: Any = login_context.pubsub_feed
-        feed._disconnect_subscribers = partial(
-            self._check_gap, login_context, feed._disconnect_subscribers
-        )  # noqa: SLF001
+        disconnect = feed._disconnect_subscribers  # noqa: SLF001
+        checked_disconnect = partial(self._check_gap, login_context, disconnect)
+        feed._disconnect_subscribers = checked_disconnect  # noqa: SLF001
         self._inject_bug(login_context)
         return IoWorker(login_context.port)
 
@@ -173,9 +172,8 @@ class SimulatedProxy:
         """
         Check that the proxy cannot recover the Pub/Sub messages that it has missed.
 
-        Raise InvariantViolation if a server that the proxy can use still has those messages
-        (invariant I18 in docs/reference/invariants.md). Otherwise call *drop_subscribers*, which
-        disconnects the subscribers of *login_context*.
+        Raise InvariantViolation if a server that the proxy can use still has those messages.
+        Otherwise call *drop_subscribers*, which disconnects the subscribers of *login_context*.
         """
         after = login_context.pubsub_feed.fetched_link
         for connection in login_context.upstream.usable_connections():

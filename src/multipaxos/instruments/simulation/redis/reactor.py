@@ -1,4 +1,4 @@
-"""What a simulated process has in place of Twisted's reactor, and of the system's ``epoll``."""
+"""Fakes of Twisted's reactor and of ``epoll``, for servers and proxies that run in virtual time."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -10,10 +10,10 @@ from multipaxos.instruments.simulation.clock import SimulatedClock
 
 ITERATION_DURATIONS_SECONDS = (0.0, 0.0005, 0.003)
 """
-The possible durations of a *turn*, which is one iteration of the reactor's event loop.
+The possible durations of one iteration of the reactor's event loop.
 
-A callback that is scheduled for the next turn waits this long. So with longer turns, more messages
-can arrive before the callback runs.
+A callback that is scheduled for the next iteration waits this long. So with longer iterations, more
+messages can arrive before the callback runs.
 """
 
 
@@ -22,11 +22,12 @@ class DelayedCall:
 
     def __init__(self, clock: SimulatedClock, seconds: float, action: Callable[[], Any]) -> None:
         """Schedule *action* to be called after a delay of *seconds*, as measured by *clock*."""
-        self._clock, self._action = clock, action
+        self._clock = clock
+        self._action = action
         self._cancel: Callable[[], None] | None = clock.call_later(seconds, self._call)
 
     def active(self) -> bool:
-        """Tell whether the call is still pending."""
+        """Return whether the call is still pending."""
         return self._cancel is not None
 
     def cancel(self) -> None:
@@ -92,7 +93,6 @@ class SimulatedEpoll:
     """A stand-in for ``select.epoll``. The object itself serves as its file descriptor."""
 
     def __init__(self) -> None:
-        """Begin without sockets."""
         self.on_readable: Callable[[], object] = lambda: None
         self._sockets: dict[PolledSocket, None] = {}
         self._is_read_scheduled = False
@@ -103,7 +103,8 @@ class SimulatedEpoll:
 
     def register(self, socket: PolledSocket, _events: object) -> None:
         """Add *socket* to the sockets that are polled."""
-        self._sockets[socket], socket.poll = None, self
+        self._sockets[socket] = None
+        socket.poll = self
         self.wake()
 
     def unregister(self, socket: PolledSocket) -> None:

@@ -18,9 +18,9 @@ class Moment(NamedTuple):
     seconds: float
     """The simulation's own time, from which the clocks of servers may deviate."""
     committed_links: int
-    """How many entries (links) of the replicated log had been committed by then."""
+    """How many links had been committed by then."""
     learned_links: int
-    """How many of those entries the most advanced running server knew to be committed."""
+    """How many links the most advanced running server knew to be committed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,7 +83,7 @@ class RecordedCall:
 
     @property
     def name(self) -> str:
-        """What tells it from all other calls of the run."""
+        """An id that is unique among the calls of the run."""
         return f"{self.connection.name}/{self.called.sequence}"
 
     @property
@@ -96,11 +96,11 @@ class ClientRecording:
     """The connections of a run, each with its calls."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
-        """Start an empty record for the clients of *cluster*."""
         self.connections: list[RecordedConnection] = []
         self.script_times: dict[Command, set[int]] = {}
-        """For each write that a script has made, the times that its runs have seen."""
-        self._cluster, self._sequence_numbers = cluster, count()
+        """For each write by a Lua script, the cluster times that the script's executions saw."""
+        self._cluster = cluster
+        self._sequence_numbers = count()
 
     def now(self) -> Moment:
         """Return a moment that is later than all earlier ones."""
@@ -110,7 +110,7 @@ class ClientRecording:
         return Moment(next(self._sequence_numbers), cluster.time.now, links, learned)
 
     def record_script_time(self, execution: ScriptExecution) -> None:
-        """Note the time that a *execution* of scripts has seen."""
+        """Record the time that *execution* saw, for each of its writes."""
         for write in execution.workspace.writes:
             self.script_times.setdefault(write, set()).add(execution.workspace.time)
 

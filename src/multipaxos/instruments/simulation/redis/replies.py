@@ -30,7 +30,7 @@ class TypedReply:
     content: Any
 
     def __bool__(self) -> bool:
-        """Tell whether it has any content."""
+        """Return whether the reply has any content."""
         return bool(self.content)
 
 
@@ -43,15 +43,14 @@ class ReplyReader:
     """
 
     def __init__(self) -> None:
-        """Begin with no bytes."""
         self.unread = b""
 
     def feed(self, received: bytes) -> None:
-        """Take more bytes."""
+        """Append *received* to the buffer."""
         self.unread += received
 
     def gets(self) -> Any:
-        """Return the next reply; False if it is incomplete. Raises MalformedError."""
+        """Return the next reply; False if it is incomplete. Raises MalformedReplyError."""
         try:
             reply, end = self._reply_at(0)
         except IndexError:
@@ -66,26 +65,36 @@ class ReplyReader:
         return end
 
     def _reply_at(self, begin: int) -> tuple[Any, int]:
-        end = self._line_end(begin)
-        type_byte, line, end = self.unread[begin : begin + 1], self.unread[begin + 1 : end], end + 2
+        """Return the reply at offset *begin*, and its end. Raises IndexError if incomplete."""
+        line_end = self._line_end(begin)
+        type_byte = self.unread[begin : begin + 1]
+        line = self.unread[begin + 1 : line_end]
+        end = line_end + 2
+        reply: Any
         if type_byte not in _FIRST_LINES or not re.fullmatch(_FIRST_LINES[type_byte], line):
             raise MalformedReplyError(f"no reply begins with {(type_byte + line)[:80]!r}")
         if type_byte in b"$*" and line == b"-1":
-            return None if type_byte == b"$" else TypedReply(type_byte, None), end
+            reply = None if type_byte == b"$" else TypedReply(type_byte, None)
+            return reply, end
         if type_byte in b"$=":
             stop = end + int(line)
             if self._line_end(stop) != stop:
                 raise MalformedReplyError("a string is longer than its header says")
             text = self.unread[end:stop]
-            return text if type_byte == b"$" else TypedReply(type_byte, text), stop + 2
+            reply = text if type_byte == b"$" else TypedReply(type_byte, text)
+            return reply, stop + 2
         if type_byte in b"*~%>":
             items = []
-            for _ in range(int(line) * (2 if type_byte == b"%" else 1)):
+            items_per_entry = 2 if type_byte == b"%" else 1  # A map's header counts pairs.
+            for _ in range(int(line) * items_per_entry):
                 item, end = self._reply_at(end)
                 items.append(item)
-            return items if type_byte == b"*" else TypedReply(type_byte, items), end
-        if type_byte in b":-":
-            return int(line) if type_byte == b":" else Exception(line.decode(errors="replace")), end
+            reply = items if type_byte == b"*" else TypedReply(type_byte, items)
+            return reply, end
+        if type_byte == b":":
+            return int(line), end
+        if type_byte == b"-":
+            return Exception(line.decode(errors="replace")), end
         return TypedReply(type_byte, line), end
 
 

@@ -1,9 +1,11 @@
 """
-One random simulation (a *run*) in which Redis clients use real servers and proxies.
+One randomized simulation run in which Redis clients use the real code of servers and proxies.
 
-A *visit* is what one client does in one go, such as a command, a transaction or a subscription.
-After the run, the *judge* checks that a single Redis could have given the same replies. Labels such
-as I12 name the invariants in docs/reference/invariants.md.
+The clients perform operations such as commands, transactions and subscriptions. After the run, the
+checker verifies that a single Redis could have given the same replies.
+
+Each operation has a kind. "alone" sends one command, "follow" watches key changes, and "question"
+sends commands such as INFO, whose replies are not checked against the data.
 """
 
 import gc
@@ -52,6 +54,7 @@ from multipaxos.instruments.simulation.redis.operator import RollingRestarts, fi
 from multipaxos.instruments.simulation.redis.proxy import SimulatedProxy
 from multipaxos.instruments.simulation.redis.record import (
     ClientRecording,
+    RecordedCall,
     RecordedConnection,
     Route,
 )
@@ -101,13 +104,13 @@ LATENCY_CHECK_FRACTION = 0.5
 """The fraction of runs that look for needless waits."""
 POLL_SECONDS = 0.05
 PROXY_SWITCH_SECONDS = 0.5
-"""The time in which all servers hear that a proxy's subscribers have moved with it."""
+"""The time within which all servers learn that a proxy's subscribers have moved with it."""
 FALLBACK_TRANSCRIPT_CALLS = 5
-"""How many calls a transcript shows if none of them seems to bear on the failure."""
+"""How many calls a transcript shows if no call seems related to the failure."""
 IN_FLIGHT_SECONDS_MAX = 0.5
-"""A call without a reply that is older than this is taken to wait on purpose, as BLPOP does."""
+"""An unanswered call that is older than this is assumed to block on purpose, as BLPOP does."""
 SUBSCRIBER_COUNT_LATENCY_SECONDS = 0.001
-"""The latency of a *notice*, a message with which servers exchange their subscriber counts."""
+"""The latency of the messages with which servers exchange their subscriber counts."""
 
 
 class RedisRun:
@@ -117,11 +120,12 @@ class RedisRun:
         """
         Prepare the run that *plan* describes.
 
-        *nemesis* is the fault injector, and provides the simulated cluster. Call :meth:`start` and
-        :meth:`finish` inside ``with self.surroundings.of_servers()``.
+        *nemesis* provides the simulated cluster. Call :meth:`start` and :meth:`finish` inside
+        ``with self.environment.patch_for_servers()``.
         """
-        gc.collect(1)  # Earlier runs have left large cycles, and campaigns seldom collect them.
-        self._plan, self._nemesis = plan, nemesis
+        gc.collect(1)  # Earlier runs leave large cycles, and a series of runs seldom collects them.
+        self._plan = plan
+        self._nemesis = nemesis
         self._cluster = cluster = nemesis.cluster
         self._rng = Random(f"{plan.seed}/redis")
         self.environment = RunEnvironment(plan, lambda: cluster.acting)
@@ -141,19 +145,17 @@ class RedisRun:
         Such a server must assume that any key may have been written up to that index.
         """
         limits = self.environment.limits
+        limit_errors = [error for limit in limits for error in limit.errors]
+        for config in plan.swarm.servers.values():
+            limit_errors += errors_for_settings(config.settings)
+        if plan.sessions:
+            limit_errors += errors_for_settings(["sessions_max"])
+        has_faults = plan.faults in LEVELS_WITH_FAULTS
         self._allowed_errors = AllowedErrors(
-            has_faults=plan.faults in LEVELS_WITH_FAULTS,
-            short_timeout_proxy=PROXIES[-1] if plan.faults in LEVELS_WITH_FAULTS else None,
+            has_faults=has_faults,
+            short_timeout_proxy=PROXIES[-1] if has_faults else None,
             may_drop_connections=any(limit.drops_connections for limit in limits),
-            limit_errors=[
-                *(error for limit in limits for error in limit.errors),
-                *(
-                    error
-                    for config in plan.swarm.servers.values()
-                    for error in errors_for_settings(config.settings)
-                ),
-                *errors_for_settings(["sessions_max"] if plan.sessions else []),
-            ],
+            limit_errors=limit_errors,
             forgets_scripts=SCRIPT_CACHE_LIMIT in self.environment.thresholds,
             began_on_old_version=plan.first_version is not None,
         )
@@ -164,16 +166,17 @@ class RedisRun:
     # -- the servers -------------------------------------------------------------------------------
 
     def _build_node(self, process: ProcessParts) -> Action:
-        server, environment = process.server, self.environment
+        server = process.server
+        environment = self.environment
         # All processes of a server get the same seed, so that it stays equally slow or fast when a
         # restart is removed to shrink a failing run.
         rng = Random(f"{self._plan.seed}/{server.uid}/node")
         process.replica.holds_version = self._plan.first_version is not None
         port = self._ports[server.uid]
-        port.node = node = SimulatedNode(
-            process, environment.config, rng, self._send_subscriber_counts
-        )
-        port.is_listening, node.threads.on_executed = True, self.record.record_script_time
+        node = SimulatedNode(process, environment.config, rng, self._send_subscriber_counts)
+        port.node = node
+        port.is_listening = True
+        node.threads.on_executed = self.record.record_script_time
         if environment.users is not None:
             node.logins.set_users(environment.users)
         self._inject_bug(node, is_proxy=False)
@@ -183,11 +186,14 @@ class RedisRun:
         """
         Inject the deliberate bug that this run tests, if there is one, into *component*.
 
-        *component* is a server or, if *is_proxy* is true, the object that forwards a proxy's requests.
-        A proxy bug is injected only into proxies, and any other bug only into servers.
+        *component* is a server or, if *is_proxy* is true, the object that forwards a proxy's
+        requests. A proxy bug is injected only into proxies, and any other bug only into servers.
         """
-        bug = self._plan.bug and find_bug(self._plan.bug)
-        if bug and bug.plant and is_proxy == (bug.plan.get("focus") == "proxy"):
+        if not self._plan.bug:
+            return
+        bug = find_bug(self._plan.bug)
+        # ``plant`` is the function that injects the bug.
+        if bug.plant and is_proxy == (bug.plan.get("focus") == "proxy"):
             bug.plant(component)
 
     def process_ended(self, server: SimulatedServer) -> None:
@@ -198,24 +204,25 @@ class RedisRun:
 
     def delivered(self, envelope: Envelope) -> None:
         """
-        Tell the receiving server that *envelope* has arrived.
+        Notify the receiving server that *envelope* has arrived.
 
-        If the message may contain a snapshot (a full copy of the data), record that fact for the
-        final checks. A server that catches up from a snapshot skips published messages.
+        If the message may contain a snapshot, record that fact for the final checks. A server that
+        catches up from a snapshot skips published messages.
         """
         self._allowed_errors.has_snapshots |= isinstance(envelope.message, CatchUp | SnapshotPart)
         if node := self._ports[envelope.receiver].node:
             node.record_peer_message(envelope)
 
     def answered(self, answer: Answer) -> None:
-        """If *answer* says that a request's result is lost, tell the judge to accept that loss."""
+        """If *answer* reports that a request's result is lost, make the checker allow that loss."""
         outcome = answer.outcome
-        is_lost = (
-            outcome.result == RESULT_TOO_LARGE
-            if isinstance(outcome, Chosen)
-            else outcome in (FORGOTTEN, NOT_PROPOSED)
-        )
-        if is_lost and (call := self._cluster.own_calls.get(answer.request_id)):
+        if isinstance(outcome, Chosen):
+            is_lost = outcome.result == RESULT_TOO_LARGE
+        else:
+            is_lost = outcome in (FORGOTTEN, NOT_PROPOSED)
+        if not is_lost:
+            return
+        if call := self._cluster.own_calls.get(answer.request_id):
             self._allowed_errors.forgotten_requests.add(answer.request_id)
             self._allowed_errors.forgotten_commands.add(call.command)
 
@@ -229,9 +236,8 @@ class RedisRun:
     def _record_write_history_trim(self) -> None:
         for port in self._ports.values():
             if port.node is not None:
-                self._write_history_trimmed_to = max(
-                    self._write_history_trimmed_to, port.node.requests.write_history.forgotten_until
-                )
+                trimmed_to = port.node.requests.write_history.forgotten_until
+                self._write_history_trimmed_to = max(self._write_history_trimmed_to, trimmed_to)
 
     def _mark_server_lost(self, uids: Collection[PeerID]) -> None:
         for connection in self.record.connections:
@@ -240,14 +246,15 @@ class RedisRun:
     # -- the clients -------------------------------------------------------------------------------
 
     def start(self, requests: Sequence[Request]) -> None:
-        """Start the proxies, and schedule the *requests*. Each of them is a :class:`ClientOperation`."""
+        """Start the proxies, and schedule the *requests*, which must be ClientOperations."""
         operations = cast("Sequence[ClientOperation]", requests)
-        time, inject_bug = self._cluster.time, partial(self._inject_bug, is_proxy=True)
-        for name in PROXIES if any(operation.is_proxied for operation in operations) else ():
-            ports, has_short_timeout = (
-                self._ports.values(),
-                name == self._allowed_errors.short_timeout_proxy,
-            )
+        time = self._cluster.time
+        inject_bug = partial(self._inject_bug, is_proxy=True)
+        ports = self._ports.values()
+        needs_proxies = any(operation.is_proxied for operation in operations)
+        proxy_names = PROXIES if needs_proxies else ()
+        for name in proxy_names:
+            has_short_timeout = name == self._allowed_errors.short_timeout_proxy
             seconds = SHORT_TIMEOUT_SECONDS if has_short_timeout else LONG_TIMEOUT_SECONDS
             self._proxies.append(SimulatedProxy(name, time, ports, self._rng, seconds, inject_bug))
         self._allowed_errors.forgets_scripts |= any(map(flushes_scripts, operations))
@@ -255,24 +262,22 @@ class RedisRun:
             time.call_at(operation.at, partial(self._dispatch, operation))
 
     def _dispatch(self, operation: ClientOperation) -> None:
-        endpoints: Sequence[Endpoint] = (
-            self._proxies if operation.is_proxied else [*self._ports.values()]
-        )
+        endpoints: Sequence[Endpoint]
+        endpoints = self._proxies if operation.is_proxied else [*self._ports.values()]
         endpoint = endpoints[operation.server_selector % len(endpoints)]
+        cluster_config = self._cluster.charter
         match operation.kind:
-            case "upgrade" if self._allowed_errors.began_on_old_version and (
-                charter := self._cluster.charter
-            ):
-                self._send_requests(endpoint, "question", [finish_upgrade_command(charter.since)])
+            case "upgrade" if self._allowed_errors.began_on_old_version and cluster_config:
+                upgrade_command = finish_upgrade_command(cluster_config.since)
+                self._send_requests(endpoint, "question", [upgrade_command])
             case "switch master" if self._allowed_errors.has_faults and self._plan.bug is None:
                 self._restarts.toggle_master_election()
-            case "disturbance":
+            case "disturbance":  # Commands that disrupt other clients, and so count as faults.
                 if self._allowed_errors.has_faults and not operation.is_proxied:
                     self._start_operation(replace(operation, command=("question",)), endpoint)
             case "restart" if self._allowed_errors.has_faults:
-                self._restarts.restart(
-                    [[*self._ports][operation.server_selector % len(self._ports)]]
-                )
+                uids = [*self._ports]
+                self._restarts.restart([uids[operation.server_selector % len(uids)]])
             case "follow":
                 (((name, subcommand, links_back, *rest),),) = operation.pipelines
                 link = max(0, self._applied.model.length - 1 - int(links_back))
@@ -281,9 +286,8 @@ class RedisRun:
             case _ if operation.pipelines:
                 self._start_operation(operation, endpoint)
                 if operation.has_racing_client:
-                    self._start_operation(
-                        operation, endpoints[(operation.server_selector + 1) % len(endpoints)]
-                    )
+                    next_endpoint = endpoints[(operation.server_selector + 1) % len(endpoints)]
+                    self._start_operation(operation, next_endpoint)
 
     def _start_operation(
         self, operation: ClientOperation, endpoint: Endpoint
@@ -318,9 +322,9 @@ class RedisRun:
 
     def finish(self, failed_servers: Collection[PeerID]) -> None:
         """
-        Check that clients are served once the faults have ended (invariant I12).
+        Check that clients are served once the faults have ended.
 
-        *failed_servers* names the servers that stay cut off from the rest of the cluster. The steps are:
+        The *failed_servers* stay cut off from the rest of the cluster. The steps are:
 
         1. Clients send blocking commands and subscriptions to every server and proxy. This includes
            servers that are cut off and have not noticed it yet.
@@ -374,11 +378,10 @@ class RedisRun:
         A request is served if it gets a reply that is not an error caused by a fault. Raises
         InvariantViolation if that takes longer than SERVED_SECONDS_MAX.
         """
-        deadline, chosen = (
-            self._cluster.time.now + SERVED_SECONDS_MAX,
-            self._cluster.invariants.chosen,
-        )
-        links_before, last = len(chosen), None
+        deadline = self._cluster.time.now + SERVED_SECONDS_MAX
+        chosen = self._cluster.invariants.chosen
+        links_before = len(chosen)
+        last = None
         while self._cluster.time.now < deadline:
             connection = send()
             self._await(partial(self._has_all_replies, [connection]))
@@ -388,7 +391,8 @@ class RedisRun:
             self._cluster.run_for(10 * POLL_SECONDS)
         client_name = last.connection.name if last else "a Redis client"
         message = f"{client_name} is not served in {SERVED_SECONDS_MAX:g} s of peace"
-        message += f", and last sent {format_call(last)}" if last else ""
+        if last:
+            message += f", and last sent {format_call(last)}"
         newer = [*chosen.values()][links_before:]
         links = Counter(format_link(chosen_link.value) or "nothing" for chosen_link in newer)
         link_summary = ", ".join(f"{count} of {link}" for link, count in links.most_common(3))
@@ -399,7 +403,7 @@ class RedisRun:
         """
         Run the simulation until *condition* holds, but at most for SERVED_SECONDS_MAX.
 
-        Running out of time is no error here, because the judge reports any missing reply later.
+        Running out of time is no error here, because the checker reports any missing reply later.
         """
         deadline = self._cluster.time.now + SERVED_SECONDS_MAX
         self._cluster.run_for(POLL_SECONDS)
@@ -408,7 +412,7 @@ class RedisRun:
 
     def _has_all_replies(self, connections: Sequence[RecordedConnection] = ()) -> bool:
         """
-        Tell whether no more replies are due on the *connections*, by default on all connections.
+        Return whether no more replies are due on the *connections*, by default on all connections.
 
         No reply counts as due for a blocking command that has a long timeout or no timeout.
         """
@@ -421,53 +425,54 @@ class RedisRun:
         )
 
     def _check_introspection(self, endpoints: Sequence[Endpoint], *, has_partition: bool) -> None:
-        """Check what the *endpoints*, which are servers and proxies, say about the cluster."""
+        """Check what the *endpoints*, which are servers and proxies, report about the cluster."""
+        proxies = self._proxies
         for endpoint in endpoints:
             # While a proxy moves, two servers count its subscribers for a moment.
-            while any(one.may_switch_server_within(PROXY_SWITCH_SECONDS) for one in self._proxies):
+            while any(proxy.may_switch_server_within(PROXY_SWITCH_SECONDS) for proxy in proxies):
                 self._cluster.run_for(PROXY_SWITCH_SECONDS)
             # Before an upgrade is finished, a server may count only its own subscribers.
-            began_on_old_version = self._allowed_errors.began_on_old_version
-            expected = (
-                {}
-                if began_on_old_version
-                else expected_pubsub_replies(self.record, has_partition=has_partition)
-            )
-            master = next((one.uid for one in self._cluster.live() if one.replica.lease), None)
+            expected = {}
+            if not self._allowed_errors.began_on_old_version:
+                expected = expected_pubsub_replies(self.record, has_partition=has_partition)
+            lease_holders = (server.uid for server in self._cluster.live() if server.replica.lease)
+            master = next(lease_holders, None)
             if master and endpoint.name not in PROXIES:
                 address = self.environment.config.servers[master].client
                 expected |= expected_role_replies(address, is_master=endpoint.name == master)
             connection = self._send_requests(endpoint, "question", [(b"PING",), *expected])
             self._await(partial(self._has_all_replies, [connection]))
             for call in connection.calls:
-                if call.requests[0] in expected and not self._allowed_errors.find_allowed_error(
-                    call
-                ):
+                is_checked = call.requests[0] in expected
+                if is_checked and not self._allowed_errors.find_allowed_error(call):
                     check_introspection_reply(call, expected)
 
     def _check_size_counters(self) -> None:
-        """Check each server's running count of its data size by recounting (invariant I9)."""
+        """Check each server's running count (tally) of its data size by recounting."""
         for server in self._cluster.live():
             snapshot = server.replica.snapshot
-            if (tracked := snapshot.tally()) != (counted := measure_state(snapshot.value)):
-                message = f"{server.uid} has miscounted its state: {tracked.bytes} bytes, or {counted.bytes}"
+            tracked = snapshot.tally()
+            counted = measure_state(snapshot.value)
+            if tracked != counted:
+                sizes = f"{tracked.bytes} bytes, or {counted.bytes}"
+                message = f"{server.uid} has miscounted its state: {sizes}"
                 raise InvariantViolation(APPLIED_ONCE, server.replica.instance - 1, message)
 
     def _reference_model(self) -> ReferenceModel:
         environment = self.environment
-        rules = CommandConfig(
+        config = CommandConfig(
             machine=unwrap_machine(self._cluster.machine),
             value_bytes_max=environment.config.value_bytes_max,
         )
         return ReferenceModel(
-            rules,
+            config,
             WALL_CLOCKS,
             environment.users or {},
             has_default_page_size=has_default_page_size(self._plan.seed),
         )
 
     def check(self) -> None:
-        """Check the clients' replies. Call this outside ``surroundings.patch_for_servers()``."""
+        """Check the clients' replies. Call this outside ``environment.patch_for_servers()``."""
         self._record_write_history_trim()
         self._allowed_errors.retrying_proxies = {
             proxy.name for proxy in self._proxies if proxy.has_retried
@@ -487,30 +492,33 @@ class RedisRun:
         """
         Return a heading, followed by lines that show the clients' calls and the faults.
 
-        The calls that a *violation* blames are marked, and only those that bear on them are shown.
+        The calls that a *violation* names are marked, and only related calls are shown with them.
         The calls of :meth:`finish` are the same in every run, and most are left out.
         """
-        calls, recent = self.record.calls(), self._cluster.time.now - IN_FLIGHT_SECONDS_MAX
-        blamed = [call for call in calls if violation and call.name in violation.calls]
-        link = violation.link if violation and not blamed else None
-        shown_calls = [
-            call
-            for call in calls
-            if call.called.seconds < self._plan.seconds
-            or any(is_related(call, other) for other in blamed)
-            or (
-                link
-                and call.returned
-                and call.called.committed_links <= link < call.returned.committed_links
-            )
-            or (call.returned is None and call.called.seconds > recent)
-        ] or calls[-FALLBACK_TRANSCRIPT_CALLS:]
+        calls = self.record.calls()
+        recent = self._cluster.time.now - IN_FLIGHT_SECONDS_MAX
+        violating = [call for call in calls if violation and call.name in violation.calls]
+        link = violation.link if violation and not violating else None
+
+        def is_shown(call: RecordedCall) -> bool:
+            if call.called.seconds < self._plan.seconds:
+                return True
+            if any(is_related(call, other) for other in violating):
+                return True
+            if call.returned is None:
+                return call.called.seconds > recent
+            if not link:
+                return False
+            return call.called.committed_links <= link < call.returned.committed_links
+
+        shown_calls = [*filter(is_shown, calls)] or calls[-FALLBACK_TRANSCRIPT_CALLS:]
         switches = [switch for proxy in self._proxies for switch in proxy.server_switches]
-        return format_transcript(shown_calls, self._nemesis.fault_log, switches, blamed)
+        return format_transcript(shown_calls, self._nemesis.fault_log, switches, violating)
 
     def summary(self) -> str:
-        """Say how many connections and calls the Redis clients have made."""
-        connections, calls = self.record.connections, self.record.calls()
+        """Describe how many connections and calls the Redis clients have made."""
+        connections = self.record.connections
+        calls = self.record.calls()
         proxied = sum(connection.route.is_proxied for connection in connections)
         scripts = sum(
             any(request[0].startswith(b"EVAL") for request in call.requests) for call in calls
@@ -525,6 +533,10 @@ class RedisRun:
         counts = Counter[str]()
         for call in self.record.calls():
             error = self._allowed_errors.find_allowed_error(call)
-            is_unknown = call.returned is None or (error or "").startswith("UNKNOWN")
-            counts["unknown" if is_unknown else "refused" if error else "answered"] += 1
+            if call.returned is None or (error and error.startswith("UNKNOWN")):
+                counts["unknown"] += 1
+            elif error:
+                counts["refused"] += 1
+            else:
+                counts["answered"] += 1
         return counts

@@ -1,5 +1,5 @@
 """
-Provokes stale reads, which a client at a random moment would seldom get.
+Tries to provoke stale reads in a simulation, because randomly timed reads would seldom find any.
 
 The servers do not learn a link at the same instant. As soon as one of them has, no server may
 answer from the state before it. So at that instant, clients ask the other servers about a key that
@@ -28,12 +28,12 @@ READS_OF_ALL_KEYS: tuple[tuple[str, Sequence[RawCommand]], ...] = (
     ("alone", [(b"SCAN", b"0", b"COUNT", b"200")]),
     ("backup", [BACKUP, NEXT_BACKUP_CHUNK]),
 )
-"""Other reads, for which servers have other code. Each is a kind of visit, and its requests."""
+"""Reads that take other code paths, as (operation kind, requests). "alone" is a single command."""
 ALL_KEYS_READ_FRACTION = 0.3
 """The fraction of the reads that are picked from READS_OF_ALL_KEYS."""
 
 Send = Callable[[PeerID, str, Sequence[RawCommand], int], None]
-"""Sends a read. It gets a server, a kind of visit, the requests, and their database."""
+"""Sends a read. The arguments are a server, an operation kind, the requests, and their database."""
 
 
 class StaleReadProber:
@@ -41,7 +41,9 @@ class StaleReadProber:
 
     def __init__(self, plan: RunPlan, cluster: SimulatedCluster, send: Send) -> None:
         """Prepare to *send* reads for as long as the faults of *plan* last."""
-        self._cluster, self._send, self._until = cluster, send, plan.seconds
+        self._cluster = cluster
+        self._send = send
+        self._until = plan.seconds
         self._rng = Random(f"{plan.seed}/stale reads")
         self._learned_links = 0
         """How many links the most advanced server has learned."""
@@ -54,20 +56,22 @@ class StaleReadProber:
             self._cluster.time.call_later(0.0, self._check_for_link)
 
     def _check_for_link(self) -> None:
-        instances = {server.uid: server.replica.instance for server in self._cluster.live()}
-        learned = max(instances.values(), default=0)
+        link_counts = {server.uid: server.replica.instance for server in self._cluster.live()}
+        learned = max(link_counts.values(), default=0)
         if learned <= self._learned_links:
             return
-        before, self._keys, self._learned_links = self._keys, self._keys_after(learned), learned
+        before = self._keys
+        self._keys = self._keys_after(learned)
+        self._learned_links = learned
         if changed := sorted(before ^ self._keys):
             database, key = self._rng.choice(changed)
-            reads_all_keys = self._rng.random() < ALL_KEYS_READ_FRACTION
-            single_key_read = "alone", [(b"EXISTS", key)]
-            kind, requests = (
-                self._rng.choice(READS_OF_ALL_KEYS) if reads_all_keys else single_key_read
-            )
-            for uid, instance in instances.items():
-                if instance < learned:
+            if self._rng.random() < ALL_KEYS_READ_FRACTION:
+                kind, requests = self._rng.choice(READS_OF_ALL_KEYS)
+            else:
+                kind = "alone"
+                requests = [(b"EXISTS", key)]
+            for uid, link_count in link_counts.items():
+                if link_count < learned:
                     self._send(uid, kind, requests, database)
 
     def _keys_after(self, link_count: int) -> set[tuple[int, bytes]]:

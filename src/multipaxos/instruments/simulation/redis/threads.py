@@ -1,9 +1,8 @@
 """
 Stand-ins for a real server's threads. The simulation's seed decides how long their work takes.
 
-In this module, a ``ScriptExecution`` is one execution of a Lua script, and a ``ScriptBatch`` is a series of such
-executions that one thread does in order. A script is *slow* if the server's event loop stops
-waiting for it, and goes on with other work.
+A ``ScriptBatch`` is a series of Lua script executions that one thread runs in order. A script is
+slow if the server's event loop stops waiting for it, and continues with other work.
 """
 
 from collections.abc import Callable
@@ -25,9 +24,9 @@ T = TypeVar("T")
 YIELD_COUNTS = (0, 0, 1, 3, 30)
 """How many times :func:`in_thread` yields before it returns. One value is picked at random."""
 SLOW_SECONDS = (0.01, 0.05, 0.3)
-"""The choices for how long a slow script goes on after the server has stopped waiting for it."""
+"""The choices for how long a slow script runs after the server has stopped waiting for it."""
 LONG_RUNNING_SCRIPT_SECONDS = 1.6
-"""How long the script LENGTHY takes."""
+"""How long LONG_RUNNING_SCRIPT takes."""
 LATE_COMMANDS_FRACTION = 0.6
 """
 The fraction of slow scripts that are *late*: they call their Redis commands just before they end.
@@ -64,15 +63,13 @@ class SimulatedScriptThreads(threads.ScriptThreads):
     def __init__(
         self, value_bytes_max: int, clock: Scheduler, rng: Random, slow_fraction: float
     ) -> None:
-        """
-        Keep *clock*, whose timers will end the slow scripts.
-
-        *slow_fraction* is the fraction of all scripts that are slow.
-        """
+        """Make *slow_fraction* of all scripts slow, and end them with timers on *clock*."""
         super().__init__(value_bytes_max)
-        self._clock, self._rng, self._slow_fraction = clock, rng, slow_fraction
+        self._clock = clock
+        self._rng = rng
+        self._slow_fraction = slow_fraction
         self.on_executed: Callable[[ScriptExecution], None] = lambda _: None
-        """Is called with each run that has been executed."""
+        """Called after each script execution."""
         self._running_count = 0
         """How many slow scripts have not ended yet."""
 
@@ -83,29 +80,28 @@ class SimulatedScriptThreads(threads.ScriptThreads):
     @override
     def run(self, batch: ScriptBatch) -> None:
         assert not self.are_busy(), "the script would be refused"
-        if (
-            self._is_slow(first := batch.started[0])
-            and _stable_random(first, "late") < LATE_COMMANDS_FRACTION
-        ):
+        first = batch.started[0]
+        if self._is_slow(first) and _stable_random(first, "late") < LATE_COMMANDS_FRACTION:
             batch.close()
             self._end_later(first, partial(batch.execute_all, self._execute))
             return
         batch.execute_all(self._execute)
-        if self._is_slow(last := batch.started[-1]):
+        last = batch.started[-1]
+        if self._is_slow(last):
             last.is_done = False
             self._end_later(last, partial(_mark_done, last))
 
     def _execute(self, execution: ScriptExecution) -> bool:
-        """Execute *execution*, and tell whether its batch has time for another."""
+        """Run *execution*, and return whether its batch has time for another script."""
         _executor(self._value_bytes_max).execute(execution)
         execution.is_slow = self._is_slow(execution)
         self.on_executed(execution)
         return not execution.is_slow and self._rng.random() >= BATCH_TIMEOUT_PROBABILITY
 
     def _is_slow(self, execution: ScriptExecution) -> bool:
-        return _is_long_running(execution) or (
-            self._slow_fraction > 0 and _stable_random(execution, "slow") < self._slow_fraction
-        )
+        if _is_long_running(execution):
+            return True
+        return self._slow_fraction > 0 and _stable_random(execution, "slow") < self._slow_fraction
 
     def _end_later(self, execution: ScriptExecution, finish: Callable[[], None]) -> None:
         """Count one thread as busy for a time picked from SLOW_SECONDS, and then call *finish*."""
@@ -116,9 +112,9 @@ class SimulatedScriptThreads(threads.ScriptThreads):
 
         self._running_count += 1
         seconds = SLOW_SECONDS[int(_stable_random(execution, "seconds") * len(SLOW_SECONDS))]
-        self._clock.callLater(
-            LONG_RUNNING_SCRIPT_SECONDS if _is_long_running(execution) else seconds, end
-        )
+        if _is_long_running(execution):
+            seconds = LONG_RUNNING_SCRIPT_SECONDS
+        self._clock.callLater(seconds, end)
 
 
 def _is_long_running(execution: ScriptExecution) -> bool:
@@ -127,7 +123,7 @@ def _is_long_running(execution: ScriptExecution) -> bool:
 
 def _stable_random(execution: ScriptExecution, label: str) -> float:
     """
-    Return a pseudo-random number from 0 to 1 that depends only on *label* and on *execution*'s scripts.
+    Return a pseudo-random number from 0 to 1 that depends only on *label* and the scripts to run.
 
     These numbers decide, for example, whether a script is slow. They are repeatable so that a slow
     script stays slow when the server retries it, or when a failing simulation is repeated with

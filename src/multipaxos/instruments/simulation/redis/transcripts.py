@@ -1,7 +1,8 @@
 """
-Shows a run with Redis clients as text: a line for each call and each fault, in order of time.
+Formats a simulation with Redis clients as text: a line for each call and fault, in order of time.
 
-A *call* is one command or one transaction that a client has sent.
+A call is one command or one transaction that a client has sent. The blamed calls are those that
+an invariant violation names.
 """
 
 from collections.abc import Sequence
@@ -28,7 +29,12 @@ _CROSS_DATABASE_COMMANDS = frozenset({b"FLUSHALL", b"MOVE", b"COPY", b"SELECT"})
 
 
 def is_related(call: RecordedCall, blamed: RecordedCall) -> bool:
-    """Tell whether *call* overlaps the start of *blamed*, begins alike, or may publish to it."""
+    """
+    Return whether *call* may be relevant to *blamed*.
+
+    A call on a Pub/Sub channel is relevant if *blamed* also uses a channel. Any other call is
+    relevant if it was in flight when *blamed* began, or has the same first argument.
+    """
     if _all_arguments(call) & _CHANNELS:
         return bool(_all_arguments(blamed) & _CHANNELS)
     is_in_flight = call.called.seconds <= blamed.called.seconds <= _end_time(call)
@@ -44,8 +50,8 @@ def format_transcript(
     """
     Return a heading, and a line for each of the *calls* and *faults*. A fault comes with its time.
 
-    The *blamed* calls are marked. Those that hardly bear on them are only counted.
-    The *server_switches* of the proxies to other servers are shown if they fall into a call.
+    The *blamed* calls are marked, and unrelated calls are only counted. The proxies'
+    *server_switches* are shown if they happened during a call.
     """
     data_calls = [
         call for call in calls if call in blamed or call.requests[0][0] not in _HANDSHAKE_COMMANDS
@@ -61,29 +67,31 @@ def format_transcript(
         mark = "  <- here" if call in blamed else ""
         lines.append((call.called.seconds, format_exchange(call) + mark))
     omitted_count = len(calls) - len(shown)
-    footer = f"Left out: {omitted_count:,} of {len(calls):,} calls, such as those on other keys."
     in_order = (line for _, line in sorted(lines, key=lambda timed_line: timed_line[0]))
-    return [HEADING, *in_order, *[footer] * bool(omitted_count)]
+    transcript = [HEADING, *in_order]
+    if omitted_count:
+        transcript.append(
+            f"Left out: {omitted_count:,} of {len(calls):,} calls, such as those on other keys."
+        )
+    return transcript
 
 
 def _relevant_calls(
     calls: Sequence[RecordedCall], blamed: Sequence[RecordedCall]
 ) -> list[RecordedCall]:
-    """Return the calls on the channels of the *blamed* ones, or the last few on their keys."""
+    """Return the Pub/Sub calls if the *blamed* use only channels, else the last on their keys."""
     blamed_arguments = {argument for call in blamed for argument in _all_arguments(call)}
-    if blamed_arguments & _CHANNELS and not blamed_arguments & _KEYS:
+    blamed_keys = blamed_arguments & _KEYS
+    if blamed_arguments & _CHANNELS and not blamed_keys:
         return [call for call in calls if _all_arguments(call) & _CHANNELS]
     databases = {call.connection.route.database for call in blamed}
     end = max(map(_end_time, blamed))
 
     def may_matter(call: RecordedCall) -> bool:
         arguments = _all_arguments(call)
-        shares_database = call.connection.route.database in databases or bool(
-            arguments & _CROSS_DATABASE_COMMANDS
-        )
-        has_key = not blamed_arguments & _KEYS or bool(
-            arguments & (blamed_arguments & _KEYS | _FLUSH_COMMANDS)
-        )
+        crosses_databases = bool(arguments & _CROSS_DATABASE_COMMANDS)
+        shares_database = call.connection.route.database in databases or crosses_databases
+        has_key = not blamed_keys or bool(arguments & (blamed_keys | _FLUSH_COMMANDS))
         return shares_database and has_key and call.called.seconds <= end
 
     last = [*filter(may_matter, calls)][-CALLS_MAX:]
@@ -91,10 +99,10 @@ def _relevant_calls(
 
 
 def _switch_overlaps_call(at: float, server_switch: str, calls: Sequence[RecordedCall]) -> bool:
-    """Tell whether the proxy of *server_switch* then had one of the *calls* under way, or a subscriber."""
+    """Return whether one of the *calls* was in flight or subscribed at the proxy that switched."""
+    proxy_name = server_switch.split(maxsplit=1)[0]
     return any(
-        call.connection.name.endswith(server_switch.split(maxsplit=1)[0])
-        and call.called.seconds <= at <= _end_time(call)
+        call.connection.name.endswith(proxy_name) and call.called.seconds <= at <= _end_time(call)
         for call in calls
     )
 

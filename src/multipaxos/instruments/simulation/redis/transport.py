@@ -27,7 +27,7 @@ class Listener(Protocol):
         """Return the Twisted protocol that serves a new connection."""
 
     def on_transport_closed(self, transport: "Transport") -> None:
-        """Learn that the protocol has closed *transport*."""
+        """Handle the closing of *transport* by its protocol."""
 
 
 class Transport:
@@ -45,7 +45,8 @@ class Transport:
 
     def __init__(self, listener: Listener, to_client: Pipe) -> None:
         """Send replies through *to_client*. If *listener* is paused, connect once it resumes."""
-        self.to_client, self._listener = to_client, listener
+        self.to_client = to_client
+        self._listener = listener
         self.connection: Any = None
         """The Twisted protocol that serves the client."""
         self.poll: SimulatedEpoll | None = None
@@ -60,7 +61,10 @@ class Transport:
         self._is_reading = True
         self._has_reported_eof = False
         self._producer: Any = None
-        self.connected, self.dataBuffer, self._tempDataBuffer = True, b"", ()
+        # The production code reads these attributes of a Twisted transport.
+        self.connected = True
+        self.dataBuffer = b""
+        self._tempDataBuffer = ()
         listener.gate.run(self._open)
 
     def _open(self) -> None:
@@ -157,4 +161,7 @@ class Transport:
     def setTcpNoDelay(self, _is_on: object) -> None:
         pass
 
-    abortConnection, getHost, fileno, writeSomeData = loseConnection, getPeer, getHandle, send
+    abortConnection = loseConnection
+    getHost = getPeer
+    fileno = getHandle
+    writeSomeData = send

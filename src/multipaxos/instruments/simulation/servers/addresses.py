@@ -18,7 +18,7 @@ ProbePeer: TypeAlias = Callable[[PeerID], None]
 """
 A function that a server calls when it gets a message from a peer that it does not know.
 
-The function asks that peer how far the peer has got in the replicated log.
+The function requests that peer's position in the replicated log.
 """
 
 
@@ -80,9 +80,9 @@ class Addresses:
     def assign_new_address(self, uid: PeerID) -> None:
         """Give *uid* an address that was never used. Some servers share a host."""
         self._assigned_count += 1
-        self.actual[uid] = (
-            f"192.0.2.{1 + self._assigned_count // 2 % 254}:{7100 + self._assigned_count}"
-        )
+        host_number = 1 + self._assigned_count // 2 % 254
+        port = 7100 + self._assigned_count
+        self.actual[uid] = f"192.0.2.{host_number}:{port}"
 
     def configure(self, uid: PeerID, listed: Sequence[PeerID]) -> None:
         """Write the configuration of *uid*, with the *listed* servers' current addresses."""
@@ -94,8 +94,7 @@ class Addresses:
         """
         Create a messenger for a server process that is starting.
 
-        *replica* is the object that runs the consensus protocol in that process. Return a function
-        that tells the messenger about changes to the cluster's member list.
+        Return a function that notifies the messenger of changes to the cluster's member list.
         """
         if self._make_messenger is None:
             return lambda _charter: None

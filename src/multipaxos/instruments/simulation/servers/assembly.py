@@ -1,8 +1,8 @@
 """
-What a simulated cluster is made of: servers, disks, clocks and a network, before anything runs.
+Builds the parts of a simulated cluster: servers, disks, clocks, network and invariant checkers.
 
-To *found* a chain is to agree on its link 0, and the servers that do so are its *founders*. *True
-time* is the simulator's own time, as opposed to a drifting clock's.
+A chain is bootstrapped (founded) when its initial members, the founders, agree on link 0. Virtual
+time is the simulator's exact time, from which the servers' clocks drift.
 """
 
 from abc import ABC, abstractmethod
@@ -105,7 +105,10 @@ class ClusterAssembly(ABC):
           does not record the cluster's members yet.
 
         Servers use *replica_class* and *settings*, unless *equipment* gives them a class and
-        settings of their own.
+        settings of their own. Without *replica_class*, it is composed of the protocol mixins that
+        *strategies* names. *weather* is the network model (CALM has no faults), and *rates* are
+        the servers' clock rates. If *manual* is true, messages are held until they are delivered
+        explicitly. *engine* and *about* describe the run in the trace's header.
 
         If *tolerant* is true, a violated invariant is recorded instead of raised. The cluster keeps
         running, to show the consequences.
@@ -128,7 +131,7 @@ class ClusterAssembly(ABC):
         self.traced = traced
         self.tags_first_seen: dict[str, float] = {}
         """
-        The true time at which each link was first sent or saved by any server.
+        The virtual time at which each link was first sent or saved by any server.
 
         The key is the link's *tag*, a short id.
         """
@@ -163,22 +166,18 @@ class ClusterAssembly(ABC):
 
         Requests that simulated clients create directly are in :attr:`calls`.
         """
-        self.servers = {
-            uid: self._build_server(uid, (rates or {}).get(uid, 1.0)) for uid in servers
-        }
+        rates = rates or {}
+        self.servers = {uid: self._build_server(uid, rates.get(uid, 1.0)) for uid in servers}
         self.addresses = Addresses(self.uids, self.founders, messengers)
-        self.chains = ChainRegistry(
-            self.uids,
-            partial(
-                Invariants,
-                {uid: server.disk for uid, server in self.servers.items()},
-                machine=self.machine,
-                sessions_max=self.settings.sessions_max,
-                on_violation=self._record_violation if tolerant else raise_violation,
-                quorums=QuorumTables(self.uids, quorums),
-            ),
-            self._on_chosen,
+        make_invariants = partial(
+            Invariants,
+            {uid: server.disk for uid, server in self.servers.items()},
+            machine=self.machine,
+            sessions_max=self.settings.sessions_max,
+            on_violation=self._record_violation if tolerant else raise_violation,
+            quorums=QuorumTables(self.uids, quorums),
         )
+        self.chains = ChainRegistry(self.uids, make_invariants, self._on_chosen)
         """All chains in this simulation (usually one), each with its own invariant checkers."""
         self.tolerant = tolerant
         self.violations: dict[tuple[str, int | None], InvariantViolation] = {}
@@ -192,7 +191,7 @@ class ClusterAssembly(ABC):
             seed=f"{seed}/network",
             weather=weather,
             deliver=self._deliver,
-            postal=self,
+            postal=self,  # The observer of dropped and duplicated messages.
         )
         self.manual = ManualNetwork(self.network, self.transmissions.number)
         for uid in self.uids:
@@ -254,19 +253,19 @@ class ClusterAssembly(ABC):
         self.servers[self.acting].trace.record("violated", violation.traced)
 
     def _event_start_time(self, server: SimulatedServer) -> float:
-        """Return the true time at which the current event of *server* began."""
+        """Return the virtual time at which the current event of *server* began."""
         if server.driver is None:
             return self.time.now
         return server.clock.to_virtual_time(server.event_began)
 
     def _on_chosen(self, chain: CheckedChain, chosen: ChosenLink) -> None:
-        began = self._event_start_time(self.servers[self.acting])
-        formed = self._earliest_creation_time(chosen.value)
+        event_started_at = self._event_start_time(self.servers[self.acting])
+        created_at = self._earliest_creation_time(chosen.value)
         check = partial(
             chain.time_checker.check_chosen,
-            event_started_at=began,
+            event_started_at=event_started_at,
             now=self.time.now,
-            created_at=formed,
+            created_at=created_at,
         )
         chain.invariants.run_check(check, chosen.link, chosen.value)
         if self.traced:
@@ -274,7 +273,7 @@ class ClusterAssembly(ABC):
 
     def _earliest_creation_time(self, link: Link) -> float:
         """
-        Return the earliest true time at which a server may have built *link*.
+        Return the earliest virtual time at which a server may have built *link*.
 
         This matters because a link may be built before the previous link is chosen. If the time is
         unknown, return infinity.
@@ -294,8 +293,8 @@ class ClusterAssembly(ABC):
 
     def class_of(self, uid: PeerID) -> type[BaseReplicatedValue]:
         """Return the class that implements the consensus protocol on the server *uid*."""
-        equipment = self.equipment.get(uid)
-        return self.replica_class if equipment is None else equipment.replica_class
+        spec = self.equipment.get(uid)
+        return self.replica_class if spec is None else spec.replica_class
 
     def _build_server(self, uid: PeerID, rate: float) -> SimulatedServer:
         gate = PauseGate()
@@ -334,19 +333,20 @@ class ClusterAssembly(ABC):
 def bootstrap_chain(
     cluster: ClusterAssembly, *, records_members: bool = True, version: int | None = None
 ) -> None:
-    """Save link 0, which founds the chain, on the founders' disks, so that they start at link 1."""
+    """Save link 0 on the disks of the initial members, so that they start at link 1."""
     founders = tuple((uid, f"birth-of-{uid}") for uid in cluster.founders)
     founder = throwaway_server(
         cluster.replica_class, cluster.founders, cluster.settings, cluster.machine
     )
-    rules = founder.first_rules()
+    defaults = founder.first_rules()
+    replicated_settings = None
+    if records_members:
+        replicated_settings = replace(defaults, machine_version=version or defaults.machine_version)
     founding = Founding(
         chain_id=FOUNDED_CHAIN,
         machine_kind=cluster.machine.kind,
         founders=founders,
-        rules=replace(rules, machine_version=version or rules.machine_version)
-        if records_members
-        else None,
+        rules=replicated_settings,
     )
     snapshot = Snapshot(value=cluster.machine.initial(), charter=initial_charter(founding))
     for uid, incarnation_id in founders:

@@ -1,13 +1,12 @@
 """
-Checks that catch a wrong state when it arises, before it does harm.
+Checks the internal state of simulated servers, to catch a wrong state before it does harm.
 
 Most wrong states do no visible harm. For example, a miscounted vote may never complete a quorum.
 Without these checks, a random simulation would have to be lucky twice: first to reach the wrong
 state, and then to see it do harm. So random simulations use these checks. Hand-written scenarios do
 not, because their purpose is to show the harm.
 
-*True time* is the simulator's own time, as opposed to a drifting clock's. Codes such as I14 name
-the invariants in docs/reference/invariants.md.
+The formal specification is in spec/. docs/reference/invariants.md defines the numbered invariants.
 """
 
 from collections.abc import Callable, Mapping
@@ -33,6 +32,7 @@ from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.speed.heartbeats import Heartbeats
 
 _FOREIGN_LEASE = Timer.FOREIGN_LEASE
+"""The timer that runs while a follower must respect the master's lease."""
 
 
 @dataclass(eq=False)
@@ -54,11 +54,7 @@ class StateAudit:
     _audited_roles: dict[type[PaxosInstance], type[PaxosInstance]] = field(default_factory=dict)
 
     def spec_checker(self, uid: PeerID, chain_id: str) -> StepCoverageChecker:
-        """
-        Return the checker that compares the chain of *uid* with the formal specification.
-
-        That comparison is invariant I14 in docs/reference/invariants.md.
-        """
+        """Return the checker that compares the chain of *uid* with the specification (I14)."""
         chain = self.chains.lookup(uid, chain_id)
         if chain.spec_checker is None:
             chain.spec_checker = StepCoverageChecker(
@@ -67,20 +63,18 @@ class StateAudit:
         return chain.spec_checker
 
     def check_start(self, server: SimulatedServer) -> None:
-        """
-        Check the disk of a starting process against the formal specification in spec/.
-
-        This checks invariant I14 in docs/reference/invariants.md.
-        """
+        """Check the disk of a starting process against the specification."""
         disk = server.disk
-        spec_checker = self.spec_checker(server.uid, disk.state.chain_id if disk.state else "")
+        chain_id = disk.state.chain_id if disk.state else ""
+        spec_checker = self.spec_checker(server.uid, chain_id)
+        # ``disk.life`` is the server's incarnation number.
         incarnation, state = self._last_saved.get(server.uid, (disk.life, disk.state))
         if disk.state is not None and incarnation != disk.life and state != disk.state:
             spec_checker.rolled_back_servers.add(server.uid)
         spec_checker.run_check(spec_checker.on_start, server.uid, disk.state)
 
     def check_save(self, server: SimulatedServer, outbox: Outbox) -> None:
-        """Check a save's Paxos votes and decisions against the specification (invariant I14)."""
+        """Check a save's Paxos votes and decisions against the specification."""
         assert outbox.save is not None
         state = outbox.save.state
         self._last_saved[server.uid] = server.disk.life, state
@@ -89,7 +83,7 @@ class StateAudit:
             spec_checker.on_save(server.uid, outbox)
 
     def check_answer(self, server: SimulatedServer, call: ClientCall, outcome: Outcome) -> None:
-        """Check the answer to a client against the specification (invariant I14)."""
+        """Check the answer to a client against the specification."""
         if isinstance(outcome, Chosen):
             spec_checker = self.spec_checker(server.uid, server.replica.chain_id)
             spec_checker.run_check(
@@ -97,11 +91,7 @@ class StateAudit:
             )
 
     def check_master_lease(self, server: SimulatedServer) -> None:
-        """
-        Check that the formal specification allows *server* to rely on its lease as leader.
-
-        This checks invariant I14 in docs/reference/invariants.md.
-        """
+        """Check that the specification allows *server* to rely on its lease as master."""
         replica = server.replica
         assert replica.lease is not None
         until = self.now() + server.true_seconds_left(replica.lease)
@@ -113,16 +103,18 @@ class StateAudit:
         Make *replica* report each Paxos Accepted message that it counts as a vote.
 
         The invariant checkers then verify that the vote counts for the value that was really
-        proposed (invariant I2 in docs/reference/invariants.md).
+        proposed (invariant I2).
         """
-        # Create the subclass that reports the votes only once, and share it among the servers.
-        # Python runs code faster if the objects that it handles all have the same class.
+        # ``roles`` is the class that combines proposer, acceptor and learner. Subclass it only
+        # once, and share the subclass among the servers: Python runs code faster if the objects
+        # that it handles all have the same class.
         if replica.roles not in self._audited_roles:
             self._audited_roles[replica.roles] = self._make_audited_class(replica.roles)
         replica.roles = replica.paxos.__class__ = self._audited_roles[replica.roles]
 
     def _make_audited_class(self, roles: type[PaxosInstance]) -> type[PaxosInstance]:
-        chain_of, servers = self.chains.lookup, self.servers
+        chain_of = self.chains.lookup
+        servers = self.servers
 
         class Checked(PaxosInstance):
             @override
@@ -135,12 +127,9 @@ class StateAudit:
         return type("Audited", (Checked, roles), {})
 
     def check_message(self, envelope: Envelope) -> None:
-        """
-        Check that the message's claims are true, and that its receiver is allowed to get it.
-
-        This checks invariants I7, I9, I14 and I20 in docs/reference/invariants.md.
-        """
+        """Check that the message's claims are true, and that its receiver is allowed to get it."""
         if envelope.decided_by is not None:
+            # The sender announces which proposal decided the previous link.
             hint = envelope.chain_id, envelope.instance, envelope.decided_by
             if hint != self._last_decision_hint:
                 self._last_decision_hint = hint
@@ -161,15 +150,14 @@ class StateAudit:
 
     def check_new_incarnation(self, server: SimulatedServer, before: DurableState) -> None:
         """
-        Check that *server* had a valid reason to take a new identity (invariant I12).
+        Check that *server* had a valid reason to take a new incarnation id (``birth``).
 
-        A server with a new identity loses its vote in the cluster. The valid reasons are that its
-        disk was rolled back, that its chain was replaced, or that it is not a member.
+        A new incarnation has no vote in the cluster. The valid reasons are that the server's disk
+        was rolled back, that its chain was replaced, or that it is not a member.
         """
         rollback = server.disk.rollback
-        if (
-            rollback and rollback.incarnation_id == before.birth
-        ) or before.chain_id != self.chains.current.name:
+        was_rolled_back = rollback and rollback.incarnation_id == before.birth
+        if was_rolled_back or before.chain_id != self.chains.current.name:
             return
         membership = before.snapshot.charter
         if membership is not None and membership.has_voter(server.uid, before.birth):
@@ -182,10 +170,9 @@ class StateAudit:
 
     def check_follower_lease(self, server: SimulatedServer) -> None:
         """
-        Check that the follower *server* respects the leader's lease for long enough.
+        Check that the follower *server* respects the master's lease for long enough (I10).
 
-        As long as the leader relies on that lease, the follower must not support another leader.
-        This is invariant I10 in docs/reference/invariants.md.
+        As long as the master relies on that lease, the follower must not support another master.
         """
         # Skip the check while the server is saving to disk in the background. The server sets its
         # timers only when the save ends, so it is too early to check them.
@@ -201,7 +188,7 @@ class StateAudit:
         if lease_state == server.lease_seen or elected is None or elected.uid == server.uid:
             return
         master = self.servers[elected.uid]
-        # Skip the check if the leader is down or stalled. A stalled server is paused in the middle
+        # Skip the check if the master is down or stalled. A stalled server is paused in the middle
         # of an event, and has not set its timers yet.
         if master.driver is None or master.stalled:
             return

@@ -1,8 +1,4 @@
-"""
-The requests (*calls*) that simulated clients make, and the real server code that receives them.
-
-*True time* is the simulator's own time, as opposed to a drifting clock's.
-"""
+"""The requests (calls) of simulated clients, and the real server code that receives them."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -22,7 +18,7 @@ from multipaxos.runtime.node.requests import ServerRequests
 
 @dataclass(kw_only=True, eq=False)
 class ClientCall:
-    """One client's request and its answer. Times are in seconds of true time."""
+    """One client's request and its answer. Times are in seconds of virtual time."""
 
     request_id: RequestID
     command: Command
@@ -42,7 +38,7 @@ class ClientCall:
 
     @property
     def answered(self) -> bool:
-        """Whether the client was told anything."""
+        """Whether the client has received an answer."""
         return self.outcome is not None
 
     @property
@@ -57,10 +53,10 @@ class SimulatedRequests(ServerRequests):
 
     *name* identifies the server process. *on_call* is called with each request, and *on_return*
     with each outcome. They also see the requests that the server creates itself, which it needs to
-    serve long-running reads.
+    serve long-running reads (read barriers).
 
-    If *batches_requests* is true, requests that arrive at the same instant are handled in one batch, as they
-    are in one iteration of a real server's event loop.
+    If *batches_requests* is true, requests that arrive at the same instant are handled in one
+    batch, as they are in one iteration of a real server's event loop.
     """
 
     def __init__(
@@ -73,8 +69,8 @@ class SimulatedRequests(ServerRequests):
         on_call: Callable[[RequestID, Command], None],
         on_return: Callable[[RequestID, Outcome], None],
     ) -> None:
-        """Prepare to submit requests to *replica*, the object that runs the consensus protocol."""
-        self.name, self.batches_requests = name, batches_requests
+        self.name = name
+        self.batches_requests = batches_requests
         self.reactor: Any = SimpleNamespace(
             seconds=clock.peek,
             callLater=lambda seconds, action: SimpleNamespace(
@@ -98,8 +94,8 @@ class SimulatedRequests(ServerRequests):
         Submit *call* to the server.
 
         Normally the call is passed on at once, as a real server's fast path for simple commands
-        would do. But if :attr:`batches_requests` is true, half of the calls wait, so that calls from the
-        same instant form one batch.
+        would do. But if :attr:`batches_requests` is true, half of the calls wait, so that calls
+        from the same instant form one batch.
         """
         takes_fast_path = (call.request_id.sequence + len(call.tried)) % 2 == 0
         self.submit(call.request_id, call.command, lambda _outcome: None, since=call.since)

@@ -1,13 +1,13 @@
 """
 The chains of one simulated cluster, each with its own checkers.
 
-To *found* a chain is to agree on its link 0. Most runs have one chain, but more can arise in three
-ways:
+Servers bootstrap a chain by agreeing on its link 0, the ``Founding``. Most runs have one chain, but
+more can arise in three ways:
 
-- An operator's recovery or restore replaces the chain with a new one, its *successor*.
-- An operator restores a backup as a *copy*, which replaces no chain.
-- Servers that have all lost their state may found a second, *stray* chain, if their configurations
-  name only each other.
+- An operator's recovery or restore replaces the chain with a successor chain.
+- An operator restores a backup as a copy, which replaces no chain.
+- Servers that have all lost their state may bootstrap a second, unrelated chain, if their
+  configurations name only each other.
 """
 
 from collections.abc import Callable, Iterable
@@ -35,7 +35,7 @@ class BranchPoint:
 
 @dataclass(kw_only=True, eq=False)
 class CheckedChain:
-    """The checkers of one chain. Its *name* and *initial_members* are empty until it is founded."""
+    """The checkers of one chain. *name* and *initial_members* are empty until its bootstrap."""
 
     invariants: Invariants
     spec_checker: StepCoverageChecker | None = None
@@ -47,7 +47,7 @@ class CheckedChain:
 
 
 class ChainRegistry:
-    """Keeps track of all chains of a run, and tells which of them each server has."""
+    """Keeps track of all chains of a run, and of which chain each server has."""
 
     def __init__(
         self,
@@ -55,21 +55,21 @@ class ChainRegistry:
         make_invariants: Callable[..., Invariants],
         on_chosen: Callable[[CheckedChain, ChosenLink], None],
     ) -> None:
-        """Begin with one chain that is not founded yet. *on_chosen* gets each chosen link."""
+        """Begin with one chain that is not bootstrapped yet. *on_chosen* gets each chosen link."""
         self._make_invariants = make_invariants
         self._on_chosen = on_chosen
         self.by_name: dict[str, CheckedChain] = {}
-        """All chains that have been founded, by name."""
+        """All chains that have been bootstrapped, by name."""
         self.current = self._newest = self._new_chain()
         """
         The chain that the cluster uses now.
 
         Any other chain has been replaced in a recovery or restore, is about to replace this one, or
-        was founded separately by servers that had lost their state.
+        was bootstrapped separately by servers that had lost their state.
         """
         self._bootstrapping = dict.fromkeys(uids, self.current)
         """
-        The chain that each server would help to found, by the server's uid.
+        The chain that each server would help to bootstrap, by the server's uid.
 
         While a server has no chain yet, its Paxos votes are reported to this chain's checkers.
         """
@@ -78,12 +78,12 @@ class ChainRegistry:
         """
         Return the chain named *chain_id*.
 
-        If no chain has that name, return the chain that the server *uid* would help to found.
+        If no chain has that name, return the chain that the server *uid* would help to bootstrap.
         """
         return self.by_name.get(chain_id) or self._bootstrapping[uid]
 
     def record_bootstrap(self, chain: CheckedChain, founding: Founding) -> None:
-        """Record the name and the founders of *chain*, which its link 0 (*founding*) gives."""
+        """Record the name and the initial members of *chain* from its link 0, *founding*."""
         chain.name = chain.name or founding.chain_id
         chain.initial_members |= {uid for uid, _ in founding.founders}
         self.by_name.setdefault(founding.chain_id, chain)
@@ -95,7 +95,8 @@ class ChainRegistry:
         If a recovery or restore created that chain, and it is newer than :attr:`current`, it
         becomes the current chain.
         """
-        chain = self.lookup(uid, "" if state is None else state.chain_id)
+        chain_id = "" if state is None else state.chain_id
+        chain = self.lookup(uid, chain_id)
         if chain.branch is not None and chain.name and chain.branch.at > _branch_time(self.current):
             self._check_link_numbers_increase(chain)
             self.current = chain
@@ -103,7 +104,7 @@ class ChainRegistry:
 
     def expect_bootstrap(self, uids: Iterable[PeerID]) -> None:
         """
-        Prepare for the servers *uids* to found a new chain.
+        Prepare for the servers *uids* to bootstrap a new chain.
 
         Their votes on its link 0 are counted separately from the votes in the existing chains.
         """
@@ -112,17 +113,19 @@ class ChainRegistry:
         self._bootstrapping.update(dict.fromkeys(uids, self._newest))
 
     def expect_restore(self, backup: Backup, branch: BranchPoint | None) -> None:
-        """Prepare for servers to found a new chain from *backup*. A copy has no *branch*."""
-        chain = self._newest = self._new_chain() if branch is None else self._new_successor(branch)
+        """Prepare for servers to bootstrap a new chain from *backup*. A copy has no *branch*."""
+        chain = self._new_chain() if branch is None else self._new_successor(branch)
+        self._newest = chain
         chain.is_copy = branch is None
         model = chain.invariants.applied.model
-        model.backup, model.backup_at = backup.snapshot, backup.instance
+        model.backup = backup.snapshot
+        model.backup_at = backup.instance
         self._bootstrapping = dict.fromkeys(self._bootstrapping, chain)
 
     def expect_recovery(
         self, name: str, first_link: int, snapshot: Snapshot, branch: BranchPoint
     ) -> None:
-        """Expect a recovery to start the chain *name* from *snapshot*, at link number *first_link*."""
+        """Expect a recovery to start the chain *name* from *snapshot*, at *first_link*."""
         chain = self.by_name[name] = self._new_successor(branch)
         chain.name = name
         before = branch.predecessor.invariants
@@ -138,7 +141,7 @@ class ChainRegistry:
 
     def is_answer_valid(self, chain: CheckedChain, link: int, at: float) -> bool:
         """
-        Tell whether an answer that a client got at the time *at* is still valid.
+        Return whether an answer that a client got at the time *at* is still valid.
 
         The answer came from link number *link* of *chain*. It is invalid in three cases:
 
@@ -167,13 +170,10 @@ class ChainRegistry:
         chain = self._new_chain()
         chain.branch = branch
         executed = branch.predecessor.invariants.applied.model.applied_requests
-        chain.invariants.applied.model.applied_requests.update(
-            {
-                request: execution
-                for request, execution in executed.items()
-                if execution.link < branch.instance
-            }
-        )
+        inherited = chain.invariants.applied.model.applied_requests
+        for request, execution in executed.items():
+            if execution.link < branch.instance:
+                inherited[request] = execution
         return chain
 
     def _check_link_numbers_increase(self, successor: CheckedChain) -> None:

@@ -1,8 +1,4 @@
-"""
-Observers that record a simulated server's trace, and the time at which each link is first proposed.
-
-*True time* is the simulator's own time, as opposed to a drifting clock's.
-"""
+"""Observers that record a simulated server's trace, and when each link is first proposed."""
 
 from collections.abc import Callable
 from itertools import count
@@ -22,7 +18,8 @@ class FirstSeenRecorder:
     """
     Records when each link's tag (its short id) was first sent or saved by a server.
 
-    The times go into *first_seen*. *event_start_time* returns the true time at which the current event began.
+    The times go into *first_seen*. *event_start_time* returns the virtual time at which the
+    current event began.
     """
 
     def __init__(self, first_seen: dict[str, float], event_start_time: Callable[[], float]) -> None:
@@ -30,19 +27,20 @@ class FirstSeenRecorder:
         self._event_start_time = event_start_time
 
     def sent(self, envelope: Envelope) -> None:
-        """If *envelope* asks a server to accept a log entry, note that entry's tag (short id)."""
+        """If *envelope* asks a server to accept a link, record that link's tag."""
         if isinstance(envelope.message, Accept | AcceptEarly):
             self._record(envelope.message.value)
 
     def saved(self, outbox: Outbox) -> None:
-        """Note the tags (short ids) of the links that this save records as accepted."""
+        """Record the tags of the accepted links in this save, including pipelined (early) votes."""
         assert outbox.save is not None
         state = outbox.save.state
         for link in (state.acceptor.accepted_value, *(vote.value for vote in state.early_votes)):
             self._record(link)
 
     def _record(self, link: Link) -> None:
-        if (tag := tag_of(link)) and tag not in self._first_seen:
+        tag = tag_of(link)
+        if tag and tag not in self._first_seen:
             self._first_seen[tag] = self._event_start_time()
 
 
@@ -50,7 +48,6 @@ class MessageNumbers:
     """Numbers the messages for the trace. All copies of a message share its number."""
 
     def __init__(self) -> None:
-        """Begin with no numbered messages."""
         self._next = count(1)
         self._numbers: dict[int, tuple[Envelope, int]] = {}
         """
@@ -87,11 +84,10 @@ class TraceList:
     """Keeps the trace in memory."""
 
     def __init__(self) -> None:
-        """Begin empty."""
         self.events: list[TraceEvent] = []
 
     def write(self, event: TraceEvent) -> None:
-        """Keep *event*."""
+        """Append *event* to the trace."""
         self.events.append(event)
 
     def close(self) -> None:

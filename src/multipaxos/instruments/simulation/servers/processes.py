@@ -1,10 +1,9 @@
 """
 The servers of a simulated cluster, as processes: they start, handle events, stall, and end.
 
-To *stall* is to pause in the middle of an event. The *replica* is the object that runs a server's
-consensus protocol, and its *driver* performs the saves and sends that the replica asks for. To
-*found* a chain is to create one, which servers do if they have no saved state. Codes such as I14
-name the invariants in docs/reference/invariants.md.
+A stall is a pause in the middle of an event. A server's replica runs the consensus protocol, and
+its driver performs the saves, sends and timers that the replica requests in an outbox. A stored
+state has a ``founding`` (link 0) once its chain is bootstrapped, and a ``birth`` (incarnation id).
 """
 
 from collections.abc import Callable, Iterable
@@ -45,11 +44,7 @@ from multipaxos.speed.pipelining import Pipelining
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessParts:
-    """
-    The parts from which a new process of *server* builds its driver and its request handling.
-
-    The *driver* is the object that saves, sends and sets timers for the consensus protocol.
-    """
+    """The parts from which a new process of *server* builds its driver and its request handling."""
 
     server: SimulatedServer
     replica: BaseReplicatedValue
@@ -58,7 +53,7 @@ class ProcessParts:
     """
     A function that builds a driver with the simulated disk, network and clock.
 
-    Its argument, the ``DriverHost``, holds the callbacks through which the driver reports to the server.
+    Its argument holds the callbacks through which the driver reports to the server.
     """
     on_call: Callable[[RequestID, Command], None]
     """Reports a request to the checkers."""
@@ -72,17 +67,16 @@ class Processes(ClusterAssembly):
     def __init__(self, *arguments: Any, audited: bool = False, **options: Any) -> None:
         """Build the cluster. If *audited* is true, also check the servers' internal state."""
         super().__init__(*arguments, **options)
-        self.expects_stray_chains = self.has_real_requests = self.gathers_requests = False
+        self.expects_stray_chains = False
+        """Whether servers may bootstrap a second, unrelated chain."""
+        self.has_real_requests = False
         """
-        Three switches, all off by default.
+        Whether clients' requests pass through the code that handles them in a real server.
 
-        *expects_stray_chains* allows servers to create a second, unrelated replicated log.
-
-        *has_real_requests* makes clients' requests pass through the code that handles them in a
-        real server. Otherwise they go straight to the driver, as hand-written scenarios expect.
-
-        *gathers_requests* makes a server handle requests from the same instant in one batch.
+        Otherwise they go straight to the driver, as hand-written scenarios expect.
         """
+        self.gathers_requests = False
+        """Whether a server handles requests from the same instant in one batch."""
         self.build_service: Callable[[ProcessParts], Action] = self._build_default_service
         """
         The function that builds the driver and the request handling for each new process.
@@ -105,13 +99,13 @@ class Processes(ClusterAssembly):
         self.start(uid)
 
     def prepare_to_stop(self, uid: PeerID) -> None:
-        """Tell the process of *uid*, which must be up, that it is about to be stopped."""
+        """Notify the process of *uid*, which must be up, that it is about to be stopped."""
         server = self.servers[uid]
         assert server.driver is not None, f"{uid} is down"
         server.gate.run(partial(server.driver.run, server.replica.prepare_to_stop))
 
     def hand_over(self, uid: PeerID, successor: PeerID) -> None:
-        """Ask the process of *uid*, which must be up, to pass the leadership to *successor*."""
+        """Ask the process of *uid*, which must be up, to make *successor* the master."""
         server = self.servers[uid]
         assert server.driver is not None, f"{uid} is down"
         server.gate.run(partial(server.driver.run, server.replica.hand_over, successor))
@@ -152,7 +146,7 @@ class Processes(ClusterAssembly):
             server.trace.record("disk", {"fault": damage})
 
     def pause(self, uid: PeerID) -> None:
-        """Stop the process of *uid* for a while: its events wait, its clock goes on."""
+        """Pause the process of *uid*: its gate queues all events, and its clock keeps running."""
         server = self.servers[uid]
         server.gate.is_paused = True
         server.trace.record("paused", {})
@@ -177,7 +171,7 @@ class Processes(ClusterAssembly):
         return self.chains.lookup(server.uid, server.replica.chain_id)
 
     def trusting(self) -> list[PeerID]:
-        """Return the servers that believe they hold the leader's lease, and so may read locally."""
+        """Return the servers that believe they hold the master's lease, and so may read locally."""
         return [server.uid for server in self.servers.values() if server.trusts_lease]
 
     def send(self, envelope: Envelope) -> None:
@@ -217,7 +211,8 @@ class Processes(ClusterAssembly):
         server.starts += 1
         server.halted = None
         server.trace.started(memory=state is not None)
-        recovered_outbox, disk.recovered_outbox = disk.recovered_outbox, None
+        recovered_outbox = disk.recovered_outbox
+        disk.recovered_outbox = None
         if recovered_outbox is not None:
             # The previous process died during a save that still reached the disk. Report that save
             # now, because the observers have not seen it yet.
@@ -263,9 +258,6 @@ class Processes(ClusterAssembly):
         """
         Build the driver for *process*, and return the function that starts the driver.
 
-        The *driver* is the object that acts for the consensus protocol: it saves to disk, sends
-        messages and sets timers.
-
         If :attr:`has_real_requests` is true, also build the object with which a real server takes
         clients' requests and passes them to the driver.
         """
@@ -302,13 +294,13 @@ class Processes(ClusterAssembly):
         observer: Observers,
         host: DriverHost,
     ) -> Driver:
-        connect = self.addresses.connect(replica, server.ask_where)
+        update_addresses = self.addresses.connect(replica, server.ask_where)
         server.driver = self.driver_class(
             replica,
             host=replace(
                 host,
                 on_halt=partial(self._on_halted, server),
-                on_cluster_config=fan_out([connect, host.on_cluster_config]),
+                on_cluster_config=fan_out([update_addresses, host.on_cluster_config]),
                 stopwatch=lambda: server.disk.busy_seconds,
             ),
             storage=storage,
@@ -327,21 +319,23 @@ class Processes(ClusterAssembly):
             replica,
             run_id=f"run-{server.starts}",
             saves=server.disk.file_saves,
-            # A starting server normally waits for its peers to confirm that its disk is not an
-            # outdated copy. Skip that wait in a hand-written scenario, where time stands still and
+            # A starting server normally waits for its peers to confirm that its disk was not
+            # rolled back. Skip that wait in a hand-written scenario, where time stands still and
             # the scenario decides the order of events.
             wait_seconds=0.0 if self.is_manual else replica.settings.rejoin_seconds,
         )
-        is_first = self.is_founded and server.starts == 1 and not server.disk.life
-        if is_first and not self.addresses.are_enabled:
+        is_first_incarnation = not server.disk.life
+        is_first_start = self.is_founded and server.starts == 1 and is_first_incarnation
+        if is_first_start and not self.addresses.are_enabled:
             # The simulation pretends that the cluster was already running. So this first start is
-            # not a real one, and the server need not check whether its disk is an outdated copy.
+            # not a real one, and the server need not check whether its disk was rolled back.
             detector.unverified_count = None
         return detector
 
     def _make_observer(self, server: SimulatedServer) -> Observers:
         """Return an observer that reports a new process's actions to the trace and the checkers."""
-        uid, on_disk = server.uid, self.chains.on_disk
+        uid = server.uid
+        on_disk = self.chains.on_disk
         check = on_disk(uid, server.disk.state).invariants.observer(uid)
 
         def check_saved(outbox: Outbox) -> None:
@@ -376,11 +370,12 @@ class Processes(ClusterAssembly):
             )
         # Put the trace before the checks, so that it also records an event that fails a check.
         earlier = (server.trace, *others) if server.trace.sinks else others
+        on_saved: Callable[[Outbox], None] = check_saved
+        if self.traced:
+            on_saved = partial(_check_and_trace_failure, earlier, check_saved)
         checks = SimpleNamespace(
             sent=check.sent,
-            saved=partial(_check_and_trace_failure, earlier, check_saved)
-            if self.traced
-            else check_saved,
+            saved=on_saved,
             timer_set=server.note_timer,
             delivered=check_delivered,
         )
@@ -417,7 +412,8 @@ class Processes(ClusterAssembly):
             self._halt_on_assertion(server, error)
         except SimulatedCrash:
             if driver is not None and server.driver is driver:
-                loses_power, server.loses_power = server.loses_power, False
+                loses_power = server.loses_power
+                server.loses_power = False
                 if loses_power:
                     self.fail_power(server.uid, amount=server.disk.written_fraction)
                 else:
@@ -436,22 +432,21 @@ class Processes(ClusterAssembly):
 
     def _check_readable(self, server: SimulatedServer) -> None:
         """
-        Check that every log entry that *server* has applied was chosen by Paxos (invariant I7).
+        Check that every link that *server* has applied was chosen by Paxos.
 
         This is called during a background save, because clients can read the server's state then.
         """
-        saved, replica = server.disk.state, server.replica
+        saved = server.disk.state
+        replica = server.replica
         if saved is not None and saved.founding and saved.chain_id == replica.chain_id:
             checks = self.chains.on_disk(server.uid, saved).invariants
             checks.run_check(checks.applied.check_position, server.uid, replica.instance)
 
     def _check_leases(self, server: SimulatedServer) -> None:
         """
-        Check how *server* treats the leader's lease, as the leader or as a follower.
+        Check how *server* treats the master's lease, as the master or as a follower.
 
         The check is skipped if nothing relevant has changed since the last check.
-
-        This checks invariants I10 and I14 in docs/reference/invariants.md.
         """
         replica = server.replica
         if replica.lease is None:
@@ -486,7 +481,7 @@ class Processes(ClusterAssembly):
         server.driver = server.requests = None
         server.clock.cancel_all()
         server.gate.reset()
-        # The messages that the server had not read yet do not count as delivered.
+        # The messages that are still queued for the server (its mail) do not count as delivered.
         self.network.delivered -= len(server.mail)
         server.mail.clear()
         server.disk.release()
@@ -502,7 +497,7 @@ class Processes(ClusterAssembly):
         driver = server.driver
         if driver is None:
             # There is no process left to stall. The save that triggered the stall comes from the
-            # simulator itself, which is putting an old copy of the disk back.
+            # simulator itself, which is rolling the disk back.
             return
         self.pause(server.uid)
         server.stalled = True
@@ -532,10 +527,11 @@ class Processes(ClusterAssembly):
 
     def _deliver_queued(self, server: SimulatedServer) -> None:
         """Deliver all messages that are queued for *server* in one batch."""
-        queued, server.mail = server.mail, []
+        queued = server.mail
+        server.mail = []
         assert server.driver is not None, "a process that ended has no mail"
         if self.addresses.are_enabled:
-            queued = [decoded for envelope in queued if (decoded := self._decode(envelope))]
+            queued = [decoded for decoded in map(self._decode, queued) if decoded]
         if queued:
             server.driver.receive(*queued)
 
@@ -581,7 +577,7 @@ class Processes(ClusterAssembly):
 def _check_and_trace_failure(
     observers: Iterable[object], check: Callable[[Outbox], None], outbox: Outbox
 ) -> None:
-    """Let *check* see a save. If that ends the run, the *observers* hear of the steps to blame."""
+    """Run *check* on a save. If it fails, first report the outbox's events to the *observers*."""
     try:
         check(outbox)
     except InvariantViolation:

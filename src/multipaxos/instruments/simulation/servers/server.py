@@ -50,8 +50,9 @@ class SimulatedSaveThread:
         self.clock.call_later(self.disk.save_seconds, on_done)
 
     def wait(self) -> float:
-        """Perform the save now. Return its result, or let its exception pass."""
-        save, self._save = self._save, None
+        """Perform the save now. Return its result, or propagate its exception."""
+        save = self._save
+        self._save = None
         if save is None:
             raise StorageError("the process died during a save")
         return save()
@@ -68,10 +69,12 @@ class SimulatedServer:
     uid: PeerID
     disk: SimulatedDisk
     gate: PauseGate
+    """Queues the server's events while its process is paused."""
     clock: SimulatedClock
     trace: TraceObserver
     worker: SimulatedSaveThread
     starts: int = 0
+    """How many times the server has been started."""
     is_enabled: bool = True
     """False while an operator keeps the server down."""
     backup: Backup | None = None
@@ -87,13 +90,14 @@ class SimulatedServer:
     halted: str | None = None
     """Why the server has stopped itself; None if it has not."""
     stalled: bool = False
+    """Whether the process is paused in the middle of an event."""
     loses_power: bool = False
     """Whether the power also fails when a fault kills the process during a save."""
     timers: dict[Timer, int] = field(default_factory=dict)
     """For each timer, the serial number that the clock gave it when it was last set."""
     lease_seen: object = None
     """
-    The lease-related state that this server had at the last check of the leader's lease.
+    The lease-related state that this server had at the last check of the master's lease.
 
     The check is skipped as long as that state stays the same.
     """
@@ -124,7 +128,7 @@ class SimulatedServer:
 
     @property
     def trusts_lease(self) -> bool:
-        """Whether this server holds the leader's lease, judging by its own clock."""
+        """Whether this server holds the master's lease, according to its own clock."""
         driver = self.driver
         return (
             driver is not None
@@ -143,7 +147,7 @@ class SimulatedServer:
 
     def ask_where(self, uid: PeerID) -> None:
         """
-        Ask the peer *uid* how far it has got in the replicated log. This server must be up.
+        Request the position of the peer *uid* in the replicated log. This server must be up.
 
         This is used when a message arrives from a peer that this server does not know.
         """
@@ -161,7 +165,8 @@ class SimulatedServer:
         A save that a crash interrupts may still reach the disk. The outbox is then needed to report
         that save to the simulation's observers when the server restarts.
         """
-        driver, disk = self.driver, self.disk
+        driver = self.driver
+        disk = self.disk
         if driver is None:
             return
         take_outbox = driver.replica.take_outbox

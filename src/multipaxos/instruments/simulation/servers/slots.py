@@ -22,4 +22,6 @@ def with_slots(replica_class: type) -> type[BaseReplicatedValue]:
 
 @cache
 def _standard_attributes() -> tuple[str, ...]:
-    return tuple(vars(throwaway_server(compose(strategy_names(master=True)), ("A",))))
+    replica_class = compose(strategy_names(master=True))
+    sample_replica = throwaway_server(replica_class, ("A",))
+    return tuple(vars(sample_replica))

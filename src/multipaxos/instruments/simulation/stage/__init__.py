@@ -1,8 +1,8 @@
 """
-The *stage*: a simulated cluster that a script controls, and the commands that scripts can use.
+``Stage``, a simulated cluster that a script controls, and the commands that scripts can use.
 
 Read the modules of this package in this order: setup, base, settings, clients, messages, servers,
-passing, expecting, cut.
+time_commands, expectations, narration, truncation.
 """
 
 from collections.abc import Callable
@@ -26,7 +26,7 @@ class Stage(
     TimeCommands,
     ExpectCommand,
 ):
-    """The stage with all its script commands, which :data:`COMMANDS` lists."""
+    """A scripted cluster with all script commands, which :data:`COMMANDS` lists."""
 
 
 def _collect_commands(*groups: type[StageBase]) -> dict[str, Callable[[Stage, str], None]]:
@@ -47,4 +47,4 @@ SETTINGS = frozenset(_collect_commands(SettingCommands))
 
 Stage.commands = COMMANDS
 Stage.settings = SETTINGS
-Stage.silent = frozenset({"expect"})
+Stage.silent = frozenset({"expect"})  # The commands that are not echoed in the output.

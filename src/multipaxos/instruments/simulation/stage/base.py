@@ -1,4 +1,4 @@
-"""The base class of the *stage*, which is a simulated cluster that a script controls."""
+"""The base class of ``Stage``, a simulated cluster that a scenario script controls."""
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -7,7 +7,7 @@ from math import isfinite
 from typing import Any, ClassVar
 
 from composable_paxos import PeerID
-from multipaxos.chain.messages import CatchUp
+from multipaxos.chain.messages import CatchUp, Envelope
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import DiskImage
 from multipaxos.instruments.simulation.manual_network import ManualNetwork
@@ -16,6 +16,7 @@ from multipaxos.instruments.simulation.stage.setup import Setup
 from multipaxos.trace import TraceEvent
 
 SHOWN_LENGTH_MAX = 60
+"""The maximum length of an unknown command's name in an error message."""
 
 
 class BadCommandError(Exception):
@@ -54,7 +55,9 @@ class StageBase:
 
     commands: ClassVar[Mapping[str, Callable[[Any, str], None]]]
     settings: ClassVar[frozenset[str]]
+    """The names of the commands that configure the cluster."""
     silent: ClassVar[frozenset[str]]
+    """The names of the other commands that are not echoed in ``lines``."""
 
     def __init__(
         self, *, tolerant: bool = False, on_step: Callable[[], None] = lambda: None
@@ -147,9 +150,9 @@ class StageBase:
             raise BadCommandError(str(error)) from error
         self._cluster.invariants.run_check(self._cluster.invariants.quorums.check_intersection)
         if self.setup.founded:
-            # Send the first log entry to the newcomers, the servers that are not members yet. (A
-            # real server would get that entry only when it is added as a member.) Then leave the
-            # events of the startup out of the narration: they are the same in every scenario.
+            # The cluster starts out bootstrapped. Send link 0 (the founding) to the newcomers, the
+            # servers that are not members yet. A real server would get it only when it is added.
+            # Then leave the startup out of the narration: it is the same in every scenario.
             self._deliver_newcomer_messages(self._cluster)
             first = self._cluster.servers[self.setup.servers[0]]
             assert first.driver is not None, "all servers were started"
@@ -163,11 +166,13 @@ class StageBase:
         self._narrate_new_events()
 
     def _deliver_newcomer_messages(self, cluster: SimulatedCluster) -> None:
-        manual, newcomers = cluster.manual, {*self.setup.newcomers}
-        while envelopes := [
-            envelope for envelope in manual.held if newcomers & {envelope.sender, envelope.receiver}
-        ]:
-            manual.deliver(envelopes[0])
+        newcomers = {*self.setup.newcomers}
+
+        def involves_newcomer(envelope: Envelope) -> bool:
+            return envelope.sender in newcomers or envelope.receiver in newcomers
+
+        while envelopes := [*filter(involves_newcomer, cluster.manual.held)]:
+            cluster.manual.deliver(envelopes[0])
 
     # -- helpers for the commands ------------------------------------------------------------------
 
@@ -177,7 +182,8 @@ class StageBase:
             self._record_step(command, whole=False)
 
     def _record_step(self, command: str, *, whole: bool) -> None:
-        events, line = len(self.events), len(self.performed) - 1
+        events = len(self.events)
+        line = len(self.performed) - 1
         self.steps_taken.append(Step(events=events, line=line, command=command, whole=whole))
         self._on_step()
 

@@ -1,4 +1,9 @@
-"""The script commands that send client requests and membership changes to the servers."""
+"""
+The scenario commands that send client requests and membership changes.
+
+They are mixed into ``Stage``, a simulated cluster that a script controls. Each public method is a
+command, and *rest* is the rest of its line.
+"""
 
 from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase
@@ -78,9 +83,8 @@ class ClientCommands(StageBase):
         if not slash:
             raise BadCommandError(f"{request!r} is not a request id: write CLIENT/SEQUENCE")
         number = self._parse_int(sequence, 0, SEQUENCE_MAX, "the sequence of a request")
-        earlier_call = next(
-            (call for call in self.cluster.calls.values() if str(call.request_id) == request), None
-        )
+        calls = self.cluster.calls.values()
+        earlier_call = next((call for call in calls if str(call.request_id) == request), None)
         if earlier_call is None:
             self.cluster.submit(uid, command, client=client, sequence=number)
         else:
@@ -94,10 +98,10 @@ class ClientCommands(StageBase):
         ``at SERVER``. *usage* shows the correct syntax, for the error message.
         """
         words = rest.split()
-        uids, at_clause = words[:count], words[count:]
-        if len(uids) < count or (
-            at_clause and (at_clause[0] != "at" or len(at_clause) != len(("at", "B")))
-        ):
+        uids = words[:count]
+        at_clause = words[count:]
+        is_clause_valid = not at_clause or at_clause[:-1] == ["at"]
+        if len(uids) < count or not is_clause_valid:
             raise BadCommandError(f"write: {usage}")
         for uid in (*uids, *at_clause[1:]):
             self._parse_uid(uid)
@@ -108,7 +112,8 @@ class ClientCommands(StageBase):
         # The command requires two addresses for a new member: one for peers and one for clients.
         # The simulation never uses them, so they are made up.
         addresses = () if verb == "REMOVE" else (f"{uids[-1]}:7100", f"{uids[-1]}:7000")
-        command = (MULTIPAXOS, "MEMBERS", verb, str(membership.since), *uids, *addresses)
+        config_version = str(membership.since)
+        command = (MULTIPAXOS, "MEMBERS", verb, config_version, *uids, *addresses)
         self.cluster.submit(server.uid, command)
 
     def _first_member(self) -> SimulatedServer:

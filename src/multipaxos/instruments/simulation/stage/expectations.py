@@ -1,8 +1,10 @@
 """
-The script commands that inspect the cluster; the script fails if a claim about it is false.
+The scenario commands that inspect the cluster; the script fails if a claim about it is false.
 
-A comment in a script tells people what happens, and an ``expect`` command beside it checks that
-this really happens.
+They are mixed into ``Stage``, a simulated cluster that a script controls. A comment in a script
+describes what happens, and an ``expect`` command beside it checks that this really happens.
+
+Values are converted to the trace's JSON form with ``plain`` before they are described.
 """
 
 from composable_paxos import LOWEST, PeerID
@@ -15,6 +17,7 @@ from multipaxos.trace import describe_link, describe_state, plain, printable
 NOTHING = "nothing"
 NOBODY = "nobody"
 LENGTH_MAX = 200
+"""The maximum length of the actual facts in the error message of a failed ``expect``."""
 
 
 class ExpectCommand(StageBase):
@@ -39,7 +42,8 @@ class ExpectCommand(StageBase):
         """
         words = rest.split()
         should_hold = words[:1] != ["not"]
-        match words if should_hold else words[1:]:
+        claim_words = words if should_hold else words[1:]
+        match claim_words:
             case [claim, *details] if claim in _CLAIMS:
                 facts = getattr(self, _CLAIMS[claim])(details)
             case _:
@@ -67,7 +71,8 @@ class ExpectCommand(StageBase):
 
     def _claim_promised(self, details: list[str]) -> list[str]:
         uid, state = self._saved_state(details)
-        return [f"{uid} {NOTHING if state is None else state.acceptor.promised_id}"]
+        promised_id = NOTHING if state is None else state.acceptor.promised_id
+        return [f"{uid} {promised_id}"]
 
     def _claim_accepted(self, details: list[str]) -> list[str]:
         uid, state = self._saved_state(details)
@@ -88,11 +93,13 @@ class ExpectCommand(StageBase):
         return refusals or [NOTHING]
 
     def _claim_at(self, details: list[str]) -> list[str]:
+        """Evaluate ``at A 3``: the next link that server A has to learn is link 3."""
         uid, state = self._saved_state(details)
         server = self.cluster.servers[uid]
         if server.up:
             return [f"{uid} {server.replica.instance}"]
-        return [f"{uid} {NOTHING if state is None else state.instance}"]
+        next_link = NOTHING if state is None else state.instance
+        return [f"{uid} {next_link}"]
 
     def _claim_value(self, details: list[str]) -> list[str]:
         uid, state = self._saved_state(details)
@@ -104,11 +111,13 @@ class ExpectCommand(StageBase):
         membership = self.cluster.charter
         if membership is None:
             return [NOBODY]
-        expected = [member.uid for member in membership.members if not member.birth]
-        pending_suffix = f" expecting {' '.join(expected)}" if expected else ""
+        # A member has no incarnation id (birth) until it has joined.
+        pending = [member.uid for member in membership.members if not member.birth]
+        pending_suffix = f" expecting {' '.join(pending)}" if pending else ""
         return [f"{' '.join(membership.voters)}{pending_suffix}"]
 
     def _claim_trusting(self, _details: list[str]) -> list[str]:
+        """Evaluate ``trusting A``: server A believes that it holds the master's lease."""
         return [*self.cluster.trusting()] or [NOBODY]
 
     def _claim_up(self, _details: list[str]) -> list[str]:
@@ -128,15 +137,16 @@ class ExpectCommand(StageBase):
         return names or [NOTHING]
 
     def _claim_in_flight(self, _details: list[str]) -> list[str]:
-        return [describe_envelope(envelope) for envelope in self.delivery.undelivered()] or [
-            NOTHING
-        ]
+        messages = [describe_envelope(envelope) for envelope in self.delivery.undelivered()]
+        return messages or [NOTHING]
 
     def _parse_link(self, details: list[str]) -> int:
-        return self._parse_int(details[0] if details else "", 0, 10**9, "the number of a link")
+        argument = details[0] if details else ""
+        return self._parse_int(argument, 0, 10**9, "the number of a link")
 
     def _saved_state(self, details: list[str]) -> tuple[PeerID, DurableState | None]:
-        uid = self._parse_uid(details[0] if details else "")
+        argument = details[0] if details else ""
+        uid = self._parse_uid(argument)
         return uid, self.cluster.servers[uid].disk.state
 
 
@@ -161,9 +171,8 @@ def describe_servers(cluster: SimulatedCluster) -> list[str]:
         if state is None:
             words.append("no state file")
         else:
-            words.append(
-                f"disk: at link {state.instance}, {describe_state(plain(state.snapshot.value))}"
-            )
+            value = describe_state(plain(state.snapshot.value))
+            words.append(f"disk: at link {state.instance}, {value}")
             if state.acceptor.promised_id > LOWEST:
                 words.append(f"promised {state.acceptor.promised_id}")
             if state.acceptor.accepted_id > LOWEST:

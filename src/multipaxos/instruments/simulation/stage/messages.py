@@ -1,6 +1,11 @@
-"""The script commands that control messages and partitions."""
+"""
+The scenario commands that control messages and partitions.
 
-from collections.abc import Iterator
+They are mixed into ``Stage``, a simulated cluster that a script controls. Each public method is a
+command, and *rest* is the rest of its line.
+"""
+
+from collections.abc import Iterable, Iterator
 
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.manual_network import NoSuchMessageError, describe_envelope
@@ -38,9 +43,9 @@ class MessageCommands(StageBase):
         oldest held Prepare message from server A to server C. ``#12`` means the message that has
         the number 12 in the trace.
         """
-        for envelope in (
-            list(self.cluster.manual.held) if rest == "all" else self._select_each(rest)
-        ):
+        envelopes: Iterable[Envelope]
+        envelopes = list(self.cluster.manual.held) if rest == "all" else self._select_each(rest)
+        for envelope in envelopes:
             self.delivery.drop(envelope)
 
     def duplicate(self, rest: str) -> None:
@@ -110,8 +115,12 @@ class MessageCommands(StageBase):
                 raise BadCommandError(f"still messages after {DELIVERIES_MAX} deliveries")
 
     def _first_deliverable(self) -> Envelope | None:
-        wires = self.cluster.network.wires
-        return next((e for e in self.delivery.held if wires.carry(e.sender, e.receiver)), None)
+        """Return the oldest held message whose network path is not blocked."""
+        paths = self.cluster.network.wires
+        for envelope in self.delivery.held:
+            if paths.carry(envelope.sender, envelope.receiver):
+                return envelope
+        return None
 
     def _deliver(self, envelope: Envelope) -> None:
         number = self.delivery.number(envelope)
@@ -139,11 +148,11 @@ class MessageCommands(StageBase):
         if "*" not in (sender, receiver, kind):
             return [manual.find(sender, receiver, kind)]
         selected = [
-            held
-            for held in manual.held
-            if sender in ("*", held.sender)
-            and receiver in ("*", held.receiver)
-            and kind in ("*", type(held.message).__name__)
+            envelope
+            for envelope in manual.held
+            if sender in ("*", envelope.sender)
+            and receiver in ("*", envelope.receiver)
+            and kind in ("*", type(envelope.message).__name__)
         ]
         if not selected:
             raise NoSuchMessageError(

@@ -13,7 +13,7 @@ HIDDEN_EVENTS = frozenset(
         "returned",
         "duplicated",
         "timer cancelled",
-        "wires",
+        "wires",  # A change of the blocked network paths.
         "disk",
         "clock rate",
     }
@@ -27,9 +27,8 @@ SHOWN_TIMERS = frozenset({"backoff"})
 def narrate(event: TraceEvent) -> str | None:
     """Return *event* as one line of text; None if events of its kind are not shown."""
     fields = event.fields
-    if event.kind in HIDDEN_EVENTS or (
-        event.kind == "timer set" and fields["timer"] not in SHOWN_TIMERS
-    ):
+    is_hidden_timer = event.kind == "timer set" and fields["timer"] not in SHOWN_TIMERS
+    if event.kind in HIDDEN_EVENTS or is_hidden_timer:
         return None
     match event.kind:
         case "sent":

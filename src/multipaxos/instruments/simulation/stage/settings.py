@@ -1,7 +1,8 @@
 """
-The script commands that configure a simulated cluster. They must precede all other commands.
+The scenario commands that configure a simulated cluster. They must precede all other commands.
 
-A *strategy* is a mixin that adds one feature to the servers' protocol.
+They are mixed into ``Stage``, which runs scenario scripts. Each public method is a command, and
+*rest* is the rest of its line. A strategy is a mixin that adds one feature to the protocol.
 """
 
 from collections.abc import Sequence
@@ -97,7 +98,7 @@ class SettingCommands(StageBase):
         """
         ``faults rough 20s``: inject "rough" random faults for 20 s; messages flow automatically.
 
-        "rough" is one of the fault levels in LEVELS. No message waits for the script to deliver it.
+        "rough" is one of the FAULT_LEVELS. No message waits for the script to deliver it.
         """
         match rest.split():
             case [level, duration] if level in FAULT_LEVELS:
@@ -138,7 +139,8 @@ class SettingCommands(StageBase):
         requested = self._parse_float(number)
         if requested < 0:
             raise BadCommandError(f"a setting is 0 or more, not {number!r}")
-        value = type(getattr(Settings(), name))(requested)
+        setting_type = type(getattr(Settings(), name))
+        value = setting_type(requested)
         if value != requested:
             raise BadCommandError(f"{name} is a whole number, not {number!r}")
         changed: dict[str, Any] = {**self.setup.settings, name: value}

@@ -1,4 +1,4 @@
-"""The setup of a script: its servers, clients and faults."""
+"""Builds and starts the simulated cluster of a scenario script: its servers, clients and faults."""
 
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -26,7 +26,7 @@ script names them in a ``with`` command. Real servers have them by default.
 
 "comparison" compares the servers' states, which is needless when all run the same program. With
 "heartbeats" and "pipelining", the messages that servers send depend on measured round-trip times
-or on which servers have answered the leader. A script needs predictable messages, because it names
+or on which servers have answered the master. A script needs predictable messages, because it names
 each message that it delivers.
 """
 
@@ -43,23 +43,33 @@ class Setup:
 
     servers: tuple[PeerID, ...] = ("A", "B", "C")
     newcomers: tuple[PeerID, ...] = ()
+    """Spare servers that run, but are not members yet."""
     seed: int = 0
     master: bool = False
+    """Whether the servers elect a master."""
     without: tuple[str, ...] = ()
+    """The default strategies to leave out."""
     extra: tuple[str, ...] = ()
+    """The strategies to add."""
     bug: str | None = None
+    """The name of a deliberate bug to inject."""
     quorums: tuple[int, int] | None = None
+    """The sizes of the phase 1 and phase 2 quorums."""
     founded: bool = True
+    """Whether the cluster starts out bootstrapped, rather than with empty disks."""
     manual: bool = True
+    """Whether messages are held until the script delivers them."""
     state: str | None = None
+    """The name of the state machine."""
     settings: dict[str, Any] = field(default_factory=dict)
     faults: RunPlan | None = None
     clients: RunPlan | None = None
 
     def build(self, *, tolerant: bool) -> SimulatedCluster:
-        """Return the cluster; nothing runs yet."""
+        """Return the cluster, unstarted. If *tolerant*, it continues after invariant violations."""
         metadata = {"bug": self.bug, "settings": dict(self.settings)}
-        uids, faults = (*self.servers, *self.newcomers), self._plan(self.faults or NO_FAULTS)
+        uids = (*self.servers, *self.newcomers)
+        faults = self._plan(self.faults or NO_FAULTS)
         return SimulatedCluster(
             uids,
             founders=self.servers,
@@ -67,7 +77,7 @@ class Setup:
             replica_class=self._replica_class(),
             # A server with an empty disk normally listens for an existing cluster for a while
             # before it creates one. Switch that wait off by default: the script itself decides
-            # which servers hear each other before the cluster is created.
+            # which servers reach each other before the cluster is created.
             settings=Settings(**{"founding_grace_seconds": 0.0, **self.settings}),
             founded=self.founded,
             machine=find_machine(self.state) if self.state else None,
@@ -84,9 +94,8 @@ class Setup:
         cluster.start()
         if self.clients is not None:
             plan = replace(self._plan(self.clients), state=self.state or Register.kind)
-            for number, requests in enumerate(
-                split_by_client(plan.request_schedule(), plan.clients), 1
-            ):
+            requests_by_client = split_by_client(plan.request_schedule(), plan.clients)
+            for number, requests in enumerate(requests_by_client, 1):
                 SimulatedClient(cluster, f"random-{number}", requests).start()
         if self.faults is not None:
             plan = self._plan(self.faults)

@@ -1,10 +1,16 @@
-"""The commands of a script that let time pass."""
+"""
+The scenario commands that advance virtual time.
+
+They are mixed into ``Stage``, a simulated cluster that a script controls. Each public method is a
+command, and *rest* is the rest of its line.
+"""
 
 from multipaxos.chain.effects import Timer
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase, as_bad_command
 
 STEPS_MAX = 100_000
-RATE_MIN, RATE_MAX = 0.01, 100.0
+RATE_MIN = 0.01
+RATE_MAX = 100.0
 
 
 class TimeCommands(StageBase):
@@ -30,9 +36,8 @@ class TimeCommands(StageBase):
         duration, _, command = rest.partition(" ")
         if command.partition(" ")[0] not in self.commands:
             raise BadCommandError("write: after 12s COMMAND")
-        self.cluster.time.call_later(
-            self._parse_seconds(duration), lambda: self._perform_later(command)
-        )
+        seconds = self._parse_seconds(duration)
+        self.cluster.time.call_later(seconds, lambda: self._perform_later(command))
 
     def fire(self, rest: str) -> None:
         """``fire A takeover``: make the timer named "takeover" on server A expire now."""

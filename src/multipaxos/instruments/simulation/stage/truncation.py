@@ -1,7 +1,8 @@
 """
-Truncates a script at one instant of its run, so that it can continue differently.
+Truncates a scenario script at one instant of its run, so that it can continue differently.
 
-A *step* is the smallest part of a command after which a run can be cut, such as one delivery.
+The script has run on a ``Stage``, a simulated cluster that records each step. A step is the
+smallest part of a command after which a run can be cut, such as the delivery of one message.
 """
 
 from dataclasses import dataclass
@@ -32,11 +33,8 @@ def truncate_script(stage: StageBase, events: int) -> ScriptPrefix:
         return ScriptPrefix(commands=tuple(stage.performed), events=len(stage.events))
     if _ends_its_command(stage, last):
         return ScriptPrefix(commands=tuple(stage.performed[: last.line + 1]), events=last.events)
-    step_commands = [
-        step.command
-        for step in stage.steps_taken[: stage.steps_taken.index(last) + 1]
-        if step.line == last.line
-    ]
+    steps_until_cut = stage.steps_taken[: stage.steps_taken.index(last) + 1]
+    step_commands = [step.command for step in steps_until_cut if step.line == last.line]
     commands = (*stage.performed[: last.line], *_merge_steps(step_commands))
     return ScriptPrefix(commands=commands, events=last.events)
 
@@ -49,7 +47,7 @@ def _ends_its_command(stage: StageBase, step: Step) -> bool:
 
 
 def _merge_steps(step_commands: list[str]) -> list[str]:
-    """If every command in *step_commands* is ``steps 1``, merge them into one command, ``steps N``."""
+    """If all *step_commands* are ``steps 1``, merge them into one command, ``steps N``."""
     if all(command == "steps 1" for command in step_commands):
         return [f"steps {len(step_commands)}"]
     return step_commands

@@ -23,17 +23,18 @@ class SimulatedClient:
 
     If a request gets no answer, the client retries it at another server under the same request id.
     When the request's ``timeout_seconds`` have passed, the client gives up, and the outcome is
-    unknown. If a request is refused, the client goes on to the next one.
+    unknown. If a request is refused, the client continues with the next request.
 
     With each request, the client sends the number of the first log entry that could contain the
     request. This is one more than the highest entry number that the client has seen in an answer.
 
-    *late_retry_delay* returns the delay after which a finished request is sent again as a duplicate, or None
-    for no duplicate. *on_committed* is called when an answer confirms that a request is in the log.
+    *late_retry_delay* returns the delay after which a finished request is sent again as a
+    duplicate, or None for no duplicate. *on_committed* is called when an answer confirms that a
+    request is in the log.
 
-    *should_stick_to* is called with the name of the server that has received the request. If it returns
-    true, the client does not retry for as long as that server's process is running. This exposes a
-    server that loses requests, a bug that retries would hide.
+    *should_stick_to* is called with the name of the server that has received the request. If it
+    returns true, the client does not retry for as long as that server's process is running. This
+    exposes a server that loses requests, a bug that retries would hide.
     """
 
     cluster: SimulatedCluster
@@ -56,7 +57,7 @@ class SimulatedClient:
         """The highest log index that an answer to this client has named."""
 
     def start(self) -> None:
-        """Plan the first call."""
+        """Schedule the first request."""
         self._schedule_next()
 
     def stop(self) -> None:
@@ -64,7 +65,7 @@ class SimulatedClient:
         self.stopped = True
 
     def send_now(self, request: Request) -> None:
-        """Make *request* at once, if nothing else is planned or under way."""
+        """Send *request* at once, if no other request is scheduled or in flight."""
         if not (self.is_waiting or self._requests):
             self._requests.append(request)
             self._send_next()
@@ -101,9 +102,8 @@ class SimulatedClient:
             self.on_committed(request)
         delay_seconds = self.late_retry_delay(request)
         if self.call is not None and delay_seconds is not None:
-            self.cluster.time.call_later(
-                delay_seconds, partial(self._send_late_retry, self.call, request)
-            )
+            retry = partial(self._send_late_retry, self.call, request)
+            self.cluster.time.call_later(delay_seconds, retry)
         self._schedule_next()
 
     def _attempt(self, call: ClientCall, request: Request) -> None:
@@ -149,19 +149,25 @@ def client_history(cluster: SimulatedCluster) -> list[Operation]:
       disks.
     """
     executed = cluster.invariants.applied.model.applied_requests
-    return [
-        build_operation(
+    operations = []
+    for call in cluster.calls.values():
+        if call.command[0] == MULTIPAXOS:
+            continue
+        is_valid = _is_outcome_valid(call, cluster)
+        outcome = call.outcome if is_valid else None
+        returned_at = call.returned_at if is_valid else None
+        link = executed[call.request_id].link if call.request_id in executed else None
+        operation = build_operation(
             call.request_id,
             call.command,
-            call.outcome if _is_outcome_valid(call, cluster) else None,
+            outcome,
             called_at=call.called_at,
-            returned_at=call.returned_at if _is_outcome_valid(call, cluster) else None,
+            returned_at=returned_at,
             tries=len(call.tried),
-            link=executed[call.request_id].link if call.request_id in executed else None,
+            link=link,
         )
-        for call in cluster.calls.values()
-        if call.command[0] != MULTIPAXOS
-    ]
+        operations.append(operation)
+    return operations
 
 
 def _is_outcome_valid(call: ClientCall, cluster: SimulatedCluster) -> bool:

@@ -1,8 +1,9 @@
 """
-Random commands for the clients of a run, drawn from a seed.
+Generates random state machine commands for simulated clients, from a seed.
 
-The *machine* is the replicated state machine: a *register* holds one value, and a *dictionary*
-holds Redis keys. A machine's *forms* describe the syntax of its commands.
+The state machine ``Register`` holds one value, and ``Dictionary`` holds Redis keys.
+``FirstRegister`` and ``FirstDictionary`` are their first versions. A state machine's ``forms``
+describe the syntax of its commands, and ``refusal`` returns the error for an invalid command.
 """
 
 from abc import ABC, abstractmethod
@@ -46,7 +47,7 @@ then hit a key that holds text, and APPEND a key that holds a number.
 
 RARE_COMMAND_PROBABILITY = 0.05
 """
-The probability that a command for the dictionary is picked from the full list STRINGS, rather than
+The probability that a command for the dictionary is picked from all STRING_COMMANDS, rather than
 from the short lists of common commands.
 """
 
@@ -54,7 +55,7 @@ DATABASE_CYCLE = (0, 0, 0, 1)
 """The database numbers that successive requests cycle through."""
 
 EXAMPLE_PROBABILITY = 0.75
-"""The probability that a command which has examples is one of those."""
+"""The probability of using one of the state machine's examples, if it has any for the command."""
 
 TRIES_MAX = 100
 OPTIONAL_ARGUMENTS_MAX = 3
@@ -62,14 +63,13 @@ OPTIONAL_ARGUMENTS_MAX = 3
 
 
 class NoCommandError(ValueError):
-    """A state machine refuses every command that can be drawn for it, or one of its examples."""
+    """A state machine refuses every command that is generated for it, or one of its examples."""
 
 
 class CommandGenerator(ABC):
     """A generator of random commands. Each request writes a different value."""
 
     def __init__(self, machine: StateMachine, rng: Random) -> None:
-        """Prepare to generate commands for *machine*, with *rng* as the source of randomness."""
         self.machine = machine
         self.rng = rng
 
@@ -85,11 +85,9 @@ def with_database(machine: StateMachine, command: Command, number: int) -> Comma
     The request's *number* selects the database. If *machine* has only one database, return
     *command* unchanged.
     """
-    return (
-        append_database(command, DATABASE_CYCLE[number % len(DATABASE_CYCLE)])
-        if supports_databases(machine)
-        else command
-    )
+    if not supports_databases(machine):
+        return command
+    return append_database(command, DATABASE_CYCLE[number % len(DATABASE_CYCLE)])
 
 
 def command_generator_for(machine: StateMachine, rng: Random) -> CommandGenerator:
@@ -119,10 +117,9 @@ def populate_command(machine: StateMachine, key_count: int, value: str = "v0") -
 
 
 class RegisterCommands(CommandGenerator):
-    """Draws a register's commands: GET, SET, and a compare-and-set that expects a recent value."""
+    """Generates GET, SET, and a compare-and-set that expects a recent value, for a register."""
 
     def __init__(self, machine: StateMachine, rng: Random) -> None:
-        """Begin with an empty list of recently written values."""
         super().__init__(machine, rng)
         self._recent: deque[str] = deque(maxlen=RECENT_VALUES_MAX)
 
@@ -163,18 +160,16 @@ class DictionaryCommands(CommandGenerator):
     AMOUNTS = ("-2", "-1", "1", "2", "5")
 
     def __init__(self, machine: StateMachine, rng: Random) -> None:
-        """Begin with an empty list of recently written values for each key."""
         super().__init__(machine, rng)
         self._recent = {
             key: deque[str](maxlen=RECENT_VALUES_MAX) for key in (*TEXT_KEYS, *COUNTER_KEYS)
         }
         """Each key's recent values."""
-        # Only the commands in STRINGS are drawn, because the linearizability check cannot model
+        # Only STRING_COMMANDS are generated, because the linearizability check cannot model
         # results that depend on the time.
-        self._generic = GenericCommands(
-            machine, rng, names=[*filter(machine.forms.__contains__, STRING_COMMANDS)]
-        )
-        """Draws the less usual string commands."""
+        names = [name for name in STRING_COMMANDS if name in machine.forms]
+        self._generic = GenericCommands(machine, rng, names=names)
+        """Generates the less common string commands."""
 
     @override
     def generate(self, number: int, *, is_read: bool) -> Command:
@@ -218,8 +213,9 @@ class DictionaryCommands(CommandGenerator):
                 return (key, self._remember_value(key, value), *self.rng.choice(self.OPTIONS))
 
     def _key(self, keys: tuple[str, ...]) -> str:
-        uses_any_key = self.rng.random() < ANY_KEY_PROBABILITY
-        return self.rng.choice((*TEXT_KEYS, *COUNTER_KEYS) if uses_any_key else keys)
+        if self.rng.random() < ANY_KEY_PROBABILITY:
+            keys = (*TEXT_KEYS, *COUNTER_KEYS)
+        return self.rng.choice(keys)
 
     def _keys(self, count_max: int) -> tuple[str, ...]:
         keys = [*TEXT_KEYS, *COUNTER_KEYS]
@@ -278,12 +274,9 @@ class GenericCommands(CommandGenerator):
         examples = [example for example in self._examples if example[0] == name]
         if not examples:
             return self._generate_from_syntax(name, number)
-        generated = (
-            None
-            if self.rng.random() < EXAMPLE_PROBABILITY
-            else self._generate_from_syntax(name, number)
-        )
-        return generated or self.rng.choice(examples)
+        if self.rng.random() < EXAMPLE_PROBABILITY:
+            return self.rng.choice(examples)
+        return self._generate_from_syntax(name, number) or self.rng.choice(examples)
 
     def _generate_from_syntax(self, name: str, number: int) -> Command | None:
         form = self.machine.forms[name]
@@ -291,9 +284,9 @@ class GenericCommands(CommandGenerator):
         if form.arguments_max is not None:
             count_max = min(count_max, form.arguments_max)
         for _ in range(TRIES_MAX):
-            positions = [
-                str(position) for position in range(self.rng.randint(form.arguments_min, count_max))
-            ]
+            count = self.rng.randint(form.arguments_min, count_max)
+            # Use the positions as placeholder arguments, to find out which of them are keys.
+            positions = [str(position) for position in range(count)]
             keys = form.keys((name, *positions))
             arguments = [self._argument(number, is_key=position in keys) for position in positions]
             # A word in capitals in the usage line is a subcommand, as in MEMORY USAGE key.
@@ -314,7 +307,8 @@ class GenericCommands(CommandGenerator):
 def _checked_example(machine: StateMachine, example: object) -> Command:
     command = tuple(example) if isinstance(example, tuple | list) else ()
     is_command = {*map(type, command)} == {str}
-    if error := machine.refusal(command) if is_command else "it must be a tuple of strings":
+    error = machine.refusal(command) if is_command else "it must be a tuple of strings"
+    if error:
         raise NoCommandError(f"the example {example!r} of {machine.kind} is invalid: {error}")
     return command
 
@@ -323,11 +317,15 @@ def find_untested_commands(
     machine: StateMachine, commands: Iterable[Command]
 ) -> tuple[list[str], list[str]]:
     """Return the names that *commands* lack, and those that always fail when applied in order."""
-    state, sent, succeeded = machine.initial(), set(), set()
+    state = machine.initial()
+    sent = set()
+    succeeded = set()
     for command in commands:
         state, result = apply_safely(machine, state, command)
         sent.add(command[0])
         is_declined = result is False and not machine.is_read(command)
         if not (is_declined or isinstance(result, Failure)):
             succeeded.add(command[0])
-    return sorted(machine.forms.keys() - sent), sorted(machine.forms.keys() & sent - succeeded)
+    never_sent = machine.forms.keys() - sent
+    always_failed = machine.forms.keys() & (sent - succeeded)
+    return sorted(never_sent), sorted(always_failed)

@@ -1,4 +1,4 @@
-"""The requests of a run's clients, which are generated from the seed before the run begins."""
+"""Generates the schedule of client requests from a simulation's seed, before the run begins."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -27,12 +27,12 @@ The probability that a request comes at the same instant as the one before, so t
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
     """
-    One planned request of a client.
+    One scheduled request of a client.
 
     *at* is the time at which it is due. It is sent later if its client is still waiting for an
-    earlier answer. *client_selector* and *server_selector* are random numbers that select the client and the first
-    server to ask. Without an answer, the client asks the next server every *retry_seconds*, and
-    gives up after *timeout_seconds*.
+    earlier answer. *client_selector* and *server_selector* are random numbers that select the
+    client and the first server to try. Without an answer, the client tries the next server every
+    *retry_seconds*, and gives up after *timeout_seconds*.
     """
 
     number: int
@@ -50,9 +50,9 @@ def generate_requests(
     """
     Return the random requests of a run whose length is given by *seconds*.
 
-    *rate* is the average number of requests per second, and *read_fraction* is the fraction of requests
-    that are reads. With the same seed, a longer run begins with the same requests as a shorter one.
-    The times of the requests do not depend on which commands are generated.
+    *rate* is the average number of requests per second, of which *read_fraction* are reads. With
+    the same seed, a longer run begins with the same requests as a shorter one. The times of the
+    requests do not depend on which commands are generated.
     """
     rng = Random(f"{seed}/requests")
     requests: list[Request] = []
@@ -62,12 +62,9 @@ def generate_requests(
         if sample >= SIMULTANEOUS_PROBABILITY:
             # The gap is scaled so that requests are 1 / rate apart on average. That average
             # includes the simultaneous requests, whose gap is zero.
-            at += (
-                2.0
-                / rate
-                * (sample - SIMULTANEOUS_PROBABILITY)
-                / (1.0 - SIMULTANEOUS_PROBABILITY) ** 2
-            )
+            excess = sample - SIMULTANEOUS_PROBABILITY
+            gap_probability = 1.0 - SIMULTANEOUS_PROBABILITY
+            at += 2.0 / rate * excess / gap_probability**2
         if at >= seconds:
             return tuple(requests)
         number = len(requests) + 1
@@ -95,10 +92,9 @@ def split_by_client(requests: Sequence[Request], clients: int) -> list[list[Requ
 
 def populate_requests(machine: StateMachine, key_count: int) -> tuple[Request, ...]:
     """
-    Return a tuple with one request, due at time 0, that fills *machine* with keys.
+    Return a tuple with one request, due at time 0, that fills *machine* with *key_count* keys.
 
-    *key_count* is the number of keys. The tuple is empty if *key_count* is 0, or if *machine* cannot be
-    filled.
+    The tuple is empty if *key_count* is 0, or if *machine* cannot be filled.
     """
     command = populate_command(machine, key_count) if key_count else None
     return () if command is None else (Request(number=0, at=0.0, command=command),)
@@ -108,7 +104,7 @@ def replace_with_mset(request: Request, machine: StateMachine, key_count: int) -
     """
     If *request* is a write, replace its command with an MSET of all the initial keys.
 
-    The initial keys are those that :func:`populate_requests` creates, and *key_count* is their number.
+    The initial keys are the *key_count* keys that :func:`populate_requests` creates.
     If *machine* cannot be filled with keys, return *request* unchanged.
     """
     command = populate_command(machine, key_count, f"v{request.number}")

@@ -1,10 +1,9 @@
 """
-Checks the backups that clients have fetched with MULTIPAXOS BACKUP, while others went on writing.
+Checks the backups that simulated clients fetched with MULTIPAXOS BACKUP during concurrent writes.
 
-A backup's first part, its *header*, names a link. Restoring the backup must give exactly the state
-after that link. Unless the client has asked for a STALE backup, that state must include every write
-that was acknowledged before the backup began. This checks the invariant I11 in
-docs/reference/invariants.md.
+A backup's first chunk is a header that names a link. Restoring the backup must give exactly the
+state after that link. Unless the client requested a STALE backup, that state must include every
+write that was acknowledged before the backup began (linearizability).
 """
 
 from dataclasses import asdict
@@ -46,7 +45,7 @@ def check_backup(
     if refused := [call for call in calls if isinstance(call.replies[0], Exception)]:
         _check_refusal(refused[0], allowed_errors)
         return
-    # A server answers nil instead of a part while it lacks a link that the backup must include.
+    # A server replies nil instead of a chunk while it lacks a link that the backup must include.
     chunks = [call for call in calls if isinstance(call.replies[0], bytes)]
     if not chunks:
         return
@@ -70,17 +69,22 @@ def _check_refusal(call: RecordedCall, allowed_errors: AllowedErrors) -> None:
 def _header_problem(
     first_call: RecordedCall, first_chunk: RecordedCall, model: ReferenceModel
 ) -> str:
-    """Say how the header of the backup that *first_call* has asked for is wrong; "" if it is not."""
+    """Describe the error in the header of the backup that *first_call* began, or return ""."""
     assert first_chunk.returned is not None, "it has a reply"
     header = read_header(first_chunk.replies[0])
-    expected, newest_link = model.state_before(header.link + 1), first_call.called.learned_links - 1
+    expected = model.state_before(header.link + 1)
+    newest_link = first_call.called.learned_links - 1
     is_stale = b"STALE" in first_call.requests[0]
     if header.is_possibly_behind != is_stale:
         return "does not say truly whether it may lack writes"
     if not is_stale and header.link < newest_link:
-        return f"ends with link {header.link}, but a server had learned link {newest_link} when it began"
+        return (
+            f"ends with link {header.link}, "
+            f"but a server had learned link {newest_link} when it began"
+        )
     if not expected.time <= header.time <= first_chunk.returned.seconds * SECOND:
         return "has a wrong time, so that keys would expire too early or too late"
+    # The charter is the cluster configuration, and its rules are the replicated settings.
     if expected.charter is not None and (
         header.version != version_of_machine(expected.charter)
         or not asdict(expected.charter.rules).items() <= header.rules.items()

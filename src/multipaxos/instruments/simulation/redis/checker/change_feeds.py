@@ -1,9 +1,9 @@
 """
-Checks the changes that ``MULTIPAXOS WATCH`` has sent to a client, which is called a *watcher*.
+Checks the changes that ``MULTIPAXOS WATCH`` has sent to a simulated client.
 
-A watcher names a link, and gets every later change of the strings that it follows. So if it starts
-from the values after that link, and applies the changes that it gets, it must have the right values
-after each later link. This checks the invariants I16 and I17 in docs/reference/invariants.md.
+The watcher names a link, and receives every later change of the watched string keys. If it applies
+these changes to the values after that link, it must have the right values after each later link
+(NO_GAP). A connected watcher must also keep receiving changes or heartbeats (NO_SILENT_WAIT).
 """
 
 import json
@@ -31,12 +31,14 @@ class ChangeFeedChecker:
 
     def __init__(self, history: History, required_link: int) -> None:
         """Keep *required_link*, the log index that each connected watcher must have reached."""
-        self._history, self._required_link = history, required_link
+        self._history = history
+        self._required_link = required_link
         self._strings_after = cache(self._find_strings)
 
     def check(self, call: RecordedCall) -> None:
         """Check the changes that a client received after its successful MULTIPAXOS WATCH *call*."""
-        connection, database = call.connection, call.connection.route.database
+        connection = call.connection
+        database = connection.route.database
         watcher = f"the {format_call(call)} of {connection.name}"
         violation = partial(InvariantViolation, calls=[call.name])
         first = int(call.requests[0][2])
@@ -55,15 +57,13 @@ class ChangeFeedChecker:
         client_view = _watched_strings(call, self._strings_after(first, database))
         for link in range(first + 1, newest[0]):
             _apply(changes[link], client_view)
-            if (
-                differences := client_view.items()
-                ^ _watched_strings(call, self._strings_after(link, database)).items()
-            ):
+            expected = _watched_strings(call, self._strings_after(link, database))
+            differences = client_view.items() ^ expected.items()
+            if differences:
                 key = format_last_reply([min(differences)[0]])
                 raise violation(NO_GAP, link, f"{watcher} has a wrong value for {key}")
-        has_ended = connection.has_lost_server or any(
-            event[0] == b"gap" for event in connection.changes
-        )
+        has_gap = any(event[0] == b"gap" for event in connection.changes)
+        has_ended = connection.has_lost_server or has_gap
         if connection.is_open and not has_ended and newest[0] < self._required_link:
             raise violation(NO_SILENT_WAIT, None, f"{watcher} has fallen silent")
 
@@ -72,10 +72,11 @@ class ChangeFeedChecker:
         machine, state = self._history.points[self._history.index_after_links(link + 1)]
         # An expired key is reported only when it is removed. At time 0, no key has expired.
         point = HistoryPoint(machine.at(0), state)
-        keys = point.execute(append_database(("KEYS", "*"), database))[1]
+        _, keys, _ = point.execute(append_database(("KEYS", "*"), database))
+        if not isinstance(keys, tuple):
+            return {}
         values = {
-            str(key): point.execute(append_database(("GET", str(key)), database))[1]
-            for key in (keys if isinstance(keys, tuple) else ())
+            str(key): point.execute(append_database(("GET", str(key)), database))[1] for key in keys
         }
         return {
             bytes_of(upgrade_output(machine, key)): bytes_of(upgrade_output(machine, value))
@@ -85,7 +86,7 @@ class ChangeFeedChecker:
 
 
 def _watched_strings(call: RecordedCall, strings: Strings) -> Strings:
-    """Return those of the *strings* whose keys *call* follows."""
+    """Return the *strings* whose keys *call* watches."""
     match call.requests[0][4:]:
         case (b"PREFIX", prefix):
             return {key: value for key, value in strings.items() if key.startswith(prefix)}

@@ -1,9 +1,9 @@
 """
 Checks that different Redis commands give a consistent picture of the same key.
 
-The other checks compare the servers with a single copy of the data. That copy runs the same code
-for each command as the servers do, so the comparison cannot reveal a bug in a command. This module
-looks for such bugs with three rules:
+The simulator's other checks compare the servers with an unreplicated reference model. That model
+runs the same code for each command as the servers do, so the comparison cannot reveal a bug in a
+command. This module looks for such bugs with three rules:
 
 - After a write, the whole value of the changed key is read. Other read commands must agree with
   that value. For example, LLEN must agree with ``LRANGE 0 -1``.
@@ -59,14 +59,13 @@ def check_consistency(history: History) -> None:
     Also check that the key was reported as written. Raise InvariantViolation if a check fails.
     """
     rng = Random(0)
-    for before, step, after in zip(
-        history.points, history.transitions, history.points[1:], strict=False
-    ):
-        for stored_key in after.machine.keys(step.command) if step.command else ():
-            if _value_and_expiry(after, stored_key) not in (
-                None,
-                _value_and_expiry(before, stored_key),
-            ):
+    points = history.points
+    for before, step, after in zip(points, history.transitions, points[1:], strict=False):
+        stored_keys = after.machine.keys(step.command) if step.command else ()
+        for stored_key in stored_keys:
+            new_entry = _value_and_expiry(after, stored_key)
+            old_entry = _value_and_expiry(before, stored_key)
+            if new_entry not in (None, old_entry):
                 _check_key(step, after, stored_key, rng)
         if isinstance(step.result, int):
             _check_count(before, step, after)
@@ -77,20 +76,20 @@ def _check_count(before: HistoryPoint, step: Transition, after: HistoryPoint) ->
     command_name = step.command[0]
     if command_name not in (*_RETURN_ADDED_COUNT, *_RETURN_REMOVED_COUNT, *_RETURN_NEW_SIZE):
         return
-    key, database = step.command[1], split_database(step.command)[1]
-    old, new = (_size(point, key, database) for point in (before, after))
-    count = (
-        new
-        if command_name in _RETURN_NEW_SIZE
-        else new - old
-        if command_name in _RETURN_ADDED_COUNT
-        else old - new
-    )
+    key = step.command[1]
+    _, database = split_database(step.command)
+    old = _size(before, key, database)
+    new = _size(after, key, database)
+    if command_name in _RETURN_NEW_SIZE:
+        count = new
+    elif command_name in _RETURN_ADDED_COUNT:
+        count = new - old
+    else:
+        count = old - new
     if step.result != count:
         problem = f"returns {step.result}, and changes the size of its key from {old} to {new}"
-        raise InvariantViolation(
-            LINEARIZABLE, step.link, f"{format_command(step.command)} {problem}"
-        )
+        message = f"{format_command(step.command)} {problem}"
+        raise InvariantViolation(LINEARIZABLE, step.link, message)
 
 
 def _size(point: HistoryPoint, key: str, database: int) -> int:
@@ -114,14 +113,13 @@ def _check_key(step: Transition, after: HistoryPoint, stored_key: str, rng: Rand
     database, key = split_qualified_key(stored_key)
 
     def read(command_name: object, *arguments: object) -> Any:
-        return after.execute(
-            append_database((str(command_name), key, *map(str, arguments)), database)
-        )[1]
+        command = (str(command_name), key, *map(str, arguments))
+        _, result, _ = after.execute(append_database(command, database))
+        return result
 
     def violation(problem: str) -> InvariantViolation:
-        return InvariantViolation(
-            LINEARIZABLE, step.link, f"{format_command(step.command)} {problem}"
-        )
+        message = f"{format_command(step.command)} {problem}"
+        return InvariantViolation(LINEARIZABLE, step.link, message)
 
     key_type = read("TYPE")
     if stored_key not in step.written_keys and not step.is_ignored_by_watch:
@@ -133,7 +131,10 @@ def _check_key(step: Transition, after: HistoryPoint, stored_key: str, rng: Rand
     ):
         raise violation("counts as a write of its stream, although WATCH must ignore it")
     for arguments, predicted in _PREDICTIONS[key_type](read, rng):
-        if arguments[0] in after.machine.forms and (actual := read(*arguments)) != predicted:
+        if arguments[0] not in after.machine.forms:
+            continue  # This version of the state machine lacks the command.
+        actual = read(*arguments)
+        if actual != predicted:
             read_command = format_command(tuple(map(str, arguments)))
             raise violation(
                 f"leaves a {key_type} for which {read_command} gives {format_result(actual)}"
@@ -194,7 +195,8 @@ def _predict_sorted_set_reads(read: Read, rng: Random) -> Predictions:
     scores = dict(zip(flat_pairs[::2], flat_pairs[1::2], strict=True))
     members = tuple(sorted(scores, key=lambda member: (float(scores[member]), bytes_of(member))))
     start, stop, selected = _random_range(members, rng)
-    low, high = scores[selected[0]], scores[selected[-1]]
+    low = scores[selected[0]]
+    high = scores[selected[-1]]
     between = tuple(
         member for member in members if float(low) <= float(scores[member]) <= float(high)
     )

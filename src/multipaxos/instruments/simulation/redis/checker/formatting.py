@@ -14,16 +14,15 @@ CHARACTERS_MAX = 400
 
 
 def format_requests(requests: Iterable[RawCommand]) -> str:
-    """Return *requests* as they would be typed, with long words cut and scripts left out."""
+    """Return *requests* as they would be typed. Truncate long arguments, and omit scripts."""
     return ", ".join(" ".join(map(_format_argument, arguments)) for arguments in requests)
 
 
 def format_call(call: RecordedCall) -> str:
     """Format the requests of *call*. Append the number of its database, unless that is 0."""
     database = call.connection.route.database
-    return _truncate(format_requests(call.requests)) + (
-        f" in database {database}" if database else ""
-    )
+    suffix = f" in database {database}" if database else ""
+    return _truncate(format_requests(call.requests)) + suffix
 
 
 def format_last_reply(replies: list[Any]) -> str:
@@ -32,20 +31,18 @@ def format_last_reply(replies: list[Any]) -> str:
 
 
 def describe_outcome(call: RecordedCall) -> str:
-    """Return a sentence that says which client has got which reply to *call*."""
-    sentence = (
-        f"{call.connection.name} gets {format_last_reply(call.replies)} for {format_call(call)}"
-    )
+    """Return a sentence that names the client, the reply and the requests of *call*."""
+    reply = format_last_reply(call.replies)
+    sentence = f"{call.connection.name} gets {reply} for {format_call(call)}"
     return f"{sentence} (sent at {call.called.seconds:.3f})"
 
 
 def wrong_reply_violation(
     invariant: str, call: RecordedCall, reason: str = "without a reason"
 ) -> InvariantViolation:
-    """Return the violation of the invariant *invariant* by the reply to *call*."""
-    return InvariantViolation(
-        invariant, None, f"{describe_outcome(call)}, {reason}", calls=[call.name]
-    )
+    """Return an exception which reports that the reply to *call* violates *invariant*."""
+    message = f"{describe_outcome(call)}, {reason}"
+    return InvariantViolation(invariant, None, message, calls=[call.name])
 
 
 def format_exchange(call: RecordedCall) -> str:
@@ -75,7 +72,9 @@ def _format_reply(reply: Any) -> str:
 def _format_argument(argument: bytes) -> str:
     if argument in BY_SOURCE_OR_DIGEST:
         return "script"
-    text = repr(argument[:ARGUMENT_BYTES_MAX])[2:-1] + "..." * (len(argument) > ARGUMENT_BYTES_MAX)
+    text = repr(argument[:ARGUMENT_BYTES_MAX])[2:-1]  # Strip the b and the quotes.
+    if len(argument) > ARGUMENT_BYTES_MAX:
+        text += "..."
     return text if text and " " not in text else f'"{text}"'
 
 

@@ -1,5 +1,5 @@
 """
-Replays the replicated log on a single copy of the data, and keeps every state of that copy.
+Replays a simulated cluster's log on one state machine, and keeps every state for the checkers.
 
 A link holds requests, and a request holds one or more commands. Each link also determines the
 cluster's time, by which keys expire, and the version of the state machine, which is the code that
@@ -36,15 +36,15 @@ class HistoryPoint(NamedTuple):
     state: State
 
     def execute(self, command: Command) -> tuple["HistoryPoint", Result, Sequence[str]]:
-        """Run *command* here. Return the new place, the result, and the keys that were written."""
-        keys = self.machine.keyspace_of(self.state)
-        result = self.machine.run_command(keys, command)
-        after = HistoryPoint(self.machine, self.machine.state_after(self.state, keys))
-        return after, result, keys.written_keys
+        """Run *command* here. Return the new point, the result, and the keys that were written."""
+        keyspace = self.machine.keyspace_of(self.state)
+        result = self.machine.run_command(keyspace, command)
+        after = HistoryPoint(self.machine, self.machine.state_after(self.state, keyspace))
+        return after, result, keyspace.written_keys
 
 
 class Transition(NamedTuple):
-    """What leads from one place to the next: a write, or a change of the time or the version."""
+    """A step from one point to the next: a write, or a change of the time or the version."""
 
     link: int
     request: RequestID | None = None
@@ -68,7 +68,7 @@ class Transition(NamedTuple):
 
 def requires_client_call(write: Command, result: Result) -> bool:
     """
-    Tell whether a client must have asked for a *write* with this *result*.
+    Return whether a client must have requested a *write* with this *result*.
 
     That is true of all writes except these:
 
@@ -81,18 +81,14 @@ def requires_client_call(write: Command, result: Result) -> bool:
 
 
 class History:
-    """All states that the copy goes through, and the steps between them."""
+    """All states of the replay, and the transitions between them."""
 
     def __init__(self, applied: AppliedStateChecker, newest_machine: StateMachine) -> None:
-        """
-        Replay the links in *applied*.
-
-        *newest_machine* is the newest version of the state machine. A link that needs an older version gets
-        it from ``newest.of_version``.
-        """
-        self._applied, self._newest_machine = applied, newest_machine
+        """Replay the links in *applied*. *newest_machine* also provides the older versions."""
+        self._applied = applied
+        self._newest_machine = newest_machine
         self.transitions: list[Transition] = []
-        """The steps between the states: ``steps[i]`` goes from ``places[i]`` to the next state."""
+        """``transitions[i]`` leads from ``points[i]`` to ``points[i + 1]``."""
         self.points = [HistoryPoint(self._machine_after(0), newest_machine.initial())]
         self.failed_writes: list[Command] = []
         """The writes that failed on the servers, as when the store was full. Replay skips them."""
@@ -100,22 +96,14 @@ class History:
             self._replay_link(link)
 
     def index_after_links(self, link_count: int) -> int:
-        """
-        Return the index in ``places`` of the state after a prefix of the log has been applied.
-
-        *link_count* is the number of log entries in that prefix.
-        """
-        return next(
-            (
-                index
-                for index, transition in enumerate(self.transitions)
-                if transition.link >= link_count
-            ),
-            len(self.transitions),
-        )
+        """Return the index in ``points`` of the state after the first *link_count* links."""
+        for index, transition in enumerate(self.transitions):
+            if transition.link >= link_count:
+                return index
+        return len(self.transitions)
 
     def is_script_write(self, transition: Transition) -> bool:
-        """Tell whether *transition* is a write that a script has made."""
+        """Return whether *transition* is a write by a Lua script."""
         updates = updates_in(self._applied.votes.chosen[transition.link].value)
         return any(
             update.request_id == transition.request and is_script_effects(update.command)
@@ -124,19 +112,16 @@ class History:
 
     def upgraded(self, point: HistoryPoint) -> HistoryPoint:
         """Return *point* as it would be if the cluster had switched to the newest version."""
-        old, new = (
-            point.machine,
-            cast("KeyedMachine", unwrap_machine(self._newest_machine).at(point.machine.time)),
-        )
+        old = point.machine
+        new = cast("KeyedMachine", unwrap_machine(self._newest_machine).at(old.time))
         if old.version == new.version:
             return point
         return HistoryPoint(new, new.upgraded_from(old.version, point.state))
 
     def _machine_after(self, link: int) -> KeyedMachine:
         prefix = self._applied.model.state_before(link + 1)
-        machine = unwrap_machine(
-            self._newest_machine.of_version(version_of_machine(prefix.charter))
-        )
+        version = version_of_machine(prefix.charter)  # The charter is the cluster configuration.
+        machine = unwrap_machine(self._newest_machine.of_version(version))
         return cast("KeyedMachine", machine.at(prefix.time))
 
     def _replay_link(self, link: int) -> None:
@@ -146,9 +131,11 @@ class History:
         If the entry changes the version of the state machine, the entry's own writes still run
         under the old version.
         """
-        old, new = self.points[-1].machine, self._machine_after(link)
+        old = self.points[-1].machine
+        new = self._machine_after(link)
         for request, time, write in self._writes_in(link):
-            self._set_machine(link, old.at(new.time if time is None else time))
+            write_time = new.time if time is None else time
+            self._set_machine(link, old.at(write_time))
             if not old.is_read(write):
                 point, result, written = self.points[-1].execute(write)
                 self.transitions.append(Transition(link, request, write, result, written))
@@ -184,13 +171,12 @@ class History:
             conditions, commands = split_request(request)
             if conditions and execution.result is None:
                 continue  # The transaction was aborted.
-            time = next(
-                (int(condition[1]) for condition in conditions if condition[0] == AT_TIME), None
-            )
+            times = (int(condition[1]) for condition in conditions if condition[0] == AT_TIME)
+            time = next(times, None)
             has_result_per_command = request[0] == PIPELINE and isinstance(execution.result, tuple)
-            results: Any = (
-                execution.result if has_result_per_command else [execution.result] * len(commands)
-            )
+            results: Any = execution.result
+            if not has_result_per_command:
+                results = [execution.result] * len(commands)
             for command, result in zip(map(self._to_client_form, commands), results, strict=True):
                 if isinstance(result, Failure):
                     self.failed_writes.append(command)
@@ -201,8 +187,8 @@ class History:
         """
         Convert a *command* from the log so that it can be compared with what a client sent.
 
-        The result is in the form that ``ReferenceModel.parse`` gives to a client's request. The form in
-        the log may differ from it in two ways:
+        The result has the form that the reference model parses a client's request into. The form
+        in the log may differ in two ways:
 
         - A server may have added an argument: the number of bytes by which the command may exceed
           the storage quota.

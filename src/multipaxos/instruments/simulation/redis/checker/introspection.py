@@ -26,8 +26,9 @@ ExpectedReplies = dict[RawCommand, Any]
 
 
 def expected_role_replies(master: Address, *, is_master: bool) -> ExpectedReplies:
-    """Return what a server must say while the server at the address *master* leads the cluster."""
-    host, port = master.host.encode(), master.port
+    """Return the replies that a server must give while the master is at the address *master*."""
+    host = master.host.encode()
+    port = master.port
     address_request = b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", CLUSTER.encode()
     if is_master:
         # The master names the address at which the client has reached it.
@@ -40,7 +41,7 @@ def expected_role_replies(master: Address, *, is_master: bool) -> ExpectedReplie
 
 def expected_pubsub_replies(record: ClientRecording, *, has_partition: bool) -> ExpectedReplies:
     """
-    Return what each server and proxy must say about the subscribers of COUNTED_CHANNEL.
+    Return what each server and proxy must report about the subscribers of COUNTED_CHANNEL.
 
     *has_partition* says whether some server stays cut off, wholly or partly.
     """
@@ -70,6 +71,5 @@ def check_introspection_reply(call: RecordedCall, expected: ExpectedReplies) -> 
         message = f"{call.connection.name} has no reply to {format_call(call)}"
         raise InvariantViolation(NO_SILENT_WAIT, None, message, calls=[call.name])
     if not reply_matches(call.replies, replies):
-        raise wrong_reply_violation(
-            LINEARIZABLE, call, f"but the truth is {format_last_reply(replies)}"
-        )
+        reason = f"but the truth is {format_last_reply(replies)}"
+        raise wrong_reply_violation(LINEARIZABLE, call, reason)

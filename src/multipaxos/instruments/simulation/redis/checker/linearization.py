@@ -1,27 +1,28 @@
 """
 Checks linearizability by finding the point at which each client's call took effect.
 
-A *call* is one command or one transaction that a client has sent. The *history* is the series of
-states that a single copy of the data goes through when it replays the replicated log. Each state is
-a *place*, and a *step* leads from one place to the next.
+A call is one command or one transaction that a simulated Redis client has sent. The history is the
+sequence of states (points) that results from replaying the replicated log on one state machine.
+A transition leads from one point to the next.
 
-The search for a place for each call follows these rules:
+The search for each call's linearization point follows these rules:
 
-- A call that writes must be placed where the next writes in the history are exactly that call's
-  writes. Each write in the history belongs to exactly one call.
-- A call that only reads may be at any place where the copy gives the same reply.
+- A call that writes must be linearized where the next writes in the history are exactly that
+  call's writes. Each write in the history belongs to exactly one call.
+- A call that only reads may be at any point where the reference model gives the same reply.
 - A call comes after all calls that were answered before it began, and after the earlier calls of
   its own connection. It comes before the links that were committed after its reply.
 - A call also comes after the links that any server had learned when the call began. That server
-  could have told a client about them, so it does not matter whether it really has.
+  could have exposed them to a client, so it does not matter whether it really did.
 - A call is *indeterminate* if it got no reply, or the error UNKNOWN. It may take effect at any time
   after it began, or never.
 
-The search walks through the history once. It places each read as early as possible, because that
-never hinders another call. So the only choice arises when a write could belong to any of several
-equal calls. The search then follows all of those possibilities side by side.
+The search passes through the history once. It linearizes each read as early as possible, because
+that never hinders another call. So the only choice arises when a write could belong to any of
+several equal calls. The search then follows all of those possibilities side by side.
 
-This checks the invariants I9, I11 and I15 in docs/reference/invariants.md.
+This also checks that each write is applied only once (APPLIED_ONCE), and that each popped element
+goes to one client (ONE_TAKER). See docs/reference/invariants.md.
 """
 
 from collections import defaultdict
@@ -67,22 +68,22 @@ T = TypeVar("T")
 
 CANDIDATES_MAX = 200
 """
-The maximum number of partial solutions (candidates) that the search follows at one place.
+The maximum number of partial solutions (candidates) that the search follows at one point.
 
 If there are more, the search keeps the most promising ones.
 """
 _ALWAYS_WRITING = {
     name.encode()
-    for name, declared in COMMANDS.items()
-    if not (declared.is_read or name in (*BLOCKING_COMMANDS, EXPIRED))
+    for name, declaration in COMMANDS.items()
+    if not (declaration.is_read or name in (*BLOCKING_COMMANDS, EXPIRED))
 }
 """The commands that appear as a write in the history whenever they succeed."""
 _END_SENTINEL = Transition(link=2**63)
 """
-A dummy step after the last state of the history.
+A dummy transition after the last state of the history.
 
-Its log index is so high that every reply came before it. So a call that has no place by this step
-counts as overdue.
+Its log index is so high that every reply came before it. So a call that is still pending at this
+transition is overdue.
 """
 
 
@@ -102,18 +103,18 @@ class Candidate(NamedTuple):
     started_count: int = 0
     """How many calls the search has considered so far. It takes them in order of starting time."""
     pending: tuple[RecordedCall, ...] = ()
-    """Of the calls considered so far, those that got a definite reply and still need a place."""
+    """The started calls that got a definite reply and are not linearized yet."""
     indeterminate: tuple[RecordedCall, ...] = ()
-    """Of the calls considered so far, those with an unknown outcome that have no place yet."""
+    """The started calls that have an unknown outcome and are not linearized yet."""
     undelivered: tuple[UndeliveredPop, ...] = ()
     """The blocking pops that took an element which no client got and nobody has put back yet."""
 
 
 class LinearizationSearch:
     """
-    The search for the places of calls in a history.
+    The search for the linearization points of calls in a history.
 
-    Places are numbered from 0. In all methods, the parameter *at* is the number of a place.
+    In all methods, the parameter *index* is a position in ``history.points``.
     """
 
     def __init__(
@@ -123,13 +124,10 @@ class LinearizationSearch:
         answered: Sequence[RecordedCall],
         indeterminate: Sequence[RecordedCall],
     ) -> None:
-        """
-        Prepare the search.
-
-        Every call in *answered* must get a place. The calls in *indeterminate* have an unknown
-        outcome, so they may stay without one.
-        """
-        self._history, self._model, self._indeterminate = history, model, {*indeterminate}
+        """Every *answered* call must be linearized. An *indeterminate* call may be left out."""
+        self._history = history
+        self._model = model
+        self._indeterminate = {*indeterminate}
         self._calls = sorted([*answered, *indeterminate], key=lambda call: call.called)
         self._writing_calls = {
             call for call in answered if _has_written(call.requests, call.replies[-1])
@@ -137,36 +135,29 @@ class LinearizationSearch:
         """
         The calls whose replies prove that they wrote something.
 
-        To save time, the search tries to place such a call only just before a write whose command
-        name occurs in the call.
+        To save time, the search tries to linearize such a call only just before a write whose
+        command name occurs in the call.
         """
         self._earliest_index: dict[RecordedCall, int] = {}
-        """Maps each call to the number of the earliest place at which it could have run."""
+        """Maps each call to the index of the earliest point at which it could have run."""
         self.is_exhaustive = True
         """Whether the search has followed all candidates. If not, its failure proves nothing."""
         self._end_index: Callable[[RecordedCall, int], int | None] = cache(self._find_end_index)
 
     def linearize(self) -> list[Candidate]:
-        """Return the ways to place all calls. Raises InvariantViolation if there is none."""
-        # A transaction advances a partial solution (a candidate) by several places at once. So
-        # ``waiting`` maps the number of each place to the candidates that have reached it. They
-        # wait there until the loop gets to that place.
-        candidates_by_index: dict[int, dict[Candidate, None]] = defaultdict(
-            dict, {0: {Candidate(): None}}
-        )
+        """Return the ways to linearize all calls. Raises InvariantViolation if there is none."""
+        # A transaction advances a candidate by several points at once. The candidate then waits
+        # here until the loop reaches its index. The inner dicts are ordered sets.
+        candidates_by_index: dict[int, dict[Candidate, None]] = defaultdict(dict)
+        candidates_by_index[0] = {Candidate(): None}
         end = len(self._history.transitions) + 1
         for index in range(end):
-            candidates = [
-                *dict.fromkeys(
-                    self._linearize_reads(arrived, index)
-                    for arrived in candidates_by_index.pop(index, ())
-                )
-            ]
+            arrived = candidates_by_index.pop(index, ())
+            after_reads = (self._linearize_reads(candidate, index) for candidate in arrived)
+            candidates = [*dict.fromkeys(after_reads)]
             if len(candidates) > CANDIDATES_MAX:
-                candidates, self.is_exhaustive = (
-                    sorted(candidates, key=_candidate_priority)[:CANDIDATES_MAX],
-                    False,
-                )
+                candidates = sorted(candidates, key=_candidate_priority)[:CANDIDATES_MAX]
+                self.is_exhaustive = False
             for candidate in candidates:
                 for next_index, successor in self._successors(candidate, index):
                     candidates_by_index[next_index][successor] = None
@@ -174,14 +165,10 @@ class LinearizationSearch:
                 raise self._violation(candidates[0], index)
         return [*candidates_by_index[end]]
 
-    # -- from one place to the next ----------------------------------------------------------------
+    # -- from one point to the next ----------------------------------------------------------------
 
     def _linearize_reads(self, candidate: Candidate, index: int) -> Candidate:
-        """
-        Place every call that can run at place number *index* without writing anything.
-
-        Return a copy of the partial solution *candidate* in which those calls are placed.
-        """
+        """Return *candidate* after linearizing each call that fits *index* and writes nothing."""
         while True:
             candidate = self._with_new_calls(candidate, index)
             ready = _first_of_each_connection(candidate.pending)
@@ -195,13 +182,12 @@ class LinearizationSearch:
         """
         Return a copy of *candidate* that also includes the calls that could take effect next.
 
-        A call could be next if it began before any of the still unplaced calls was answered.
+        A call could be next if it began before any of the pending calls was answered.
         """
-        pending, indeterminate = [*candidate.pending], [*candidate.indeterminate]
-        started_count, first_reply = (
-            candidate.started_count,
-            min(map(_returned_at, pending), default=inf),
-        )
+        pending = [*candidate.pending]
+        indeterminate = [*candidate.indeterminate]
+        started_count = candidate.started_count
+        first_reply = min(map(_returned_at, pending), default=inf)
         while (
             started_count < len(self._calls)
             and self._calls[started_count].called.sequence < first_reply
@@ -218,9 +204,9 @@ class LinearizationSearch:
 
     def _successors(self, candidate: Candidate, index: int) -> Iterator[tuple[int, Candidate]]:
         """
-        Yield each way for *candidate* to take the step that leaves place number *index*.
+        Yield each way for *candidate* to take the transition at *index*.
 
-        Each way is a pair: the number of the place that it reaches, and the updated candidate.
+        Each way is a pair: the index that it reaches, and the updated candidate.
         """
         transition = self._transition_at(index)
         if _overdue_call(candidate, transition):
@@ -235,10 +221,8 @@ class LinearizationSearch:
         yield from self._indeterminate_successors(candidate, index)
         for pop in candidate.undelivered:
             if pop.undo == transition.command:
-                yield (
-                    index + 1,
-                    candidate._replace(undelivered=_without(candidate.undelivered, pop)),
-                )
+                undelivered = _without(candidate.undelivered, pop)
+                yield index + 1, candidate._replace(undelivered=undelivered)
 
     def _indeterminate_successors(
         self, candidate: Candidate, index: int
@@ -246,42 +230,35 @@ class LinearizationSearch:
         """
         Yield each way to attribute the next write to a call whose outcome is unknown.
 
-        Each way is a pair: the number of the place that it reaches, and the updated *candidate*.
+        Each way is a pair: the index that it reaches, and the updated *candidate*.
         """
         transition = self._transition_at(index)
         # Identical calls with unknown outcomes are interchangeable, so only the oldest is tried.
-        possible = [
-            call
+        oldest_calls = {
+            _equivalence_key(call): call
             for call in reversed(candidate.indeterminate)
             if _contains_command(call, transition)
-        ]
-        for call in {
-            _equivalence_key(possible_call): possible_call for possible_call in possible
-        }.values():
+        }
+        for call in oldest_calls.values():
             end = self._end_index(call, index)
             if end is None or end == index:
                 continue
             successor = candidate._replace(indeterminate=_without(candidate.indeterminate, call))
-            undo = self._model.blocking_wait(call) and push_back_command(
-                transition.command, transition.result
-            )
-            if undo and transition.request:
-                pop = UndeliveredPop(call, transition.request, undo)
-                successor = successor._replace(undelivered=(*candidate.undelivered, pop))
+            if self._model.blocking_wait(call):
+                undo = push_back_command(transition.command, transition.result)
+                if undo and transition.request:
+                    pop = UndeliveredPop(call, transition.request, undo)
+                    successor = successor._replace(undelivered=(*candidate.undelivered, pop))
             yield end, successor
 
     def _transition_at(self, index: int) -> Transition:
-        steps = self._history.transitions
-        return steps[index] if index < len(steps) else _END_SENTINEL
+        transitions = self._history.transitions
+        return transitions[index] if index < len(transitions) else _END_SENTINEL
 
-    # -- one call at one place ---------------------------------------------------------------------
+    # -- one call at one point ---------------------------------------------------------------------
 
     def _find_end_index(self, call: RecordedCall, index: int) -> int | None:
-        """
-        Check whether *call* could have run at place number *index*.
-
-        If so, return the number of the place after the call's writes. Otherwise return None.
-        """
+        """Return the index after the writes of *call*; None if it cannot have run at *index*."""
         if call in self._writing_calls and not _contains_command(call, self._transition_at(index)):
             return None
         if self._transition_at(index).link < call.called.learned_links:
@@ -289,11 +266,8 @@ class LinearizationSearch:
         watch = watches.watch_before(call)
         if watch and watches.is_aborted(call):
             since = self._earliest_index[watch]
-            return (
-                index
-                if watches.is_watched_key_written(watch, self._history, since, index)
-                else None
-            )
+            is_justified = watches.is_watched_key_written(watch, self._history, since, index)
+            return index if is_justified else None
         for outcome in self._outcomes(call, index):
             if call in self._indeterminate or reply_matches(call.replies, outcome.replies):
                 end = self._match_writes(call, index, outcome.writes)
@@ -302,7 +276,7 @@ class LinearizationSearch:
         return None
 
     def _outcomes(self, call: RecordedCall, index: int) -> Iterator[Prediction]:
-        """Yield the replies and writes that *call* could produce if it ran at place number *index*."""
+        """Yield the replies and writes that *call* could produce if it ran at *index*."""
         point = self._history.points[index]
         if variants := self._xread_variants(call, index):
             for arguments in variants:
@@ -328,13 +302,15 @@ class LinearizationSearch:
         Return the commands that *call* may stand for, if it is a blocking XREAD with the id ``$``.
 
         ``$`` stands for the last id of the stream at some moment between the start of the call and
-        place number *index*. There is one command for each such id. Any other call gives an empty
-        list.
+        *index*. There is one command for each such id. Any other call gives an empty list.
         """
         if not self._model.blocking_wait(call):
             return []
         command = self._model.parse(call.requests[0], call.connection.route.database)
-        if isinstance(command, Failure) or not (reads := last_id_queries(command)):
+        if isinstance(command, Failure):
+            return []
+        reads = last_id_queries(command)
+        if not reads:
             return []
         variants = (
             resolve_last_ids(command, [point.execute(read)[1] for read in reads])
@@ -348,35 +324,36 @@ class LinearizationSearch:
         self, call: RecordedCall, index: int, writes: Sequence[Command]
     ) -> int | None:
         """
-        Match the expected *writes* of *call* with the history, starting at place number *index*.
+        Match the expected *writes* of *call* with the history, starting at *index*.
 
-        Return the number of the place after the last write. Return None if the history has other
+        Return the index of the point after the last write. Return None if the history has other
         writes there, if the writes belong to several requests, or if they were committed before the
         call began.
         """
-        first, end = self._transition_at(index), index
+        first = self._transition_at(index)
+        end = index
         if writes and first.link < call.called.committed_links:
             # The log entry with the first write was committed before the call began, so the write
             # cannot belong to this call.
             return None
         for write in writes:
-            while (
-                transition := self._transition_at(end)
-            ).request and not transition.requires_client_call:
+            transition = self._transition_at(end)
+            while transition.request and not transition.requires_client_call:
                 end += 1
-            if transition.request != first.request or transition.command not in _logged_forms(
-                write
-            ):
+                transition = self._transition_at(end)
+            if transition.request != first.request:
+                return None
+            if transition.command not in _logged_forms(write):
                 return None
             end += 1
         return end
 
     def _violates_watch(self, watch: RecordedCall, call: RecordedCall, index: int) -> bool:
         """
-        Tell whether the transaction *call* ran although its *watch* should have aborted it.
+        Return whether the transaction *call* ran although its *watch* should have aborted it.
 
         It should have been aborted if a watched key was written between the reply to WATCH and
-        place number *index*.
+        *index*.
         """
         history = self._history
         assert watch.returned is not None, "it has a reply"
@@ -390,7 +367,7 @@ class LinearizationSearch:
     # -- explaining a failure ----------------------------------------------------------------------
 
     def _violation(self, candidate: Candidate, index: int) -> InvariantViolation:
-        """Return a violation that explains why *candidate* cannot get past place number *index*."""
+        """Return a violation that explains why *candidate* cannot get past *index*."""
         transition = self._transition_at(index)
         call = _overdue_call(candidate, transition) or self._likely_caller(candidate, index)
         if call is None:
@@ -409,21 +386,21 @@ class LinearizationSearch:
         link = self._transition_at(index - 1).link if index else None
         problem = f"{describe_outcome(call)}, but {self._explain_mismatch(call, index)}"
         calls = [involved.name for involved in (call, watches.watch_before(call)) if involved]
-        return InvariantViolation(ONE_TAKER if is_pop else LINEARIZABLE, link, problem, calls=calls)
+        invariant = ONE_TAKER if is_pop else LINEARIZABLE
+        return InvariantViolation(invariant, link, problem, calls=calls)
 
     def _likely_caller(self, candidate: Candidate, index: int) -> RecordedCall | None:
-        """Return an unplaced call whose first write would be the next step, if there is one."""
+        """Return a pending call whose first write would be the next transition, if any."""
         transition = self._transition_at(index)
         for call in candidate.pending:
             first_writes = (outcome.writes[:1] for outcome in self._outcomes(call, index))
-            if [
-                transition.command
-            ] in first_writes and transition.link >= call.called.committed_links:
+            has_same_write = [transition.command] in first_writes
+            if has_same_write and transition.link >= call.called.committed_links:
                 return call
         return None
 
     def _explain_mismatch(self, call: RecordedCall, index: int) -> str:
-        """Say why *call* does not fit place number *index*."""
+        """Explain why *call* cannot be linearized at *index*."""
         watch = watches.watch_before(call)
         if watch and watches.is_aborted(call):
             return f"nothing was written to the keys of its {format_call(watch)}"
@@ -453,7 +430,7 @@ def _logged_forms(write: Command) -> Iterator[Command]:
 
 
 def _overdue_call(candidate: Candidate, transition: Transition) -> RecordedCall | None:
-    """Return an unplaced call that was answered before *transition* was committed; None if none was."""
+    """Return a pending call that was answered before *transition* was committed, if any."""
     late = [
         call
         for call in candidate.pending
@@ -463,7 +440,7 @@ def _overdue_call(candidate: Candidate, transition: Transition) -> RecordedCall 
 
 
 def _candidate_priority(candidate: Candidate) -> list[float]:
-    """Return a sort key that puts first the candidates whose unplaced calls were answered last."""
+    """Return a sort key that puts first the candidates whose pending calls were answered last."""
     return [-order for order in sorted(map(_returned_at, candidate.pending))]
 
 
@@ -472,7 +449,7 @@ def _first_of_each_connection(calls: Sequence[RecordedCall]) -> list[RecordedCal
 
 
 def _contains_command(call: RecordedCall, transition: Transition) -> bool:
-    """Tell whether the name of the command in *transition* is among the words of *call*."""
+    """Return whether the name of the command in *transition* is among the arguments of *call*."""
     names = {name.encode() for name in transition.command[:1]}
     if b"PEXPIRE" in names:
         # A server may have rewritten either of these commands as PEXPIRE (see ``with_durations``).
@@ -481,7 +458,7 @@ def _contains_command(call: RecordedCall, transition: Transition) -> bool:
 
 
 def _has_written(requests: Sequence[RawCommand], reply: object) -> bool:
-    """Tell whether the *reply* to a command, a transaction or a script proves that it wrote."""
+    """Return whether the *reply* to a command, a transaction or a script proves that it wrote."""
     arguments = requests[0]
     if len(requests) > 1:
         parts = requests[1:-1]

@@ -6,7 +6,7 @@ may grow the data beyond the quota plus its reserve. A request that would fit mu
 
 The checks compute all sizes themselves, instead of trusting the servers' counters. Sizes depend on
 the capacity of the tree nodes that store collections, and a simulation may lower that capacity. So
-call these checks inside ``Surroundings.patch_for_servers()``, where the lowered capacity applies.
+call these checks inside ``RunEnvironment.patch_for_servers()``, where the lowered capacity applies.
 """
 
 from itertools import pairwise
@@ -25,14 +25,14 @@ from multipaxos.machines.version_gates import SinceVersion
 from multipaxos.runtime.node.quota_reserve import RESERVE_MIB_MIN
 
 _EXEMPT_COMMANDS = {
-    "CLAIM",
-    *(name for name, declared in COMMANDS.items() if declared.is_quota_exempt),
+    "CLAIM",  # The project's own command for taking an item from a work queue.
+    *(name for name, declaration in COMMANDS.items() if declaration.is_quota_exempt),
 }
 """The commands that the quota never refuses, so that locks and queues work in a full store."""
 
 
 def check_quota(applied: AppliedStateChecker) -> None:
-    """Check each request in each link (entry) of the replicated log. Raises InvariantViolation."""
+    """Check each request in the replicated log. Raises InvariantViolation."""
     model = applied.model
     for link in range(1, model.length):
         if model.machine_for_link(link).version < SinceVersion.EXPLICIT_QUOTA_RESERVE:
@@ -41,9 +41,8 @@ def check_quota(applied: AppliedStateChecker) -> None:
             continue
         after = model.state_before(link + 1)
         updates = updates_in(applied.votes.chosen[link].value)
-        for update, states in zip(
-            updates, pairwise((*after.intermediate_states, after.value)), strict=True
-        ):
+        state_pairs = pairwise((*after.intermediate_states, after.value))
+        for update, states in zip(updates, state_pairs, strict=True):
             if problem := _describe_violation(applied, link, update, *states):
                 raise InvariantViolation(APPLIED_ONCE, link, f"{update.request_id} {problem}")
 
@@ -56,7 +55,9 @@ def _describe_violation(
 
     *before* and *after* are the states before and after the update.
     """
-    model, commands = applied.model, commands_of(update.command)
+    model = applied.model
+    commands = commands_of(update.command)
+    # The quota is part of the charter (the cluster configuration).
     quota_mib = quota_mib_of(model.charter_before(link))
     reserve = max((split_injected(command)[1].reserve_bytes for command in commands), default=0)
     if reserve > max(quota_mib, RESERVE_MIB_MIN) * MIB:

@@ -1,8 +1,9 @@
 """
 Predicts the replies and writes that a single Redis would produce for a client's call.
 
-A *call* is one command or one transaction. The *history* is the series of states that a single copy
-of the data goes through when it replays the replicated log, and a *place* is one of those states.
+A call is one command or one transaction. It runs at a point of the history, which is the sequence
+of states that results from replaying the replicated log. The simulator's linearizability check
+compares the predictions with the replies that clients received.
 """
 
 from collections.abc import Iterator, Sequence
@@ -29,7 +30,8 @@ from multipaxos.machines.keyspace.entries import SECOND
 from multipaxos.machines.pipelines import supports_script_effects
 from multipaxos.machines.state_machine import Command, Failure, Result
 
-OK, QUEUED = TypedReply(b"+", b"OK"), TypedReply(b"+", b"QUEUED")
+OK = TypedReply(b"+", b"OK")
+QUEUED = TypedReply(b"+", b"QUEUED")
 PUBLISH_COMMANDS = ("PUBLISH", "SPUBLISH")
 """The commands that reply with a number of subscribers. This module cannot predict that number."""
 PAGE_SIZE_DEPENDENT_COMMANDS = ("MEMORY", "FINGERPRINT", "HSCAN", "SSCAN", "ZSCAN", "XINFO")
@@ -45,7 +47,7 @@ _EXECABORT_ERRORS = ("ERR unknown", "ERR wrong number")
 
 
 class Prediction(NamedTuple):
-    """The replies and the writes that the copy predicts for a call."""
+    """The replies and the writes that the model predicts for a call."""
 
     replies: list[Any]
     """
@@ -59,7 +61,7 @@ class Prediction(NamedTuple):
 
 
 class ReferenceModel:
-    """Runs the calls of clients at any place of the history."""
+    """Runs the calls of clients at any point of the history."""
 
     def __init__(
         self,
@@ -70,19 +72,18 @@ class ReferenceModel:
         has_default_page_size: bool,
     ) -> None:
         """
-        Use the same *rules* and *users* as the servers.
+        Use the same command configuration and *users* as the servers.
 
         *wall_clocks* are the Unix times, in milliseconds, that a server's clock may show.
-        *has_default_page_size* says whether the servers store collections in tree nodes of the default
-        size.
+        *has_default_page_size* is true if the servers store collections in tree nodes of the
+        default size.
         """
-        self.rules, self._wall_clocks = rules, wall_clocks
-        self.unpredictable_commands = (
-            PUBLISH_COMMANDS
-            if has_default_page_size
-            else PUBLISH_COMMANDS + PAGE_SIZE_DEPENDENT_COMMANDS
-        )
-        """The commands for which the copy can predict only the type of the reply."""
+        self.rules = rules
+        self._wall_clocks = wall_clocks
+        self.unpredictable_commands: tuple[str, ...] = PUBLISH_COMMANDS
+        """The commands for which the model can predict only the type of the reply."""
+        if not has_default_page_size:
+            self.unpredictable_commands += PAGE_SIZE_DEPENDENT_COMMANDS
         self.permissions = {name: Rights.from_user(name, user) for name, user in users.items()}
         self._parsed: dict[tuple[RawCommand, int], Command | Failure] = {}
 
@@ -97,9 +98,10 @@ class ReferenceModel:
 
         If *arguments* is given, that command is run instead of the call's own command.
         """
+        requests = call.requests if arguments is None else (arguments,)
         for wall_clock in self._wall_clocks:
             execution = _Execution(self, call, point, wall_clock)
-            replies = execution.replies_to(call.requests if arguments is None else (arguments,))
+            replies = execution.replies_to(requests)
             yield Prediction(replies, execution.writes)
             if not execution.has_used_wall_clock:
                 return
@@ -124,14 +126,14 @@ class ReferenceModel:
         return None if isinstance(command, Failure) else parse_wait(command)
 
     def may_outlast_run(self, call: RecordedCall) -> bool:
-        """Tell whether *call* is a blocking command with a long timeout or with none."""
+        """Return whether *call* is a blocking command with a long timeout or with none."""
         wait = self.blocking_wait(call)
         return wait is not None and not 0 < wait.timeout_seconds < LONG_WAIT_SECONDS
 
 
 @dataclass
 class _Execution:
-    """One execution of a call on the copy."""
+    """One execution of a call on the model."""
 
     model: ReferenceModel
     call: RecordedCall
@@ -151,12 +153,15 @@ class _Execution:
         """Run one command, or a transaction."""
         if len(requests) == 1:
             reply = self._reply_to(requests[0])
-            is_nil = reply is None and self.model.blocking_wait(self.call)
-            return [TypedReply(b"*", None) if is_nil else reply]
-        errors = [self._queueing_error(arguments) for arguments in requests[1:-1]]
+            if reply is None and self.model.blocking_wait(self.call):
+                return [TypedReply(b"*", None)]
+            return [reply]
+        queued = requests[1:-1]  # The commands between MULTI and EXEC.
+        errors = [self._queueing_error(arguments) for arguments in queued]
         if any(errors):
             return [OK, *(error or QUEUED for error in errors), Exception("EXECABORT")]
-        return [OK, *[QUEUED] * len(errors), [*map(self._reply_to, requests[1:-1])]]
+        exec_reply = [*map(self._reply_to, queued)]
+        return [OK, *[QUEUED] * len(queued), exec_reply]
 
     def _queueing_error(self, arguments: RawCommand) -> Exception | None:
         """Return the error with which a transaction refuses to queue *arguments*, if any."""
@@ -170,13 +175,11 @@ class _Execution:
         return self._permission_error(command)
 
     def _permission_error(self, command: Command) -> Exception | None:
-        """Return the error for *command* if the client's user lacks the right to it."""
+        """Return a NOPERM error if the client's user may not run *command*, and otherwise None."""
         permissions = self.model.permissions.get(self._route.user)
-        return (
-            Exception("NOPERM")
-            if permissions and permissions.refusal(command, self.model.rules.machine)
-            else None
-        )
+        if permissions and permissions.refusal(command, self.model.rules.machine):
+            return Exception("NOPERM")
+        return None
 
     def _key_permission_error(self, keys: RawCommand) -> Exception | None:
         """Return a NOPERM error if the client's user may not read *keys*, and otherwise None."""
@@ -196,9 +199,8 @@ class _Execution:
             case (b"MULTIPAXOS", b"PROPOSE", _client, _sequence, _since, *command):
                 return self._run_command(tuple(command), resp=2, generic_types=True)
             case _ if arguments[0].startswith(b"EVAL"):
-                return self._key_permission_error(
-                    scripts.declared_keys(arguments)
-                ) or self._run_script(arguments)
+                keys = scripts.declared_keys(arguments)
+                return self._key_permission_error(keys) or self._run_script(arguments)
             case _:
                 return self._run_command(arguments, self._route.resp)
 
@@ -208,7 +210,10 @@ class _Execution:
 
         This imitates in Python the Lua script in ``workloads.redis.scripts``.
         """
-        replies, names, last_string, is_string = [], [], b"", False
+        replies = []
+        names = []
+        last_string = b""
+        is_string = False
         for script_command in scripts.embedded_commands(call):
             is_conditional = script_command[0] == scripts.IF_STRING
             if is_conditional and not is_string:
@@ -217,16 +222,20 @@ class _Execution:
                 last_string if argument == scripts.LAST_STRING else argument
                 for argument in script_command
             )
-            is_write = not COMMANDS[arguments[is_conditional].decode()].is_read
+            if is_conditional:
+                arguments = arguments[1:]
+            name = arguments[0].decode()
+            is_write = not COMMANDS[name].is_read
             if is_write and call[0].endswith(b"_RO"):
                 reply: Any = Exception("ERR Write commands are not allowed")
             else:
-                reply = self._run_command(arguments[is_conditional:], resp=2)
-            names.append(arguments[is_conditional].decode())
+                reply = self._run_command(arguments, resp=2)
+            names.append(name)
             if isinstance(reply, Exception) and scripts.BY_SOURCE_OR_DIGEST[call[1]].raises:
                 return Exception(f"ERR in {' '.join(names)}.")
             is_string = isinstance(reply, bytes)
-            last_string = reply if is_string else last_string
+            if is_string:
+                last_string = reply
             replies.append(self._convert_like_lua(reply))
         return replies
 
@@ -245,11 +254,13 @@ class _Execution:
 
         If *generic_types*, the reply lacks the types that are special to the command, such as maps.
         """
-        rules, without_time = self.model.rules, self.model.parse(arguments, self._route.database)
+        config = self.model.rules
+        without_time = self.model.parse(arguments, self._route.database)
         if isinstance(without_time, Failure):
             return parse_reply(Encoding(resp).result(without_time))
-        command = rules.machine.dated(without_time, self.wall_clock)
-        self.has_used_wall_clock |= command != rules.machine.dated(without_time, 1)
+        # ``dated`` adds the current Unix time to a command that needs it.
+        command = config.machine.dated(without_time, self.wall_clock)
+        self.has_used_wall_clock |= command != config.machine.dated(without_time, 1)
         if refusal := self._permission_error(command):
             return refusal
         before = self.point
@@ -258,19 +269,17 @@ class _Execution:
             # so expect any error that begins with "ERR".
             return Exception("ERR ")
         self.point, result, _ = before.execute(command)
-        if not rules.machine.is_read(command) and requires_client_call(command, result):
+        if not config.machine.is_read(command) and requires_client_call(command, result):
             self.writes.append(command)
 
         def to_reply(result: Result) -> Any:
-            encoding = (
-                Encoding(resp) if generic_types else rules.reply_encoding(command, Encoding(resp))
-            )
+            plain = Encoding(resp)
+            encoding = plain if generic_types else config.reply_encoding(command, plain)
             return parse_reply(encoding.result(result))
 
         reply = to_reply(result)
-        if command[0] in self.model.unpredictable_commands and not isinstance(
-            result, Failure | None
-        ):
+        is_unpredictable = command[0] in self.model.unpredictable_commands
+        if is_unpredictable and not isinstance(result, Failure | None):
             return type(reply)
         if not COMMANDS[command[0]].depends_on_time:
             return reply
@@ -286,13 +295,14 @@ class _Execution:
         The reply to a command such as TTL depends on the time. The caller computes the reply for
         each possible time, and accepts any value from the lowest result to the highest.
         """
-        called, returned = self.call.called, self.call.returned or self.call.called
+        called = self.call.called
+        returned = self.call.returned or called
         # The command cannot have seen a time later than the arrival of its reply, because the
         # cluster's time (by which keys expire) is never ahead of the simulation's time.
         latest = max(machine.time, round(returned.seconds * SECOND))
         if not any(arguments[0].startswith(b"EVAL") for arguments in self.call.requests):
             # A read of a stream's idle times goes through the log, and sees exactly the time
-            # recorded there. The leader answers other reads using its own clock, which may be ahead
+            # recorded there. The master answers other reads using its own clock, which may be ahead
             # of that time. So for those reads, allow times up to ``latest``.
             return [] if reports_idle_times(read) else [latest]
         if supports_script_effects(machine):
@@ -300,11 +310,13 @@ class _Execution:
             return []
         # Under earlier versions of the state machine, a server runs a script before the script's
         # log entry is committed. So the script may have seen any time during the call.
-        return [max(0, machine.time - round((returned.seconds - called.seconds) * SECOND)), latest]
+        duration = round((returned.seconds - called.seconds) * SECOND)
+        earliest = max(0, machine.time - duration)
+        return [earliest, latest]
 
 
 def reply_matches(reply: Any, expected: Any) -> bool:
-    """Tell whether *reply* matches *expected*, which may hold ranges, types and error prefixes."""
+    """Return whether *reply* matches *expected*, which may be a pattern (see Prediction)."""
     match reply, expected:
         case int(), range():
             return reply in expected
@@ -315,9 +327,8 @@ def reply_matches(reply: Any, expected: Any) -> bool:
         case list(), list():
             return len(reply) == len(expected) and all(map(reply_matches, reply, expected))
         case TypedReply(), TypedReply():
-            return reply.type_byte == expected.type_byte and reply_matches(
-                reply.content, expected.content
-            )
+            has_same_type = reply.type_byte == expected.type_byte
+            return has_same_type and reply_matches(reply.content, expected.content)
         case _:
             return type(reply) is type(expected) and bool(reply == expected)
 

@@ -1,9 +1,8 @@
 """
-Runs all checks of what the Redis clients saw in one simulation (a *run*).
+Runs all checks of what the Redis clients saw in one simulation run.
 
-A *call* is one command or one transaction that a client has sent. The *history* is the replicated
-log, replayed on a single copy of the data. Labels such as I18 name the invariants in
-docs/reference/invariants.md.
+A call is one command or one transaction that a client has sent. The history is the replicated log,
+replayed on one state machine. docs/reference/invariants.md defines the invariants, such as NO_GAP.
 """
 
 from dataclasses import dataclass
@@ -61,7 +60,7 @@ NON_REDIS_ERRORS = ("CLUSTERDOWN", "UNKNOWN", "REFUSED")
 
 
 class _Published(NamedTuple):
-    """A published message, and the index (*link*) of the log entry that published it."""
+    """A published message, and the link that published it."""
 
     link: int
     channel_and_payload: tuple[bytes, bytes]
@@ -69,7 +68,7 @@ class _Published(NamedTuple):
 
 @dataclass(kw_only=True)
 class RunChecker:
-    """Judges the *record* of a run. Each check raises InvariantViolation if it fails."""
+    """Checks the *record* of a run. Each check raises InvariantViolation if it fails."""
 
     record: ClientRecording
     history: History
@@ -119,10 +118,9 @@ class RunChecker:
         answered, indeterminate = [], []
         for call in self.record.calls():
             arguments = call.requests[0]
-            if arguments[0].endswith((b"SUBSCRIBE", b"HELLO")) or arguments[:2] in (
-                WATCH_CHANGES,
-                BACKUP,
-            ):
+            if arguments[0].endswith((b"SUBSCRIBE", b"HELLO")):
+                continue
+            if arguments[:2] in (WATCH_CHANGES, BACKUP):
                 continue
             error = self.allowed_errors.find_allowed_error(call)
             if call.returned is None or (error and error.startswith("UNKNOWN")):
@@ -133,7 +131,7 @@ class RunChecker:
 
     def _may_be_aborted(self, call: RecordedCall) -> bool:
         """
-        Tell whether *call* is an aborted transaction whose abort needs no write to justify it.
+        Return whether *call* is an aborted transaction whose abort needs no write to justify it.
 
         A server may abort a transaction without any write to a watched key in two cases:
 
@@ -149,15 +147,16 @@ class RunChecker:
         )
 
     def _check_error(self, call: RecordedCall) -> None:
-        """Check that *call* did not get one of OUR_OWN_ERRORS without an excuse (invariant I18)."""
+        """Check that *call*, which has no allowed error, did not get one of NON_REDIS_ERRORS."""
         reply = call.replies[-1]
         if isinstance(reply, Exception) and str(reply).startswith(NON_REDIS_ERRORS):
             raise wrong_reply_violation(NO_INTERRUPTION, call)
 
     def _check_timeout(self, call: RecordedCall) -> None:
-        """Check that a blocking command gives nil only after its timeout (invariant I11)."""
+        """Check that a blocking command returns nil only after its timeout."""
         assert call.returned is not None, "it is answered"
-        wait, seconds = self.model.blocking_wait(call), call.returned.seconds - call.called.seconds
+        wait = self.model.blocking_wait(call)
+        seconds = call.returned.seconds - call.called.seconds
         if (
             wait
             and call.replies[-1] in NILS
@@ -166,37 +165,31 @@ class RunChecker:
             raise wrong_reply_violation(LINEARIZABLE, call, f"after only {seconds:.3f} s")
 
     def _check_script_expiry_times(self) -> None:
-        """Check that a script's PXAT or EXPIREAT counts from the time that the script saw (I11)."""
+        """Check that a script's PXAT or EXPIREAT is relative to the time that the script saw."""
         for transition, point in zip(self.history.transitions, self.history.points, strict=False):
-            script_times = (
-                self.record.script_times.get(transition.command)
-                if self.history.is_script_write(transition)
-                else None
-            )
+            if not self.history.is_script_write(transition):
+                continue
+            script_times = self.record.script_times.get(transition.command)
             if (
                 script_times
                 and transition.written_keys
                 and transition.command[-2:-1] == (NOW_KEYWORD,)
                 and point.machine.time not in script_times
             ):
-                problem = (
-                    f"a script's {format_command(transition.command)} counts from a later time"
-                )
-                raise InvariantViolation(
-                    LINEARIZABLE, transition.link, f"{problem} than the script saw"
-                )
+                command = format_command(transition.command)
+                problem = f"a script's {command} counts from a later time than the script saw"
+                raise InvariantViolation(LINEARIZABLE, transition.link, problem)
 
     def _check_pops(self, solutions: list[tuple[UndeliveredPop, ...]]) -> None:
         """
-        Check that no element taken by a blocking pop was lost (invariant I15).
+        Check that no element taken by a blocking pop was lost (the invariant ONE_TAKER).
 
-        There may be several ways to match the clients' calls to the writes in the history. *solutions*
-        has one tuple for each, which lists the pops whose element no client got and nobody put
-        back. The check passes if one of the tuples has no losses except those that are allowed.
+        There may be several ways to match the clients' calls to the writes in the history.
+        *solutions* has one tuple for each, which lists the pops whose element no client got and
+        nobody put back. The check passes if one of the tuples has only allowed losses.
         """
-        lost = min(
-            ([pop for pop in pops if not self._may_be_lost(pop)] for pops in solutions), key=len
-        )
+        losses = ([pop for pop in pops if not self._may_be_lost(pop)] for pops in solutions)
+        lost = min(losses, key=len)
         if lost:
             call = lost[0].call
             popped = f"{call.connection.name} never got what its {format_call(call)} has popped"
@@ -204,7 +197,7 @@ class RunChecker:
             raise InvariantViolation(ONE_TAKER, None, f"{popped}, {reason}", calls=[call.name])
 
     def _may_be_lost(self, pop: UndeliveredPop) -> bool:
-        """Tell whether the element of *pop* was lost in one of the cases that the manual allows."""
+        """Return whether the element of *pop* was lost in a case that the manual allows."""
         if pop.request in self.allowed_errors.forgotten_requests:
             return True
         if (
@@ -213,7 +206,7 @@ class RunChecker:
         ):
             return True
         # The client's server may have stopped before it could put the element back. A simulated
-        # proxy never stops, so a pop through a proxy lacks this excuse.
+        # proxy never stops, so this does not apply to a pop through a proxy.
         identical_calls = (
             call for call in self.record.calls() if call.requests == pop.call.requests
         )
@@ -223,11 +216,7 @@ class RunChecker:
     # -- the replies and messages that did not come ------------------------------------------------
 
     def _check_connection(self, connection: RecordedConnection) -> None:
-        """
-        Check that a client got every reply and message that was due while it was connected.
-
-        This checks invariants I16 to I18 in docs/reference/invariants.md.
-        """
+        """Check that a client got every reply and message that was due while it was connected."""
         if connection.closed_by_server and not self.allowed_errors.may_be_dropped(connection):
             raise InvariantViolation(NO_INTERRUPTION, None, f"{connection.name} is disconnected")
         for call in connection.calls:
@@ -244,9 +233,8 @@ class RunChecker:
     def _check_change_feeds(self) -> None:
         """Check the reply to each MULTIPAXOS WATCH, and the changes that came after it."""
         calls = self.record.calls()
-        feed_checker = ChangeFeedChecker(
-            self.history, required_link=calls[-1].called.committed_links
-        )
+        required_link = calls[-1].called.committed_links
+        feed_checker = ChangeFeedChecker(self.history, required_link=required_link)
         for call in calls:
             if (
                 call.requests[0][:2] != WATCH_CHANGES
@@ -260,15 +248,14 @@ class RunChecker:
                 raise wrong_reply_violation(NO_INTERRUPTION, call)
 
     def _may_still_wait(self, call: RecordedCall) -> bool:
-        """Tell whether *call* may still be blocked: it has a long timeout and no data yet."""
+        """Return whether *call* may still be blocked: it has a long timeout and no data yet."""
         if call.requests[0][:2] == PROPOSE:
             # A server that is cut off keeps such a request, since its client retries elsewhere.
             return call.connection.has_lost_server
         if not self.model.may_outlast_run(call):
             return False
-        points = self.history.points[
-            self.history.index_after_links(call.called.committed_links - 1) :
-        ]
+        start = self.history.index_after_links(call.called.committed_links - 1)
+        points = self.history.points[start:]
         replies = (next(self.model.predict(call, point)).replies[0] for point in reversed(points))
         newest = next(replies)
         if str(newest).startswith("WRONGTYPE"):
@@ -282,15 +269,12 @@ class RunChecker:
 
         The subscriber may start with any message that was published before its subscription was
         confirmed, but must get every message from then on.
-
-        This checks invariants I16 and I17 in docs/reference/invariants.md.
         """
         assert subscription.returned is not None, "it is confirmed"
-        connection, published = subscription.connection, self._published_for(subscription)
-        messages, received = (
-            [publication.channel_and_payload for publication in published],
-            connection.messages,
-        )
+        connection = subscription.connection
+        published = self._published_for(subscription)
+        messages = [publication.channel_and_payload for publication in published]
+        received = connection.messages
         latest_start = sum(
             publication.link < subscription.returned.committed_links for publication in published
         )
@@ -303,7 +287,8 @@ class RunChecker:
         if not starts:
             problem = f"{subscriber} gets {_first_difference(received, published, latest_start)}"
             raise InvariantViolation(NO_GAP, None, problem, calls=[subscription.name])
-        if connection.is_open and (missing := messages[starts[-1] + len(received) :]):
+        missing = messages[starts[-1] + len(received) :]
+        if connection.is_open and missing:
             problem = f"{subscriber} is still subscribed, but lacks {_format_message(missing[0])}"
             raise InvariantViolation(NO_SILENT_WAIT, None, problem, calls=[subscription.name])
 
@@ -323,7 +308,7 @@ class RunChecker:
 def _first_difference(
     received: list[tuple[bytes, bytes]], published: list[_Published], latest_start: int
 ) -> str:
-    """Say which message was *received* out of turn, from the start that explains the most."""
+    """Describe the first unexpected message in *received*, assuming the start that fits best."""
 
     def matching_count(start: int) -> int:
         pairs = zip(received, published[start:], strict=False)
@@ -335,9 +320,9 @@ def _first_difference(
         f"{_format_message(publication.channel_and_payload)}, of link {publication.link}"
         for publication in published
     ]
-    point = f"after {_format_message(received[count - 1])}" if count else "first"
+    position = f"after {_format_message(received[count - 1])}" if count else "first"
     expected = [*due, "none"][start + count]
-    return f"{_format_message(received[count])} {point}, but the next message is {expected}"
+    return f"{_format_message(received[count])} {position}, but the next message is {expected}"
 
 
 def _format_message(message: tuple[bytes, bytes]) -> str:

@@ -2,8 +2,8 @@
 Checks that EVALSHA never gets NOSCRIPT from a server or proxy that must know the script.
 
 A server or proxy knows a script once a client has given it the source, with EVAL or SCRIPT LOAD,
-and until it restarts. Without faults, SCRIPT LOAD makes the script known everywhere. This checks
-the invariant I18 in docs/reference/invariants.md.
+and until it restarts. Without faults, SCRIPT LOAD makes the script known everywhere. The simulator
+reports a needless NOSCRIPT as a violation of NO_INTERRUPTION (see docs/reference/invariants.md).
 """
 
 from collections import defaultdict
@@ -35,13 +35,12 @@ def check_script_caches(calls: Sequence[RecordedCall], allowed_errors: AllowedEr
 
 
 def _has_cached(earlier: RecordedCall, call: RecordedCall, allowed_errors: AllowedErrors) -> bool:
-    """Tell whether the script of the *earlier* call must be known where *call* was sent."""
+    """Return whether the script of the *earlier* call must be cached where *call* was sent."""
     if earlier.returned is None or earlier.returned > call.called:
         return False
     if earlier.connection.route.endpoint == call.connection.route.endpoint:
         return not earlier.connection.has_lost_server
     if call.connection.route.is_proxied and call.connection.route.user == "limited":
         return False  # A proxy may fetch a script only for a user who may read all keys.
-    return earlier.requests[0][0] == b"SCRIPT" and not (
-        allowed_errors.has_faults or allowed_errors.has_snapshots
-    )
+    is_script_load = earlier.requests[0][0] == b"SCRIPT"
+    return is_script_load and not (allowed_errors.has_faults or allowed_errors.has_snapshots)

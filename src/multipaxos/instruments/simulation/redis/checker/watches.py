@@ -1,4 +1,8 @@
-"""The rule of WATCH: EXEC runs if and only if no watched key was written since the WATCH."""
+"""
+Lets the simulator's linearizability check verify Redis' WATCH against the replayed log.
+
+EXEC must run if and only if no watched key was written since the WATCH.
+"""
 
 from multipaxos.instruments.invariants.formatting import format_command
 from multipaxos.instruments.simulation.redis.checker.history import History, HistoryPoint
@@ -25,16 +29,16 @@ def watch_before(call: RecordedCall) -> RecordedCall | None:
 
 
 def is_aborted(call: RecordedCall) -> bool:
-    """Tell whether *call* is a transaction that a WATCH has stopped."""
+    """Return whether *call* is a transaction that a WATCH has aborted."""
     return call.is_transaction and call.returned is not None and call.replies[-1] in _NILS
 
 
 def is_watched_key_written(watch: RecordedCall, history: History, begin: int, end: int) -> bool:
     """
-    Tell whether a watched key was written or removed between two states of *history*.
+    Return whether a watched key was written or removed between two states of *history*.
 
-    *watch* is the WATCH command that names the keys. The two states are ``history.places[begin]``
-    and ``history.places[end]``.
+    *watch* is the WATCH command that names the keys. The two states are ``history.points[begin]``
+    and ``history.points[end]``.
     """
     database = watch.connection.route.database
     steps = [
@@ -45,13 +49,14 @@ def is_watched_key_written(watch: RecordedCall, history: History, begin: int, en
     for key in map(text_of, watch.requests[0][1:]):
         if any(qualify_key(database, key) in step.written_keys for step in steps):
             return True
-        if len({_exists(point, key, database) for point in history.points[begin : end + 1]}) > 1:
+        existence = {_exists(point, key, database) for point in history.points[begin : end + 1]}
+        if len(existence) > 1:
             return True
     return False
 
 
 def describe_first_change(watch: RecordedCall, history: History, end: int) -> str:
-    """Say what first changed a watched key between the reply to *watch* and the place *end*."""
+    """Describe the first change of a watched key between the reply to *watch* and point *end*."""
     assert watch.returned is not None, "it has a reply"
     begin = history.index_after_links(watch.returned.committed_links)
     index = next(
@@ -65,4 +70,5 @@ def describe_first_change(watch: RecordedCall, history: History, end: int) -> st
 
 
 def _exists(point: HistoryPoint, key: str, database: int) -> bool:
-    return point.execute(append_database(("EXISTS", key), database))[1] == 1
+    _, count, _ = point.execute(append_database(("EXISTS", key), database))
+    return count == 1

@@ -1,13 +1,11 @@
 """
-Generates the requests that the Redis clients send in one simulation (a *run*).
+Generates the operations that the Redis clients perform in one simulation run.
 
-A *visit* is the series of requests that one client sends in one go. The *way* of a visit is its
-kind, such as a single command, a pipeline or a transaction. To *draw* is to pick at random.
+An operation is a series of requests from one client, such as a single command, a pipeline or a
+transaction. Operations may use any command, but only a small set of keys, so they conflict often.
 
-Visits may use any command, but only a small set of keys, so they conflict often.
-
-Each run draws its own weights for the commands and the ways, so a command that is frequent in one
-run may be absent from another.
+Each run picks its own weights for the commands and the operation kinds, so a command that is
+frequent in one run may be absent from another.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -58,73 +56,74 @@ from multipaxos.machines.texts import bytes_of, text_of
 T = TypeVar("T")
 
 OPERATION_WEIGHTS: Mapping[str, float] = {
-    "alone": 10,
-    "series": 2,
-    "poll": 2,
-    "renew": 1,
-    "library": 2,
+    "alone": 10,  # A single command.
+    "series": 2,  # Several requests, each after the previous reply.
+    "poll": 2,  # Repeated reads of a key that is about to expire.
+    "renew": 1,  # Repeated writes of a key with a TTL.
+    "library": 2,  # Commands as the project's client library sends them.
     "pipeline": 3,
     "transaction": 3,
-    "watch": 4,
+    "watch": 4,  # WATCH and a transaction.
     "script": 5,
-    "wait": 3,
+    "wait": 3,  # A blocking command.
     "publish": 1,
     "subscribe": 0.4,
-    "follow": 0.4,
+    "follow": 0.4,  # WATCH_CHANGES.
     "backup": 0.3,
-    "question": 1.5,
-    "filling": 2,
-    "disturbance": 0.2,
+    "question": 1.5,  # Introspection commands, such as INFO.
+    "filling": 2,  # Setup commands, which create data of one type.
+    "disturbance": 0.2,  # A disruptive command, such as CLIENT KILL.
     "upgrade": 0.2,
-    "switch master": 0.08,
+    "switch master": 0.08,  # Turns master election on or off.
     "restart": 0.03,
 }
 """
-The base weight of each kind of visit in the random choice. The last four kinds are actions of an
+The base weight of each operation kind in the random choice. The last four kinds are actions of an
 operator rather than of an ordinary client.
 """
 WEIGHT_FACTORS = (0, 1, 1, 1, 4)
-"""A run multiplies the weight of each kind of visit by a factor picked from this list."""
+"""A run multiplies the weight of each operation kind by a factor picked from this list."""
 FAMILY_WEIGHT_FACTORS = (0, 0, 1, 1, 8)
 """
 For each family of commands, such as the hash commands, a run picks one of these factors. The factor
 scales how often the family's commands are generated.
 """
 
-CHANNELS, PATTERNS = (b"c1", b"c2"), (b"c*", b"?1")
+CHANNELS = (b"c1", b"c2")
+PATTERNS = (b"c*", b"?1")
 WATCH_CHANGES = b"MULTIPAXOS", b"WATCH"
-"""The command with which a client follows the changes of keys. Only servers offer it."""
+"""The command that streams key changes to a client. Servers offer it, but proxies do not."""
 PROPOSE = b"MULTIPAXOS", b"PROPOSE"
 """The command in which our client library sends another command. Only servers offer it."""
 BACKUP = b"MULTIPAXOS", b"BACKUP"
 """The command with which a client begins a backup. Only servers offer it."""
 NEXT_BACKUP_CHUNK = *BACKUP, b"NEXT"
 BACKUP_CHUNKS_MAX = 100
-"""The most parts of a backup that a client asks for. It stops sooner if the backup has ended."""
+"""The most chunks of a backup that a client requests. It stops sooner if the backup has ended."""
 WATCH_START_OFFSETS = (b"0", b"0", b"1", b"10")
 """
-The choices for how many entries of the replicated log a following client begins in the past.
+The choices for how many links in the past WATCH_CHANGES starts.
 
-When the visit begins, this number is replaced by the index of that entry.
+When the operation begins, this offset is replaced by the number of that link.
 """
 PAUSES_SECONDS = (0.0, 0.0, 0.003, 0.03, 0.2)
 """The choices for how long a client pauses between a reply and its next request."""
 TIMEOUTS_SECONDS = (0.003, 0.01, 0.05, 0.3, 2.0)
 """
-The choices for the time limit of an impatient client's visit.
+The choices for the time limit of an operation that has one.
 
 When the limit has passed, the client disconnects, even if it is still waiting for a reply.
 """
 TIMEOUT_FRACTION = 0.03
 """
-The fraction of visits whose client is impatient, and so disconnects after a time limit.
+The fraction of operations that have a time limit.
 
-Visits that block or subscribe are impatient more often, as set in :func:`generate_operations`.
+The fraction is higher for operations that block or subscribe: see :func:`generate_operations`.
 """
 RACING_CLIENT_FRACTIONS = (0.0, 0.1, 0.3)
-"""The choices for the fraction of visits that two clients make at the same time."""
+"""The choices for the fraction of operations that two clients perform at the same time."""
 EXPIRY_FRACTIONS = (0.0, 0.1, 0.5)
-"""The choices for the fraction of visits that end by giving one of their keys an expiry."""
+"""The choices for the fraction of operations that end by giving one of their keys a TTL."""
 TTLS_MILLISECONDS = (30, 300, 60_000, 60_000)
 SETUP_PROBABILITY = 0.1
 """The probability that a client first creates fresh data of the type that its command works on."""
@@ -140,8 +139,8 @@ let that answer overtake earlier ones.
 PADDING_LENGTHS = (0, 0, 0, 0, 0, 0, 40, 40, 300, 2000)
 """The choices for the number of bytes with which an element or a value is padded."""
 FORGED_INTERNAL_ARGUMENTS = tuple(
-    inject_arguments(("GET", "key"), additions)[-1].encode()
-    for additions in (InjectedArguments(database=1), InjectedArguments(reserve_bytes=2**40))
+    inject_arguments(("GET", "key"), injected)[-1].encode()
+    for injected in (InjectedArguments(database=1), InjectedArguments(reserve_bytes=2**40))
 )
 """
 Values that imitate an internal argument, which servers append to a command to record the command's
@@ -159,13 +158,13 @@ FINAL_BLOCKING_REQUESTS = (
 )
 """
 The blocking and subscribing requests that are sent to each server and proxy after the simulation
-has stopped injecting faults. Each entry is a pair: the kind of visit, and the request.
+has stopped injecting faults. Each entry is a pair: the operation kind, and the request.
 """
 FINAL_WRITES = (
     *((verb, channel, b"last") for verb in (b"PUBLISH", b"SPUBLISH") for channel in CHANNELS),
     (b"RPUSH", b"last", *[b"element"] * 5),
 )
-"""The commands that wake up the clients that are blocked or subscribed through LAST_WAITS."""
+"""The commands that wake up the clients that have sent FINAL_BLOCKING_REQUESTS."""
 _WHOLE_VALUE_READS = (
     "GET",
     "LRANGE 0 -1",
@@ -178,7 +177,7 @@ _WHOLE_VALUE_READS = (
 _KEY_OPERATION_KINDS = frozenset(
     {"alone", "series", "pipeline", "transaction", "watch", "script", "filling"}
 )
-"""The kinds of visit that work on keys and leave the connection ready for another command."""
+"""The operation kinds that work on keys and leave the connection ready for another command."""
 _DATA_ARGUMENT_NAMES = frozenset({"value", "element", "member", "field"})
 _MACHINE = Dictionary()
 
@@ -188,15 +187,15 @@ class ClientOperation(Request):
     """
     The requests that one client sends in one go.
 
-    The inherited field ``command`` holds no real command, only the kind of visit, such as "watch".
+    The inherited field ``command`` holds no real command, only the operation kind, such as "watch".
     """
 
     pipelines: tuple[tuple[RawCommand, ...], ...] = ()
     """The requests, in groups. A group is sent as a pipeline once the previous one is answered."""
     pause_seconds: float = 0.0
-    """The pause between two groups of requests in ``rounds``."""
+    """The pause between two ``pipelines``."""
     has_racing_client: bool = False
-    """Whether a second client races this one, with the same visit at another server or proxy."""
+    """Whether a second client performs this operation concurrently, at another server or proxy."""
     database: int = 0
     resp: int = 2
     is_proxied: bool = False
@@ -205,23 +204,23 @@ class ClientOperation(Request):
 
     @property
     def kind(self) -> str:
-        """The kind of this visit, which is a key of WAYS."""
+        """The kind of this operation, which is a key of OPERATION_WEIGHTS."""
         return self.command[0]
 
     @property
     def is_scheduled(self) -> bool:
-        """Whether the visit was planned before the run, rather than added during it."""
+        """Whether the operation was scheduled before the run, rather than added during it."""
         return self.number > 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkloadProfile:
-    """A workload profile: which commands and visits are frequent. ``--focus`` selects one."""
+    """Which commands and operations are frequent. The option ``--focus`` selects a profile."""
 
     families: tuple[ModuleType, ...] = ()
     """The modules that declare the commands to generate. If empty, any command may be generated."""
     frequent_kinds: tuple[str, ...] = ()
-    """The kinds of visit that are made frequent: their weights get the largest of the EMPHASES."""
+    """The operation kinds whose weights get the largest of the WEIGHT_FACTORS."""
     proxied_fractions: tuple[float, ...] = (0.0, 0.4, 0.4, 1.0)
     """The choices for the fraction of clients that use a proxy."""
 
@@ -252,49 +251,57 @@ WORKLOAD_PROFILES: Mapping[str, WorkloadProfile] = {
 def generate_operations(
     requests: Sequence[Request], seed: int, profile: WorkloadProfile
 ) -> Iterator[ClientOperation]:
-    """Yield one random visit for each of the *requests*, due at the same time as that request."""
+    """Yield one random operation for each of the *requests*, due at the same time."""
     rng = Random(f"{seed}/visits")
-    weights = {
-        kind: weight
-        * (max(WEIGHT_FACTORS) if kind in profile.frequent_kinds else rng.choice(WEIGHT_FACTORS))
-        for kind, weight in OPERATION_WEIGHTS.items()
-    }
+    weights = {}
+    for kind, weight in OPERATION_WEIGHTS.items():
+        is_frequent = kind in profile.frequent_kinds
+        factor = max(WEIGHT_FACTORS) if is_frequent else rng.choice(WEIGHT_FACTORS)
+        weights[kind] = weight * factor
     weights["alone"] = weights["alone"] or 1
     databases = rng.choice(((0,), (0,), (0, 0, 1), (1, 15)))
     proxied_fraction = rng.choice(profile.proxied_fractions)
-    expiry_fraction = (
-        max(EXPIRY_FRACTIONS) if expiry in profile.families else rng.choice(EXPIRY_FRACTIONS)
-    )
+    if expiry in profile.families:
+        expiry_fraction = max(EXPIRY_FRACTIONS)
+    else:
+        expiry_fraction = rng.choice(EXPIRY_FRACTIONS)
     racing_fraction = rng.choice(RACING_CLIENT_FRACTIONS)
     generator = _OperationGenerator(rng, profile, has_default_page_size=has_default_page_size(seed))
     for request in requests:
         kind = _weighted_choice(rng, weights)
         pipelines = tuple(map(tuple, generator.pipelines(kind)))
         if kind in _KEY_OPERATION_KINDS and rng.random() < expiry_fraction:
-            pipelines += ((generator.expire_command([*chain(*pipelines)]),),)
+            expire_command = generator.expire_command([*chain(*pipelines)])
+            pipelines += ((expire_command,),)
         is_idle = kind in ("wait", "subscribe", "follow") and len(pipelines) == 1
-        has_timeout = rng.random() < (
-            0.7 if is_idle else 0.2 if kind == "wait" else TIMEOUT_FRACTION
-        )
+        if is_idle:
+            timeout_probability = 0.7
+        elif kind == "wait":
+            timeout_probability = 0.2
+        else:
+            timeout_probability = TIMEOUT_FRACTION
+        has_timeout = rng.random() < timeout_probability
+        timeout_seconds = rng.choice(TIMEOUTS_SECONDS) if has_timeout else inf
+        pause_seconds = 0.0 if kind in ("poll", "question") else rng.choice(PAUSES_SECONDS)
+        can_use_proxy = kind not in ("follow", "library", "backup")
         yield ClientOperation(
             number=request.number,
             at=request.at,
             command=(kind,),
             server_selector=request.server_selector,
-            timeout_seconds=rng.choice(TIMEOUTS_SECONDS) if has_timeout else inf,
+            timeout_seconds=timeout_seconds,
             pipelines=pipelines,
-            pause_seconds=0.0 if kind in ("poll", "question") else rng.choice(PAUSES_SECONDS),
+            pause_seconds=pause_seconds,
             has_racing_client=kind in _KEY_OPERATION_KINDS and rng.random() < racing_fraction,
             database=rng.choice(databases),
             resp=rng.choice((2, 2, 3)),
-            is_proxied=rng.random() < proxied_fraction
-            and kind not in ("follow", "library", "backup"),
+            is_proxied=rng.random() < proxied_fraction and can_use_proxy,
             user=rng.choice(("app", "app", "limited")),
         )
 
 
 def flushes_scripts(operation: ClientOperation) -> bool:
-    """Tell whether *operation* sends SCRIPT FLUSH."""
+    """Return whether *operation* sends SCRIPT FLUSH."""
     return any(arguments[:2] == (b"SCRIPT", b"FLUSH") for arguments in chain(*operation.pipelines))
 
 
@@ -307,39 +314,43 @@ def read_all_commands(state: Entries, database: int) -> list[RawCommand]:
 
 def keys_at(time: int, state: Entries, database: int) -> list[bytes]:
     """Return the keys in one *database* of *state* that have not expired at *time*."""
-    keys = _MACHINE.at(time).apply(database_entries(state, database), ("KEYS", "*"))[1]
+    _, keys = _MACHINE.at(time).apply(database_entries(state, database), ("KEYS", "*"))
     assert isinstance(keys, tuple), "that is what KEYS returns"
     return [bytes_of(str(key)) for key in keys]
 
 
 class _OperationGenerator(RedisCommandGenerator):
-    """Draws the commands of one run, and the ways to send them."""
+    """Generates the commands of one run, and groups them into operations."""
 
     def __init__(
         self, rng: Random, profile: WorkloadProfile, *, has_default_page_size: bool
     ) -> None:
         self._has_default_page_size = has_default_page_size
-        data_commands = {name: one for name, one in COMMANDS.items() if name not in COMMAND_TABLE}
+        data_commands = {name: COMMANDS[name] for name in COMMANDS if name not in COMMAND_TABLE}
         super().__init__(rng, data_commands, time_unit_milliseconds=rng.choice((20, 100, 1000)))
-        weight_factors = {
-            family: rng.choice(FAMILY_WEIGHT_FACTORS[2 * bool(profile.families) :])
-            for family in [one.__name__ for one in profile.families] or map(_family, data_commands)
-        }
+        if profile.families:
+            families = [module.__name__ for module in profile.families]
+            factors = [factor for factor in FAMILY_WEIGHT_FACTORS if factor > 0]
+        else:
+            families = [_family(name) for name in data_commands]
+            factors = [*FAMILY_WEIGHT_FACTORS]
+        weight_factors = {family: rng.choice(factors) for family in families}
+        # If every family has got the factor 0, enable all of them.
+        base_factor = 0 if any(weight_factors.values()) else 1
         self._weights = [
-            weight * (weight_factors.get(_family(name), 0) + (not any(weight_factors.values())))
+            weight * (weight_factors.get(_family(name), 0) + base_factor)
             for name, weight in zip(data_commands, self._weights, strict=True)
         ]
         enabled_names = {
             name for name, weight in zip(data_commands, self._weights, strict=True) if weight
         }
-        self._blocking_names = [
-            name for name in BLOCKING_COMMANDS if _can_unblock(name, enabled_names)
-        ] or ["BLPOP"]
+        blocking_names = [name for name in BLOCKING_COMMANDS if _can_unblock(name, enabled_names)]
+        self._blocking_names = blocking_names or ["BLPOP"]
         self._keys = rng.sample(command_generator.KEYS, rng.choice((1, 2, 4)))
         self._value_count = 0
 
-    def pipelines(self, kind: str) -> Sequence[Sequence[RawCommand]]:  # noqa: C901, PLR0911, PLR0912 - by way
-        """Return the requests for a visit of the kind *kind*, in groups. A group is one pipeline."""
+    def pipelines(self, kind: str) -> Sequence[Sequence[RawCommand]]:  # noqa: C901, PLR0911, PLR0912 - by kind
+        """Return the requests for an operation of this *kind*, grouped into pipelines."""
         rng = self.rng
         match kind:
             case "alone":
@@ -372,12 +383,12 @@ class _OperationGenerator(RedisCommandGenerator):
                 return [[self.command(rng.choice(("PUBLISH", "PUBLISH", "SPUBLISH")))]]
             case "subscribe":
                 verb = rng.choice((b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"))
-                return [[(verb, rng.choice(PATTERNS if verb == b"PSUBSCRIBE" else CHANNELS))]]
+                targets = PATTERNS if verb == b"PSUBSCRIBE" else CHANNELS
+                return [[(verb, rng.choice(targets))]]
             case "follow":
                 keys = rng.choice(((), (), (b"PREFIX", b"q"), (rng.choice(self._keys),)))
-                return [
-                    [(*WATCH_CHANGES, rng.choice(WATCH_START_OFFSETS), b"%d" % END_OF_LINK, *keys)]
-                ]
+                start_offset = rng.choice(WATCH_START_OFFSETS)
+                return [[(*WATCH_CHANGES, start_offset, b"%d" % END_OF_LINK, *keys)]]
             case "backup":
                 return [
                     [rng.choice((BACKUP, (*BACKUP, b"STALE")))],
@@ -388,11 +399,8 @@ class _OperationGenerator(RedisCommandGenerator):
             case "disturbance":
                 return [generate_introspection(self, DISRUPTIVE_USAGES)[:1]]
             case "filling":
-                return [
-                    command_generator.setup_commands_for(
-                        rng.choice(command_generator.SETUP_COMMANDS)[0].decode()
-                    )
-                ]
+                name = rng.choice(command_generator.SETUP_COMMANDS)[0].decode()
+                return [command_generator.setup_commands_for(name)]
             case _:
                 return []
 
@@ -410,21 +418,19 @@ class _OperationGenerator(RedisCommandGenerator):
         setup_commands = command_generator.setup_commands_for(command[0].decode())
         if not setup_commands or self.rng.random() >= probability:
             return []
-        return [
-            (b"DEL", *dict.fromkeys(map(command_generator.setup_key, setup_commands))),
-            *setup_commands,
-        ]
+        keys = dict.fromkeys(map(command_generator.setup_key, setup_commands))
+        return [(b"DEL", *keys), *setup_commands]
 
     def _non_blocking_command(self) -> RawCommand:
-        while (command := self.command())[0].decode() in BLOCKING_COMMANDS and _is_blocking(
-            command
-        ):
-            pass
-        return command
+        while True:
+            command = self.command()
+            if command[0].decode() not in BLOCKING_COMMANDS or not _is_blocking(command):
+                return command
 
     def _watch(self) -> list[list[RawCommand]]:
         """Return groups of requests: WATCH, perhaps a command on a watched key, then MULTI/EXEC."""
-        transaction, between = self._transaction(), self._non_blocking_command()
+        transaction = self._transaction()
+        between = self._non_blocking_command()
         if self.rng.random() < 0.4:
             setup_commands = self._maybe_setup_commands(between, 0.5)
             pipelines = [[(b"WATCH", *self.sample_keys([between]))], [between], transaction]
@@ -435,8 +441,10 @@ class _OperationGenerator(RedisCommandGenerator):
     def _poll_expiring_key(self) -> list[list[RawCommand]]:
         """Return groups of requests that set a key to expire within 30 ms, then read it 5 times."""
         rng = self.rng
-        key, milliseconds = rng.choice(self._keys), b"%d" % rng.randrange(1, 30)
-        read, script = (b"GET", key), rng.choice(scripts.SCRIPTS)
+        key = rng.choice(self._keys)
+        milliseconds = b"%d" % rng.randrange(1, 30)
+        read = (b"GET", key)
+        script = rng.choice(scripts.SCRIPTS)
         in_script = b"EVAL", script.source, *scripts.eval_arguments([read])
         in_transaction: list[RawCommand] = [(b"MULTI",), read, self.command(), (b"EXEC",)]
         variants: list[list[RawCommand]] = [[read], [in_script], [in_script], in_transaction]
@@ -456,14 +464,12 @@ class _OperationGenerator(RedisCommandGenerator):
         return [(b"MULTI",), *steps, (b"EXEC",)]
 
     def _maybe_script_or_echo(self, evalsha_probability: float = 0.5) -> RawCommand | None:
-        """
-        Occasionally return a Lua script or an ECHO. Otherwise return None.
-
-        *evalsha_probability* is the probability that a script is sent with EVALSHA rather than EVAL.
-        """
+        """Occasionally return a Lua script or an ECHO. Otherwise return None."""
         if self.rng.random() < SCRIPT_PROBABILITY:
             return self._script(evalsha_probability)
-        return (b"ECHO", self._new_value()) if self.rng.random() < ECHO_PROBABILITY else None
+        if self.rng.random() < ECHO_PROBABILITY:
+            return b"ECHO", self._new_value()
+        return None
 
     def _maybe_with_script_load(self, call: RawCommand) -> list[list[RawCommand]]:
         """Return *call* as a group of one request. One time in ten, put SCRIPT LOAD before it."""
@@ -471,17 +477,19 @@ class _OperationGenerator(RedisCommandGenerator):
         return [[load], [call]] if self.rng.random() < 0.1 else [[call]]
 
     def _script(self, evalsha_probability: float = 0.5) -> RawCommand:
-        rng, script = self.rng, self.rng.choice(scripts.SCRIPTS)
-        commands = [
-            candidate for candidate in self._commands(rng.choice((1, 2, 4))) if _is_valid(candidate)
-        ]
+        rng = self.rng
+        script = rng.choice(scripts.SCRIPTS)
+        candidates = self._commands(rng.choice((1, 2, 4)))
+        commands = [candidate for candidate in candidates if _is_valid(candidate)]
+        # Make some commands depend on the replies to earlier commands.
         for index, command in enumerate(commands[1:], 1):
-            if b"#" in command[-1][1:2] and rng.random() < 0.5:
-                command = (*command[:-1], scripts.LAST_STRING)  # noqa: PLW2901 - it is changed
-            commands[index] = (scripts.IF_STRING, *command) if rng.random() < 0.2 else command
-        arguments = scripts.eval_arguments(
-            commands, self.sample_keys(commands) if rng.random() < 0.5 else ()
-        )
+            ends_with_new_value = command[-1][1:2] == b"#"  # See ``_new_value``.
+            if ends_with_new_value and rng.random() < 0.5:
+                commands[index] = (*command[:-1], scripts.LAST_STRING)
+            if rng.random() < 0.2:
+                commands[index] = (scripts.IF_STRING, *commands[index])
+        declared_keys = self.sample_keys(commands) if rng.random() < 0.5 else []
+        arguments = scripts.eval_arguments(commands, declared_keys)
         suffix = b"_RO" if rng.random() < 0.05 else b""
         if rng.random() < evalsha_probability:
             return b"EVALSHA" + suffix, script.digest, *arguments
@@ -496,16 +504,14 @@ class _OperationGenerator(RedisCommandGenerator):
         # The worker names only its queue, since a key of another type would fail the command.
         queue = command_generator.setup_key(setup_commands[0])
         keys = {*self._keys, *map(command_generator.setup_key, command_generator.SETUP_COMMANDS)}
-        return [
-            setup_commands,
-            *[[tuple(queue if argument in keys else argument for argument in blocking_command)]]
-            * 3,
-        ]
+        pop = tuple(queue if argument in keys else argument for argument in blocking_command)
+        return [setup_commands, [pop], [pop], [pop]]
 
     def _blocking_command(self) -> RawCommand:
-        while not _is_blocking(command := self.command(self.rng.choice(self._blocking_names))):
-            pass
-        return command
+        while True:
+            command = self.command(self.rng.choice(self._blocking_names))
+            if _is_blocking(command):
+                return command
 
     def expire_command(self, requests: Sequence[RawCommand]) -> RawCommand:
         """Return a PEXPIRE command for a key, if possible one that occurs in *requests*."""
@@ -515,12 +521,10 @@ class _OperationGenerator(RedisCommandGenerator):
     def sample_keys(self, requests: Sequence[RawCommand]) -> list[bytes]:
         """Return one or two keys, if possible among those that *requests* mention."""
         keys = {*self._keys, *map(command_generator.setup_key, command_generator.SETUP_COMMANDS)}
-        mentioned_keys = [
-            argument for request in requests for argument in request if argument in keys
-        ] or self._keys
-        return self.rng.choices(mentioned_keys, k=self.rng.choice((1, 2)))
+        mentioned_keys = [argument for argument in chain(*requests) if argument in keys]
+        return self.rng.choices(mentioned_keys or self._keys, k=self.rng.choice((1, 2)))
 
-    # -- the words of a command --------------------------------------------------------------------
+    # -- the arguments of a command ----------------------------------------------------------------
 
     @override
     def command(self, name: str | None = None) -> RawCommand:
@@ -544,11 +548,11 @@ class _OperationGenerator(RedisCommandGenerator):
 
     @override
     def _argument(self, syntax: CommandParser, name: str) -> bytes:
-        rng, argument = self.rng, super()._argument(syntax, name)
+        rng = self.rng
+        argument = super()._argument(syntax, name)
         if name == "message" or (name in _DATA_ARGUMENT_NAMES and rng.random() < 0.4):
-            return (
-                rng.choice(FORGED_INTERNAL_ARGUMENTS) if rng.random() < 0.05 else self._new_value()
-            )
+            is_forged = rng.random() < 0.05
+            return rng.choice(FORGED_INTERNAL_ARGUMENTS) if is_forged else self._new_value()
         if argument == b"~" and not self._has_default_page_size:
             # An approximate trim (~) removes whole tree nodes of a stream. This run has changed the
             # node size, so the result could not be predicted. Ask for an exact trim (=) instead.
@@ -559,13 +563,12 @@ class _OperationGenerator(RedisCommandGenerator):
             return rng.choice(CHANNELS)
         if name == "timeout":
             is_in_seconds = syntax.name not in command_generator.STREAM_COMMANDS
-            return rng.choice((b"0", b"0.02", b"0.3") if is_in_seconds else (b"0", b"20", b"300"))
+            timeouts = (b"0", b"0.02", b"0.3") if is_in_seconds else (b"0", b"20", b"300")
+            return rng.choice(timeouts)
         is_plain_key = name.endswith("key") and name not in command_generator.ARGUMENT_CHOICES
-        return (
-            rng.choice(self._keys)
-            if is_plain_key and argument in command_generator.KEYS
-            else argument
-        )
+        if is_plain_key and argument in command_generator.KEYS:
+            argument = rng.choice(self._keys)
+        return argument
 
 
 def _family(name: str) -> str:
@@ -575,7 +578,7 @@ def _family(name: str) -> str:
 
 
 def _can_unblock(blocking_command: str, enabled_names: set[str]) -> bool:
-    """Tell whether a command named in *enabled_names* can wake up the blocking command named *blocking_command*."""
+    """Return whether a command in *enabled_names* can wake up *blocking_command*."""
     return any(
         setup_command[0].decode() in enabled_names
         for setup_command in command_generator.setup_commands_for(blocking_command)
@@ -583,6 +586,7 @@ def _can_unblock(blocking_command: str, enabled_names: set[str]) -> bool:
 
 
 def _is_valid(arguments: RawCommand) -> bool:
+    # ``dated`` adds a Unix time to the commands that need one. Any time will do here.
     command = _MACHINE.dated(tuple(map(text_of, arguments)), 1)
     return _MACHINE.refusal(command) is None
 

@@ -1,10 +1,11 @@
 """
-Generates (*draws*) random Redis commands from the syntax that each command declares.
+Generates random Redis commands for simulations, from the syntax that each command declares.
 
 A newly declared command is therefore tested without any change to this module.
 """
 
 from collections.abc import Sequence
+from itertools import chain
 from random import Random
 
 from multipaxos.instruments.simulation.workloads.redis.usages import random_syntax_tokens
@@ -98,18 +99,15 @@ MEMBERS = (
 SCORES = (b"0", b"1", b"1", b"2", b"-3", b"2.5", b"0.1", b"1e20", b"inf", b"-inf")
 SCORE_BOUNDS = (*SCORES, b"-inf", b"+inf", b"(1", b"(2.5")
 """The bounds of a range of scores."""
-LEX_BOUNDS = (b"-", b"-", b"+", b"+", *(sign + one for sign in (b"[", b"(") for one in MEMBERS))
+_MEMBER_BOUNDS = [bracket + member for bracket in (b"[", b"(") for member in MEMBERS]
+LEX_BOUNDS = (b"-", b"-", b"+", b"+", *_MEMBER_BOUNDS)
 """The bounds of a lexicographical range."""
 
-_ZADD_ARGUMENTS = [word for pair in zip(SCORES[1:], MEMBERS, strict=True) for word in pair]
-_HSET_ARGUMENTS = [
-    word for pair in zip(MEMBERS, VALUES[:6] + VALUES[-3:], strict=True) for word in pair
-]
+_ZADD_ARGUMENTS = [*chain.from_iterable(zip(SCORES[1:], MEMBERS, strict=True))]
+_HSET_ARGUMENTS = [*chain.from_iterable(zip(MEMBERS, VALUES[:6] + VALUES[-3:], strict=True))]
 LONGITUDES = (b"13.4", b"13.41", b"13.1", b"11.58", b"2.35", b"-74", b"0", b"179.9", b"-179.95")
 LATITUDES = (b"52.5", b"52.52", b"52.4", b"48.14", b"48.86", b"40.7", b"0", b"-16.8", b"-16.5")
-_GEOADD_ARGUMENTS = [
-    word for triple in zip(LONGITUDES, LATITUDES, MEMBERS, strict=True) for word in triple
-]
+_GEOADD_ARGUMENTS = [*chain.from_iterable(zip(LONGITUDES, LATITUDES, MEMBERS, strict=True))]
 SETUP_COMMANDS: list[RawCommand] = [
     (b"RPUSH", b"al", *MEMBERS, *MEMBERS[:4]),
     (b"RPUSH", b"q\xffl", b"a"),
@@ -150,15 +148,16 @@ _COMMAND_TABLES = (
     geo.COMMANDS,
 )
 _SETUP_BY_COMMAND = {
-    name: [one for one in SETUP_COMMANDS if one[0].decode() in table]
+    name: [command for command in SETUP_COMMANDS if command[0].decode() in table]
     for table in _COMMAND_TABLES
     for name in table
 }
 _SETUP_BY_COMMAND |= {
     name: [
         (b"RPUSH", b"al", b"2", b"1", b"", b"-.5", b"1.0"),
-        *SETUP_COMMANDS[1:2],
-        *SETUP_COMMANDS[5:8:2],
+        SETUP_COMMANDS[1],  # A list.
+        SETUP_COMMANDS[5],  # A set.
+        SETUP_COMMANDS[7],  # A sorted set.
     ]
     for name in ("SORT", "SORT_RO")
 }
@@ -170,13 +169,14 @@ def setup_commands_for(name: str) -> list[RawCommand]:
 
 
 def setup_key(setup_command: RawCommand) -> bytes:
-    """Return the key that *setup_command*, one of the commands in FILLINGS, writes to."""
-    return setup_command[{b"XGROUP": 2, b"XREADGROUP": -2}.get(setup_command[0], 1)]
+    """Return the key that *setup_command*, one of the SETUP_COMMANDS, writes to."""
+    key_index = {b"XGROUP": 2, b"XREADGROUP": -2}.get(setup_command[0], 1)
+    return setup_command[key_index]
 
 
 ARGUMENT_CHOICES: dict[str, Sequence[bytes]] = {
-    "linekey": (b"q", b"q", b"q", b"b"),
-    "ticketkey": (b"q/x:1", b"q/y:2"),
+    "linekey": (b"q", b"q", b"q", b"b"),  # A lock's wait queue.
+    "ticketkey": (b"q/x:1", b"q/y:2"),  # An entry in that queue.
     "free": (FREE_LOCK_VALUE,),
     "pattern": (
         b"*",
@@ -235,11 +235,11 @@ STREAM_ARGUMENT_CHOICES: dict[str, Sequence[bytes]] = {
     "min-idle": (b"0", b"0", b"-1", b"%d" % DAY_MILLISECONDS),
     "idle": (b"0", b"-1", b"%d" % (2 * DAY_MILLISECONDS)),
 }
-"""The choices for the arguments of commands on streams, which take precedence over BY_NAME."""
+"""The choices for the arguments of stream commands. They take precedence over ARGUMENT_CHOICES."""
 
 
 class RedisCommandGenerator:
-    """Draws random commands."""
+    """Generates random commands."""
 
     def __init__(
         self, rng: Random, commands: Declarations, *, time_unit_milliseconds: int = 1000
@@ -250,18 +250,24 @@ class RedisCommandGenerator:
         Random durations, such as the argument of EXPIRE, are small multiples of one time span.
         *time_unit_milliseconds* is the length of that span.
         """
-        self.rng, self.commands, self.time_unit_milliseconds = rng, commands, time_unit_milliseconds
+        self.rng = rng
+        self.commands = commands
+        self.time_unit_milliseconds = time_unit_milliseconds
         self.now = NOW_MILLISECONDS
         """The Unix time in milliseconds around which arguments such as EXPIREAT's are picked."""
         self.extra_ttl_milliseconds = 0
         """The milliseconds that are added to each relative time, such as the argument of EXPIRE."""
         self._range_bounds: Sequence[bytes] = NUMBERS
-        """The choices for the bounds of a range in the command that is being drawn."""
-        # Draw commands such as FLUSHDB rarely, so that the other commands find data to work on.
-        self._weights = [
-            1 if declaration.flushes else 4 if declaration.is_read else 8
-            for declaration in commands.values()
-        ]
+        """The choices for the bounds of a range in the command that is being generated."""
+        self._weights: list[int] = []
+        for declaration in commands.values():
+            if declaration.flushes:
+                # Keep commands such as FLUSHDB rare, so that the others find data to work on.
+                self._weights.append(1)
+            elif declaration.is_read:
+                self._weights.append(4)
+            else:
+                self._weights.append(8)
 
     def command(self, name: str | None = None) -> RawCommand:
         """
@@ -275,15 +281,17 @@ class RedisCommandGenerator:
         names = self._random_syntax_tokens(syntax)
         if "LEX" in name + "".join(names):
             self._range_bounds = LEX_BOUNDS
+        elif "BYSCORE" in names or "min" in names:
+            self._range_bounds = SCORE_BOUNDS
         else:
-            self._range_bounds = SCORE_BOUNDS if "BYSCORE" in names or "min" in names else NUMBERS
+            self._range_bounds = NUMBERS
         arguments = [self._argument(syntax, token) for token in names]
-        # Sometimes replace an argument with an odd word, but never the DRAW option. That option
+        # Sometimes make an argument invalid, but never the SEED_KEYWORD option. That option
         # gives a command such as SPOP its random number. Without it, the server would pick a number
         # itself, and the reply could not be predicted.
-        corruptible_count = (
-            names.index(SEED_KEYWORD) if SEED_KEYWORD in names else len(arguments) + 1
-        )
+        corruptible_count = len(arguments) + 1
+        if SEED_KEYWORD in names:
+            corruptible_count = names.index(SEED_KEYWORD)
         if rng.random() < 0.05:
             index = rng.randrange(corruptible_count)
             arguments[index : index + 1] = [rng.choice(INVALID_ARGUMENTS)]
@@ -293,40 +301,36 @@ class RedisCommandGenerator:
         """Pick a random form of *syntax*. Return its keywords and its lower-case argument names."""
         repetitions = self._repetitions()
         _, *names = random_syntax_tokens(syntax.usage, self.rng, repetitions)
-        random_number_tokens = [SEED_KEYWORD] * (SEED_KEYWORD in syntax.options) + [
-            "draw"
-        ] * syntax.needs_seed
-        return [
-            str(1 + repetitions) if name == "numkeys" else name for name in names
-        ] + random_number_tokens
+        tokens = [str(1 + repetitions) if name == "numkeys" else name for name in names]
+        if SEED_KEYWORD in syntax.options:
+            tokens.append(SEED_KEYWORD)
+        if syntax.needs_seed:
+            tokens.append("draw")  # The name of the seed argument.
+        return tokens
 
     def _repetitions(self) -> int:
         return self.rng.randrange(3)
 
     def _argument(self, syntax: CommandParser, name: str) -> bytes:
-        rng, converter = self.rng, syntax.converters.get(name)
+        rng = self.rng
+        converter = syntax.converters.get(name)
         if not name.islower():
             return name.encode()
         if isinstance(converter, ExpiryConverter):
             milliseconds = self.time_unit_milliseconds * rng.choice((-1, 1, 1, 2, 3, 9))
-            return b"%d" % (
-                (
-                    milliseconds
-                    + (self.now if converter.is_absolute else self.extra_ttl_milliseconds)
-                )
-                * 1000
-                // converter.unit_microseconds
-            )
+            milliseconds += self.now if converter.is_absolute else self.extra_ttl_milliseconds
+            return b"%d" % (milliseconds * 1000 // converter.unit_microseconds)
+        qualified_name = f"{syntax.name} {name}"
         if syntax.name in STREAM_COMMANDS and name in STREAM_ARGUMENT_CHOICES:
-            return rng.choice(
-                STREAM_ARGUMENT_CHOICES.get(f"{syntax.name} {name}", STREAM_ARGUMENT_CHOICES[name])
-            )
+            choices = STREAM_ARGUMENT_CHOICES.get(qualified_name, STREAM_ARGUMENT_CHOICES[name])
+            return rng.choice(choices)
         if name in ("min", "max", "start", "stop"):
             return rng.choice(self._range_bounds)
         if name in ARGUMENT_CHOICES or not name.endswith("key"):
-            return rng.choice(
-                ARGUMENT_CHOICES.get(f"{syntax.name} {name}") or ARGUMENT_CHOICES.get(name, NUMBERS)
-            )
+            choices = ARGUMENT_CHOICES.get(qualified_name) or ARGUMENT_CHOICES.get(name, NUMBERS)
+            return rng.choice(choices)
+        # Prefer a key of the right type, and sometimes take a key of any type.
         setup_commands = setup_commands_for(syntax.name) if rng.random() < 0.7 else []
-        setup_commands = setup_commands or (SETUP_COMMANDS if rng.random() < 0.25 else [])
+        if not setup_commands and rng.random() < 0.25:
+            setup_commands = SETUP_COMMANDS
         return setup_key(rng.choice(setup_commands)) if setup_commands else rng.choice(KEYS)

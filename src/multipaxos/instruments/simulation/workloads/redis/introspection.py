@@ -1,5 +1,5 @@
 """
-Generates *questions*: the commands about a connection or a server, such as INFO or CLIENT LIST.
+Generates random commands about a connection or a server, such as INFO or CLIENT LIST.
 
 The simulation cannot predict their replies. It only demands that the replies are well-formed, and
 that the commands neither disturb other clients nor cause an internal error.
@@ -62,14 +62,12 @@ def generate_introspection(
     """
     Return five random requests, based on at most three of the syntax lines in *usages*.
 
-    The limit of three makes commands repeat, as they do when a client fetches a backup in parts.
+    The limit of three makes commands repeat, as they do when a client fetches a backup in chunks.
     """
     rng = generator.rng
     weights = [_MULTIPAXOS_WEIGHT if usage.startswith("MULTIPAXOS") else 1 for usage in usages]
-    return [
-        _random_request(generator, usage)
-        for usage in rng.choices(rng.choices(usages, weights, k=3), k=5)
-    ]
+    candidates = rng.choices(usages, weights, k=3)
+    return [_random_request(generator, usage) for usage in rng.choices(candidates, k=5)]
 
 
 def _random_request(generator: RedisCommandGenerator, usage: str) -> RawCommand:

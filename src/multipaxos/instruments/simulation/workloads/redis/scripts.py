@@ -14,7 +14,9 @@ from typing import NamedTuple
 
 from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
 
-END_OF_COMMAND, LAST_STRING, IF_STRING = b";", b"@", b"?"
+END_OF_COMMAND = b";"
+LAST_STRING = b"@"
+IF_STRING = b"?"
 
 _TEMPLATE = b"""
 %(beginning)b
@@ -51,7 +53,7 @@ class Script(NamedTuple):
 
     @property
     def digest(self) -> bytes:
-        """Its name for EVALSHA."""
+        """The SHA-1 digest by which EVALSHA refers to the script."""
         return sha1(self.source, usedforsecurity=False).hexdigest().encode()
 
 
@@ -81,7 +83,9 @@ SCRIPTS = (
 LONG_RUNNING_SCRIPT = _build_script(prelude=b"-- This takes long.")
 """A script that simulated servers take very long to run."""
 BY_SOURCE_OR_DIGEST = {
-    name: one for one in (*SCRIPTS, LONG_RUNNING_SCRIPT) for name in (one.source, one.digest)
+    name: script
+    for script in (*SCRIPTS, LONG_RUNNING_SCRIPT)
+    for name in (script.source, script.digest)
 }
 """Finds a script by its source, as sent with EVAL, or by its digest, as sent with EVALSHA."""
 

@@ -1,9 +1,9 @@
 """
-Very low, or *tight*, values for the thresholds and limits of servers and proxies.
+Very low values for the thresholds and limits of simulated servers and proxies.
 
-Each simulation (a *run*) picks a random subset of them, so that small requests reach rare code
-paths. For example, a request of a few bytes then counts as long or costly, and a page (tree node)
-of a collection holds three elements.
+Each simulation run lowers a random subset of them, so that small requests reach rare code paths.
+For example, a request of a few bytes then counts as large or costly, and a page (tree node) of a
+collection holds three elements.
 
 All servers and proxies of a run get the same values, since some values affect the replicated state.
 """
@@ -15,7 +15,7 @@ from random import Random
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 
 SCRIPT_CACHE_LIMIT = "front_end.commands.script_sources.CACHED_BYTES_MAX"
-"""The size of the cache of scripts. If it is tight, EVALSHA may get NOSCRIPT at any time."""
+"""The size of the script cache. If it is lowered, EVALSHA may get NOSCRIPT at any time."""
 THRESHOLDS: Mapping[str, tuple[float, ...]] = {
     "thresholds.LARGE_ARGUMENT_COUNT": (4, 12),
     "thresholds.LARGE_CHARACTERS": (130, 500),
@@ -96,7 +96,7 @@ A threshold only selects a code path, so clients must see no difference when it 
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """A limit that clients may notice if it is tight."""
+    """A limit that clients may notice if it is lowered."""
 
     values: Mapping[str, tuple[float, ...]]
     """Maps each constant behind this limit to the low values to pick from. All are set together."""
@@ -152,7 +152,7 @@ LIMITS: tuple[Limit, ...] = (
 )
 
 ERRORS_BY_SETTING = {"queue_max": ("REFUSED busy",), "sessions_max": ("REFUSED busy", "UNKNOWN")}
-"""For each setting of a server, substrings of the errors that it may cause if it is tight."""
+"""For each setting of a server, substrings of the errors that it may cause if it is lowered."""
 
 LOWERING_PROBABILITIES = (0.0, 0.2, 0.5, 0.9)
 """Each run picks one of these numbers as the probability that any given threshold is lowered."""
@@ -174,10 +174,11 @@ def choose_thresholds(seed: int) -> tuple[dict[str, float], list[Limit]]:
 
 
 def errors_for_settings(settings: Iterable[str]) -> list[str]:
-    """Return substrings of the errors that these tight *settings* may cause."""
+    """Return substrings of the errors that these lowered *settings* may cause."""
     return [error for name in settings for error in ERRORS_BY_SETTING.get(name, ())]
 
 
 def has_default_page_size(seed: int) -> bool:
-    """Tell whether the run with this *seed* keeps the default size of collection tree nodes."""
-    return not any(name.startswith("machines.collections") for name in choose_thresholds(seed)[0])
+    """Return whether the run with this *seed* keeps the default size of collection tree nodes."""
+    lowered, _ = choose_thresholds(seed)
+    return not any(name.startswith("machines.collections") for name in lowered)

@@ -20,7 +20,8 @@ def random_syntax_tokens(usage: CommandUsage, rng: Random, repetitions: int) -> 
     arguments that a server adds by itself, such as the time, are left out.
     """
     variants = [parts for parts in usage.variants if parts != ["HELP"]]
-    return [*_expand_parts([usage.name, *rng.choice(variants or usage.variants)], rng, repetitions)]
+    variant = rng.choice(variants or usage.variants)
+    return [*_expand_parts([usage.name, *variant], rng, repetitions)]
 
 
 def _expand_parts(parts: SyntaxElements, rng: Random, repetitions: int) -> Iterator[str]:
