@@ -1,4 +1,4 @@
-"""The commands: ``multipaxos --help`` lists them, and most have a file with their name."""
+"""The ``multipaxos`` program and its table of subcommands, most of which have their own module."""
 
 import click
 
@@ -7,7 +7,10 @@ from multipaxos.cli.framework.entry_point import LazyCommandGroup
 __all__ = ["main"]
 
 
-CLI, VALUES, INSTRUMENTS = "multipaxos.cli", "multipaxos.cli.values", "multipaxos.instruments.cli"
+CLI = "multipaxos.cli"
+VALUES = "multipaxos.cli.values"
+INSTRUMENTS = "multipaxos.instruments.cli"
+"""The tools for teaching and testing. This is the only place where the service refers to them."""
 DEPLOYMENT = "multipaxos.cli.deployment"
 
 
@@ -63,7 +66,7 @@ SECTIONS = {
         "linearizable": (INSTRUMENTS, "Check whether a history of calls is linearizable."),
     },
 }
-"""Each command's module or package, and summary. Nothing else refers to the instruments."""
+"""Each command's module or package, and its summary, by section of the help."""
 
 
 @click.group(

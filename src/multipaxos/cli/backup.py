@@ -38,7 +38,7 @@ from multipaxos.runtime.storage.backup_file import (
 )
 
 STDIO_PATH = Path("-")
-"""Stands for standard output, or input."""
+"""The file name for standard output or standard input."""
 
 
 @click.command(cls=ClientCommand)
@@ -88,8 +88,11 @@ def backup(targets: Targets, path: Path, force: bool, quiet: bool, stale: bool) 
 
 def describe_backup(header: BackupHeader) -> str:
     """Summarize the backup with this *header*."""
-    count = f"{header.key_count:,} {'entry' if header.key_count == 1 else 'entries'}"
-    link = f"link {header.link}{' (possibly behind)' * header.is_possibly_behind}"
+    noun = "entry" if header.key_count == 1 else "entries"
+    count = f"{header.key_count:,} {noun}"
+    link = f"link {header.link}"
+    if header.is_possibly_behind:
+        link += " (possibly behind)"
     return f"{link} of cluster {header.cluster}, the {header.machine} with {count}"
 
 
@@ -97,16 +100,15 @@ def header_as_dict(header: BackupHeader) -> Mapping[str, Any]:
     """Return *header* as JSON-compatible data."""
     fields = {name: getattr(header, name) for name in header.__struct_fields__}
     del fields["multipaxos_backup"]
-    rules = {name: value for name, value in header.rules.items() if name not in OPTIONAL_FIELDS}
-    fields |= {"entries": header.key_count, "rules": rules}
+    settings = {name: value for name, value in header.rules.items() if name not in OPTIONAL_FIELDS}
+    fields |= {"entries": header.key_count, "rules": settings}
     return {**fields, POSSIBLY_BEHIND: header.is_possibly_behind}
 
 
 class _BackupDownload:
-    """A backup being written to *file*."""
+    """A backup being written to *file*, starting at the file's current position."""
 
     def __init__(self, file: BinaryIO) -> None:
-        """Start at the file's current position."""
         self.header: BackupHeader | None = None
         self.size = 0
         """The number of bytes written so far."""
@@ -136,7 +138,8 @@ class _BackupDownload:
 def _fetch(targets: Targets, file: BinaryIO, *, stale: bool) -> tuple[BackupHeader, int]:
     """Write a backup to *file*, trying each server in turn; return its header and size."""
     errors: dict[str, ClientError] = {}
-    for uid, server in (_most_recent_server if stale else _masters_last)(targets).items():
+    servers = _most_recent_server(targets) if stale else _masters_last(targets)
+    for uid, server in servers.items():
         download = _BackupDownload(file)
         try:
             with targets.client(server) as client:
@@ -148,30 +151,28 @@ def _fetch(targets: Targets, file: BinaryIO, *, stale: bool) -> tuple[BackupHead
         else:
             assert download.header is not None, "a backup has a first line"
             return download.header, download.size
-    first_error = next(iter(errors.values()))
+    first_uid, first_error = next(iter(errors.items()))
     if stale and classify_error(first_error) is ErrorKind.SYNTAX:
         message = "is too old for --stale: start it with this release, and try again"
-        raise NoResultError("refused", f"No backup was made: {next(iter(errors))} {message}.")
-    responses = {} if stale else fetch_cluster_status(targets)[1]
+        raise NoResultError("refused", f"No backup was made: {first_uid} {message}.")
+    responses: StatusResponses = {}
+    if not stale:
+        _, responses = fetch_cluster_status(targets)
     quorum = quorum_health(responses)
     if quorum is not None and quorum.failures_tolerated < 0:
         message = f"No backup was made, because the majority is lost: {quorum.describe()}"
-        raise NoResultError(
-            "unreachable", f"{message}. {lost_majority_advice(responses)}"
-        ) from first_error
+        advice = lost_majority_advice(responses)
+        raise NoResultError("unreachable", f"{message}. {advice}") from first_error
     first_error.args = ("; ".join(f"{uid}: {error}" for uid, error in errors.items()),)
     raise to_cli_error(first_error, is_read=True) from first_error
 
 
 def _most_recent_server(targets: Targets) -> Mapping[str, TargetServer]:
-    """Return the server with the newest state; all *targets* if none has told of a state."""
+    """Return the server with the newest state; all *targets* if no server reports a state."""
     all_targets, responses = fetch_member_statuses(targets)
     responses = _without_obsolete_chains(targets, responses)
-    links = {
-        uid: status["link"]
-        for uid, status in successful_statuses(responses).items()
-        if status["chain"]
-    }
+    statuses = successful_statuses(responses)
+    links = {uid: status["link"] for uid, status in statuses.items() if status["chain"]}
     if not links:
         return targets.servers
     best = max(links, key=links.__getitem__)
@@ -188,18 +189,22 @@ def _masters_last(targets: Targets) -> Mapping[str, TargetServer]:
 
 
 def _without_obsolete_chains(targets: Targets, responses: StatusResponses) -> StatusResponses:
-    """Leave out the servers whose chain was given up, unless the user has chosen only such."""
-    obsolete = [
-        uid for uid, status in successful_statuses(responses).items() if "given_up_for" in status
-    ]
+    """
+    Leave out the servers whose chain was superseded by a recovery or a restore.
+
+    They are kept only if the user chose the servers, and none of the others has a chain.
+    """
+    statuses = successful_statuses(responses)
+    obsolete = [uid for uid, status in statuses.items() if "given_up_for" in status]
     others = {uid: answer for uid, answer in responses.items() if uid not in obsolete}
     if not obsolete or any(status["chain"] for status in successful_statuses(others).values()):
         return others
     if targets.is_explicit:
         return responses
+    advice = statuses[obsolete[0]]["advice"]
     raise NoResultError(
         "refused",
         f"No backup was made: the chain of {format_names(obsolete)} was given up in a recovery or "
         "restore, and no server of the new chain answers. To copy the old chain, name its servers "
-        f"with --via{successful_statuses(responses)[obsolete[0]]['advice']}.",
+        f"with --via{advice}.",
     )

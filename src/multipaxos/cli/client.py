@@ -54,9 +54,8 @@ def client(
         with targets.client() as connection:
             if no_wait:
                 connection.propose_without_waiting(value, timeout_seconds=timeout_seconds)
-                print_result(
-                    targets, "sent, without waiting for the outcome", done="The value was sent"
-                )
+                line = "sent, without waiting for the outcome"
+                print_result(targets, line, done="The value was sent")
                 return
             with explain_long_wait(targets), warn_on_interrupt():
                 outcome = connection.propose(value, timeout_seconds=timeout_seconds)

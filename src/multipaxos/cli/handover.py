@@ -56,9 +56,10 @@ def handover(targets: Targets, uid: str) -> None:
 
 
 def _current_master(answers: StatusResponses) -> str:
-    """Return the master that the most advanced server names; it must have answered too."""
+    """Return the master according to the most up-to-date server; the master must answer too."""
     statuses = successful_statuses(answers).values()
-    master: str | None = max(statuses, key=lambda status: status["link"])["master"]
+    newest = max(statuses, key=lambda status: status["link"])
+    master: str | None = newest["master"]
     if master is None:
         raise CommandFailedError(
             "Not done: the cluster has no master. Servers elect one if they run with "

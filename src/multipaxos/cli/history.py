@@ -1,4 +1,4 @@
-"""``multipaxos history``: the decided links."""
+"""``multipaxos history``: show the most recently decided links."""
 
 import json
 import time
@@ -39,9 +39,8 @@ def history(targets: Targets, uid: str | None, count: int) -> None:
         deadline = time.monotonic() + budget_seconds
         link_count = count
         while True:
-            links = client.history(
-                link_count, timeout_seconds=max(0.0, deadline - time.monotonic())
-            )
+            seconds_left = max(0.0, deadline - time.monotonic())
+            links = client.history(link_count, timeout_seconds=seconds_left)
             is_enough = targets.as_json or len(format_history(links)) >= count
             if is_enough or len(links) < link_count or link_count == LINKS_MAX:
                 return links
@@ -69,35 +68,39 @@ def _fetch_from_any_server(
     for index, (uid, server) in enumerate(targets.servers.items()):
         try:
             with targets.client(server) as client:
-                return fetch(client, (deadline - time.monotonic()) / (len(targets.servers) - index))
+                servers_left = len(targets.servers) - index
+                return fetch(client, (deadline - time.monotonic()) / servers_left)
         except ClientError as error:
             errors[uid] = error
     why = "; ".join(f"{uid}: {error}" for uid, error in errors.items())
     is_bad_input = all(isinstance(error, OtherServerError) for error in errors.values())
-    raise (BadInputError if is_bad_input else CommandFailedError)(
-        f"No history could be read: {why}."
-    )
+    error_class = BadInputError if is_bad_input else CommandFailedError
+    raise error_class(f"No history could be read: {why}.")
 
 
 def format_history(links: Sequence[HistoryLink]) -> list[str]:
-    """Return the lines for *links*: one per link, per run of lease renewals, and per gap."""
+    """Return the lines for *links*: one per link, per group of lease renewals, and per gap."""
     lines = []
     expected: int | None = None
     for group in _group_renewals(links):
-        first, last = _first_link_number(group[0]), group[-1].number
+        first = _first_link_number(group[0])
+        last = group[-1].number
         if expected is not None and first != expected:
             skipped = describe_link_range((expected, first - 1))
             lines.append(f"{skipped}  not kept here: this server caught up from a snapshot")
-        renewed = last - first
-        times = "once" if renewed == 1 else f"{renewed} times"
-        message = describe_link(group[0].holds) + (f", renewed {times}" if renewed else "")
+        content = group[0].holds
+        message = describe_link(content)
+        renewal_count = last - first
+        if renewal_count:
+            times = "once" if renewal_count == 1 else f"{renewal_count} times"
+            message += f", renewed {times}"
         lines.append(f"{describe_link_range((first, last))}  {message}")
         expected = last + 1
     return lines
 
 
 def _group_renewals(links: Sequence[HistoryLink]) -> list[list[HistoryLink]]:
-    """Group *links*: a link joins the previous run if it renews the same master's lease."""
+    """Group *links*: a link joins the previous group if it renews the same master's lease."""
     groups: list[list[HistoryLink]] = []
     for link in links:
         if groups and _renews(link, groups[-1][-1]):
@@ -116,5 +119,6 @@ def _renews(link: HistoryLink, before: HistoryLink) -> bool:
 
 
 def _first_link_number(link: HistoryLink) -> int:
-    """Return the first link of the renewals that *link* sums up."""
+    """Return the number of the first lease renewal that the server has merged into *link*."""
+    # A merged link stores the count in place of the id of the bid for mastership.
     return link.number - merged_renewal_count(link.holds.get("bid"))

@@ -47,28 +47,7 @@ def inspect(path: Path, as_json: bool) -> None:
     Exit code 0: the backup is intact. Exit code 1: it is damaged, or not a backup.
     """
     with report_errors(as_json=as_json), read_backup(path) as reader:
-        is_built_in = reader.header.machine in MACHINES
-        expiring, keys = 0, Counter[int]()
-        valkey_entries, used_bytes = dict[str, str](), 0
-        for entries in reader.entries():
-            for name, item in entries if is_built_in else ():
-                text = item[0] if isinstance(item, list) and item else item
-                used_bytes += ENTRY_BYTES + len(name or "") + len(str(text))
-                if name and valkey_name_of(split_qualified_key(name)[1], str(text)):
-                    valkey_entries[name] = str(text) if name.endswith("/head") else ""
-                is_list = isinstance(item, list)
-                if item is not None and not (is_list and item[1:2] == [HIDDEN_EXPIRY]):
-                    expiring += is_list
-                    keys[split_qualified_key(name or "")[0]] += 1
-        summary = {**header_as_dict(reader.header), "bytes": reader.bytes_read}
-        if is_built_in:
-            summary |= {"ending": expiring, "databases": dict(sorted(keys.items()))}
-        if valkeys := [
-            *_describe_valkeys(
-                valkey_entries, ClusterSpace.from_status(summary | {"quota_used_bytes": used_bytes})
-            )
-        ]:
-            summary["valkeys"] = valkeys
+        summary = _summarize(reader)
     if as_json:
         click.echo(json.dumps(summary))
         return
@@ -76,26 +55,61 @@ def inspect(path: Path, as_json: bool) -> None:
         click.echo(f"{name:<8}{description}")
 
 
+def _summarize(reader: BackupReader) -> dict[str, Any]:
+    """Read the whole backup, which verifies its checksum, and return a summary."""
+    is_built_in = reader.header.machine in MACHINES
+    expiring_count = 0
+    keys_by_database = Counter[int]()
+    valkey_entries: dict[str, str] = {}
+    used_bytes = 0
+    for entries in reader.entries():
+        if not is_built_in:
+            continue  # The entries of a user-defined state machine are opaque.
+        for name, item in entries:
+            # An item is a value, or a list of a value and its expiry time.
+            text = item[0] if isinstance(item, list) and item else item
+            used_bytes += ENTRY_BYTES + len(name or "") + len(str(text))
+            database, key = split_qualified_key(name or "")
+            if name and valkey_name_of(key, str(text)):
+                valkey_entries[name] = str(text) if name.endswith("/head") else ""
+            is_internal = isinstance(item, list) and item[1:2] == [HIDDEN_EXPIRY]
+            if item is not None and not is_internal:
+                keys_by_database[database] += 1
+                if isinstance(item, list):
+                    expiring_count += 1
+    summary = {**header_as_dict(reader.header), "bytes": reader.bytes_read}
+    if is_built_in:
+        summary |= {"ending": expiring_count, "databases": dict(sorted(keys_by_database.items()))}
+    space = ClusterSpace.from_status(summary | {"quota_used_bytes": used_bytes})
+    valkeys = list(_describe_valkeys(valkey_entries, space))
+    if valkeys:
+        summary["valkeys"] = valkeys
+    return summary
+
+
 def _describe_valkeys(
     valkey_entries: dict[str, str], space: ClusterSpace
 ) -> Iterator[dict[str, Any]]:
-    """Describe the Valkeys that have these *valkey_entries* keys, of which only heads need a value."""
+    """
+    Describe the data sets that ``multipaxos valkey`` has stored in the cluster.
+
+    Each has a head key, which lists its snapshot chunks and log chunks. *valkey_entries* has all
+    these keys, but values only for the heads.
+    """
     for name in sorted(filter(valkey_entries.get, valkey_entries)):
         database, key = split_qualified_key(name)
-        keys = StorageKeys(owner := valkey_name_of(key, "") or "")
+        valkey_name = valkey_name_of(key, "") or ""
+        keys = StorageKeys(valkey_name)
         with suppress(FormatError):
             head = decode_head(bytes_of(valkey_entries[name]), keys.head) or LogHead()
-            needed = chain(
-                map(keys.snapshot_chunk, head.parts.live), map(keys.log_chunk, head.pieces.live)
-            )
-            missing_keys = (
-                needed_key
-                for needed_key in map(bytes.decode, needed)
-                if qualify_key(database, needed_key) not in valkey_entries
-            )
-            missing = next(missing_keys, None)
-            damage = {"damage": f"cannot be loaded: {missing} is missing"} if missing else {}
-            yield {"name": owner, "database": database, **quota_usage(head, space), **damage}
+            snapshot_keys = map(keys.snapshot_chunk, head.parts.live)
+            log_keys = map(keys.log_chunk, head.pieces.live)
+            damage = {}
+            for chunk_key in map(bytes.decode, chain(snapshot_keys, log_keys)):
+                if qualify_key(database, chunk_key) not in valkey_entries:
+                    damage = {"damage": f"cannot be loaded: {chunk_key} is missing"}
+                    break
+            yield {"name": valkey_name, "database": database, **quota_usage(head, space), **damage}
 
 
 def _summary_rows(summary: dict[str, Any]) -> Iterator[tuple[str, str]]:
@@ -104,17 +118,16 @@ def _summary_rows(summary: dict[str, Any]) -> Iterator[tuple[str, str]]:
     yield "taken", summary["taken_at"]
     yield "from", f"cluster {summary['cluster']}, chain {summary['chain']}, link {summary['link']}"
     if summary["possibly_behind"]:
-        yield (
-            "caution",
-            "possibly behind: taken without a majority, so it may lack writes",
-        )
+        yield "caution", "possibly behind: taken without a majority, so it may lack writes"
     yield "state", f"{summary['machine']}, version {summary['version']}"
     yield "entries", f"{summary['entries']:,}{expiring}"
-    if any(keys := summary.get("databases", {})):
+    keys = summary.get("databases", {})
+    if any(database != 0 for database in keys):
         yield "", ", ".join(f"{count:,} in database {number}" for number, count in keys.items())
     for valkey in summary.get("valkeys", ()):
         yield "valkey", next(describe_valkey(valkey))
-    yield "rules", ", ".join(f"{name} {value}" for name, value in summary["rules"].items())
+    settings = summary["rules"]
+    yield "rules", ", ".join(f"{name} {value}" for name, value in settings.items())
 
 
 @contextmanager
@@ -165,7 +178,7 @@ def _owner_of_log(path: Path) -> tuple[str, str] | None:
 
 def _owner_of_database(path: Path) -> tuple[str, str] | None:
     # A server may have the database open. With immutable=1, SQLite takes no lock and leaves the
-    # companion files alone.
+    # -wal and -shm files alone.
     uri = f"{path.absolute().as_uri()}?mode=ro&immutable=1"
     with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as database:
         for uid, cluster in database.execute("SELECT uid, cluster FROM identity"):

@@ -69,6 +69,7 @@ def keygen(
     if is_running and is_next:
         raise BadInputError("--running makes a new file, and --next changes one: choose one.")
     if not is_next:
+        # None in place of a key allows unencrypted messages.
         keys = (None, make_key()) if is_running else (make_key(),)
         if os.path.lexists(path):
             raise BadInputError(
@@ -81,40 +82,46 @@ def keygen(
     before = read_keys(path, "FILE")
     if not force:
         _check_servers(path, before, client_config(config_path), timeout_seconds)
-    after = before[-1:] if len(before) > 1 else (*before, make_key())
+    if len(before) > 1:
+        after = before[-1:]
+        change = "is no longer"
+    else:
+        after = (*before, make_key())
+        change = "is now also"
+    # Keep enough of a dropped key to notify a removed server, which may have only that key.
     dropped = [key.removal_notice_secret for key in before if key is not None and key not in after]
     retired = [*read_retired(path, "FILE"), *dropped]
     write_secret(path.resolve(), format_key_file(after, retired), replaces=True)
-    change_description = "is no longer" if len(before) > 1 else "is now also"
     changed = " and ".join(sorted(set(fingerprints_of(before)) ^ set(fingerprints_of(after))))
-    click.echo(
-        f"{changed} {change_description} in {path}. {distribution_advice(path)}.{_next_step_advice(after)}"
-    )
+    summary = f"{changed} {change} in {path}"
+    click.echo(f"{summary}. {distribution_advice(path)}.{_next_step_advice(after)}")
 
 
 def _next_step_advice(keys: ClusterKeys) -> str:
     if len(keys) == 1:
         return ""
-    consequence = (
-        "unencrypted messages are refused"
-        if keys[0] is None
-        else f"key {fingerprints_of(keys)[0]} is no longer accepted"
-    )
-    option = "--next in place of --running" if keys[0] is None else "--next"
+    if keys[0] is None:
+        option = "--next in place of --running"
+        consequence = "unencrypted messages are refused"
+    else:
+        option = "--next"
+        consequence = f"key {fingerprints_of(keys)[0]} is no longer accepted"
     return f" Then run this command with {option}, after which {consequence}."
 
 
 def _check_servers(path: Path, keys: ClusterKeys, config: Config, timeout_seconds: float) -> None:
-    """Fail unless all servers have the newest of *keys*; any others would be locked out."""
+    """Fail unless all servers have the newest of *keys*, without which they would be locked out."""
     _, responses = fetch_member_statuses(Targets.from_config(config, timeout_seconds))
-    newest, statuses = fingerprints_of(keys)[-1], successful_statuses(responses)
+    newest = fingerprints_of(keys)[-1]
+    statuses = successful_statuses(responses)
     unreachable = [uid for uid in responses if uid not in statuses]
     lacking_key = [
         uid for uid, status in statuses.items() if newest not in status.get("cluster_keys", ())
     ]
     if lacking_key:
         raise CommandFailedError(
-            f"Nothing was done: {', '.join(lacking_key)} would be locked out, without key {newest} yet. "
+            f"Nothing was done: {', '.join(lacking_key)} would be locked out, "
+            f"without key {newest} yet. "
             f"Copy {path} there first, and check that the configuration there names it."
         )
     if unreachable:

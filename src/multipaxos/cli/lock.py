@@ -67,19 +67,20 @@ def _time_type(*, may_be_zero: bool) -> ParsedType[float]:
     return ParsedType(seconds)
 
 
-duration, wait_duration = _time_type(may_be_zero=False), _time_type(may_be_zero=True)
+duration = _time_type(may_be_zero=False)
+wait_duration = _time_type(may_be_zero=True)
 
 
 class _LockCommand(click.Command):
     @override
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        # Otherwise an option that is meant for the command could be taken for one of ours.
+        # Require "--", or an option that is meant for the command could be parsed as ours.
         end = [*args, "--"].index("--")
-        lock_arguments, command = args[:end], tuple(args[end + 1 :])
+        lock_arguments = args[:end]
+        command = tuple(args[end + 1 :])
         has_help = bool(set(lock_arguments) & set(ctx.help_option_names))
-        is_commands_help = has_help and self._names_a_command(
-            ctx, lock_arguments
-        )  # As in: KEY df -h
+        # In "KEY df -h", the help flag belongs to the command.
+        is_commands_help = has_help and self._names_a_command(ctx, lock_arguments)
         if "--" not in args and (is_commands_help or not has_help):
             raise BadInputError(f"Put -- before the command: {USAGE}")
         if not is_commands_help:
@@ -160,13 +161,13 @@ def lock(
         raise BadInputError("KEY is empty: name the lock.")
     if zone is not None and not period:
         raise BadInputError("--zone needs --period.")
-    # Before a server is asked: a start that is held up must not use up the next period.
+    # Fix the period before connecting, so that a delayed start does not use up the next period.
     with as_bad_input(ValueError):
         period_range = period_bounds(time.time(), period, zone) if period else None
     if wait is None:
         wait = 0 if no_wait or period else inf
     with SupervisedCommand(_find_program(command[0]), command, leaves_running=leave_running) as job:
-        end = time.monotonic() + wait
+        deadline = time.monotonic() + wait
         with (
             _explain_errors(job, key),
             connect_for_request(
@@ -174,18 +175,17 @@ def lock(
             ) as store,
             as_bad_input(ValueError),
         ):
-            store.timeout_seconds = targets.timeout_seconds  # However long the start has taken.
+            store.timeout_seconds = targets.timeout_seconds  # Connecting has used up some of it.
             cluster_lock = Lock(store, key=key, name=name, lease_seconds=lease)
-            current_period = (
-                PeriodReservation(cluster_lock.leases, key, period_range) if period_range else None
-            )
-            seconds_left = max(0.0, end - time.monotonic())
-            has_run = cluster_lock._run_locked(
-                partial(job.run, cluster_lock), current_period, seconds_left
-            )  # noqa: SLF001
+            leases = cluster_lock.leases
+            reservation = PeriodReservation(leases, key, period_range) if period_range else None
+            seconds_left = max(0.0, deadline - time.monotonic())
+            run_job = partial(job.run, cluster_lock)
+            has_run = cluster_lock._run_locked(run_job, reservation, seconds_left)  # noqa: SLF001
             if has_run and job.exit_code is None:
                 raise LockLostError
         if job.exit_code is not None:
+            # A negative code means death by a signal, which shells report as 128 plus its number.
             sys.exit(job.exit_code if job.exit_code >= 0 else EXIT_SIGNAL - job.exit_code)
     if sys.stderr.isatty():
         what = "the lock or this period" if period else "the lock"
@@ -195,7 +195,7 @@ def lock(
 
 @contextmanager
 def _explain_errors(job: SupervisedCommand, key: str) -> Iterator[None]:
-    """Let errors say what has become of the command."""
+    """Add to error messages whether the command has run, and how it ended."""
     try:
         yield
     except LockLostError as error:
@@ -204,9 +204,12 @@ def _explain_errors(job: SupervisedCommand, key: str) -> Iterator[None]:
             f"The lock {quote_truncated(key)} was lost, and the command {outcome}."
         ) from error
     except JobNotStartedError as error:
-        is_missing = isinstance(error.__cause__, FileNotFoundError)
-        code = EXIT_NOT_FOUND if is_missing else EXIT_NOT_EXECUTABLE
-        code = code if error.__cause__ else EXIT_FAILED
+        if isinstance(error.__cause__, FileNotFoundError):
+            code = EXIT_NOT_FOUND
+        elif error.__cause__:
+            code = EXIT_NOT_EXECUTABLE
+        else:
+            code = EXIT_FAILED
         raise CommandFailedError(f"The command was not run: {error}.", code) from error
     except NoResultError as error:
         if job.exit_code is None:
@@ -217,20 +220,19 @@ def _explain_errors(job: SupervisedCommand, key: str) -> Iterator[None]:
 
 
 def _find_program(name: str) -> str:
-    """Return the path of the program *name*, or fail before this host keeps others out."""
+    """Return the path of the program *name*, or fail before the lock is taken."""
+    quoted_name = quote_truncated(name)
     if path := shutil.which(name):
-        # To the system, env is the interpreter, so such a script would seem to have begun.
-        if (interpreter := _env_interpreter(path)) and not shutil.which(interpreter):
-            message = (
-                f"{quote_truncated(name)} needs {quote_truncated(interpreter)}, which is not found."
-            )
+        # With "#!/usr/bin/env", exec succeeds even if the interpreter is missing, so the script
+        # would seem to have started.
+        interpreter = _env_interpreter(path)
+        if interpreter and not shutil.which(interpreter):
+            message = f"{quoted_name} needs {quote_truncated(interpreter)}, which is not found."
             raise CommandFailedError(message, EXIT_NOT_FOUND)
         return path
     if os.sep in name and Path(name).exists():
-        raise CommandFailedError(
-            f"{quote_truncated(name)} cannot be executed.", EXIT_NOT_EXECUTABLE
-        )
-    raise CommandFailedError(f"{quote_truncated(name)} is not found.", EXIT_NOT_FOUND)
+        raise CommandFailedError(f"{quoted_name} cannot be executed.", EXIT_NOT_EXECUTABLE)
+    raise CommandFailedError(f"{quoted_name} is not found.", EXIT_NOT_FOUND)
 
 
 def _env_interpreter(path: str) -> str | None:

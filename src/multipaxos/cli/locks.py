@@ -1,4 +1,4 @@
-"""``multipaxos locks``: who holds what, and who waits."""
+"""``multipaxos locks``: list the holders and waiters of locks, elections and other recipes."""
 
 import time
 from collections.abc import Iterator, Sequence
@@ -29,41 +29,42 @@ def locks(targets: Targets, prefix: str, follow: bool) -> None:
     with PREFIX, so give one if the state is large. Times are by the holder's clock.
     """
     with connect_for_request(targets, prefix, key=prefix, is_read=True) as store:
-        for claims in _watch_claims(store, prefix):
+        for contenders in _watch_contenders(store, prefix):
             if follow and not targets.as_json:
                 click.clear()  # Only on a terminal.
                 click.echo(f"as of {format_local_time(time.time())}")
-            lines = "\n".join(format_claims(claims))
-            print_result(
-                targets,
-                lines,
-                done="The locks were read",
-                locks=[claim._asdict() for claim in claims],
-            )
+            lines = "\n".join(format_contenders(contenders))
+            as_dicts = [contender._asdict() for contender in contenders]
+            print_result(targets, lines, done="The locks were read", locks=as_dicts)
             if not follow:
                 return
 
 
-def _watch_claims(store: Value, prefix: str) -> Iterator[list[Contender]]:
-    """Yield the claims under *prefix* now, and whenever they differ."""
-    has_changed, last_shown = Event(), None
+def _watch_contenders(store: Value, prefix: str) -> Iterator[list[Contender]]:
+    """Yield the holders and waiters under *prefix* now, and whenever they change."""
+    has_changed = Event()
+    last_shown = None
+    # A Configuration is a local copy of the keys under a prefix, which a watch keeps current.
     with Configuration(
         store, prefix=prefix, json=False, on_change=lambda *_: has_changed.set()
     ) as view:
         while True:
             has_changed.clear()
-            claims = list_contenders({prefix + name: text for name, text in view.items()})
-            if claims != last_shown:
-                yield (last_shown := claims)
+            contenders = list_contenders({prefix + name: text for name, text in view.items()})
+            if contenders != last_shown:
+                last_shown = contenders
+                yield contenders
             time.sleep(REDRAW_SECONDS)
             while not has_changed.wait(1):
-                len(view)  # Raises once the view cannot follow, as when the user's right is gone.
+                len(view)  # Raises if the watch has failed, as when the user's access is revoked.
 
 
-def format_claims(claims: Sequence[Contender]) -> list[str]:
-    """Return a table of *claims*."""
-    rows = [
-        (claim.key or "-", claim.role, claim.name or "-", format_local_time(claim.since) or "-")
-        for claim in claims
-    ]
-    return table_lines([("key", "does", "who", "since"), *rows]) if rows else ["nothing is held"]
+def format_contenders(contenders: Sequence[Contender]) -> list[str]:
+    """Return a table of *contenders*."""
+    if not contenders:
+        return ["nothing is held"]
+    rows = [("key", "does", "who", "since")]
+    for contender in contenders:
+        since = format_local_time(contender.since) or "-"
+        rows.append((contender.key or "-", contender.role, contender.name or "-", since))
+    return table_lines(rows)

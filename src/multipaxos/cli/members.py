@@ -1,4 +1,9 @@
-"""``multipaxos members``: show the members, and change them while the cluster runs."""
+"""
+``multipaxos members``: show the members, and change them while the cluster runs.
+
+If the configuration is in a deployment folder (a "set-up", made by ``multipaxos setup``), a removed
+member is also removed from that folder.
+"""
 
 import time
 from collections.abc import Callable, Sequence
@@ -95,10 +100,8 @@ def members(
     match change, uids:
         case None, ():
             member_list = run_admin_request(targets, Value.members, is_read=True)
-            table, member_dicts = (
-                "\n".join(format_members(member_list)),
-                list(map(asdict, member_list)),
-            )
+            table = "\n".join(format_members(member_list))
+            member_dicts = [asdict(member) for member in member_list]
             print_result(targets, table, done="The members were read", members=member_dicts)
         case "add", (uid,):
             addresses = _addresses(targets, uid, peer, client)
@@ -132,11 +135,11 @@ def members(
             )
 
 
-# ------------------------------------------------------------------------------------------ to show
+# ------------------------------------------------------------------------------------------ listing
 
 
 def format_members(member_list: Sequence[Member]) -> list[str]:
-    """Return a table of the members *member_list*."""
+    """Return *member_list* as a table."""
     rows = [("server", "is", "for servers", "for clients")]
     rows += [
         (member.uid, describe_role(member), member.peer or "-", member.client or "-")
@@ -146,13 +149,13 @@ def format_members(member_list: Sequence[Member]) -> list[str]:
 
 
 def describe_role(member: Member) -> str:
-    """Return the role of *member* in words."""
+    """Describe the role of *member*. "Expected" means added, but not voting yet."""
     if member.votes:
         return "a member"
     return f"expected, for {member.replaces}" if member.replaces else "expected"
 
 
-# ---------------------------------------------------------------------------------------- to change
+# ---------------------------------------------------------------------------------- reconfiguration
 
 
 def _addresses(
@@ -163,12 +166,13 @@ def _addresses(
             f'"{printable(uid)}" is not a valid server name: use 1 to 16 letters, digits, "_" or '
             '"-".'
         )
-    # Behind an address in --via, there may be another cluster than the built-in one.
+    # An address in --via may belong to a cluster other than that of the built-in configuration.
     if uid in targets.config.servers and (targets.config.path or targets.identities):
         listed = targets.config.server(uid)
-        peer, client = peer or listed.peer, client or listed.client
+        peer = peer or listed.peer
+        client = client or listed.client
     if peer is None or client is None:
-        if targets.config.cluster == JOIN_CLUSTER_NAME:
+        if targets.config.cluster == JOIN_CLUSTER_NAME:  # Started through multipaxos.join().
             raise BadInputError(
                 f"{uid} is not on this replica's list, whose servers are "
                 f"{', '.join(targets.config.servers)}: deploy a list with the new voter first."
@@ -183,42 +187,39 @@ def _addresses(
 
 
 def _deployment_that_lists(targets: Targets, uid: str) -> Path | None:
-    """Return the folder of the configuration, if it is a set-up that lists *uid*."""
+    """Return the folder of the configuration, if it is a deployment folder that lists *uid*."""
     from multipaxos.cli.deployment.folder import is_deployment_folder
 
     path = targets.config.path
-    # Behind an address in --via, there may be another cluster.
-    if (
-        path
-        and is_deployment_folder(path.parent)
-        and uid in targets.config.servers
-        and targets.identities
-    ):
+    if not path or not is_deployment_folder(path.parent):
+        return None
+    # Without identities, --via gave only addresses, which may belong to another cluster.
+    if uid in targets.config.servers and targets.identities:
         return path.parent
     return None
 
 
 def _is_only_in_deployment(targets: Targets, uid: str) -> bool:
-    """Tell whether the set-up lists *uid* although it is no member, as after an interruption."""
-    return _deployment_that_lists(targets, uid) is not None and all(
-        member.uid != uid for member in run_admin_request(targets, Value.members, is_read=True)
-    )
+    """Return whether the deployment lists the non-member *uid*, as after an interrupted removal."""
+    if _deployment_that_lists(targets, uid) is None:
+        return False
+    member_list = run_admin_request(targets, Value.members, is_read=True)
+    return all(member.uid != uid for member in member_list)
 
 
 def _was_replaced(targets: Targets, old: str, *, by: str) -> bool:
-    """Tell whether an interrupted command has begun this change, and left *old* in the set-up."""
+    """Return whether an interrupted command began this change, and left *old* in the deployment."""
     if old == by or _deployment_that_lists(targets, old) is None:
         return False
-    members_by_uid = {
-        member.uid: member for member in run_admin_request(targets, Value.members, is_read=True)
-    }
-    return by in members_by_uid and (
-        old not in members_by_uid or members_by_uid[by].replaces == old
-    )
+    member_list = run_admin_request(targets, Value.members, is_read=True)
+    members_by_uid = {member.uid: member for member in member_list}
+    if by not in members_by_uid:
+        return False
+    return old not in members_by_uid or members_by_uid[by].replaces == old
 
 
 def _remove_from_deployment(targets: Targets, uid: str) -> None:
-    """If the configuration is that of a set-up, remove the former member *uid* there too."""
+    """Remove the former member *uid* from the deployment folder, if there is one."""
     from multipaxos.cli.deployment.folder import Deployment
 
     if folder := _deployment_that_lists(targets, uid):
@@ -236,9 +237,9 @@ def run_admin_request(
     targets: Targets, request: Callable[[Value], T], *, is_read: bool = False
 ) -> T:
     """
-    *request* about members or rules; if a change is refused, explain --force and what it risks.
+    Run a *request* about the members or shared settings. If it is refused, add advice.
 
-    Prefers a server that serves: one that is cut off has old news, and takes the others for dead.
+    Prefers a serving server. A partitioned server has stale data, and considers its peers dead.
     """
     deadline = time.monotonic() + targets.timeout_seconds
     servers_left = len(targets.servers)
@@ -267,7 +268,6 @@ def _is_serving(store: Value) -> bool:
 
 
 def _wait_until_voter(targets: Targets, uid: str, wait_seconds: float) -> None:
-    """Wait until *uid* votes."""
     if not targets.as_json:
         click.echo(f"{uid} is added: waiting until it runs, has caught up, and votes", err=True)
 
@@ -311,18 +311,16 @@ def _poll_members(
     *,
     without: str | None = None,
 ) -> Any:
-    """Call *poll* on members other than *without* until it finds something; None if time is up."""
+    """Call *poll* on voters other than *without* until it returns a result; None on timeout."""
     deadline = time.monotonic() + wait_seconds
-    voters = [
-        candidate
-        for candidate in run_admin_request(targets, Value.members)
-        if candidate.votes and candidate.uid != without
-    ]
+    member_list = run_admin_request(targets, Value.members)
+    voters = [member for member in member_list if member.votes and member.uid != without]
     addresses = [member.client for member in voters if member.client is not None]
     while addresses and time.monotonic() < deadline:
         with suppress(ClientError), targets.with_servers(",".join(addresses)).connect() as store:
             while _is_serving(store) and time.monotonic() < deadline:
-                if (result := poll(store)) is not None:
+                result = poll(store)
+                if result is not None:
                     return result
                 time.sleep(POLL_SECONDS)
         addresses.append(addresses.pop(0))

@@ -46,7 +46,7 @@ FILE_OPTIONS = {
 
 
 def source_and_target_options(command: F) -> F:
-    """Add each option in FILES to *command* twice: with --source- and with --target- before it."""
+    """Add each of FILE_OPTIONS to *command* twice: prefixed with --source- and with --target-."""
     for role in ("target", "source"):
         for name, text in reversed(FILE_OPTIONS.items()):
             add = click.option(
@@ -87,16 +87,17 @@ def migrate(
     command is invalid. With --check, exit code 1 means that a key would not be copied, or that
     SOURCE has used a feature which TARGET lacks.
     """
-    (from_store, from_number), (to_store, to_number) = (
-        _store_from_url(role, url, files) for role, url in (("source", source), ("target", target))
-    )
-    if (from_number is None) != (to_number is None):
+    source_store, source_database = _store_from_url("source", source, files)
+    target_store, target_database = _store_from_url("target", target, files)
+    if (source_database is None) != (target_database is None):
         raise BadInputError("Name a database, as in /0, in both URLs or in neither.")
-    database_pair = None if from_number is None or to_number is None else (from_number, to_number)
+    database_pair = None
+    if source_database is not None and target_database is not None:
+        database_pair = (source_database, target_database)
     printer = ProgressPrinter()
     migration = Migration(
-        from_store,
-        to_store,
+        source_store,
+        target_store,
         replaces=replace,
         outage_seconds=timeout_seconds,
         on_problem=printer.problem,
@@ -105,7 +106,10 @@ def migrate(
     try:
         with closing(migration):
             printer.key_count = migration.begin(database_pair)
-            (_only_check if check else _migrate)(migration, printer)
+            if check:
+                _only_check(migration, printer)
+            else:
+                _migrate(migration, printer)
     except MigrationError as error:
         raise CommandFailedError(as_sentence(printable(str(error)))) from error
 
@@ -139,29 +143,35 @@ def _migrate(migration: Migration, printer: "ProgressPrinter") -> None:
         migration.copy()
     with printer.show_pass("comparing"):
         totals = migration.compare()
-    keys, matching_count = totals.keys, max(0, totals.keys - migration.failed_keys)
+    keys = totals.keys
+    matching_count = max(0, keys - migration.failed_keys)
     if failures := _failures(migration, totals, "could not be copied"):
-        summary = f"The target has {matching_count:,} of {_pluralize(keys, 'key')} as the source has them."
+        all_keys = _pluralize(keys, "key")
+        summary = f"The target has {matching_count:,} of {all_keys} as the source has them."
         raise CommandFailedError(" ".join([summary, *failures]))
     if keys == 1:
         click.echo("The target has the only key as the source has it.")
     else:
         click.echo(f"The target has all {keys:,} keys as the source has them.")
-    if (extra_count := migration.keys_at_target() - keys) > 0:
+    extra_count = migration.keys_at_target() - keys
+    if extra_count > 0:
         click.echo(f"It also has {extra_count:,} that the source has not, which it keeps.")
 
 
 def _failures(migration: Migration, totals: Totals, verdict: str) -> list[str]:
-    """Return a sentence for the keys, and one for the databases, that were named as problems."""
-    keys, databases = migration.failed_keys, len(migration.failed_databases)
-    sentences = (
-        [f"{keys:,} of {_pluralize(max(keys, totals.keys), 'key')} {verdict}."] if keys else []
-    )
-    return sentences + ([f"{_pluralize(databases, 'database')} {verdict}."] if databases else [])
+    """Return a sentence about the failed keys and one about the failed databases, if any."""
+    sentences = []
+    if migration.failed_keys:
+        all_keys = _pluralize(max(migration.failed_keys, totals.keys), "key")
+        sentences.append(f"{migration.failed_keys:,} of {all_keys} {verdict}.")
+    if migration.failed_databases:
+        databases = _pluralize(len(migration.failed_databases), "database")
+        sentences.append(f"{databases} {verdict}.")
+    return sentences
 
 
 def _check_application(migration: Migration) -> set[Severity]:
-    """Print what the application may miss at the target, and return how serious that is."""
+    """Print the incompatibilities that may affect the application; return their severities."""
     findings = migration.findings()
     for severity, text in findings:
         click.echo(f"{severity.value}: {printable(text)}.")
@@ -184,7 +194,9 @@ def _check_keys(migration: Migration, printer: "ProgressPrinter") -> Totals:
             f"{need}, but the target has room for {free / MIB:,.1f}. Raise its {limit}. Nothing "
             "was copied."
         )
-    click.echo(f"{need}." if free is None else f"{need} of the {free / MIB:,.1f} that are free.")
+    if free is not None:
+        need += f" of the {free / MIB:,.1f} that are free"
+    click.echo(f"{need}.")
     return totals
 
 
@@ -196,16 +208,17 @@ def _format_location(database: int, key: bytes | None) -> str:
 
 
 def _pluralize(count: int, noun: str) -> str:
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+    suffix = "" if count == 1 else "s"
+    return f"{count:,} {noun}{suffix}"
 
 
 def _store_from_url(
     role: str, url: str, files: dict[str, Path | None]
 ) -> tuple[StoreClient, int | None]:
     """Return the store that *url* names, and its database if it names one."""
-    password_file, ca_file, certificate_file = (
-        files[f"{role}_{name.replace('-', '_')}"] for name in FILE_OPTIONS
-    )
+    password_file = files[f"{role}_password_file"]
+    ca_file = files[f"{role}_tls_ca_file"]
+    certificate_file = files[f"{role}_tls_certificate_file"]
     if password_file is not None:
         # The parser requires USER:PASSWORD@, so turn USER@ into USER:@.
         url = re.sub(r"^(\w+://[^:@/]+)@", r"\1:@", url)
@@ -231,9 +244,8 @@ class ProgressPrinter:
     """Prints the progress of each pass, and the keys that have problems."""
 
     def __init__(self) -> None:
-        """Start a report. The caller sets :attr:`keys` before the first pass."""
         self.key_count = 0
-        """The number of keys that each pass is expected to see."""
+        """The number of keys that each pass is expected to see. The caller sets it beforehand."""
         self.progress_of_pass: Callable[[int], None] = lambda _: None
 
     def problem(self, database: int, key: bytes | None, what: str) -> None:

@@ -21,15 +21,17 @@ if TYPE_CHECKING:
     from multipaxos.proxy.connection_settings import ConnectionSettings
 
 TIMEOUT_SECONDS_MAX = 120
-"""Well below the time for which the servers keep a reply."""
+"""Well below the time for which the servers keep a reply to deduplicate retries."""
 
 
-def _own_address(text: str, option_name: str) -> Address:
+def _parse_listen_address(text: str, option_name: str) -> Address:
     return parse_address(text, option_name, allows_wildcard=True)
 
 
 def _address_or_path(text: str, option_name: str) -> Address | Path:
-    return Path(text) if "/" in text and "://" not in text else _own_address(text, option_name)
+    if "/" in text and "://" not in text:
+        return Path(text)
+    return _parse_listen_address(text, option_name)
 
 
 @click.command()
@@ -43,7 +45,7 @@ def _address_or_path(text: str, option_name: str) -> Address | Path:
 @option(
     "--metrics",
     metavar="HOST:PORT",
-    type=ParsedType(_own_address),
+    type=ParsedType(_parse_listen_address),
     help="Serve metrics and health checks over HTTP.",
 )
 @option(
@@ -110,8 +112,10 @@ def proxy(
 def _connection_settings(targets: Targets) -> "ConnectionSettings":
     from multipaxos.proxy.connection_settings import ConnectionSettings
 
-    config, endpoints = targets.config, [server.endpoint for server in targets.servers.values()]
-    user, password = config.client_user or DEFAULT_USER, config.client_password
+    config = targets.config
+    endpoints = [server.endpoint for server in targets.servers.values()]
+    user = config.client_user or DEFAULT_USER
+    password = config.client_password
     return ConnectionSettings(
         servers=Servers(endpoints, targets.identities, targets.chain_record()),
         tls=config.tls,
@@ -120,20 +124,18 @@ def _connection_settings(targets: Targets) -> "ConnectionSettings":
 
 
 def can_reread(parameters: Mapping[str, Any]) -> bool:
-    """Tell whether the files of the *parameters* options can be read twice, unlike a pipe."""
+    """Return whether the configuration and password files can be read twice, unlike a pipe."""
     paths = (parameters["config_path"], login_option_values().get("password_file"))
     return not any(path and os.path.exists(path) and not os.path.isfile(path) for path in paths)  # noqa: PTH110, PTH113 - these never raise
 
 
 def _reread(initial: "ConnectionSettings", parameters: Mapping[str, Any]) -> "ConnectionSettings":
-    """Return what the *parameters* options lead to now; the *initial* access if they name a pipe."""
+    """Reload the settings from the files in *parameters*; return *initial* if one is a pipe."""
     if not can_reread(parameters):
         return initial
     try:
-        return _connection_settings(
-            read_targets(
-                parameters["config_path"], parameters["via"], parameters["timeout_seconds"]
-            )
-        )
+        timeout_seconds = parameters["timeout_seconds"]
+        targets = read_targets(parameters["config_path"], parameters["via"], timeout_seconds)
+        return _connection_settings(targets)
     except click.ClickException as error:
         raise ConfigError(error.message) from error

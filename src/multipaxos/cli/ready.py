@@ -1,4 +1,8 @@
-"""``multipaxos ready``: the startup probe of a replica that uses ``join``."""
+"""
+``multipaxos ready``: the startup probe of an application that uses ``multipaxos.join()``.
+
+With ``join()``, the application's replicas form their own cluster, set up by environment variables.
+"""
 
 import os
 
@@ -31,8 +35,9 @@ def ready(timeout_seconds: float) -> None:
     """
     if not os.environ.get(ENVIRONMENT_VARIABLES["peers"]):
         raise BadInputError(
-            f"{ENVIRONMENT_VARIABLES['peers']} is not set. This command cannot see the arguments of join, so "
-            f"set that variable, {ENVIRONMENT_VARIABLES['secret']} and {ENVIRONMENT_VARIABLES['directory']}."
+            f"{ENVIRONMENT_VARIABLES['peers']} is not set. "
+            "This command cannot see the arguments of join, so set that variable, "
+            f"{ENVIRONMENT_VARIABLES['secret']} and {ENVIRONMENT_VARIABLES['directory']}."
         )
     try:
         with config_errors_as_bad_input():

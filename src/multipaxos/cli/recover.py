@@ -1,4 +1,4 @@
-"""``multipaxos recover``: continue with the best survivor after losing a majority for good."""
+"""``multipaxos recover``: force a new cluster from one survivor after a permanent quorum loss."""
 
 import time
 from collections.abc import Mapping
@@ -66,26 +66,26 @@ def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
     require_an_answer(answers)
     statuses = successful_statuses(answers)
     best = choose_survivor(statuses)
+    survivor = statuses[best]
     if not force:
-        _refuse_if_chain_obsolete(best, statuses[best])
-        _refuse_if_removed(best, statuses[best])
-        _refuse_if_quorum_may_run(statuses[best], targets, answers)
-    missing_from = statuses[best]["link"] + 1
+        _refuse_if_chain_obsolete(best, survivor)
+        _refuse_if_removed(best, survivor)
+        _refuse_if_quorum_may_run(survivor, targets, answers)
+    missing_from = survivor["link"] + 1
     missing = (
         f"{best} has the newest state, and every link from {missing_from} on may be missing there"
     )
     if not accept_loss:
         raise CommandFailedError(
             f"Nothing was done. {missing}. With --accept-loss, {best} continues alone from "
-            f"there, and any later acknowledged write is lost for good. {_describe_last_contact(statuses[best])}"
+            "there, and any later acknowledged write is lost for good. "
+            f"{_describe_last_contact(survivor)}"
             "If they are only cut off from here, they may still serve clients. If one of them may "
             "come back, wait for it instead; otherwise switch their hosts off first.",
             EXIT_NOT_DONE,
         )
-    chain = _force_new_cluster(targets, best, statuses[best]["chain"])
-    record_successor(
-        targets, SuccessorChain(chain, statuses[best]["chain"], _link_at(targets, best))
-    )
+    chain = _force_new_cluster(targets, best, survivor["chain"])
+    record_successor(targets, SuccessorChain(chain, survivor["chain"], _link_at(targets, best)))
     message = f"{best} continues alone, as chain {chain}"
     other = next((uid for uid in targets.servers if uid != best), "SERVER")
     advice = _next_steps(targets.config.cluster, other)
@@ -94,11 +94,11 @@ def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
 
 
 def _next_steps(cluster: str, other: str) -> str:
-    """Say how to lock out the lost servers of *cluster*, and how to add one such as *other*."""
+    """Return advice on locking out the lost servers, and on adding a server such as *other*."""
     adding = (
         f"Start other servers without state, and add each, as in 'multipaxos members add {other}'."
     )
-    if cluster == JOIN_CLUSTER_NAME:
+    if cluster == JOIN_CLUSTER_NAME:  # Applications started the servers through multipaxos.join().
         return f"{adding} Then change the secret, which the lost replicas know."
     return (
         "If there is a cluster key, change it with keygen's --next, which needs --force while the "
@@ -108,10 +108,10 @@ def _next_steps(cluster: str, other: str) -> str:
 
 def choose_survivor(responses: Mapping[str, Mapping[str, Any]]) -> str:
     """
-    Return the server with the newest state, given the statuses *responses* of all that answer.
+    Return the server with the newest state, given the statuses of all servers that answer.
 
-    Raises FailedError if none of them has a chain, if their chains differ, or if enough members
-    answer to decide links as they are. A member also counts if only another server hears it.
+    Raises CommandFailedError if none of them has a chain, if their chains differ, or if a quorum
+    is still alive. A member also counts as alive if another server is in contact with it.
     """
     with_chain = {uid: status for uid, status in responses.items() if status["chain"]}
     if not with_chain:
@@ -124,8 +124,8 @@ def choose_survivor(responses: Mapping[str, Mapping[str, Any]]) -> str:
             f"{uid} has {status['chain']}" for uid, status in with_chain.items()
         )
         raise CommandFailedError(
-            f"The servers have different chains: {description}. Stop those whose chain you want to give "
-            "up."
+            f"The servers have different chains: {description}. "
+            "Stop those whose chain you want to give up."
         )
     _refuse_if_quorum_answers(with_chain, responses)
     return max(with_chain, key=lambda uid: _progress(with_chain[uid]))
@@ -134,13 +134,14 @@ def choose_survivor(responses: Mapping[str, Mapping[str, Any]]) -> str:
 def _progress(status: Mapping[str, Any]) -> tuple[int, ProposalID, bool]:
     accepted = status["accepted"]
     proposal = LOWEST if accepted is None else parse_proposal(accepted)
-    return status["link"], proposal, has_vote(status)  # At a tie, the original before its copies.
+    return status["link"], proposal, has_vote(status)  # In a tie, prefer a server that votes.
 
 
 def _refuse_if_quorum_answers(
     with_chain: Mapping[str, Mapping[str, Any]], responses: Mapping[str, Mapping[str, Any]]
 ) -> None:
     voters, quorums = voters_and_quorums(with_chain.values())
+    # A server that "sits out" abstains only for the time being.
     responding = {
         uid
         for uid, response in responses.items()
@@ -150,8 +151,9 @@ def _refuse_if_quorum_answers(
     alive = [uid for uid in voters if uid in responding | reached_by_peers]
     if quorums.can_decide(alive):
         message = f"Not done: {describe_live_quorum(alive, voters=voters)}."
-        advice = " Replace the missing members with 'multipaxos members replace OLD NEW'."
-        raise CommandFailedError(message if alive == voters else message + advice)
+        if alive != voters:
+            message += " Replace the missing members with 'multipaxos members replace OLD NEW'."
+        raise CommandFailedError(message)
 
 
 def _refuse_if_chain_obsolete(uid: str, status: Mapping[str, Any]) -> None:
@@ -175,7 +177,7 @@ def _refuse_if_removed(uid: str, status: Mapping[str, Any]) -> None:
 def _refuse_if_quorum_may_run(
     survivor: Mapping[str, Any], targets: Targets, responses: StatusResponses
 ) -> None:
-    """Refuse if members that cannot be asked may be a majority: frozen, or with other passwords."""
+    """Refuse if a quorum may be running, counting members that are frozen or refuse our login."""
     voters, quorums = voters_and_quorums([survivor])
     peers = {member["uid"]: member["peer"] for member in survivor.get("members") or ()}
     running = []
@@ -183,48 +185,48 @@ def _refuse_if_quorum_may_run(
         answer = responses.get(uid)
         if isinstance(answer, ClientError) and not isinstance(answer, OtherServerError):
             peer = address_or_none(peers.get(uid) or "")
-            ports = [
-                address.endpoint
-                for address in (targets.servers.get(uid), peer)
-                if address is not None
-            ]
-            running += [uid] * any(map(accepts_connections, ports))
-    voting = [
-        uid
-        for uid, status in successful_statuses(responses).items()
-        if uid in voters and has_vote(status)
-    ]
+            addresses = (targets.servers.get(uid), peer)
+            endpoints = [address.endpoint for address in addresses if address is not None]
+            if any(map(accepts_connections, endpoints)):
+                running.append(uid)
+    statuses = successful_statuses(responses)
+    voting = [uid for uid, status in statuses.items() if uid in voters and has_vote(status)]
     if running and quorums.can_decide([*running, *voting]):
         raise CommandFailedError(
-            f"Not done: something still takes connections at {format_names(running)}, so a majority may "
-            "be alive. 'multipaxos status' says why they cannot be asked. Repair that, or switch "
+            f"Not done: something still takes connections at {format_names(running)}, "
+            "so a majority may be alive. "
+            "'multipaxos status' says why they cannot be asked. Repair that, or switch "
             "the hosts off. If another program listens at those addresses, use --force."
         )
 
 
 def _describe_last_contact(survivor: Mapping[str, Any]) -> str:
-    """Say for how long the *survivor* has not heard from each peer."""
-    descriptions = [
-        f"{uid} since its start" if seconds is None else f"{uid} for {seconds:.0f} s"
-        for uid, seconds in survivor.get("peers", {}).items()
-    ]
+    """Describe how long ago the *survivor* last had contact with each peer."""
+    descriptions = []
+    for uid, seconds in survivor.get("peers", {}).items():
+        duration = "since its start" if seconds is None else f"for {seconds:.0f} s"
+        descriptions.append(f"{uid} {duration}")
     return f"It has not heard from {', or '.join(descriptions)}. " if descriptions else ""
 
 
 def _link_at(targets: Targets, uid: str) -> int:
-    """Return the link of *uid*; 0 if it does not answer."""
-    statuses = successful_statuses(
-        fetch_target_statuses(replace(targets, servers={uid: targets.servers[uid]}))
-    )
+    """Return the number of the newest link at server *uid*; 0 if it does not answer."""
+    single_target = replace(targets, servers={uid: targets.servers[uid]})
+    statuses = successful_statuses(fetch_target_statuses(single_target))
     return statuses[uid]["link"] if statuses else 0
 
 
 def record_successor(targets: Targets, successor: SuccessorChain) -> None:
-    """Keep later commands, and the clients of a set-up, from going back to an earlier chain."""
+    """
+    Record the new chain, so that later commands and clients do not return to an earlier chain.
+
+    It is also recorded in the deployment folder ("set-up"), if the configuration is in one.
+    """
     from multipaxos.cli.deployment.folder import Deployment, is_deployment_folder
 
     targets.chain_record().save(successor)
-    if targets.is_in_config and (path := targets.config.path) and is_deployment_folder(path.parent):
+    path = targets.config.path
+    if targets.is_in_config and path and is_deployment_folder(path.parent):
         try:
             deployment = Deployment.open(path.parent)
             deployment.record_successor(successor)
@@ -234,7 +236,7 @@ def record_successor(targets: Targets, successor: SuccessorChain) -> None:
 
 
 def _force_new_cluster(targets: Targets, best: str, chain: str) -> str:
-    """Let the *best* survivor continue, once it has confirmed that the others are silent."""
+    """Start a new chain on server *best*, retrying until it has found its peers unresponsive."""
     server = targets.servers[best]
     deadline = time.monotonic() + RETRY_SECONDS_MAX
     try:

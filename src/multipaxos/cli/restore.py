@@ -114,7 +114,7 @@ def restore(
         _copy(path, file)
         with read_backup(Path(file.name), display_path=path) as reader:
             _check_machine_compatible(reader.header, state or config.options.state_machine)
-            for _ in reader.entries():
+            for _ in reader.entries():  # Reading to the end verifies the checksum.
                 pass
         if not (is_copy or force):
             _refuse_if_old_cluster_active(config, reader.header)
@@ -126,15 +126,16 @@ def restore(
         previous_backup.unlink(missing_ok=True)
     if not quiet:
         click.echo(f"done: {uid} has {describe_backup(reader.header)}")
-        click.echo(
-            COPY_MESSAGE if is_copy else REPLACEMENT_MESSAGE.format(chain=reader.header.chain)
-        )
+        if is_copy:
+            click.echo(COPY_MESSAGE)
+        else:
+            click.echo(REPLACEMENT_MESSAGE.format(chain=reader.header.chain))
         click.echo(_how_to_start(config, uid, directory, reader.header))
 
 
 def _how_to_start(config: Config, uid: str, directory: Path, header: BackupHeader) -> str:
     servers = ", ".join(config.servers)
-    if config.cluster == JOIN_CLUSTER_NAME:
+    if config.cluster == JOIN_CLUSTER_NAME:  # Applications start the servers, with join().
         return (
             f"Now start all voters ({servers}): {uid} with the directory {directory}, "
             "the others without state."
@@ -145,22 +146,25 @@ def _how_to_start(config: Config, uid: str, directory: Path, header: BackupHeade
     )
 
 
-def _check_machine_compatible(header: BackupHeader, state: str | None) -> None:
-    """Raise BackupError if the machine named *state*, or the built-in one, cannot run a backup."""
-    if state is not None or header.machine in MACHINES:
+def _check_machine_compatible(header: BackupHeader, machine: str | None) -> None:
+    """Raise BackupError if the state *machine*, by default built-in, cannot load the backup."""
+    if machine is not None or header.machine in MACHINES:
         with as_bad_input(UnknownMachineError):
-            check_machine(header, find_machine(state or header.machine))
+            check_machine(header, find_machine(machine or header.machine))
 
 
 def _refuse_if_old_cluster_active(config: Config, header: BackupHeader) -> None:
-    """Refuse to stop a working cluster. The new servers would call their former ones at once."""
+    """Refuse to replace a working cluster, which the new servers would contact and stop at once."""
+    # cluster.former lists each removed server with the origin of the chain that it last served.
+    # The origin is the part of a chain id that stays the same through restores and recoveries.
     former = {} if config.path is None else read_former_servers(config.path)
     listed = {server.peer for server in config.servers.values()}
     peers = [peer for peer in former if peer not in listed]
-    # Their silence would prove nothing: a firewall usually keeps a drill's host from the peer port.
-    if seen := [
-        peer for peer in peers if former[peer] in (origin_of(header.chain), UNKNOWN_ORIGIN)
-    ]:
+    # Probing these servers would prove nothing: in a restore drill, a firewall usually blocks the
+    # peer port.
+    origins = (origin_of(header.chain), UNKNOWN_ORIGIN)
+    seen = [peer for peer in peers if former[peer] in origins]
+    if seen:
         raise BadInputError(
             f"Not done: the old cluster was last seen serving at {', '.join(map(str, seen))}, and "
             "this restore would stop it as soon as it can be reached. For a drill, use --copy. To "
@@ -176,9 +180,11 @@ def _refuse_if_old_cluster_active(config: Config, header: BackupHeader) -> None:
 
 def _refuse_older_users(config: Config, header: BackupHeader) -> None:
     """Refuse to bring back a revoked user: the new chain gets its users from the files."""
+    # The backup's shared settings ("rules") include the version number and digest of the users.
     if config.users_file is None or USERS_NUMBER not in header.rules:
         return
-    local_file = edition_of(read_text_and_users(config.users_file, "users_file")[0]).file
+    text, _ = read_text_and_users(config.users_file, "users_file")
+    local_file = edition_of(text).file
     digest = f"{header.rules.get(USERS_DIGEST, 0):08x}"
     if local_file.digest != digest and local_file.number < header.rules[USERS_NUMBER]:
         raise BadInputError(
@@ -214,8 +220,8 @@ def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
         other_backup = backup_path(directory, other)
         if other != uid and other_backup.exists():
             raise BadInputError(
-                f"Server {other} was already given a backup: {other_backup}. Only one server may have "
-                "one: remove that file first."
+                f"Server {other} was already given a backup: {other_backup}. "
+                "Only one server may have one: remove that file first."
             )
     responses = fetch_target_statuses(Targets.from_config(config, STATUS_TIMEOUT_SECONDS))
     for other, answer in responses.items():

@@ -54,7 +54,7 @@ def rules(targets: Targets, change: str | None, words: tuple[str, ...], force: b
 
 
 def _check_versions(targets: Targets, version: int) -> None:
-    """Refuse a *version* of the state machine that some server's program does not have."""
+    """Refuse a *version* of the state machine that some server's release does not support."""
     _, responses = fetch_member_statuses(targets)
     lacking = [
         f"{uid} has only up to {status['machine_version']}"

@@ -1,4 +1,4 @@
-"""``multipaxos schedules``: when each schedule is due, and how its last run has ended."""
+"""``multipaxos schedules``: show when each cron-like job is due, and how its last run ended."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
@@ -36,6 +36,7 @@ class RunStatus:
     due: float
     began: float | None
     name: str
+    """The name of the process that ran the job."""
     attempt: int
     seconds: float | None
     outcome: RunOutcome
@@ -102,7 +103,7 @@ def read_schedules(store: Value, prefix: str, now: float) -> Iterator[ScheduleSt
                 record = parse_schedule_record(key, text or "")
                 yield _status(key, record, now, is_locked=lock is not None)
             except (ValueError, OverflowError):
-                continue  # Any program may have a key with that ending.
+                continue  # An unrelated key may have the same suffix.
 
 
 def _status(key: str, record: ScheduleRecord, now: float, *, is_locked: bool) -> ScheduleStatus:

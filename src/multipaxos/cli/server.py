@@ -106,7 +106,8 @@ def server(
 
     The table [options] of the configuration can replace the options that a service needs.
     """
-    _set_log_format(options["log_format"], uid)  # Before the configuration, which may be refused.
+    # Set the format first, so that it also applies to errors in the configuration.
+    _set_log_format(options["log_format"], uid)
     config = read_config(config_path)
     configured = _options_from_config(config.options)
     _set_log_format(configured.get("log_format"), uid)
@@ -114,6 +115,7 @@ def server(
     options["is_quiet"] |= config.options.quiet and not options["is_verbose"]
     master |= config.options.elect_master
     require_server(config, uid)
+    # Strategies are the protocol's mixins, which --with and --without select.
     check_strategies(master=master, without=options["without"], extra=options["extra"])
 
     from multipaxos.runtime.options import ServerOptions
@@ -128,7 +130,7 @@ def server(
 
 
 def _options_from_config(defaults: ServerDefaults) -> dict[str, str]:
-    """Return the options with a text that *defaults* sets, and the command line does not."""
+    """Return the string options that the configuration sets, and the command line does not."""
     configured = {
         "state": defaults.state_machine,
         "log_format": defaults.log_format,

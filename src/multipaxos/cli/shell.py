@@ -1,4 +1,4 @@
-"""``multipaxos shell``: commands from a prompt or a pipe."""
+"""``multipaxos shell``: execute commands from a prompt or a pipe, like ``redis-cli``."""
 
 import sys
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""``multipaxos status``: the state of every server."""
+"""``multipaxos status``: show the state of every server."""
 
 import json
 import sys
@@ -65,18 +65,25 @@ def status(targets: Targets, uids: tuple[str, ...], check: bool) -> None:
     """
     if uids:
         targets = targets.with_servers(",".join(uids))
-    responses = fetch_target_statuses(targets) if uids else fetch_cluster_status(targets)[1]
+        responses = fetch_target_statuses(targets)
+    else:
+        _, responses = fetch_cluster_status(targets)
     print_statuses(add_valkey_details(responses, targets), as_json=targets.as_json)
     if not successful_statuses(responses) or describe_split_brain(responses):
         sys.exit(EXIT_FAILED)
-    if check and not (
-        verdict := has_quorum(fetch_cluster_status(targets)[1] if uids else responses)
-    ):
-        sys.exit(EXIT_FAILED if verdict is None else EXIT_NOT_DONE)
+    if not check:
+        return
+    if uids:
+        _, responses = fetch_cluster_status(targets)
+    verdict = has_quorum(responses)
+    if verdict is None:
+        sys.exit(EXIT_FAILED)
+    if not verdict:
+        sys.exit(EXIT_NOT_DONE)
 
 
 def print_statuses(responses: StatusResponses, *, as_json: bool) -> None:
-    """Print the statuses *responses*, for people or for programs."""
+    """Print the servers' statuses, as text or as JSON."""
     if as_json:
         click.echo(json.dumps(statuses_as_json(responses)))
         return
@@ -89,7 +96,7 @@ def print_statuses(responses: StatusResponses, *, as_json: bool) -> None:
 
 
 def statuses_as_json(responses: StatusResponses) -> dict[str, dict[str, Any]]:
-    """Return the statuses *responses* as JSON objects."""
+    """Return each server's status as a JSON object."""
     return {uid: _server_as_json(uid, responses) for uid in responses}
 
 
@@ -106,29 +113,24 @@ def _server_as_json(uid: str, responses: StatusResponses) -> dict[str, Any]:
 
 
 def format_statuses(responses: StatusResponses, width: int) -> list[Text]:
-    """Return the statuses *responses* as a table, or as paragraphs if *width* is too narrow for one."""
-    lines = _table(responses, width, shows_release=True) or [
-        *(_table(responses, width, shows_release=False) or _paragraphs(responses, width)),
-        *wrap_lines(describe_releases(responses), "", width),
-    ]
+    """Return the statuses as a table, or as paragraphs if *width* is too narrow for a table."""
+    lines = _table(responses, width, shows_release=True)
+    if not lines:
+        lines = _table(responses, width, shows_release=False) or list(_paragraphs(responses, width))
+        lines += wrap_lines(describe_releases(responses), "", width)
     upgrade = wrap_lines(describe_unfinished_upgrade(responses), WAITING_STYLE, width)
     sizes = wrap_lines(_database_sizes(responses), "", width)
     return [*lines, *upgrade, *sizes, *_valkey_lines(responses), *alarm_lines(responses, width)]
 
 
 def _database_sizes(responses: StatusResponses) -> str:
-    statuses = [
-        response
-        for response in successful_statuses(responses).values()
-        if "database_bytes" in response
-    ]
-    if not statuses:
+    statuses = successful_statuses(responses).values()
+    with_sizes = [response for response in statuses if "database_bytes" in response]
+    if not with_sizes:
         return ""
-    sizes = newest_status(statuses)["database_bytes"]
-    listed = ", ".join(
-        f"database {number} has {_format_size(size)}" for number, size in sizes.items()
-    )
-    return listed and f"Size: {listed}."
+    sizes = newest_status(with_sizes)["database_bytes"]
+    phrases = [f"database {number} has {_format_size(size)}" for number, size in sizes.items()]
+    return f"Size: {', '.join(phrases)}." if phrases else ""
 
 
 def _format_size(size_bytes: int) -> str:
@@ -138,42 +140,40 @@ def _format_size(size_bytes: int) -> str:
 
 
 def _valkey_lines(responses: StatusResponses) -> Iterator[Text]:
+    """Describe the Valkeys that store their data in the cluster, with primary and standbys."""
     statuses = successful_statuses(responses).values()
-    for valkey in newest_status(statuses).get("valkeys", ()) if statuses else ():
-        first, *keepers = describe_valkey(valkey)
-        yield from (Text(printable(line)) for line in (f"Valkey {first}", *keepers))
+    if not statuses:
+        return
+    for valkey in newest_status(statuses).get("valkeys", ()):
+        summary, *host_lines = describe_valkey(valkey)
+        for line in (f"Valkey {summary}", *host_lines):
+            yield Text(printable(line))
 
 
 def describe_releases(responses: StatusResponses) -> str:
-    """Say which server runs which release."""
-    releases = {
-        uid: release_of(response) for uid, response in successful_statuses(responses).items()
-    }
-    summary = "; ".join(
-        describe_by_value({uid: release for uid, release in releases.items() if release})
-    )
-    return summary and f"Release {summary}."
+    """Describe which server runs which release."""
+    statuses = successful_statuses(responses)
+    releases = {uid: release_of(response) for uid, response in statuses.items()}
+    groups = describe_by_value({uid: release for uid, release in releases.items() if release})
+    return f"Release {'; '.join(groups)}." if groups else ""
 
 
 def describe_unfinished_upgrade(responses: StatusResponses) -> str:
-    """Say so if a server has a newer state machine than the chain uses."""
-    statuses = {
-        uid: response
-        for uid, response in successful_statuses(responses).items()
-        if response.get("rules")
-    }
+    """Return a warning if a server has a newer state machine than the chain uses, else ""."""
+    # The chain's version is one of its "rules", the replicated settings.
+    answers = successful_statuses(responses)
+    statuses = {uid: answer for uid, answer in answers.items() if answer.get("rules")}
     if not statuses:
         return ""
     version = newest_status(statuses.values())["rules"].get("machine_version", 1)
     if all(response.get("machine_version", 1) <= version for response in statuses.values()):
         return ""
+    # A server can be configured to keep the chain from switching to a newer version.
     holders = [uid for uid, answer in statuses.items() if answer.get("holds_version")]
-    how = (
-        f"held at version {version} by {format_names(holders)}"
-        if holders
-        else f"at version {version}"
-    )
-    return f"The chain is {how}: the upgrade is not finished."
+    state = f"at version {version}"
+    if holders:
+        state = f"held at version {version} by {format_names(holders)}"
+    return f"The chain is {state}: the upgrade is not finished."
 
 
 # -- as a table, where there is room ---------------------------------------------------------------
@@ -181,20 +181,20 @@ def describe_unfinished_upgrade(responses: StatusResponses) -> str:
 
 def _table(responses: StatusResponses, width: int, *, shows_release: bool) -> list[Text]:
     """Return the lines of a table; none if it does not fit into *width* columns."""
-    rows = {
-        uid: [_name(uid), *_cells(answer)] for uid, answer in successful_statuses(responses).items()
-    }
+    statuses = successful_statuses(responses)
+    rows = {uid: [_name(uid), *_cells(response)] for uid, response in statuses.items()}
     titles = [Text(title, style="bold") for title in COLUMNS]
-    titles[COLUMNS.index("value")] = Text(_state_machine_name(responses), style="bold")
+    value_column = COLUMNS.index("value")
+    titles[value_column] = Text(_state_machine_name(responses), style="bold")
     if shows_release and describe_releases(responses):
         titles.append(Text("release", style="bold"))
-        for uid, item in successful_statuses(responses).items():
-            rows[uid].append(Text(printable(release_of(item) or "-")))
-    value_column = COLUMNS.index("value")
-    widths = [
-        max(item.cell_len for item in column) for column in zip(titles, *rows.values(), strict=True)
-    ]
-    value_width = width - len(COLUMN_GAP) * (len(widths) - 1) - sum(widths) + widths[value_column]
+        for uid, response in statuses.items():
+            rows[uid].append(Text(printable(release_of(response) or "-")))
+    columns = zip(titles, *rows.values(), strict=True)
+    widths = [max(cell.cell_len for cell in column) for column in columns]
+    gaps_width = len(COLUMN_GAP) * (len(widths) - 1)
+    other_columns_width = sum(widths) - widths[value_column]
+    value_width = width - gaps_width - other_columns_width
     if value_width < min(widths[value_column], VALUE_WIDTH_MIN):
         return []
     for row in (titles, *rows.values()):
@@ -204,11 +204,11 @@ def _table(responses: StatusResponses, width: int, *, shows_release: bool) -> li
     for uid, answer in responses.items():
         if isinstance(answer, ClientError):
             name = _name(uid) + " " * (len(COLUMNS[0]) - len(uid))
-            lines[uid] = Text.assemble(
-                name, COLUMN_GAP, _describe_missing_status(uid, answer, responses)
-            )
+            styled_reason = _describe_missing_status(uid, answer, responses)
+            lines[uid] = Text.assemble(name, COLUMN_GAP, styled_reason)
             lines[uid].truncate(width, overflow="ellipsis")
-    return [header] * bool(rows) + [lines[uid] for uid in responses]
+    body = [lines[uid] for uid in responses]
+    return [header, *body] if rows else body
 
 
 def _cells(answer: Mapping[str, Any]) -> list[Text]:
@@ -239,18 +239,17 @@ def _paragraphs(responses: StatusResponses, width: int) -> Iterator[Text]:
             continue
         yield Text.assemble(head, _phase(answer))
         lease_suffix = f", lease {_lease(answer)}" if answer["lease"] else ""
-        value = Text(
-            f"{indent}link {answer['link']}, {_state_machine_name(responses)}: {_value(answer)}"
-        )
+        machine = _state_machine_name(responses)
+        value = Text(f"{indent}link {answer['link']}, {machine}: {_value(answer)}")
         value.truncate(width, overflow="ellipsis")
         yield value
         yield Text(f"{indent}master {printable(answer['master'] or '-')}{lease_suffix}")
-        yield Text(
-            f"{indent}promised {answer['promised'] or '-'}, accepted {answer['accepted'] or '-'}"
-        )
+        promised = answer["promised"] or "-"
+        accepted = answer["accepted"] or "-"
+        yield Text(f"{indent}promised {promised}, accepted {accepted}")
 
 
-# -- in words --------------------------------------------------------------------------------------
+# -- single fields ---------------------------------------------------------------------------------
 
 
 def _name(uid: str) -> Text:
@@ -268,7 +267,7 @@ def _lease(answer: Mapping[str, Any]) -> str:
 
 
 def _state_machine_name(responses: StatusResponses) -> str:
-    """Return the kind of value that the servers hold, if they agree on it."""
+    """Return the kind of state machine that all servers run, or else "value"."""
     kinds = {response.get("state") for response in successful_statuses(responses).values()}
     kind = kinds.pop() if len(kinds) == 1 else None
     return printable(kind) if isinstance(kind, str) else "value"
@@ -278,7 +277,7 @@ def _value(answer: Mapping[str, Any]) -> str:
     if answer["value"] is None:
         return "-"
     shown = printable(answer["value"])
-    # Other kinds describe their value in words, such as the number of keys.
+    # Other state machines report a summary, such as the number of keys.
     is_text = answer.get("state") == Register.kind and not answer.get("has_keys")
     return f'"{shown}"' if is_text else shown
 
@@ -301,9 +300,10 @@ def _describe_missing_status(
 
 
 def _describe_error(error: ClientError) -> str:
-    problem = (
-        "belongs to another cluster" if isinstance(error, OtherServerError) else "not reachable"
-    )
-    return (
-        f"{'runs, but cannot be asked' if is_refusal(error) else problem}: {printable(str(error))}"
-    )
+    if is_refusal(error):
+        problem = "runs, but cannot be asked"
+    elif isinstance(error, OtherServerError):
+        problem = "belongs to another cluster"
+    else:
+        problem = "not reachable"
+    return f"{problem}: {printable(str(error))}"

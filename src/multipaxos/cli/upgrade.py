@@ -1,4 +1,8 @@
-"""``multipaxos upgrade``: show how far an upgrade is, and make it final."""
+"""
+``multipaxos upgrade``: show the progress of a rolling upgrade, and finalize it.
+
+The version of the state machine is one of the cluster's rules (its replicated settings).
+"""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -42,21 +46,20 @@ def upgrade(targets: Targets, step: str | None, force: bool) -> None:
     """
     _, responses = fetch_member_statuses(targets)
     require_an_answer(responses)
-    chain = _newest_member_status(responses)
-    members = [member["uid"] for member in chain["members"]]
-    statuses = {
-        uid: status for uid, status in successful_statuses(responses).items() if uid in members
-    }
-    version = chain["rules"]["machine_version"]
-    newest = max(status["machine_version"] for status in (chain, *statuses.values()))
-    obstacles = list(_obstacles(statuses, [] if force else members, newest))
+    latest_status = _newest_member_status(responses)
+    members = [member["uid"] for member in latest_status["members"]]
+    answers = successful_statuses(responses)
+    statuses = {uid: status for uid, status in answers.items() if uid in members}
+    version = latest_status["rules"]["machine_version"]
+    newest = max(status["machine_version"] for status in (latest_status, *statuses.values()))
+    must_answer = [] if force else members
+    obstacles = list(_obstacles(statuses, must_answer, newest))
     if step is None or newest <= version:
-        advice = "; ".join(obstacles) or "run 'multipaxos upgrade finish', or go back"
-        progress = (
-            f"{describe_unfinished_upgrade(responses)} Next, {advice}."
-            if newest > version
-            else f"The chain is at version {version}: there is nothing to finish."
-        )
+        if newest > version:
+            advice = "; ".join(obstacles) or "run 'multipaxos upgrade finish', or go back"
+            progress = f"{describe_unfinished_upgrade(responses)} Next, {advice}."
+        else:
+            progress = f"The chain is at version {version}: there is nothing to finish."
         line = f"{describe_releases(responses)}\n{add_cluster_options(progress)}".lstrip()
         print_result(targets, line, done="The versions were read", version=version, newest=newest)
         return
@@ -72,10 +75,9 @@ def upgrade(targets: Targets, step: str | None, force: bool) -> None:
 
 
 def _newest_member_status(responses: StatusResponses) -> Mapping[str, Any]:
-    """Return the status that knows the newest members and rules."""
-    statuses = [
-        status for status in successful_statuses(responses).values() if status.get("members")
-    ]
+    """Return the most up-to-date status that lists the members."""
+    answers = successful_statuses(responses).values()
+    statuses = [status for status in answers if status.get("members")]
     if not statuses:
         raise NoResultError("failed", f"Not done: {NO_MEMBERS_MESSAGE}.")
     return newest_status(statuses)

@@ -1,4 +1,4 @@
-"""``multipaxos users``: show or edit the file that says who may do what."""
+"""``multipaxos users``: show or edit the users file, which holds passwords and permissions."""
 
 import os
 from collections.abc import Sequence
@@ -93,9 +93,8 @@ def users(
     install", or copy it to each host. The servers load it within two seconds, and ignore it if
     the cluster has newer users. "touch" makes FILE the newest as it is.
     """
-    inapplicable = [
-        item for item in OPTIONS_BY_ACTION["add"] if item not in OPTIONS_BY_ACTION[action]
-    ]
+    all_options = OPTIONS_BY_ACTION["add"]
+    inapplicable = [option for option in all_options if option not in OPTIONS_BY_ACTION[action]]
     refuse_options(inapplicable, f"{{option}} does not go with {action}.")
     if (name is None) != (action in ("list", "touch")):
         raise BadInputError("Use 'users FILE', 'users FILE touch', or 'users FILE ACTION NAME'.")
@@ -133,24 +132,23 @@ def _require_printable(argument: str) -> str:
 def _edit(path: Path, action: str, name: str, requested: User, password_path: Path | None) -> None:
     """Perform *action* on the user *name* in the file *path*."""
     is_new = action == "add" and not os.path.lexists(path)
-    text, existing_users = ("", {}) if is_new else users_file.read_text_and_users(path, "FILE")
+    text = ""
+    existing_users: Users = {}
+    if not is_new:
+        text, existing_users = users_file.read_text_and_users(path, "FILE")
     if action == "add" and name in existing_users:
         raise BadInputError(f"{path} has a user {name} already: change it with grant or revoke.")
     if action != "add" and name not in existing_users:
-        raise BadInputError(
-            f"{path} has no user {name}, only {', '.join(existing_users) or 'none'}."
-        )
-    user = _apply_action(
-        existing_users.get(name, User(databases=requested.databases or (0,))), action, requested
-    )
+        names = ", ".join(existing_users) or "none"
+        raise BadInputError(f"{path} has no user {name}, only {names}.")
+    new_user = User(databases=requested.databases or (0,))
+    user = _apply_action(existing_users.get(name, new_user), action, requested)
     after = {**existing_users, name: user}
-    users_file.parse_users(
-        users_file.format_users_file(after)
-    )  # Refuse what the servers would refuse.
+    # Refuse what the servers would refuse.
+    users_file.parse_users(users_file.format_users_file(after))
     password_to_show = None
-    if "password_path" in OPTIONS_BY_ACTION[action] and (
-        password_path or not requested.certificates
-    ):
+    takes_password = "password_path" in OPTIONS_BY_ACTION[action]
+    if takes_password and (password_path or not requested.certificates):
         password = _new_password(password_path, user)
         after[name] = replace(user, passwords=(*user.passwords, hash_password(password)))
         password_to_show = None if password_path else password
@@ -163,7 +161,7 @@ def _edit(path: Path, action: str, name: str, requested: User, password_path: Pa
 
 
 def _save(path: Path, text: str, *, before: str) -> None:
-    """Write *text* as the newest edition of the file *path*, whose text was *before*."""
+    """Write *text* to *path*, with a version stamp that is newer than the stamp in *before*."""
     text = with_new_stamp(text, old_text=before, now_milliseconds=wall_milliseconds())
     write_secret(path.resolve(), text, replaces=bool(before))
     digest = users_file.users_digest(users_file.parse_users(text))
@@ -171,7 +169,7 @@ def _save(path: Path, text: str, *, before: str) -> None:
 
 
 def _apply_action(user: User, action: str, requested: User) -> User:
-    """Return *user* after *action*, whose options are *requested*; a new password is added later."""
+    """Return *user* after *action* with the *requested* rights. A new password is added later."""
     if action == "drop-old-passwords":
         return replace(user, passwords=user.passwords[-1:])
     is_revoked = action == "revoke"
@@ -201,7 +199,7 @@ def _revoke(granted: Sequence[T], requested: Sequence[T]) -> tuple[T, ...]:
 
 
 def _new_password(path: Path | None, user: User) -> str:
-    """Return the password in the file *path*, which is made if need be; or a random one."""
+    """Return the password in the file *path*, created if missing; for None, a random password."""
     if path is None:
         return make_password()
     if not os.path.lexists(path):
@@ -214,19 +212,19 @@ def _new_password(path: Path | None, user: User) -> str:
 
 
 def _format_users(existing_users: Users) -> list[str]:
-    rows = [
-        (
-            name,
-            len(user.passwords),
-            " ".join(user.certificates) or "-",
-            " ".join(f"{prefix}*" for prefix in user.read) or "-",
-            " ".join(f"{prefix}*" for prefix in user.write) or "-",
-            "yes" if user.admin else "no",
-            "*"
-            if user.databases == tuple(DATABASES)
-            else " ".join(map(str, user.databases)) or "-",
-        )
-        for name, user in existing_users.items()
-    ]
+    rows = [(name, *_user_cells(user)) for name, user in existing_users.items()]
     heading = "user", "passwords", "certificates", "read", "write", "admin", "databases"
     return [*table_lines([heading, *rows]), f"digest {users_file.users_digest(existing_users)}"]
+
+
+def _user_cells(user: User) -> tuple[object, ...]:
+    has_all_databases = user.databases == tuple(DATABASES)
+    databases = "*" if has_all_databases else " ".join(map(str, user.databases))
+    return (
+        len(user.passwords),
+        " ".join(user.certificates) or "-",
+        " ".join(f"{prefix}*" for prefix in user.read) or "-",
+        " ".join(f"{prefix}*" for prefix in user.write) or "-",
+        "yes" if user.admin else "no",
+        databases or "-",
+    )

@@ -1,4 +1,8 @@
-"""``multipaxos valkey``: an unmodified Valkey whose acknowledged writes survive a failover."""
+"""
+``multipaxos valkey``: run an unmodified Valkey whose acknowledged writes survive a failover.
+
+This process is the keeper: it supervises the Valkey, and stores its writes in the cluster.
+"""
 
 import asyncio
 import re
@@ -37,14 +41,14 @@ if TYPE_CHECKING:
 
 FILE = FilePath(what="file", dir_okay=False)
 CHECK_SECONDS = 3.0
-"""How long the start waits for the cluster to say whether the login is good."""
+"""The timeout for connecting and logging in to the cluster."""
 
 
-def _own_address(text: str, option_name: str) -> Address:
+def _parse_listen_address(text: str, option_name: str) -> Address:
     return parse_address(text, option_name, allows_wildcard=True)
 
 
-def _name(text: str, option_name: str) -> str:
+def _parse_name(text: str, option_name: str) -> str:
     if not re.fullmatch(r"[A-Za-z0-9_-]{1,32}", text):
         raise ConfigError(
             f"{option_name} must be 1 to 32 letters, digits, '_' or '-', not {text!r}"
@@ -56,7 +60,7 @@ def _name(text: str, option_name: str) -> str:
 @option(
     "--listen",
     metavar="HOST:PORT",
-    type=ParsedType(_own_address),
+    type=ParsedType(_parse_listen_address),
     default="127.0.0.1:6379",
     help="Where clients connect.",
 )
@@ -69,7 +73,7 @@ def _name(text: str, option_name: str) -> str:
 @option(
     "--name",
     metavar="NAME",
-    type=ParsedType(_name),
+    type=ParsedType(_parse_name),
     default="default",
     help="Which Valkey this is. Its keys in the cluster begin with valkey/NAME/.",
 )
@@ -109,7 +113,7 @@ def _name(text: str, option_name: str) -> str:
 @option(
     "--metrics",
     metavar="HOST:PORT",
-    type=ParsedType(_own_address),
+    type=ParsedType(_parse_listen_address),
     help="Serve metrics and health checks over HTTP.",
 )
 @option(
@@ -184,7 +188,8 @@ def valkey(
     if certificate is None:
         refuse_options(["certificate_key"], "{option} needs --certificate.")
     tls_files = TlsFiles(certificate_file=certificate, key_file=certificate_key)
-    connector, log = _Connector(targets), PrintedLog(name, log_format)
+    connector = _Connector(targets)
+    log = PrintedLog(name, log_format)
     options = KeeperOptions(
         name=name,
         connect=connector.connect,
@@ -235,29 +240,33 @@ async def _run_keeper(options: "KeeperOptions", log: "PrintedLog", *, only_check
     from multipaxos.valkey.child_process import check_settings
     from multipaxos.valkey.process import KeeperProcess
 
-    launch, uses_tls = options.launch, options.certificate is not None
-    if launch and (warning := check_access(launch.settings, options.listen, uses_tls=uses_tls)):
-        log.warning_event("exposed", warning)
+    launch = options.launch
+    if launch:
+        uses_tls = options.certificate is not None
+        warning = check_access(launch.settings, options.listen, uses_tls=uses_tls)
+        if warning:
+            log.warning_event("exposed", warning)
     process = KeeperProcess(options, log)
     if launch and only_checks:
         await check_settings(launch)
         process.log_settings()
-        log.info_event(
-            "checked", f"can start version {launch.program.version} of {launch.program.path}"
-        )
+        program = launch.program
+        log.info_event("checked", f"can start version {program.version} of {program.path}")
     else:
         await check_login(options, writes=launch is not None, may_wait=True)
         await process.run()
 
 
 def _command_line(targets: Targets) -> str:
-    """Return this command, with the options that lead to the same Valkey in any directory."""
-    parameters, login = click.get_current_context().params, login_option_values()
+    """Return a command line that selects the same Valkey from any working directory."""
+    parameters = click.get_current_context().params
+    via_without_credentials = re.sub(r"//[^,]*@", "//", parameters["via"] or "")
     values = {
+        # A cluster that was found through environment variables needs no --config.
         "config": None if uses_join_variables() else targets.config.path,
-        "via": parameters["via"] and re.sub(r"//[^,]*@", "//", parameters["via"]),
-        **login,
-        "name": parameters["name"] != "default" and parameters["name"],
+        "via": via_without_credentials,
+        **login_option_values(),
+        "name": None if parameters["name"] == "default" else parameters["name"],
         "valkey_config": parameters["valkey_config"],
     }
     arguments = ["multipaxos", "valkey"]
@@ -269,17 +278,20 @@ def _command_line(targets: Targets) -> str:
 
 
 class _Connector:
-    """Connects to the cluster as its files now say, or else as they last did."""
+    """Connects with the current configuration files, or with their last valid contents."""
 
     def __init__(self, initial: Targets) -> None:
-        self._targets, self._parameters = initial, click.get_current_context().params
+        self._targets = initial
+        self._parameters = click.get_current_context().params
 
     async def connect(self) -> AsyncValue:
         self.has_new_servers()
         return await _connect(self._targets)
 
     def has_new_servers(self) -> bool:
-        before, parameters = self._targets.servers, self._parameters
+        """Reload the configuration, and return whether its servers have changed."""
+        before = self._targets.servers
+        parameters = self._parameters
         if can_reread(parameters):
             with suppress(click.ClickException, ConfigError):
                 self._targets = read_targets(
@@ -289,7 +301,8 @@ class _Connector:
 
 
 async def _connect(targets: Targets) -> AsyncValue:
-    config, tls = targets.config, targets.config.tls or TlsFiles()
+    config = targets.config
+    tls = config.tls or TlsFiles()
     scheme = "redis" if config.tls is None else "rediss"
     addresses = [
         f"{scheme}://{format_endpoint(server.endpoint)}" for server in targets.servers.values()

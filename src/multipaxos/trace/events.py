@@ -1,4 +1,4 @@
-"""Trace events, and the observer that creates them from a driver's activity."""
+"""Trace events, and the observer that records them as a server's driver (its I/O layer) works."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -25,7 +25,7 @@ class TraceEvent:
     """
     An event of some *kind* on *server*, at *seconds* on its clock.
 
-    The *fields* depend on the kind, and are plain values from :func:`multipaxos.trace.plain.plain`.
+    The *fields* depend on the kind, and are JSON values from :func:`multipaxos.trace.plain.plain`.
     """
 
     seconds: float
@@ -57,7 +57,7 @@ class TraceObserver:
         instant: Callable[[float], float] = lambda reading: reading,
     ) -> None:
         """
-        Write to *sinks*, in this order; *seconds* is the trace's time.
+        Write to *sinks*, in this order; *seconds* returns the current trace time.
 
         *began* returns when the current event began on the server's own clock; its timers count
         from then. *instant* converts a reading of that clock to trace time.
@@ -68,7 +68,7 @@ class TraceObserver:
         self.began = began or seconds
         self._to_trace_time = instant
         self._lease: Event | None = None
-        """The event that has begun the lease which the server trusts."""
+        """The event that began this server's current lease."""
         self._running_timers: dict[Timer, tuple[float, float]] = {}
         """Each running timer's start in trace time, and its deadline on the server's clock."""
 
@@ -76,7 +76,7 @@ class TraceObserver:
         """
         Write one event of *kind* with *fields*, which may hold the protocol's own values.
 
-        It happened *at* that time, by default now.
+        *at* is the time of the event, by default now.
         """
         event = TraceEvent(
             seconds=self.seconds() if at is None else at,
@@ -112,7 +112,7 @@ class TraceObserver:
         )
 
     def started(self, *, memory: bool) -> None:
-        """Record ``started``: with a state, or without *memory*."""
+        """Record ``started``; *memory* is true if the server has a saved state."""
         self._running_timers.clear()
         self.record("started", {"memory": memory})
 
@@ -121,7 +121,7 @@ class TraceObserver:
         self.record("stopped", {})
 
     def halted(self, reason: str) -> None:
-        """Record ``halted``."""
+        """Record ``halted``: the server stopped itself, for this *reason*."""
         self.record("halted", {"reason": reason})
 
     def close(self) -> None:
@@ -180,15 +180,17 @@ class TraceObserver:
 
     def happened(self, event: Event) -> None:
         """Record a protocol event under its own kind."""
-        if event.kind in (EventKind.LEASE_BEGAN, EventKind.LEASE_ENDED):
-            self._lease = event if event.kind is EventKind.LEASE_BEGAN else None
-        self.record(
-            event.kind.value, {**event.details, **self._lease_interval(event), "text": event.text}
-        )
+        if event.kind is EventKind.LEASE_BEGAN:
+            self._lease = event
+        elif event.kind is EventKind.LEASE_ENDED:
+            self._lease = None
+        fields = {**event.details, **self._lease_interval(event), "text": event.text}
+        self.record(event.kind.value, fields)
 
     def timer_set(self, timer: Timer, seconds: float) -> None:
         """Record ``timer set``. If that extends the server's lease, record the new end too."""
-        began, was_running = self.began(), timer in self._running_timers
+        began = self.began()
+        was_running = timer in self._running_timers
         self._running_timers[timer] = (self._to_trace_time(began), began + seconds)
         self.record("timer set", {"timer": timer.value, "after": seconds})
         if was_running and self._lease is not None and self._lease.details["lease"] is timer:
@@ -212,10 +214,12 @@ class TraceObserver:
         """Return the interval in which a lease is considered valid, if *event* starts one."""
         if event.kind not in _LEASE_START_KINDS:
             return {}
-        began, seconds = self.began(), event.details["seconds"]
+        began = self.began()
+        seconds = event.details["seconds"]
         assert isinstance(seconds, float | int)
         # A timer set in this same event is not reported yet; it counts from the event's start.
-        since, end = self._to_trace_time(began), began + seconds
+        since = self._to_trace_time(began)
+        end = began + seconds
         if event.kind is EventKind.LEASE_BEGAN:
             lease_timer = event.details["lease"]
             assert isinstance(lease_timer, Timer)
@@ -225,11 +229,11 @@ class TraceObserver:
     # -- clients -----------------------------------------------------------------------------------
 
     def called(self, request_id: RequestID, command: Command, at: float | None = None) -> None:
-        """Record ``called``: a client asked this server for *command*, *at* that time or now."""
+        """Record ``called``: a client sent *command* to this server, at the time *at* or now."""
         self.record("called", _call_fields(request_id, command), at)
 
     def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
-        """Record ``returned``: the client's answer to *command*, or that it will get none."""
+        """Record ``returned``: the *outcome* of a client's *command*, which may be unknown."""
         chosen = outcome if isinstance(outcome, Chosen) else None
         self.record(
             "returned",
@@ -244,10 +248,9 @@ class TraceObserver:
 
 
 class Silence(TraceObserver):
-    """The observer without a sink: nothing is recorded."""
+    """A null observer, which records nothing."""
 
     def __init__(self) -> None:
-        """Create an observer without a server or a clock."""
         super().__init__("", lambda: 0.0, ())
 
     @override
@@ -256,6 +259,7 @@ class Silence(TraceObserver):
 
 
 _LEASE_START_KINDS = frozenset({EventKind.LEASE_BEGAN, EventKind.FOREIGN_LEASE})
+"""The events that start a lease: this server's own, or another (foreign) server's."""
 _STATUS = {Chosen: "ok", Refused: "refused", Unknown: "unknown"}
 
 

@@ -1,4 +1,4 @@
-"""The trace as a file: one JSON object per line, for programs and for ``grep``."""
+"""Reads and writes trace files, which record a run's events as one JSON object per line."""
 
 import errno
 import json
@@ -76,7 +76,9 @@ def parse_line(line: str) -> TraceEvent:
     """
     try:
         fields = json.loads(line)
-        seconds, server, kind = (fields.pop(name) for name in ("time", "server", "kind"))
+        seconds = fields.pop("time")
+        server = fields.pop("server")
+        kind = fields.pop("kind")
     except (ValueError, KeyError, AttributeError, TypeError, RecursionError) as error:
         stripped = line.rstrip("\n")
         raise TraceError(f"not a trace event: {stripped[:80]!r}") from error
@@ -95,7 +97,8 @@ def read_trace(path: Path, *, leaves_out_half_line: bool = False) -> Iterator[Tr
 
     ``-`` is standard input; see :func:`~multipaxos.text_file.read_lines` for encodings and
     compression. Raises TraceError, naming the file and line, if the trace is damaged, of another
-    version, or truncated (unless *leaves_out_half_line*). Raises OSError if it cannot be read.
+    version, or ends in a partial line. With *leaves_out_half_line*, such a line is skipped instead.
+    Raises OSError if the file cannot be read.
     """
     try:
         for number, event in numbered_events(read_lines(path)):

@@ -1,4 +1,4 @@
-"""Keeps the background traffic of an idle cluster off the console."""
+"""A trace filter that keeps the background traffic of an idle cluster off the console."""
 
 from collections import deque
 from typing import Any
@@ -7,24 +7,23 @@ from multipaxos.trace.events import Sink, TraceEvent
 from multipaxos.trace.plain import master_in
 
 RENEWALS_REMEMBERED = 16
-"""Late votes on this many of the newest renewals are recognized."""
+"""The number of recent lease renewals for which late votes are still filtered out."""
 
 
 class IdleTrafficFilter:
-    """Passes events on to a *sink*, except syncs, probes and whatever only renews a lease."""
+    """Passes events on to a *sink*, except periodic position reports, probes and lease renewals."""
 
     def __init__(self, sink: Sink) -> None:
-        """Write to *sink*."""
         self._sink = sink
         self._master: str | None = None
-        """The master that the newest election has named."""
+        """The winner of the latest election."""
         self._lease_holder: str | None = None
-        """The server whose lease was last reported as respected or begun."""
+        """The holder of the lease in the latest lease event."""
         self._renewals: deque[int] = deque(maxlen=RENEWALS_REMEMBERED)
         """The numbers of the newest links that only renewed a lease."""
 
     def write(self, event: TraceEvent) -> None:
-        """Pass *event* on, unless it is routine."""
+        """Pass *event* on, unless it is idle traffic."""
         if not self._is_idle_traffic(event):
             self._sink.write(event)
 
@@ -40,13 +39,15 @@ class IdleTrafficFilter:
             case "refused":
                 return bool(fields["message"]["type"] in ("Probe", "RenewLease", "LeaseRenewed"))
             case "resolved" | "learned" if master := master_in(fields["link"]):
-                before, self._master = self._master, master
-                return master == before
-            case "lease began" | "foreign lease":
-                before, self._lease_holder = self._lease_holder, fields.get("master", event.server)
-                return bool(self._lease_holder == before)
+                previous_master = self._master
+                self._master = master
+                return master == previous_master
+            case "lease began" | "foreign lease":  # This server's lease, or another server's.
+                previous_holder = self._lease_holder
+                self._lease_holder = fields.get("master", event.server)
+                return bool(self._lease_holder == previous_holder)
             case "lease ended":
-                # A master that has lost its lease and wins it back is news.
+                # Show the next lease, even if the same master wins it back.
                 self._master = self._lease_holder = None
         return False
 
@@ -54,8 +55,8 @@ class IdleTrafficFilter:
         if message["type"] in ("Sync", "Probe", "Probed", "RenewLease", "LeaseRenewed"):
             return True
         if message["type"] in ("WhereAreYou", "IAmAt"):
-            return instance > 0  # Members keep asking those that are silent.
-        # Only the master has number 1. A round with any other number is an election.
+            return instance > 0  # After bootstrap, members keep polling unresponsive peers.
+        # Proposal number 1 is reserved for the master. Any other number means an election.
         if message["type"] not in ("Accept", "Accepted") or message["proposal_id"][:2] != "1.":
             return False
         if master_in(message.get("value")) and instance not in self._renewals:

@@ -1,4 +1,4 @@
-"""Converts the protocol's values to plain, JSON-compatible ones."""
+"""Converts the protocol's values to the plain, JSON-compatible values that traces contain."""
 
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
@@ -21,7 +21,7 @@ LEFT_OUT_IF_EMPTY: Final[Mapping[type, tuple[str, ...]]] = {
 }
 """The fields that most runs never set, by class."""
 REDACTED: Final = "(hidden)"
-"""Stands for the text of a users' file, so that neither a trace nor the history shows a hash."""
+"""Replaces the contents of a users file, to keep password hashes out of traces and other output."""
 
 
 def plain(value: object) -> Any:
@@ -45,10 +45,13 @@ def plain(value: object) -> Any:
         for name in LEFT_OUT_IF_EMPTY.get(kind, ()):
             if not by_field[name]:
                 del by_field[name]
-        return by_field | {"text": REDACTED} if kind is UsersFile else by_field
+        if kind is UsersFile:
+            by_field["text"] = REDACTED
+        return by_field
     if isinstance(value, (list, tuple)):
         items = [plain(item) for item in value]
-        return [*items[:-1], REDACTED] if tuple(items[:2]) == SHARE_USERS else items
+        carries_users_file = tuple(items[:2]) == SHARE_USERS
+        return [*items[:-1], REDACTED] if carries_users_file else items
     if isinstance(value, Mapping):
         # A Map iterates in hash order, which differs from run to run.
         keys = sorted(value) if isinstance(value, Map) else value
@@ -66,7 +69,7 @@ def names_of_fields(kind: type) -> tuple[str, ...] | None:
 
 
 def master_in(link: object) -> str | None:
-    """Return the master that the plain *link* names, if it names one."""
+    """Return the master that the plain *link* elects, if any."""
     match link:
         case {"type": "NewMaster", "uid": str(uid)}:
             return uid
@@ -75,5 +78,6 @@ def master_in(link: object) -> str | None:
 
 
 def voters_in(charter: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the members of the plain *charter* that vote."""
+    """Return the voting members in the plain *charter* (the members and shared settings)."""
+    # A member votes only once its incarnation id ("birth") is recorded.
     return tuple(member["uid"] for member in charter["members"] if member["birth"])

@@ -10,7 +10,7 @@ from multipaxos.trace.plain import voters_in
 
 
 def quorums_for_header(quorums: Quorums) -> Mapping[str, object]:
-    """Return the header's *about* entry for *quorums*; it is empty for plain majorities."""
+    """Return *quorums* for the header's free-form ``about`` field; empty for simple majorities."""
     if type(quorums) is not Quorums or quorums == Quorums.majority(quorums.acceptors):
         return {}
     return {"quorums": [quorums.promise_size, quorums.accept_size]}
@@ -37,22 +37,23 @@ class QuorumsByLink:
     Earlier links determine who votes on a link, and servers report this in ``members`` events.
     Without those, as in traces of older versions, the servers in the header vote on every link.
 
-    *tells_members* says whether the traced servers record their members in the chain.
+    *has_membership* is true if the traced servers record their members in the chain.
     """
 
     def __init__(self, events: Sequence[TraceEvent], servers: Sequence[str] = ()) -> None:
         """Scan all *events*. If they have no header, a majority of *servers* is a quorum."""
         headers = [event.fields for event in events if event.kind == "trace"]
-        # Some servers may know fewer than all.
+        # A server's header may list only part of the cluster.
         largest = max(headers, key=lambda header: len(header["servers"]), default=None)
-        default = self._default = (
-            quorums_from_header(largest) if largest else Quorums.majority(servers)
-        )
+        default = quorums_from_header(largest) if largest else Quorums.majority(servers)
+        self._default = default
         has_sizes = any("quorums" in header["about"] for header in headers)
-        self._sizes = (default.promise_size, default.accept_size) if has_sizes else (0, 0)
+        self._header_promise_size = default.promise_size if has_sizes else 0
+        self._header_accept_size = default.accept_size if has_sizes else 0
         by_first_link: dict[int, Quorums] = {}
         for event in events:
             if event.kind == "members":
+                # The charter holds the members and shared settings ("rules") as of link "since".
                 charter = event.fields["charter"]
                 voters = voters_in(charter)
                 if charter["since"] == 0:
@@ -70,13 +71,15 @@ class QuorumsByLink:
         index = bisect_right(self._first_links, link)
         return self._quorums_in_order[index - 1] if index else self._default
 
-    def _quorums(self, voters: Sequence[str], rules: Mapping[str, int]) -> Quorums:
+    def _quorums(self, voters: Sequence[str], settings: Mapping[str, int]) -> Quorums:
         try:
             majority = Quorums.majority(voters)
+            promise_size = self._header_promise_size or settings["promise_size"]
+            accept_size = self._header_accept_size or settings["accept_size"]
             return Quorums(
                 acceptors=majority.acceptors,
-                promise_size=self._sizes[0] or rules["promise_size"] or majority.promise_size,
-                accept_size=self._sizes[1] or rules["accept_size"] or majority.accept_size,
+                promise_size=promise_size or majority.promise_size,
+                accept_size=accept_size or majority.accept_size,
             )
         except ValueError:
             return self._default
@@ -89,6 +92,6 @@ def _unanimous(voters: Iterable[str]) -> Quorums:
 
 
 def _implies_unanimous_founding(event: TraceEvent) -> bool:
-    """Return whether *event* is from a version that needs all servers' votes to found a chain."""
+    """Return whether *event* is from a version in which link 0 needs the votes of all servers."""
     message = event.fields.get("message")
     return isinstance(message, Mapping) and bool(message.get("release"))

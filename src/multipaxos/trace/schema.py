@@ -44,7 +44,7 @@ KINDS: Mapping[str, Mapping[str, str]] = {
         "clock": "text",
         "about": "object",
     },
-    # What the driver does.
+    # A server's I/O and life cycle.
     "sent": _MESSAGE,
     "delivered": _MESSAGE,
     "saved": {
@@ -53,14 +53,14 @@ KINDS: Mapping[str, Mapping[str, str]] = {
         "promised": "proposal",
         "accepted": "proposal",
         "value": "value",
-        "votes_from": "count",
+        "votes_from": "count",  # The first link on which the server may vote.
         "decided": "decided",
     },
     "timer set": {"timer": "text", "after": "seconds"},
     "timer cancelled": {"timer": "text"},
     "timer fired": {"timer": "text"},
     "answered": {"request": "request", "outcome": "outcome"},
-    "started": {"memory": "boolean"},
+    "started": {"memory": "boolean"},  # Whether the server has a saved state.
     "stopped": {},
     "halted": {"reason": "text"},
     "datagram refused": {"reason": "text", "address": "text"},
@@ -81,6 +81,7 @@ KINDS: Mapping[str, Mapping[str, str]] = {
         "value": "value",
         "was_early?": "boolean",
     },
+    # A pipelined vote, cast before the previous link is decided.
     "accepted early": {
         **_PROTOCOL_EVENT,
         "proposal_id": "proposal",
@@ -118,6 +119,7 @@ KINDS: Mapping[str, Mapping[str, str]] = {
         "until": "seconds",
     },
     "lease ended": {**_PROTOCOL_EVENT, "lease": "text"},
+    # The server honours another server's lease.
     "foreign lease": {
         **_PROTOCOL_EVENT,
         "master": "uid",
@@ -126,12 +128,16 @@ KINDS: Mapping[str, Mapping[str, str]] = {
         "until": "seconds",
     },
     "waiting": {**_PROTOCOL_EVENT, "waits_for": "uids"},
+    # The founders have bootstrapped a new chain.
     "founded": {**_PROTOCOL_EVENT, "founders": "list"},
     "rejoined": {**_PROTOCOL_EVENT, "votes_from": "count"},
+    # The charter holds the members and shared settings.
     "members": {**_PROTOCOL_EVENT, "charter": "charter"},
+    # The disk was rolled back and may lack votes. The witness is the server that revealed this.
     "forgot": {**_PROTOCOL_EVENT, "witness": "uid", "voted": "count"},
+    # The server's state has diverged from that of the others.
     "differs": {**_PROTOCOL_EVENT, "others": "uids"},
-    # Events from engines that see all servers.
+    # Events from engines that see all servers, such as the simulator.
     "chosen": {
         "instance": "count",
         "proposal_id": "proposal",
@@ -146,7 +152,7 @@ KINDS: Mapping[str, Mapping[str, str]] = {
     "resumed": {},
     "clock rate": {"rate": "seconds"},
     "disk": {"fault": "disk fault"},
-    "wires": {"blocked": "pairs"},
+    "wires": {"blocked": "pairs"},  # The network paths that are blocked.
     "violated": {
         "name": "text",
         "link": "count or none",
@@ -167,7 +173,7 @@ class TraceError(MultipaxosError, ValueError):
 REFUSAL_FIELDS: Mapping[str, str] = {
     Reason.PROMISED: "promised_id",
     Reason.LEASE: "master",
-    Reason.NUMBER_ONE: "master",
+    Reason.NUMBER_ONE: "master",  # Proposal number 1 is reserved for the master.
     Reason.VOTES_FROM: "votes_from",
     Reason.OTHER_CHAIN: "chain",
     Reason.OTHER_FOUNDING: "chain",

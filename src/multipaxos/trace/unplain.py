@@ -1,6 +1,6 @@
-"""Converts plain trace values back to the protocol's types, for checkers."""
+"""Converts a trace's plain (JSON) values back to the protocol's types, for invariant checkers."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, is_dataclass
 from functools import cache, partial
@@ -17,7 +17,7 @@ from multipaxos.trace.plain import names_of_fields
 _Reader: TypeAlias = Callable[[Any], Any]
 
 TRACED_VALUE: Any = Link | str | None
-"""A proposal's value in a trace: a link, or a string when bare Paxos roles are explored."""
+"""A proposal's value in a trace: a link, or a string in runs of single-decree Paxos."""
 
 
 def unplain(value: object, hint: Any) -> Any:
@@ -35,7 +35,7 @@ def unplain(value: object, hint: Any) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class UsersMessage:
-    """A message of a user's strategy, whose class is not at hand: its *name* and plain *fields*."""
+    """A message of a user-defined strategy (protocol mixin), whose class is not available here."""
 
     name: str
     fields: Mapping[str, object]
@@ -101,12 +101,13 @@ def _reader(hint: Any) -> _Reader:
     """Return the parser for the type *hint*."""
     if hint in _LEAF_READERS:
         return _LEAF_READERS[hint]
-    origin, arguments = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    arguments = get_args(hint)
     if origin in (Union, UnionType):
         return _read_union(arguments)
     if origin is tuple:
         return _read_tuple(arguments)
-    if isinstance(hint, str | ForwardRef):  # Only a result is recursive.
+    if isinstance(hint, str | ForwardRef):  # Result is the only recursive type.
         return partial(unplain, hint=Result)
     if origin is Mapping:
         read = _reader(arguments[1])
@@ -149,17 +150,19 @@ def _read_tuple(hints: Sequence[Any]) -> _Reader:
 
 def _read_class(cls: Any) -> _Reader:
     hints = get_type_hints(cls)
-    # Only its state machine knows the shape of a state.
-    readers = {
-        name: freeze if (cls, name) == (Snapshot, "value") else _reader(hints[name])
-        for name in names_of_fields(cls) or ()
-    }
+    readers: dict[str, _Reader] = {}
+    for name in names_of_fields(cls) or ():
+        if cls is Snapshot and name == "value":
+            readers[name] = freeze  # The shape of a state depends on the state machine.
+        else:
+            readers[name] = _reader(hints[name])
     optional = _FIELDS_ADDED_LATER.get(cls.__name__, set())
 
     def read(value: Any) -> Any:
-        expected_fields = (
-            readers if optional <= value.keys() else readers.keys() - (optional - value.keys())
-        )
+        expected_fields: Collection[str] = readers
+        if not optional <= value.keys():
+            omitted_fields = optional - value.keys()
+            expected_fields = readers.keys() - omitted_fields
         if value["type"] != cls.__name__ or len(value) != len(expected_fields) + 1:
             raise TypeError
         return cls(**{name: readers[name](value[name]) for name in expected_fields})

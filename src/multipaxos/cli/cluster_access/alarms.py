@@ -1,4 +1,4 @@
-"""Cluster-wide alarms, derived from the statuses of all servers."""
+"""Derives cluster-wide alarms from all servers' statuses, for commands such as ``status``."""
 
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping
@@ -37,7 +37,7 @@ class QuorumHealth:
     missing: list[str]
     unknown: list[str]
     """
-    The voters that run but refuse to tell their status, and for which no other server vouches.
+    The voters that run but refuse the status request, and that no other server reports as in touch.
 
     They may belong to a majority that we cannot see.
     """
@@ -48,15 +48,16 @@ class QuorumHealth:
         return len(self.voters) - len(self.missing) - self.quorum_size
 
     def describe(self) -> str:
-        """Say how many voters are needed, and which are missing."""
+        """Describe how many voters are needed, and which are missing."""
+        verb = "does" if len(self.missing) == 1 else "do"
         return (
-            f"{self.quorum_size} of {format_names(self.voters)} must take part, and {format_names(self.missing)} "
-            f"{'does' if len(self.missing) == 1 else 'do'} not"
+            f"{self.quorum_size} of {format_names(self.voters)} must take part, "
+            f"and {format_names(self.missing)} {verb} not"
         )
 
 
 def quorum_health(responses: StatusResponses) -> QuorumHealth | None:
-    """Judge the voters by the statuses *responses*; None without a chain, or if not all were asked."""
+    """Return which voters take part; None if there is no chain, or not all voters were queried."""
     statuses = successful_statuses(responses)
     with_members = [
         status
@@ -76,7 +77,7 @@ def quorum_health(responses: StatusResponses) -> QuorumHealth | None:
     missing = {*unreachable} - {*unknown}
     missing |= {uid for uid in voters if uid in statuses and not has_vote(statuses[uid])}
     if len(voters) - len(missing) >= quorum_size:
-        # Otherwise the survivors are not to blame for being cut off.
+        # Without a majority, every survivor is cut off, and must not count as missing for that.
         missing |= {uid for uid in voters if uid in statuses and _is_cut_off(statuses[uid])}
     return QuorumHealth(
         voters=voters, quorum_size=quorum_size, missing=sorted(missing), unknown=unknown
@@ -84,26 +85,22 @@ def quorum_health(responses: StatusResponses) -> QuorumHealth | None:
 
 
 def lost_majority_advice(responses: StatusResponses) -> str:
-    """Say what to do when too few voters take part."""
-    lost = {
-        uid
-        for status in successful_statuses(responses).values()
-        for uid in status.get("lost_votes", ())
-    }
-    return f"{printable(lost_quorum_advice(sorted(lost)))}." if lost else LOST_MAJORITY_ADVICE
+    """Return advice for a cluster in which too few voters take part."""
+    statuses = successful_statuses(responses).values()
+    lost_voters = {uid for status in statuses for uid in status.get("lost_votes", ())}
+    if not lost_voters:
+        return LOST_MAJORITY_ADVICE
+    return f"{printable(lost_quorum_advice(sorted(lost_voters)))}."
 
 
 def peers_in_contact_with(uid: str, responses: StatusResponses) -> list[str]:
     """Return the servers which report that voter *uid* answers them."""
-    return [
-        other
-        for other, status in successful_statuses(responses).items()
-        if uid in status.get("hears", ())
-    ]
+    statuses = successful_statuses(responses)
+    return [peer for peer, status in statuses.items() if uid in status.get("hears", ())]
 
 
 def is_refusal(answer: object) -> bool:
-    """Tell whether *answer* is an error that shows a running server, such as a wrong password."""
+    """Return whether *answer* is an error from a running server, such as a wrong password."""
     if isinstance(answer, NotReachableError):
         return answer.is_about_tls
     return isinstance(answer, ClientError) and not isinstance(answer, OtherServerError)
@@ -113,7 +110,8 @@ def cluster_alarms(responses: StatusResponses) -> dict[str, str]:
     """Return the description of each cluster-wide alarm, by name."""
     if split := describe_split_brain(responses):
         return {"MultipaxosTwoChains": split}
-    alarms, quorum = {}, quorum_health(responses)
+    alarms = {}
+    quorum = quorum_health(responses)
     if quorum is not None and quorum.failures_tolerated < 0:
         alarms["MultipaxosNobodyDecides"] = f"nothing can be decided: {quorum.describe()}"
     elif quorum is not None and quorum.failures_tolerated == 0 and quorum.missing:
@@ -125,29 +123,36 @@ def cluster_alarms(responses: StatusResponses) -> dict[str, str]:
 
 
 def has_quorum(responses: StatusResponses) -> bool | None:
-    """Tell whether enough voters take part, given the statuses of all; None if that is unknown."""
+    """Return whether enough voters take part, given all servers' statuses; None if unknown."""
     quorum = quorum_health(responses)
+    if quorum is None and any(map(is_refusal, responses.values())):
+        return None
     if quorum is None or quorum.failures_tolerated < 0:
-        return None if quorum is None and any(map(is_refusal, responses.values())) else False
-    return True if quorum.failures_tolerated >= len(quorum.unknown) else None
+        return False
+    if quorum.failures_tolerated < len(quorum.unknown):
+        return None
+    return True
 
 
 def describe_split_brain(responses: StatusResponses) -> str:
-    """Say which voters keep which chain, and which was given up; empty if all keep the same."""
-    voting = {
-        uid: status for uid, status in successful_statuses(responses).items() if has_vote(status)
-    }
+    """Describe the voters that are on different or superseded chains; empty if there are none."""
+    statuses = successful_statuses(responses)
+    voting = {uid: status for uid, status in statuses.items() if has_vote(status)}
     groups = describe_by_value({uid: status["chain"] for uid, status in voting.items()})
-    message = [f"the servers keep different chains: {'; '.join(groups)}"] if len(groups) > 1 else []
-    if replaced_by := {
-        uid: status["given_up_for"] for uid, status in voting.items() if "given_up_for" in status
-    }:
-        message.append(
-            f"the chain at {format_names(replaced_by)} was given up when the cluster was recovered or restored "
-            f"as chain {printable(next(iter(replaced_by.values())))}, so what is written there is lost: "
-            f"stop {format_names(replaced_by)}{voting[next(iter(replaced_by))].get('advice', '')}"
+    problems = []
+    if len(groups) > 1:
+        problems.append(f"the servers keep different chains: {'; '.join(groups)}")
+    obsolete = [uid for uid, status in voting.items() if "given_up_for" in status]
+    if obsolete:
+        names = format_names(obsolete)
+        first_status = voting[obsolete[0]]
+        successor = printable(first_status["given_up_for"])
+        problems.append(
+            f"the chain at {names} was given up when the cluster was recovered or restored "
+            f"as chain {successor}, so what is written there is lost: "
+            f"stop {names}{first_status.get('advice', '')}"
         )
-    return "; and ".join(message)
+    return "; and ".join(problems)
 
 
 def alarm_lines(responses: StatusResponses, width: int) -> Iterator[Text]:
@@ -160,22 +165,20 @@ def alarm_lines(responses: StatusResponses, width: int) -> Iterator[Text]:
         yield from wrap_lines(message, WAITING_STYLE, width)
     for message in _broken_routes(responses):
         yield from wrap_lines(message, WAITING_STYLE, width)
-    for message in filter(
-        None,
-        (
-            why_not_bootstrapped(responses),
-            *_non_member_warnings(responses),
-            *_ignored_users_warnings(responses),
-        ),
-    ):
+    warnings = (
+        why_not_bootstrapped(responses),
+        *_non_member_warnings(responses),
+        *_ignored_users_warnings(responses),
+    )
+    for message in filter(None, warnings):
         yield from wrap_lines(message, WAITING_STYLE, width)
     statuses = successful_statuses(responses)
     for uid, status in statuses.items():
         for message in (status.get("alarms") or {}).values():
             yield from wrap_lines(f"{printable(uid)} {printable(message)}.", WAITING_STYLE, width)
-    if faulty := [
-        uid for uid, status in statuses.items() if status.get("fault_layer", "off") != "off"
-    ]:
+    # `multipaxos lab`, the teaching tool, starts its servers with fault injection.
+    faulty = [uid for uid, status in statuses.items() if status.get("fault_layer", "off") != "off"]
+    if faulty:
         message = "These servers were started for the lab and may lose messages on purpose"
         yield from wrap_lines(f"{message}: {format_names(faulty)}.", WAITING_STYLE, width)
 
@@ -185,7 +188,7 @@ def _is_cut_off(status: Mapping[str, Any]) -> bool:
 
 
 def _broken_routes(responses: StatusResponses) -> Iterator[str]:
-    """Name each two servers that miss each other. One that is cut off has its own alarm."""
+    """Warn of pairs that cannot reach each other. A server that is cut off has its own alarm."""
     statuses = successful_statuses(responses).items()
     unreachable_peers = {
         uid: status.get("peers_gone", ()) for uid, status in statuses if not _is_cut_off(status)
@@ -197,40 +200,41 @@ def _broken_routes(responses: StatusResponses) -> Iterator[str]:
 
 
 def _differing_users(responses: StatusResponses) -> str:
-    """Say which servers have which users' file; nothing if all have the same."""
-    voting = {
-        uid: status
+    """Describe which servers have which users file; empty if all have the same."""
+    digests = {
+        uid: status.get("users") or "none"
         for uid, status in successful_statuses(responses).items()
         if status["phase"] != "removed"
     }
-    groups = describe_by_value(
-        {uid: status.get("users") or "none" for uid, status in voting.items()}
-    )
+    groups = describe_by_value(digests)
+    if len(groups) <= 1:
+        return ""
     advice = "Copy the newest to each host; 'multipaxos users FILE' shows a file's digest"
-    return (
-        f"the servers' users files differ: {'; '.join(groups)}. {advice}" if len(groups) > 1 else ""
-    )
+    return f"the servers' users files differ: {'; '.join(groups)}. {advice}"
 
 
 def why_users_ignored(status: Mapping[str, Any]) -> str:
-    """Say that the server with this *status* has an outdated users' file; nothing if it has not."""
-    file_digest, cluster_digest = status.get("users_file"), status.get("users")
+    """Return a warning if the server with this *status* has an outdated users file, else ""."""
+    file_digest = status.get("users_file")
+    cluster_digest = status.get("users")
     if file_digest in (None, cluster_digest):
         return ""
     return printable(
-        f"ignores its users' file {file_digest}, which is older than the cluster's, {cluster_digest}. Install the "
-        "newest one, or make this one the newest with 'multipaxos users FILE touch'"
+        f"ignores its users' file {file_digest}, which is older than the cluster's, "
+        f"{cluster_digest}. Install the newest one, or make this one the newest with "
+        "'multipaxos users FILE touch'"
     )
 
 
 def why_not_bootstrapped(responses: StatusResponses) -> str:
-    """Name the listed servers that keep a new cluster from forming; nothing if there are none."""
+    """Return a warning if absent servers keep a new cluster from forming, else ""."""
     statuses = successful_statuses(responses)
     absent = [uid for uid in responses if uid not in statuses and not is_refusal(responses[uid])]
     if not (statuses and absent) or any(status.get("chain") for status in statuses.values()):
         return ""
     removals = " ".join(f"--remove {printable(uid)}" for uid in absent)
     if any(status.get("cluster") == JOIN_CLUSTER_NAME for status in statuses.values()):
+        # These servers were started by applications, through multipaxos.join().
         remedy = "take any voter that is gone off the list of replicas"
     else:
         remedy = (
@@ -238,8 +242,8 @@ def why_not_bootstrapped(responses: StatusResponses) -> str:
             f"'multipaxos setup DIR {removals}', and install"
         )
     return (
-        f"A new cluster needs all listed servers, so start {format_names(absent)}. If you are restoring a "
-        f"backup, {remedy}."
+        f"A new cluster needs all listed servers, so start {format_names(absent)}. "
+        f"If you are restoring a backup, {remedy}."
     )
 
 
@@ -250,7 +254,7 @@ def _ignored_users_warnings(responses: StatusResponses) -> Iterator[str]:
 
 
 def _non_member_warnings(responses: StatusResponses) -> Iterator[str]:
-    """Name each server that calls the members, but is not one of them."""
+    """Yield a warning for each non-member that sends messages to the members."""
     statuses = successful_statuses(responses).values()
     non_members = {
         (sender["uid"], sender["host"])
@@ -262,12 +266,12 @@ def _non_member_warnings(responses: StatusResponses) -> Iterator[str]:
 
 
 def format_names(uids: Iterable[str]) -> str:
-    """Return *uids* as a list in words."""
+    """Return *uids* escaped and separated by commas."""
     return ", ".join(map(printable, uids))
 
 
 def describe_by_value(values: Mapping[str, str]) -> list[str]:
-    """Return each of the servers' *values* once, with those that have it: ``0.4.0 at A, B``."""
+    """Describe each distinct value, with the servers that have it: ``0.4.0 at A, B``."""
     servers_by_value: dict[str, list[str]] = {}
     for uid, value in values.items():
         servers_by_value.setdefault(value, []).append(uid)
@@ -277,6 +281,6 @@ def describe_by_value(values: Mapping[str, str]) -> list[str]:
 
 
 def wrap_lines(message: str, style: str, width: int) -> Iterator[Text]:
-    """Yield what is *message* in lines of at most *width* columns."""
+    """Yield *message* in lines of at most *width* columns."""
     for line in textwrap.wrap(message, max(WIDTH_MIN, width)):
         yield Text(line, style=style)

@@ -38,22 +38,20 @@ LOGIN_OPTIONS = {
 
 
 def login_options(command: F) -> F:
-    """Add the LOGIN options. The command does not see them, but :func:`login_option_values` does."""
+    """Add the login options, which *command* reads through :func:`login_option_values`."""
 
     def store_value(context: click.Context, parameter: click.Parameter, value: object) -> None:
         context.meta[parameter.name or ""] = value
 
-    for name, text in reversed(LOGIN_OPTIONS.items()):
-        metavar, kind = (
-            ("NAME", ParsedType(check_user_name))
-            if name == "user"
-            else ("FILE", FilePath(what="file"))
-        )
+    for name, help_text in reversed(LOGIN_OPTIONS.items()):
+        is_user = name == "user"
+        metavar = "NAME" if is_user else "FILE"
+        option_type = ParsedType(check_user_name) if is_user else FilePath(what="file")
         command = option(
             option_flag(name),
             metavar=metavar,
-            type=kind,
-            help=text,
+            type=option_type,
+            help=help_text,
             callback=store_value,
             expose_value=False,
         )(command)
@@ -61,12 +59,12 @@ def login_options(command: F) -> F:
 
 
 def option_flag(name: str) -> str:
-    """Return the option *name* as it is typed."""
+    """Return the command-line flag for the parameter *name*."""
     return f"--{name.replace('_', '-')}"
 
 
 def login_option_values() -> dict[str, Any]:
-    """Return the values of the LOGIN options that this command was given."""
+    """Return the values of the login options that this command was given."""
     context = click.get_current_context(silent=True)
     option_values = {} if context is None else context.meta
     return {
@@ -78,25 +76,29 @@ def client_config(
     path: Path | None, *, allows_host_list: bool = False, allows_join_variables: bool = False
 ) -> Config:
     """
-    Return the configuration in the file *path*, or the built-in one; the LOGIN options win.
+    Return the configuration in the file *path*, or the built-in one. Login options override it.
 
-    If the cluster *allows_join_variables*, the variables of ``join`` stand in for a missing file.
+    With *allows_join_variables*, the environment variables of ``multipaxos.join()``, such as
+    MULTIPAXOS_PEERS, are used if the file is missing.
     """
-    load, login = load_servers_or_hosts if allows_host_list else load_config, login_option_values()
-    file = login.get("password_file")
+    load = load_servers_or_hosts if allows_host_list else load_config
+    login = login_option_values()
+    password_file = login.get("password_file")
     config = config_from_join_variables(path) if allows_join_variables else None
+    if config is None and path is not None:
+        config = load(path, reads_password=password_file is None)
     if config is None:
-        config = built_in_config() if path is None else load(path, reads_password=file is None)
-    return replace(
-        config,
-        tls=_tls_files(config.tls, config.patroni),
-        client_user=login.get("user", config.client_user),
-        client_password=read_password(file, "--password-file") if file else config.client_password,
-    )
+        config = built_in_config()
+    tls = _tls_files(config.tls, config.patroni)
+    user = login.get("user", config.client_user)
+    password = config.client_password
+    if password_file:
+        password = read_password(password_file, "--password-file")
+    return replace(config, tls=tls, client_user=user, client_password=password)
 
 
 def _tls_files(configured: TlsFiles | None, patroni: PatroniSection | None) -> TlsFiles | None:
-    """Return this command's TLS files; options, or else *patroni*, override the *configured*."""
+    """Return the *configured* TLS files, overridden by options, or else by Patroni's settings."""
     configured = configured and configured.for_local_client()
     overrides = {
         name.removeprefix("tls_"): path
@@ -107,18 +109,22 @@ def _tls_files(configured: TlsFiles | None, patroni: PatroniSection | None) -> T
         overrides = dict(patroni.tls_files)
     if "certificate_file" in overrides:
         overrides.setdefault("key_file", None)
-    return replace(configured or TlsFiles(), **overrides) if overrides else configured
+    if not overrides:
+        return configured
+    return replace(configured or TlsFiles(), **overrides)
 
 
 def apply_url_settings(config: Config, via: ParsedAddresses) -> Config:
-    """Return *config* with the TLS, user and password of the URLs in *via*; options win."""
+    """Apply the TLS, user and password of the ``--via`` URLs to *config*; login options win."""
     login = login_option_values()
     if via.password is not None and "password_file" not in login:
         config = replace(config, client_password=via.password, client_user=None)
     config = replace(config, client_user=login.get("user") or via.user or config.client_user)
     if via.uses_tls is None:
         return config
-    return replace(config, tls=(config.tls or TlsFiles()) if via.uses_tls else None)
+    if via.uses_tls:
+        return replace(config, tls=config.tls or TlsFiles())
+    return replace(config, tls=None)
 
 
 def socket_opener(config: Config) -> Connect:
@@ -134,7 +140,7 @@ def _tls_socket_opener(files: TlsFiles) -> Connect:
 
 
 def parse_via(via: str) -> ParsedAddresses:
-    """Take apart the value of ``--via``, or raise BadInputError."""
+    """Parse ``--via``, the list of servers to contact, or raise BadInputError."""
     try:
         addresses = parse_addresses(via)
         check_database(addresses.database or 0)

@@ -35,17 +35,16 @@ NOTHING_CHANGED = ", and nothing was changed"
 
 
 class NoResultError(CommandFailedError):
-    """A request has no result: a message for people, and its *kind*, one word for programs."""
+    """A request failed. *kind* is the error's category in JSON output."""
 
     def __init__(self, kind: str, message: str, exit_code: int = EXIT_FAILED) -> None:
-        """End with *message* and *exit_code*."""
         super().__init__(message, exit_code)
         self.kind = kind
 
 
 @contextmanager
 def report_errors(*, as_json: bool) -> Iterator[None]:
-    """Complete the advice in errors; report them as JSON, one object per line, if *as_json*."""
+    """Apply :func:`add_cluster_options` to errors, and report them as JSON lines if *as_json*."""
     try:
         with config_errors_as_bad_input():
             yield
@@ -57,12 +56,14 @@ def report_errors(*, as_json: bool) -> Iterator[None]:
 
 
 def add_cluster_options(advice: str) -> str:
-    """Give the commands in *advice* the options with which this command has found its cluster."""
+    """Add this command's connection options to the commands that *advice* suggests."""
     parameters = click.get_current_context().params
     via = parameters.get("via")
-    redacted_via = via and ("ADDRESSES" if "@" in via else via)  # Never show a password.
+    if via and "@" in via:
+        via = "ADDRESSES"  # Never show a password.
+    # A cluster that was found through environment variables needs no --config.
     config_path = None if uses_join_variables() else parameters.get("config_path")
-    options = {"config": config_path, "via": redacted_via, **login_option_values()}
+    options = {"config": config_path, "via": via, **login_option_values()}
     return with_options(advice, {option_flag(name): value for name, value in options.items()})
 
 
@@ -108,9 +109,8 @@ def to_cli_error(error: ClientError, *, is_read: bool = False) -> NoResultError:
             advice = " Try again." if error.code is Code.BUSY else ""
             return NoResultError("refused", f"refused, nothing was changed: {error}.{advice}")
         case CommandError():
-            return NoResultError(
-                "command", _printable_sentence(strip_quoted_arguments(error)), EXIT_USAGE
-            )
+            message = _printable_sentence(strip_quoted_arguments(error))
+            return NoResultError("command", message, EXIT_USAGE)
         case AuthenticationError():
             return NoResultError("password", _password_advice(error), EXIT_USAGE)
         case OtherServerError():

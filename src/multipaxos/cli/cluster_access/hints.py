@@ -1,4 +1,4 @@
-"""Explain why a request takes long, or what is wrong with its form."""
+"""Hints for command-line users: why a request is slow, or what is wrong with its syntax."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -26,7 +26,8 @@ def explain_long_wait(targets: Targets) -> Iterator[None]:
             return
         with suppress(ClientError, OSError), targets.client() as client:
             status = client.status(timeout_seconds=EXPLANATION_SECONDS_MAX)
-            sentence = _why_waiting(str(status.get("uid")), with_phase_fields(status)["waits_for"])
+            awaited = with_phase_fields(status)["waits_for"]
+            sentence = _why_waiting(str(status.get("uid")), awaited)
             if sentence is not None and not is_done.is_set():
                 click.echo(printable(sentence), err=True)
 
@@ -59,15 +60,13 @@ def usage_hint(name: str, kind: ErrorKind | None, usages: Mapping[str, str]) -> 
 
 @contextmanager
 def explain_key_errors(store: Value, key: str | None) -> Iterator[None]:
-    """If the servers reject a command because of its *key*, or because it has none, say so."""
+    """Add a hint if the servers reject a command for having a *key*, or for lacking one."""
     try:
         yield
     except CommandError as error:
-        is_usage_error = classify_error(error) in (
-            ErrorKind.ARGUMENT_COUNT,
-            ErrorKind.UNKNOWN_COMMAND,
-        )
-        sentence = _key_hint(store, key) if is_usage_error else None
+        if classify_error(error) not in (ErrorKind.ARGUMENT_COUNT, ErrorKind.UNKNOWN_COMMAND):
+            raise
+        sentence = _key_hint(store, key)
         if sentence is None:
             raise
         raise NoResultError("command", sentence, EXIT_USAGE) from error
@@ -76,7 +75,7 @@ def explain_key_errors(store: Value, key: str | None) -> Iterator[None]:
 def _key_hint(store: Value, key: str | None) -> str | None:
     store.timeout_seconds = EXPLANATION_SECONDS_MAX
     with suppress(ClientError):
-        match store.status().get("state"):
+        match store.status().get("state"):  # The kind of state machine.
             case "register" if key is not None:
                 return (
                     "This chain has no keys yet. Once all servers run this version, add them with: "
@@ -92,5 +91,6 @@ def argument_count_error(
 ) -> BadInputError:
     """Return the error for a wrong number of arguments to the command *command_name*."""
     return BadInputError(
-        f"{command_name} takes {expected}; {len(arguments)} given. A value with blanks needs quotes."
+        f"{command_name} takes {expected}; {len(arguments)} given. "
+        "A value with blanks needs quotes."
     )

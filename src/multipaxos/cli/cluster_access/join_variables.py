@@ -1,4 +1,9 @@
-"""Lets the commands find a cluster through the variables of ``join``, where no program has run."""
+"""
+Lets commands find a cluster through the environment variables of ``multipaxos.join()``.
+
+An application calls ``join()`` to start a replica on its own host. The variables also work where
+no application has run yet, so that there is no configuration file.
+"""
 
 import os
 from pathlib import Path
@@ -14,11 +19,11 @@ from multipaxos.configuration.tls_files import TlsFiles
 
 PEERS_VARIABLE = "MULTIPAXOS_PEERS"
 JOINED_CONFIG = "joined_config"
-"""The key under which a command's context keeps the configuration, for a proxy that rereads it."""
+"""The key that caches the configuration in click's context, because a proxy rereads it."""
 
 
 def config_from_join_variables(path: Path | None) -> Config | None:
-    """Return the cluster in the variables of ``join``, unless --config or the file *path* wins."""
+    """Return the environment's configuration, unless --config is given or *path* exists."""
     if not os.environ.get(PEERS_VARIABLE, "").strip():
         return None
     if is_given("config_path") or not _is_missing(path):
@@ -34,7 +39,7 @@ def config_from_join_variables(path: Path | None) -> Config | None:
 
 
 def uses_join_variables() -> bool:
-    """Tell whether this command has found its cluster through those variables."""
+    """Return whether this command has found its cluster through the environment variables."""
     return JOINED_CONFIG in click.get_current_context().meta
 
 
@@ -50,22 +55,19 @@ def _is_missing(path: Path | None) -> bool:
 
 
 def _derive_config(context: click.Context) -> Config:
-    """Write no configuration, because a later command would prefer it to changed variables."""
+    """Build the configuration in memory: a file would override later changes to the variables."""
     from multipaxos.joining.directory import CONFIG_FILE
     from multipaxos.joining.generated_files import ca_certificates, issue_certificate
     from multipaxos.joining.settings import CLUSTER_NAME, read_settings
     from multipaxos.joining.tls import temporary_file
 
     settings = read_settings()
+    certificate_file = context.with_resource(temporary_file(issue_certificate(settings, None)))
+    ca_file = context.with_resource(temporary_file(ca_certificates(settings)))
     return Config(
         cluster=CLUSTER_NAME,
         servers={entry.uid: entry.server for entry in settings.entries},
-        tls=TlsFiles(
-            certificate_file=context.with_resource(
-                temporary_file(issue_certificate(settings, None))
-            ),
-            ca_file=context.with_resource(temporary_file(ca_certificates(settings))),
-        ),
+        tls=TlsFiles(certificate_file=certificate_file, ca_file=ca_file),
         options=ServerDefaults(state_dir=settings.directory),
         # The replica's record of restores and recoveries lies beside this path.
         path=settings.directory / CONFIG_FILE,

@@ -1,4 +1,9 @@
-"""Finds out whether servers still run, without logging in to them."""
+"""
+Finds out whether servers still run, without logging in to them.
+
+A member that receives a message addressed to another server replies with a removal notice. The
+notice has its chain id, the members' incarnation ids (``births``), and whether it lacks a majority.
+"""
 
 import select
 import socket
@@ -21,32 +26,35 @@ from multipaxos.runtime.peers.removal_notices import RemovalNotice, verify_notic
 PROBE_SECONDS = 2.0
 PAUSE_SECONDS = 0.5
 PROBE_ATTEMPTS = 3
-"""How often a server is asked for a bulletin, because datagrams can be lost."""
+"""How often a probe is sent, because datagrams can be lost."""
 PLACEHOLDER_UID = "-"
-"""The receiver of the question. A member answers a message for another server with a bulletin."""
+"""The sender and receiver named in a probe."""
 
 
 def accepts_connections(endpoint: Endpoint) -> bool:
-    """Tell whether a program takes a connection and keeps it, unlike a forwarder to a dead one."""
+    """Return whether *endpoint* accepts a connection and keeps it open."""
     with suppress(OSError), socket.create_connection(endpoint, PROBE_SECONDS) as connection:
-        return not select.select([connection], [], [], PAUSE_SECONDS)[0]
+        # A port forwarder to a dead server accepts the connection too, but then closes it.
+        readable, _, _ = select.select([connection], [], [], PAUSE_SECONDS)
+        return not readable
     return False
 
 
 def possibly_active_peers(config: Config, peers: Sequence[Address], chain_id: str) -> list[Address]:
     """
-    Return those of the *peers* that keep *chain_id* or a relative, unless they cannot decide.
+    Return the *peers* that may still decide links on a chain with the same origin as *chain_id*.
 
-    The *peers* may be only a part of their cluster. So it counts as stopped only if those that run
-    are a minority, and each says in its bulletin that no majority answers it. A server that takes
-    connections but sends no bulletin may be frozen, or have another key.
+    The origin is the part of a chain id that stays the same through restores and recoveries.
+
+    The *peers* may be only a part of their cluster. So the cluster counts as stopped only if the
+    running peers are a minority, and each reports that it cannot reach a majority. A server that
+    accepts connections but sends no notice may be frozen, or have another cluster key.
     """
     with ThreadPoolExecutor() as threads:
         are_open = threads.map(accepts_connections, [peer.endpoint for peer in peers])
         running = [peer for peer, is_listening in zip(peers, are_open, strict=True) if is_listening]
-        notices = dict(
-            zip(running, threads.map(partial(_probe_peer, config), running), strict=True)
-        )
+        replies = threads.map(partial(_probe_peer, config), running)
+        notices = dict(zip(running, replies, strict=True))
     related = {
         peer: notice
         for peer, notice in notices.items()
@@ -69,15 +77,15 @@ def _probe_peer(config: Config, peer: Address) -> RemovalNotice | None:
         receiver=PLACEHOLDER_UID,
         message=OtherChain(),
     )
-    messages = PeerEncryption(config.cluster, PLACEHOLDER_UID, keys).encrypt(
-        encode_envelope(probe), PLACEHOLDER_UID
-    )
+    encryption = PeerEncryption(config.cluster, PLACEHOLDER_UID, keys)
+    messages = encryption.encrypt(encode_envelope(probe), PLACEHOLDER_UID)
     with suppress(OSError):
         family, kind, _, _, address = socket.getaddrinfo(*peer.endpoint, type=socket.SOCK_DGRAM)[0]
         with socket.socket(family, kind) as udp:
             for _ in range(PROBE_ATTEMPTS):
                 for message in messages:
                     udp.sendto(message, address)
-                if select.select([udp], [], [], PAUSE_SECONDS)[0]:
+                readable, _, _ = select.select([udp], [], [], PAUSE_SECONDS)
+                if readable:
                     return verify_notice(udp.recv(DATAGRAM_BYTES_MAX), keys)
     return None

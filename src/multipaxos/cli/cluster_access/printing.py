@@ -1,4 +1,4 @@
-"""Print the result of a request, as a line or as JSON."""
+"""Prints the result of a command-line request, as a line or as JSON."""
 
 import json
 from typing import Any, NoReturn
@@ -16,14 +16,15 @@ def print_result(targets: Targets, line: str | bytes, *, done: str, **fields: An
 
     *done* says what was done, for the error message if printing fails.
     """
+    output = json.dumps(fields) if targets.as_json else line
     try:
-        click.echo(json.dumps(fields) if targets.as_json else line, nl=isinstance(line, str))
+        click.echo(output, nl=isinstance(line, str))
     except OSError as error:
         raise OutputLostError(error, f"{done}. This") from error
 
 
 def print_write_result(targets: Targets, chosen: Chosen, key: str | None, *, why_not: str) -> None:
-    """Print that the value, or that of *key*, was set; or *why_not*, with exit code 3."""
+    """Print that a write took effect, or else report *why_not* and exit with code 3."""
     if chosen.result or targets.as_json:
         line = f"done: link {chosen.link}"
         done = f"The value was set, in link {chosen.link}" if chosen.result else "Nothing was done"

@@ -1,4 +1,4 @@
-"""Send one request through the client library."""
+"""Sends a command-line request through the client library, and explains any errors."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
@@ -15,7 +15,7 @@ from multipaxos.machines.texts import byte_length, from_python_string
 
 
 def check_arguments(targets: Targets, *arguments: str) -> None:
-    """Refuse texts that the servers would refuse; exit code 2."""
+    """Raise BadInputError for arguments that the servers would refuse."""
     for argument in arguments:
         try:
             size = byte_length(from_python_string(argument))
@@ -37,9 +37,9 @@ def connect_for_request(
     wait_seconds: float = 0,
 ) -> Iterator[Value]:
     """
-    Connect for a request with these *texts*, and explain whatever goes wrong or takes long.
+    Connect for a request with these *arguments*, and explain any error or long wait.
 
-    The request is about *key*, or about a state without keys if that is None.
+    *key* is the key that the request accesses, or None for the cluster's single unnamed value.
     """
     check_arguments(targets, *arguments)
     with (
@@ -54,7 +54,7 @@ def connect_for_request(
 def execute_for_key(
     targets: Targets, key: str | None, *command: str, is_read: bool = False
 ) -> Chosen:
-    """Execute a *command* about *key*; return its link and its result."""
+    """Execute a *command* on *key*; return its link and its result."""
     with connect_for_request(targets, *command, key=key, is_read=is_read) as store:
         return chosen_or_raise(store.execute(*command))
 
@@ -62,7 +62,7 @@ def execute_for_key(
 def execute_any(
     targets: Targets, store: Value, command: Sequence[str], *, hint: str = ""
 ) -> Chosen:
-    """Execute any *command*. An error shows its right form, or *hint* if it is unknown."""
+    """Execute any *command*. Add its syntax to a usage error, or *hint* if it is unknown."""
     name = command[0].upper()
     try:
         return chosen_or_raise(store.execute(name, *command[1:]))
@@ -70,7 +70,9 @@ def execute_any(
         failure = to_cli_error(error)
         if failure.kind == "command":
             kind = classify_error(error)
-            is_unknown = hint and kind is ErrorKind.UNKNOWN_COMMAND
-            advice = hint if is_unknown else usage_hint(name, kind, targets.usages())
+            if hint and kind is ErrorKind.UNKNOWN_COMMAND:
+                advice = hint
+            else:
+                advice = usage_hint(name, kind, targets.usages())
             failure = NoResultError("command", failure.message + advice, EXIT_USAGE)
         raise failure from error

@@ -1,4 +1,4 @@
-"""Ask all servers for their statuses."""
+"""Fetches and interprets the statuses of a cluster's servers, for the command line."""
 
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -20,7 +20,7 @@ StatusResponses: TypeAlias = Mapping[str, dict[str, Any] | ClientError]
 """Each server's status by its name, or the error that came instead."""
 
 EARLIER_RELEASES = {2: "0.2.0", 3: "0.3.0", 4: "0.4.0"}
-"""The releases that do not report their number, by their version of the built-in machines."""
+"""The releases that do not report their number, by the version of their state machines."""
 
 
 def successful_statuses(responses: StatusResponses) -> dict[str, dict[str, Any]]:
@@ -33,7 +33,7 @@ def successful_statuses(responses: StatusResponses) -> dict[str, dict[str, Any]]
 
 
 def require_an_answer(responses: StatusResponses) -> None:
-    """If no server answered, end the command with the first one's reason."""
+    """If no server answered, fail the command with the first server's error."""
     errors = [response for response in responses.values() if isinstance(response, ClientError)]
     if len(errors) == len(responses):
         raise to_cli_error(errors[0], is_read=True)
@@ -45,7 +45,7 @@ def newest_status(statuses: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:
 
 
 def release_of(status: Mapping[str, Any]) -> str:
-    """Return the release of the server with this *status*; empty if that does not show it."""
+    """Return the release of the server with this *status*; empty if it is unknown."""
     version = status.get("machine_version", 0) if status.get("state") in MACHINES else 0
     return status.get("release") or EARLIER_RELEASES.get(version, "")
 
@@ -53,6 +53,7 @@ def release_of(status: Mapping[str, Any]) -> str:
 def voters_and_quorums(statuses: Iterable[Mapping[str, Any]]) -> tuple[list[str], Quorums]:
     """Return the voters and their quorums, according to the newest of these *statuses*."""
     newest = newest_status(statuses)
+    # Rules are the replicated settings. Only their quorum sizes matter here.
     if not newest.get("members"):
         voters = sorted({*newest["peers"], newest["uid"]})
         return voters, quorums_of(voters, Rules(sessions_max=1))
@@ -62,7 +63,7 @@ def voters_and_quorums(statuses: Iterable[Mapping[str, Any]]) -> tuple[list[str]
 
 
 def fetch_target_statuses(targets: Targets) -> StatusResponses:
-    """Return each server's status or error by name; all are asked at once."""
+    """Query all target servers in parallel; return each server's status or error by name."""
 
     def fetch(client: Client) -> dict[str, Any] | ClientError:
         try:
@@ -79,19 +80,18 @@ def fetch_target_statuses(targets: Targets) -> StatusResponses:
 
 def mark_obsolete_chains(responses: StatusResponses, record: ChainRecord) -> StatusResponses:
     """
-    Name in each status the chain that its own was *given_up_for*, by the others or *record*.
+    Mark the statuses of servers whose chain was superseded by a recovery or a restore.
 
-    Such a status also gets the record's *advice*, which ends a message about it.
+    The newer chains are taken from the statuses and from *record*. A marked status gets the newer
+    chain's id as ``given_up_for``, and a hint to append to error messages as ``advice``.
     """
     statuses = successful_statuses(responses)
     successors = [*record.successors, *filter(None, map(successor_chain, statuses.values()))]
     marked = dict(responses)
     for uid, status in statuses.items():
-        chain, link, predecessor = (
-            status.get("chain", ""),
-            status.get("link", -1),
-            status.get("succeeds", ""),
-        )
+        chain = status.get("chain", "")
+        link = status.get("link", -1)
+        predecessor = status.get("succeeds", "")
         for successor in successors:
             if successor.supersedes(chain, link, succeeds=predecessor):
                 advice = record.deletion_hint(successor.chain_id)
@@ -101,20 +101,23 @@ def mark_obsolete_chains(responses: StatusResponses, record: ChainRecord) -> Sta
 
 def successor_chain(status: Mapping[str, Any]) -> SuccessorChain | None:
     """Return the chain in *status*, if it began with a recovery or a restore."""
-    # Before release 0.7.0, only the chain's name shows that, by beginning with its origin.
+    # Before release 0.7.0, only the chain id shows this: it begins with the original id and a dot.
     origin = origin_of(status["chain"]) if "." in status.get("chain", "") else ""
     predecessor = status.get("succeeds", origin)
-    return SuccessorChain(status["chain"], predecessor, status["link"]) if predecessor else None
+    if not predecessor:
+        return None
+    return SuccessorChain(status["chain"], predecessor, status["link"])
 
 
 def has_vote(status: Mapping[str, Any]) -> bool:
-    """Tell whether the server with this *status* votes on the link in progress."""
+    """Return whether the server with this *status* votes on the link in progress."""
     return status["phase"] in ("serving", "cut off")
 
 
 def fetch_member_statuses(targets: Targets) -> tuple[Targets, StatusResponses]:
     """Return the statuses of all servers by uid, also of members that the configuration lacks."""
     initial_responses = fetch_target_statuses(targets)
+    # The user may have named servers by HOST:PORT.
     uids = {
         name: response["uid"]
         for name, response in successful_statuses(initial_responses).items()
@@ -136,7 +139,7 @@ def fetch_member_statuses(targets: Targets) -> tuple[Targets, StatusResponses]:
     }
     answers = fetch_target_statuses(replace(targets, servers=others)) if others else {}
     for uid, answer in answers.items():
-        # The chain's address counts, unless only the configured one can be reached from here.
+        # Prefer the address in the chain, unless only the configured address is reachable.
         if not (isinstance(answer, ClientError) and isinstance(responses.get(uid), dict)):
             responses[uid] = answer
             targets = replace(targets, servers={**targets.servers, uid: others[uid]})
@@ -148,25 +151,25 @@ def fetch_cluster_status(targets: Targets) -> tuple[Targets, StatusResponses]:
     Like :func:`fetch_member_statuses`, but with an entry for every voter.
 
     A voter that gives no status may still work with the others. In that case the serving servers
-    are asked about it, and their statuses list the voters that each one *hears*.
+    are asked which voters they are in contact with, and their statuses list these as ``hears``.
     """
     targets, responses = fetch_member_statuses(targets)
     statuses = successful_statuses(responses)
     with_members = {uid: status for uid, status in statuses.items() if status.get("members")}
-    unresponsive = (
-        [uid for uid in voters_and_quorums(with_members.values())[0] if uid not in statuses]
-        if with_members
-        else []
-    )
+    unresponsive = []
+    if with_members:
+        voters, _ = voters_and_quorums(with_members.values())
+        unresponsive = [uid for uid in voters if uid not in statuses]
 
     def fetch(uid: str) -> None:
         with suppress(ClientError), targets.client(targets.servers[uid]) as client:
-            with_members[uid]["hears"] = client.voters_heard(
-                timeout_seconds=targets.timeout_seconds
-            )
+            in_contact = client.voters_heard(timeout_seconds=targets.timeout_seconds)
+            with_members[uid]["hears"] = in_contact
 
     if unresponsive:
+        voting = [uid for uid, status in with_members.items() if has_vote(status)]
         with ThreadPoolExecutor(max_workers=len(with_members)) as threads:
-            list(threads.map(fetch, [uid for uid in with_members if has_vote(with_members[uid])]))
-    unlisted = NotReachableError("no configuration has its address")
-    return targets, {**responses, **{uid: unlisted for uid in unresponsive if uid not in responses}}
+            list(threads.map(fetch, voting))
+    error = NotReachableError("no configuration has its address")
+    unlisted = {uid: error for uid in unresponsive if uid not in responses}
+    return targets, {**responses, **unlisted}

@@ -1,4 +1,4 @@
-"""Which servers the client commands ask, and the options that choose them."""
+"""The servers that a command contacts, and the command-line options that choose them."""
 
 import re
 import time
@@ -63,7 +63,7 @@ class TargetServer(NamedTuple):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Targets:
     """
-    The *servers* that a command asks, by uid, or by address if the user gave an address.
+    The *servers* that a command contacts, by uid, or by address if the user gave an address.
 
     They are tried in this order until *timeout_seconds* have passed.
     """
@@ -76,7 +76,7 @@ class Targets:
     is_explicit: bool = False
     """True if the user has chosen the servers, instead of leaving that to the configuration."""
     is_in_config: bool = True
-    """False if the user gave only addresses that the configuration lacks, as those of a drill."""
+    """False if the user gave only addresses that the configuration lacks, as in a test restore."""
 
     @classmethod
     def from_config(
@@ -88,9 +88,10 @@ class Targets:
         as_json: bool = False,
     ) -> Self:
         """Return the servers in the comma-separated list *via*; by default, all of *config*."""
-        addresses = (
-            ParsedAddresses(servers=tuple(config.servers)) if via is None else parse_via(via)
-        )
+        if via is None:
+            addresses = ParsedAddresses(servers=tuple(config.servers))
+        else:
+            addresses = parse_via(via)
         servers = {name: _find_server(config, name) for name in addresses.servers}
         listed = {server.client.endpoint for server in config.servers.values()}
         return cls(
@@ -118,7 +119,7 @@ class Targets:
         }
 
     def chain_record(self) -> ChainRecord:
-        """Read what is known here of recoveries and restores."""
+        """Read this machine's record of the chains that recoveries and restores have started."""
         endpoints = [server.endpoint for server in self.servers.values()]
         listed = [server.client.endpoint for server in self.config.servers.values()]
         return ChainRecord(self.config.path, endpoints, configured_endpoints=listed)
@@ -129,7 +130,7 @@ class Targets:
         return names.get(address, address)
 
     def client(self, *servers: TargetServer) -> Client:
-        """Return a client that asks *servers*, by default all; it is not connected yet."""
+        """Return an unconnected client for *servers*, by default for all targets."""
         return Client(
             [server.endpoint for server in servers or self.servers.values()],
             user=self.config.client_user,
@@ -146,7 +147,7 @@ class Targets:
         return {}
 
     def connect(self) -> Value:
-        """Connect to the replicated value."""
+        """Connect to the replicated store."""
         pool = build_pool(
             [format_endpoint(server.endpoint) for server in self.servers.values()],
             lambda _: BlockingBackend(socket_opener(self.config)),
@@ -163,22 +164,22 @@ class Targets:
     @contextmanager
     def open_store(self, *, is_read: bool = False, wait_seconds: float = 0) -> Iterator[Value]:
         """
-        Connect to the replicated value; turn client errors into messages with exit codes.
+        Connect to the replicated store; turn client errors into messages with exit codes.
 
         If no server answers, a read (*is_read*) needs no warning that something may have changed.
-        With *wait_seconds*, the search for a server goes on for so long despite the timeout.
+        Connecting is retried for *wait_seconds*, even if that exceeds the timeout.
         """
         deadline = time.monotonic() + self.timeout_seconds
         try:
             with self._await_server(wait_seconds) as store:
-                # The timeout covers both finding a server and asking it.
+                # The timeout covers both finding a server and the request.
                 store.timeout_seconds = max(0.0, deadline - time.monotonic())
                 yield store
         except ClientError as error:
             raise to_cli_error(error, is_read=is_read) from error
 
     def _await_server(self, wait_seconds: float) -> Value:
-        """Connect. After the timeout, say why, and keep trying until *wait_seconds* are over."""
+        """Connect. After the timeout, warn once, and retry until *wait_seconds* have passed."""
         seconds = self.timeout_seconds
         deadline = time.monotonic() + wait_seconds
         has_warned = False
@@ -186,7 +187,8 @@ class Targets:
             try:
                 return replace(self, timeout_seconds=seconds).connect()
             except NotReachableError as error:
-                if (seconds := min(deadline - time.monotonic(), self.timeout_seconds)) <= 0:
+                seconds = min(deadline - time.monotonic(), self.timeout_seconds)
+                if seconds <= 0:
                     raise
                 if not has_warned:
                     has_warned = True
@@ -197,9 +199,8 @@ def _find_server(config: Config, name: str) -> TargetServer:
     if ":" in name:
         # An address may belong to a cluster whose configuration is not on this machine.
         return TargetServer(parse_address(name, "an address in --via").endpoint, None)
-    return TargetServer(
-        require_server(config, name).client.endpoint, Identity(config.cluster, name)
-    )
+    server = require_server(config, name)
+    return TargetServer(server.client.endpoint, Identity(config.cluster, name))
 
 
 class ClientCommand(click.Command):
@@ -207,9 +208,9 @@ class ClientCommand(click.Command):
 
     @override
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse *args*. A negative number is a value; explain how to write others with a dash."""
+        """Parse *args*, treating negative numbers as values. Suggest ``--`` for unknown options."""
         names = {name for option in self.get_params(ctx) for name in option.opts}
-        arguments = takewhile("--".__ne__, args)
+        arguments = takewhile(lambda argument: argument != "--", args)
         unknown = [
             argument
             for argument in arguments
@@ -227,7 +228,7 @@ class ClientCommand(click.Command):
 def read_targets(
     config_path: Path | None, via: str | None, timeout_seconds: float, *, as_json: bool = False
 ) -> Targets:
-    """Return the servers that these options, and those for the login, name."""
+    """Return the targets for these options and the current command's login options."""
     config = client_config(config_path, allows_host_list=True, allows_join_variables=via is None)
     if via is None and config.patroni is not None:
         via = config.patroni.hosts
@@ -250,13 +251,13 @@ def cluster_options(*, timeout: Callable[[F], F], has_json: bool = True) -> Call
             **command_options: Any,
         ) -> Any:
             with report_errors(as_json=as_json):
-                return command(
-                    read_targets(config_path, via, timeout_seconds, as_json=as_json),
-                    **command_options,
-                )
+                targets = read_targets(config_path, via, timeout_seconds, as_json=as_json)
+                return command(targets, **command_options)
 
         decorated = login_options(config_option(with_targets))
-        return via_option(timeout(cast("F", json_option(decorated) if has_json else decorated)))
+        if has_json:
+            decorated = json_option(decorated)
+        return via_option(timeout(cast("F", decorated)))
 
     return decorate
 

@@ -1,4 +1,10 @@
-"""Describes the stored Valkeys, for ``status`` and ``inspect``."""
+"""
+Describes the Valkey data sets in a cluster, for the commands ``status`` and ``inspect``.
+
+A keeper (``multipaxos valkey``) runs a Valkey server. The primary keeper stores a snapshot and the
+replication log in the cluster's keys. The log head is the key that records their sizes and the
+current primary.
+"""
 
 import time
 from collections.abc import Iterator, Mapping
@@ -29,32 +35,30 @@ from multipaxos.valkey.stored_format import (
 
 MIB = 2**20
 HEARTBEAT_SECONDS = 0.7
-"""A primary writes its head within this time."""
+"""The primary rewrites the log head at least this often."""
 
 
 def add_valkey_details(responses: StatusResponses, targets: Targets) -> StatusResponses:
-    """Add to each Valkey in the statuses what its keys say, if those can be read."""
-    if not (statuses := successful_statuses(responses)):
+    """Add sizes and keepers to each Valkey in the statuses, if its keys can be read."""
+    statuses = successful_statuses(responses)
+    if not statuses:
         return responses
     newest = newest_status(statuses.values())
-    serving = {uid: entry for uid, entry in targets.servers.items() if uid in statuses}
-    valkeys = [dict(entry) for entry in newest.get("valkeys", ())]
-    for valkey in valkeys if serving and newest["phase"] == "serving" else ():
-        with suppress(ClientError):
-            database_targets = replace(targets, servers=serving, database=valkey["database"])
-            valkey.update(
-                _read_valkey_status(
-                    database_targets, StorageKeys(valkey["name"]), ClusterSpace.from_status(newest)
-                )
-            )
-    return {
-        **responses,
-        **{uid: entry | {"valkeys": valkeys} for uid, entry in statuses.items() if valkeys},
-    }
+    serving = {uid: server for uid, server in targets.servers.items() if uid in statuses}
+    valkeys = [dict(valkey) for valkey in newest.get("valkeys", ())]
+    if serving and newest["phase"] == "serving":
+        for valkey in valkeys:
+            with suppress(ClientError):
+                database_targets = replace(targets, servers=serving, database=valkey["database"])
+                keys = StorageKeys(valkey["name"])
+                space = ClusterSpace.from_status(newest)
+                valkey.update(_read_valkey_status(database_targets, keys, space))
+    detailed = {uid: status | {"valkeys": valkeys} for uid, status in statuses.items() if valkeys}
+    return {**responses, **detailed}
 
 
 def quota_usage(head: LogHead, space: ClusterSpace) -> dict[str, int | None]:
-    """Return what the Valkey with this *head* takes of the quota, and how much more it may."""
+    """Return the used and free bytes of the storage quota, for the Valkey with this *head*."""
     free_bytes = max(0, min(space.budget_left(head), space.free_bytes))
     return {
         "snapshot_bytes": head.snapshot_cost,
@@ -65,55 +69,64 @@ def quota_usage(head: LogHead, space: ClusterSpace) -> dict[str, int | None]:
 
 def describe_valkey(valkey: Mapping[str, Any]) -> Iterator[str]:
     """Yield a line with the name and the size of a Valkey, and one for each of its keepers."""
-    name = valkey["name"] + (f" in database {valkey['database']}" if valkey["database"] else "")
+    name = valkey["name"]
+    if valkey["database"]:
+        name += f" in database {valkey['database']}"
     if "damage" in valkey:
         yield f"{name}: {valkey['damage']}"
         return
     if "log_bytes" not in valkey:
-        yield f"{name}: {_format_size(valkey['bytes'])}; its keys cannot be read now, or by this user"
+        size = _format_size(valkey["bytes"])
+        yield f"{name}: {size}; its keys cannot be read now, or by this user"
         return
-    free_space = (
-        "no quota"
-        if (free_bytes := valkey["room_bytes"]) is None
-        else f"room for {_format_size(free_bytes)} more"
-    )
-    snapshot, log = _format_size(valkey["snapshot_bytes"]), _format_size(valkey["log_bytes"])
+    free_bytes = valkey["room_bytes"]
+    free_space = "no quota" if free_bytes is None else f"room for {_format_size(free_bytes)} more"
+    snapshot = _format_size(valkey["snapshot_bytes"])
+    log = _format_size(valkey["log_bytes"])
     yield f"{name}: snapshot {snapshot}, log {log}, {free_space}"
-    if "keepers" in valkey and not any(instance["is_primary"] for instance in valkey["keepers"]):
+    if "keepers" in valkey and not any(keeper["is_primary"] for keeper in valkey["keepers"]):
         yield "  no primary"
     for keeper in valkey.get("keepers", ()):
-        lag = "" if keeper["lag_bytes"] is None else f", {keeper['lag_bytes']:,} bytes behind"
-        description = (
-            f"primary {keeper['address']}"
-            if keeper["is_primary"]
-            else f"standby {keeper['address']}{lag}"
-        )
-        yield f"  {description}: {keeper['trouble']}" if keeper["trouble"] else f"  {description}"
+        yield f"  {_describe_keeper(keeper)}"
+
+
+def _describe_keeper(keeper: Mapping[str, Any]) -> str:
+    if keeper["is_primary"]:
+        description = f"primary {keeper['address']}"
+    else:
+        description = f"standby {keeper['address']}"
+        if keeper["lag_bytes"] is not None:
+            description += f", {keeper['lag_bytes']:,} bytes behind"
+    if keeper["trouble"]:
+        description += f": {keeper['trouble']}"
+    return description
 
 
 def _read_valkey_status(targets: Targets, keys: StorageKeys, space: ClusterSpace) -> dict[str, Any]:
     with targets.connect() as store:
-        encoded_head, erasure_record, *values = store.get_many(
-            keys.head, keys.deletion_notice, *keys.reports
-        )
+        values = store.get_many(keys.head, keys.deletion_notice, *keys.reports)
+        encoded_head, deletion_notice, *encoded_reports = values
         try:
             head = decode_head(encoded_head, keys.head) or LogHead()
         except FormatError as error:
-            return {
-                "damage": f"{error}. Then, {advice_from_notice(erasure_record)}"
-                if erasure_record
-                else str(error)
-            }
-        if erasure_record and not encoded_head:
-            return {"damage": f"its keys were deleted; {advice_from_notice(erasure_record)}"}
-        # The head of a dead primary still names it, and so does its report for a few seconds.
-        deadline, primary = time.monotonic() + HEARTBEAT_SECONDS, head.primary
+            if deletion_notice:
+                return {"damage": f"{error}. Then, {advice_from_notice(deletion_notice)}"}
+            return {"damage": str(error)}
+        if deletion_notice and not encoded_head:
+            return {"damage": f"its keys were deleted; {advice_from_notice(deletion_notice)}"}
+        # Wait for a heartbeat: the head still names a dead primary, and its report also remains
+        # for a few seconds.
+        deadline = time.monotonic() + HEARTBEAT_SECONDS
+        primary = head.primary
         while primary and store.get(keys.head) == encoded_head:
             time.sleep(HEARTBEAT_SECONDS / 10)
-            primary = primary if time.monotonic() < deadline else None
-    reports = {report.address: report for report in map(decode_report, values) if report}
-    primary_report = primary and reports.pop(primary.address, KeeperReport(address=primary.address))
-    keepers = [asdict(primary_report) | {"is_primary": True}] if primary_report else []
+            if time.monotonic() >= deadline:
+                primary = None
+    reports = {report.address: report for report in map(decode_report, encoded_reports) if report}
+    keepers = []
+    if primary:
+        primary_report = reports.pop(primary.address, KeeperReport(address=primary.address))
+        keepers.append(asdict(primary_report) | {"is_primary": True})
     keepers += [asdict(report) for _, report in sorted(reports.items()) if not report.is_primary]
     return quota_usage(head, space) | {"keepers": keepers}
 

@@ -1,4 +1,8 @@
-"""What ``multipaxos install`` asks of the servers, before it changes a host and afterwards."""
+"""
+The safety and health checks that ``multipaxos install`` runs before and after it changes a host.
+
+Messages call the deployment folder, from which it installs, the "set-up".
+"""
 
 import re
 import time
@@ -37,10 +41,10 @@ MACHINE_VERSIONS = {
     (0, 11): 11,
     (0, 12): 11,
 }
-"""The newest version of the built-in machines that each release has."""
+"""The newest version of the built-in state machines in each release."""
 POLL_SECONDS = 1.0
 FAILING_ALARMS = ("MultipaxosServerMissing", "MultipaxosFilesRefused")
-"""With one of these, a server does not work as it was installed."""
+"""The alarms that mean that a server's installation has failed."""
 
 
 # ------------------------------------------------------------------------------------------- before
@@ -51,9 +55,8 @@ def refuse_unknown_keys(deployment: Deployment, responses: StatusResponses) -> N
     path = deployment.config.cluster_key_file
     if path is None or path.parent != deployment.folder:
         return
-    serving = [
-        status for status in successful_statuses(responses).values() if status["phase"] == "serving"
-    ]
+    statuses = successful_statuses(responses).values()
+    serving = [status for status in statuses if status["phase"] == "serving"]
     used = {name for status in serving for name in status.get("cluster_keys", ())}
     if used and used.isdisjoint(fingerprints_of(read_keys(path))):
         raise CommandFailedError(
@@ -63,34 +66,37 @@ def refuse_unknown_keys(deployment: Deployment, responses: StatusResponses) -> N
 
 
 def check_release(wheel: str, responses: StatusResponses) -> bool:
-    """Refuse a *wheel* that cannot run the chain. Return whether it is known that it can."""
+    """Refuse a *wheel* that is too old for the chain. Return whether it is known to be usable."""
     release = re.match(r"multipaxos-(\d+)\.(\d+)", wheel)
-    wheel_version = release and MACHINE_VERSIONS.get((int(release[1]), int(release[2])))
+    if release is None:
+        return False
+    major, minor = map(int, release.groups())
+    wheel_version = MACHINE_VERSIONS.get((major, minor))
+    # "rules" are the replicated settings, and "state" is the kind of state machine.
     statuses = [status for status in successful_statuses(responses).values() if status.get("rules")]
     if not (wheel_version and statuses):
         return False
-    # A user's own machine has versions of its own, which no wheel decides.
-    chain_version = max(
-        reported["rules"]["machine_version"] if reported["state"] in MACHINES else 0
-        for reported in statuses
-    )
+    # The version of a user-defined state machine does not depend on the wheel.
+    built_in = [status for status in statuses if status["state"] in MACHINES]
+    chain_version = max((status["rules"]["machine_version"] for status in built_in), default=0)
     if wheel_version < chain_version:
         raise CommandFailedError(
-            f"Nothing was changed: {wheel} cannot read the cluster's state. It has version {wheel_version} "
-            f"of the state machine, and the chain has switched to version {chain_version} for good. Give "
+            f"Nothing was changed: {wheel} cannot read the cluster's state. "
+            f"It has version {wheel_version} of the state machine, "
+            f"and the chain has switched to version {chain_version} for good. Give "
             "'multipaxos setup' a newer --wheel, or restore a backup from before the switch."
         )
     return True
 
 
 def listed_members(deployment: Deployment, responses: StatusResponses) -> tuple[str, ...]:
-    """Return the servers of *deployment* that are members; all of them if no server tells."""
+    """Return the servers of *deployment* that are members; all if the members are unknown."""
     members = _member_uids(responses)
     return tuple(uid for uid in deployment.config.servers if not members or uid in members)
 
 
 def refuse_unlisted_members(deployment: Deployment, responses: StatusResponses) -> None:
-    """Refuse a set-up that lacks a member, which would then miss new keys and certificates."""
+    """Refuse a deployment that lacks a member, which would then miss new keys and certificates."""
     for uid in _member_uids(responses):
         if uid not in deployment.config.servers:
             setup = f"multipaxos setup {shell_quote(deployment.folder)} {uid}=HOST"
@@ -100,7 +106,7 @@ def refuse_unlisted_members(deployment: Deployment, responses: StatusResponses) 
 
 
 def why_unsafe_to_stop(uid: str, responses: StatusResponses) -> str | None:
-    """Say why the server *uid* must not stop now; None if it may."""
+    """Return why the server *uid* must not stop now; None if it may."""
     statuses = successful_statuses(responses)
     if not statuses:
         return f"no server can be asked ({responses[uid]}); --force restarts it anyway"
@@ -109,41 +115,43 @@ def why_unsafe_to_stop(uid: str, responses: StatusResponses) -> str | None:
     others = [name for name in voters if name != uid]
     missing = [name for name in others if name not in serving]
     is_idle = uid not in voters or uid in statuses.keys() - serving
-    # If nobody is missing, as in a cluster of one, no better moment will come.
+    # If no voter is missing, as in a single-server cluster, waiting would not make it any safer.
     if is_idle or not missing or quorums.can_decide([*serving.intersection(others)]):
         return None
-    return f"without it and {format_names(missing)}, nothing could be decided; --force restarts it anyway"
+    names = format_names(missing)
+    return f"without it and {names}, nothing could be decided; --force restarts it anyway"
 
 
 def _member_uids(responses: StatusResponses) -> list[str]:
-    statuses = [
-        status for status in successful_statuses(responses).values() if status.get("members")
-    ]
-    return [member["uid"] for member in newest_status(statuses)["members"]] if statuses else []
+    statuses = successful_statuses(responses).values()
+    with_members = [status for status in statuses if status.get("members")]
+    if not with_members:
+        return []
+    return [member["uid"] for member in newest_status(with_members)["members"]]
 
 
 # -------------------------------------------------------------------------------------------- after
 
 
 def why_unhealthy(uid: str, responses: StatusResponses) -> str | None:
-    """Say why the server *uid* does not serve; None if it does, or only waits to be added."""
-    status, members = responses[uid], _member_uids(responses)
+    """Return why the server *uid* is not serving; None if it is, or only waits to be added."""
+    status = responses[uid]
+    members = _member_uids(responses)
     if isinstance(status, ClientError):
-        return (
-            None
-            if peers_in_contact_with(uid, responses)
-            else f"cannot be asked: {printable(str(status))}"
-        )
-    if "given_up_for" in status:
+        if peers_in_contact_with(uid, responses):
+            return None
+        return f"cannot be asked: {printable(str(status))}"
+    if "given_up_for" in status:  # A recovery or a restore has superseded its chain.
         message = f"keeps a chain that was given up for {status['given_up_for']}"
         return printable(message + status.get("advice", ""))
     if members and uid not in members:
         return None
-    alarms = [
-        message for name, message in status.get("alarms", {}).items() if name in FAILING_ALARMS
-    ]
-    if alarms or status["phase"] != "serving":
-        return printable(alarms[0] if alarms else f"does not serve ({status['phase']})")
+    alarms = status.get("alarms", {})
+    problems = [message for name, message in alarms.items() if name in FAILING_ALARMS]
+    if status["phase"] != "serving":
+        problems.append(f"does not serve ({status['phase']})")
+    if problems:
+        return printable(problems[0])
     return why_users_ignored(status) or None
 
 
@@ -155,23 +163,25 @@ def wait_until_healthy(
     steady_seconds: float,
 ) -> dict[str, str]:
     """
-    Wait until the servers *uids* serve, and see that they go on for *steady_seconds*.
+    Wait until the servers *uids* are healthy, and check that they stay so for *steady_seconds*.
 
-    Return what is wrong with each of those that fail to.
+    Return the problem of each server that fails the check.
     """
     deadline = time.monotonic() + wait_seconds
-    while (unhealthy := _unhealthy_servers(uids, fetch_statuses())) and time.monotonic() < deadline:
+    unhealthy = _unhealthy_servers(uids, fetch_statuses())
+    while unhealthy and time.monotonic() < deadline:
         time.sleep(POLL_SECONDS)
+        unhealthy = _unhealthy_servers(uids, fetch_statuses())
     if unhealthy:
         return unhealthy
     deadline = time.monotonic() + steady_seconds
     while True:
         time.sleep(POLL_SECONDS)
-        if (
-            unhealthy := _unhealthy_servers(uids, fetch_statuses())
-        ) or time.monotonic() >= deadline:
+        unhealthy = _unhealthy_servers(uids, fetch_statuses())
+        if unhealthy or time.monotonic() >= deadline:
             return {uid: f"did not stay up: it {why}" for uid, why in unhealthy.items()}
 
 
 def _unhealthy_servers(uids: Sequence[str], responses: StatusResponses) -> dict[str, str]:
-    return {uid: why for uid in uids if (why := why_unhealthy(uid, responses))}
+    problems = {uid: why_unhealthy(uid, responses) for uid in uids}
+    return {uid: problem for uid, problem in problems.items() if problem}

@@ -1,4 +1,4 @@
-"""Changes the text of a set-up's configuration, and keeps the operator's comments and layout."""
+"""Edits ``cluster.toml`` for ``multipaxos setup``, keeping the operator's comments and layout."""
 
 import tomllib
 from collections.abc import Mapping
@@ -13,7 +13,7 @@ GENERATED_HEADER = "# Made from the set-up's folder. A change here is overwritte
 
 
 def with_servers(text: str, servers: ServerConfigs) -> str:
-    """Return the configuration *text* with just these *servers*. Those that it has stay as is."""
+    """Return the configuration *text* with just these *servers*. Existing entries are unchanged."""
     listed = tomllib.loads(text).get("servers", {})
     for uid, server in servers.items():
         if uid not in listed:
@@ -27,10 +27,10 @@ def with_servers(text: str, servers: ServerConfigs) -> str:
 
 def config_for_servers(text: str) -> str:
     """Return the configuration *text* without the operator's login."""
-    # Without a user, the password is the one that the servers ask for.
-    return GENERATED_HEADER + (
-        without_login(text) if "client_user" in tomllib.loads(text) else text
-    )
+    # Without a user, the password is the shared one, which the servers need to check logins.
+    if "client_user" in tomllib.loads(text):
+        text = without_login(text)
+    return GENERATED_HEADER + text
 
 
 def without_login(text: str) -> str:

@@ -1,9 +1,9 @@
 """
-Keeps ``multipaxos install`` from putting an empty cluster in place of the one that a set-up had.
+Keeps ``multipaxos install`` from replacing an existing cluster with an empty one.
 
-A cluster keeps its *origin*, the first part of its chain's name, through every restore and
-recovery. Servers that all start without data found a cluster with a new origin, and look healthy.
-That is what follows a failed restore, so the set-up remembers its origin.
+A cluster keeps its *origin*, the first part of its chain id, through every restore and recovery.
+Servers that all start without data bootstrap a cluster with a new origin, and look healthy. This
+happens after a failed restore, so the deployment folder ("set-up" in messages) records the origin.
 """
 
 from multipaxos.chain.successor_chains import origin_of
@@ -17,7 +17,7 @@ RESTORE_ADVICE = "Restore a backup, and repeat this. To begin again without data
 
 
 def why_not_to_start(hosts: Hosts, responses: StatusResponses) -> str:
-    """Return a reason if the set-up has had a cluster, and no host has its data."""
+    """Return a reason if the deployment has had a cluster, and no host has its data."""
     if any(status.get("chain") for status in successful_statuses(responses).values()):
         return ""
     codes = {
@@ -25,7 +25,7 @@ def why_not_to_start(hosts: Hosts, responses: StatusResponses) -> str:
         for uid in hosts.deployment.config.servers
     }
     empty = [uid for uid, code in codes.items() if code in (EXIT_NEVER_HAD_DATA, EXIT_LOST_DATA)]
-    # The folder of release 0.9.0 has no origin, but its hosts know that they have run a server.
+    # Release 0.9.0 recorded no origin, but its hosts record that they have run a server.
     had_cluster = hosts.deployment.origin or EXIT_LOST_DATA in codes.values()
     if not had_cluster or 0 in codes.values():
         return ""
@@ -38,7 +38,7 @@ def why_not_to_start(hosts: Hosts, responses: StatusResponses) -> str:
 
 
 def refuse_empty_cluster(deployment: Deployment, responses: StatusResponses) -> None:
-    """Refuse to carry on with servers that have already formed an empty cluster."""
+    """Refuse to continue with servers that have already formed an empty cluster."""
     if empty_servers := _servers_of_empty_cluster(deployment, responses):
         raise CommandFailedError(
             f"This set-up has had the cluster {deployment.origin}, but a new one has begun without "
@@ -49,7 +49,7 @@ def refuse_empty_cluster(deployment: Deployment, responses: StatusResponses) -> 
 def record_cluster(
     deployment: Deployment, responses: StatusResponses, *, allows_empty_cluster: bool
 ) -> None:
-    """Let *deployment* remember what its serving servers tell of their cluster."""
+    """Record in *deployment* the origin and members that the current chain's servers report."""
     empty_servers = [] if allows_empty_cluster else _servers_of_empty_cluster(deployment, responses)
     for uid, status in successful_statuses(responses).items():
         if status["phase"] != "serving" or "given_up_for" in status or uid in empty_servers:
@@ -62,15 +62,12 @@ def record_cluster(
 
 
 def _servers_of_empty_cluster(deployment: Deployment, responses: StatusResponses) -> list[str]:
-    """Return the servers whose chain is not the set-up's, and did not begin with a backup."""
-    chains = {
-        uid: status.get("chain", "") for uid, status in successful_statuses(responses).items()
-    }
-    return [
-        uid
-        for uid, chain in chains.items()
-        if deployment.origin
-        and chain
-        and "." not in chain
-        and origin_of(chain) != deployment.origin
-    ]
+    """Return the servers whose chain has another origin, and did not begin with a backup."""
+    uids = []
+    for uid, status in successful_statuses(responses).items():
+        chain = status.get("chain", "")
+        # The id of a restored or recovered chain contains a dot.
+        began_empty = chain and "." not in chain
+        if deployment.origin and began_empty and origin_of(chain) != deployment.origin:
+            uids.append(uid)
+    return uids

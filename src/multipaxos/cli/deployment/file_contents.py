@@ -1,4 +1,4 @@
-"""What ``multipaxos setup`` writes: the contents of each file, by its path in the set-up."""
+"""Generates the files that ``multipaxos setup`` writes into a cluster's deployment folder."""
 
 import io
 import posixpath
@@ -23,6 +23,7 @@ from multipaxos.machines.keyspace.databases import DATABASES
 from multipaxos.system.clock import wall_milliseconds
 
 Files: TypeAlias = dict[str, bytes]
+"""The contents of files, by relative path."""
 
 CONFIG = "cluster.toml"
 CLIENTS = "clients"
@@ -37,7 +38,7 @@ TEMPLATES = Path(__file__).with_name("templates")
 UNIT = "multipaxos@.service"
 PROXY_UNIT = "multipaxos-proxy.service"
 LOCK_FILE = "multipaxos/cli/setup_files/runtime.txt"
-"""Where a wheel has its locked dependencies. Every release looks there in the wheels of others."""
+"""The path of the locked dependencies in a wheel. Other releases rely on it, so it cannot move."""
 SITE_PACKAGES = Path(__file__).parents[3]
 CHECKOUT = Path(__file__).parents[4]
 
@@ -51,20 +52,24 @@ def file_mode(name: str) -> int:
 
 def new_config(cluster: str, *, state_dir: str, has_host_names: bool) -> str:
     """Return the configuration of a new *cluster*, without its servers."""
-    listen = 'listen = "0.0.0.0"    # A host may resolve its own name to a loopback address.\n'
-    return Template(read_template(CONFIG)).substitute(
-        cluster=cluster, state_dir=state_dir, listen=listen if has_host_names else ""
-    )
+    listen = ""
+    if has_host_names:
+        listen = 'listen = "0.0.0.0"    # A host may resolve its own name to a loopback address.\n'
+    template = Template(read_template(CONFIG))
+    return template.substitute(cluster=cluster, state_dir=state_dir, listen=listen)
 
 
 def new_files(cluster: str, servers: Iterable[ServerConfig]) -> Files:
     """Return the operator's files for a new *cluster* of *servers*, and the clients' folder."""
-    ca, admin, app = make_ca(cluster), make_password(), make_password()
+    ca = make_ca(cluster)
+    admin_password = make_password()
+    app_password = make_password()
     writer = partial(users.User, write=("",), databases=tuple(DATABASES))
     first_users = {
-        "admin": writer(passwords=(hash_password(admin),), admin=True),
-        "app": writer(passwords=(hash_password(app),)),
+        "admin": writer(passwords=(hash_password(admin_password),), admin=True),
+        "app": writer(passwords=(hash_password(app_password),)),
     }
+    # The version stamp tells the servers which users file is the newest.
     users_text = with_new_stamp(
         users.format_users_file(first_users), old_text="", now_milliseconds=wall_milliseconds()
     )
@@ -74,15 +79,20 @@ def new_files(cluster: str, servers: Iterable[ServerConfig]) -> Files:
         "ca.key": ca.key,
         "cluster.key": cluster_key.format_key_file((cluster_key.make_key(),)).encode(),
         "users.toml": users_text.encode(),
-        "admin.password": f"{admin}\n".encode(),
+        "admin.password": f"{admin_password}\n".encode(),
         f"{CLIENTS}/{CONFIG}": (for_clients + format_server_tables(servers)).encode(),
         f"{CLIENTS}/ca.crt": ca.certificate,
-        f"{CLIENTS}/app.password": f"{app}\n".encode(),
+        f"{CLIENTS}/app.password": f"{app_password}\n".encode(),
     }
 
 
 def server_files(uid: str, reloaded: Files, read_at_start: Files, wheel: str, users: str) -> Files:
-    """Return these files of the server *uid*, its unit, and the script that installs them."""
+    """
+    Return all files for the server *uid*, including its systemd unit and its install script.
+
+    The server picks up changes to the *reloaded* files while it runs, but needs a restart for those
+    in *read_at_start*. *wheel* and *users* are file names.
+    """
     installer = install_script(
         NAME=[uid],
         ROLE=["server"],
@@ -96,11 +106,11 @@ def server_files(uid: str, reloaded: Files, read_at_start: Files, wheel: str, us
 
 
 def proxy_files(name: str, proxy: ProxyHost, reloaded: Files, wheel: str) -> Files:
-    """Return these files of the *proxy* called *name*, its unit, and its script."""
+    """Return the *reloaded* files of the proxy *name*, with its systemd unit and install script."""
     installer = install_script(
         NAME=[name], ROLE=["proxy"], WHEEL=[wheel], USERS=[], RELOADED=reloaded, READ_AT_START=[]
     )
-    # It has its own copy of the program, because a server on its host is restarted at another time.
+    # The proxy has its own copy of the program, because a server on its host restarts separately.
     unit = read_template(PROXY_UNIT)
     unit = unit.replace("/opt/multipaxos/", "/opt/multipaxos-proxy/")
     options = f" --listen {proxy.listen} --metrics {proxy.metrics}"
@@ -109,21 +119,19 @@ def proxy_files(name: str, proxy: ProxyHost, reloaded: Files, wheel: str) -> Fil
 
 
 def install_script(**lists: Iterable[str]) -> bytes:
-    """Return the installer, with these *lists* of names in place of their marks."""
+    """Return ``install.sh``, with each ``@PLACEHOLDER@`` replaced by its names in *lists*."""
     text = read_template("install.sh")
     for placeholder, names in lists.items():
-        for name in filter(
-            re.compile(r"^-|[^\w.+-]").search, names if placeholder != "NAME" else ()
-        ):
-            raise invalid_value_error(
-                "A file for the hosts", "named with letters, digits, '.' or '-'", name
-            )
+        for name in names:
+            if placeholder != "NAME" and re.search(r"^-|[^\w.+-]", name):
+                expected = "named with letters, digits, '.' or '-'"
+                raise invalid_value_error("A file for the hosts", expected, name)
         text = text.replace(f"@{placeholder}@", " ".join(names))
     return text.encode()
 
 
 def requirements_of(wheel: bytes | None) -> bytes:
-    """Return the locked dependencies of *wheel*; ours if it is older than 0.6.0, and has none."""
+    """Return the locked dependencies of *wheel*, or this release's: before 0.6.0, it has none."""
     if wheel is not None:
         try:
             with ZipFile(io.BytesIO(wheel)) as files:
@@ -137,14 +145,15 @@ def requirements_of(wheel: bytes | None) -> bytes:
 
 
 def _systemd_unit(config: Mapping[str, Any]) -> str:
-    """Return the shipped unit for a server with this *config*, without what that says itself."""
+    """Adapt the packaged systemd unit to *config*, dropping the settings that *config* provides."""
     text = read_template(UNIT)
     text = re.sub(r"#.*\nEnvironment=MULTIPAXOS_HOLD_VERSION=1\n", "", text)
     text = re.sub(r" --config (\S+).*", rf"\nEnvironment={CONFIG_VARIABLE}=\1", text)
     state_dir = _state_dir_on_host(config)
     if f"{state_dir}/".startswith(f"{STATE_DIRECTORY}/"):
         return text
-    # The unit hides the homes and /tmp, and makes the rest read-only. A bind mount undoes either.
+    # The unit hides home directories and /tmp, and makes the rest read-only. A bind mount lifts
+    # both restrictions.
     path = f'"{state_dir.replace("%", "%%")}"'
     text = text.replace(f"RequiresMountsFor={STATE_DIRECTORY}", f"RequiresMountsFor={path}")
     return text.replace("ProtectHome=yes", f"ProtectHome=tmpfs\nBindPaths={path}")
@@ -160,6 +169,6 @@ def _state_dir_on_host(config: Mapping[str, Any]) -> str:
 
 
 def read_template(name: str) -> str:
-    """Return the shipped file *name*. An editable install has some units in the checkout."""
+    """Return the template *name*. In an editable install, some units are in the source checkout."""
     folder = TEMPLATES if (TEMPLATES / name).exists() else CHECKOUT / "packaging/systemd"
     return (folder / name).read_text(encoding="utf-8")

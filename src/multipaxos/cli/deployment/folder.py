@@ -1,7 +1,11 @@
 """
-The folder of a set-up: the operator's originals, and the copies that are derived from them.
+The deployment folder, which ``multipaxos setup`` creates and ``multipaxos install`` distributes.
 
-The originals are the files at its top, those in ``clients``, and each server's certificate.
+It holds the operator's source files, and the files for each host that are generated from them. The
+source files are those at its top level, those in ``clients``, and each server's certificate.
+
+A restore or a recovery starts a successor chain. The origin is the first part of a chain id, which
+a chain shares with all its successors.
 """
 
 import os
@@ -52,15 +56,15 @@ ORIGIN_FILE = "cluster.origin"
 
 
 def is_deployment_folder(folder: Path) -> bool:
-    """Tell whether ``multipaxos setup`` has made *folder*."""
-    return (folder / file_contents.CONFIG).exists() and any(
-        (folder / name).exists()
-        for name in ("ca.key", f"{file_contents.CLIENTS}/{file_contents.CONFIG}")
-    )
+    """Return whether ``multipaxos setup`` has created *folder*."""
+    if not (folder / file_contents.CONFIG).exists():
+        return False
+    client_config = folder / file_contents.CLIENTS / file_contents.CONFIG
+    return (folder / "ca.key").exists() or client_config.exists()
 
 
 def distribution_advice(path: Path) -> str:
-    """Say how the changed file *path* gets to the servers."""
+    """Return instructions for getting the changed file *path* to the servers."""
     if is_deployment_folder(path.parent):
         return f"Run 'multipaxos install {shell_quote(path.parent)}'"
     return "Copy the file to each server's host, in any order"
@@ -69,9 +73,9 @@ def distribution_advice(path: Path) -> str:
 @dataclass
 class Deployment:
     """
-    The set-up in *folder*, whose configuration is *config_text*.
+    The deployment in *folder*, whose configuration is *config_text*.
 
-    Nothing changes on disk before :meth:`save`, which writes the *pending_files* files, and moves the
+    Nothing changes on disk before :meth:`save`, which writes the *pending_files*, and moves the
     folders of the *removed* servers aside.
     """
 
@@ -80,13 +84,13 @@ class Deployment:
     pending_files: file_contents.Files = field(default_factory=dict)
     removed: list[str] = field(default_factory=list)
     former_peers: former_servers.FormerServers = field(default_factory=dict)
-    """The servers that it has listed before."""
+    """The peer address of each removed server, with the origin of the chain it may still serve."""
     pending_successor: SuccessorChain | None = None
     """The chain that :meth:`record_successor` has put among the pending files."""
 
     @classmethod
     def open(cls, folder: Path) -> Self:
-        """Return the set-up in *folder*. Refuse originals that a server would refuse."""
+        """Load the deployment in *folder*. Refuse source files that a server would refuse."""
         if not is_deployment_folder(folder):
             raise BadInputError(f"{folder} is not the folder that 'multipaxos setup' made.")
         config = load_config(folder / file_contents.CONFIG, reads_password=False)
@@ -100,31 +104,30 @@ class Deployment:
                 read(path)
         deployment = cls(folder, _read_config_text(folder / file_contents.CONFIG))
         deployment.former_peers = former_servers.read_former_servers(folder / file_contents.CONFIG)
-        # Release 0.5.0 listed a later server only in that server's own folder.
+        # Release 0.5.0 listed a server that was added later only in that server's own folder.
         for path in sorted(folder.glob(f"*/{file_contents.CONFIG}")):
             uid = path.parent.name
-            if uid not in (
-                *config.servers,
-                file_contents.CLIENTS,
-            ) and GENERATED_HEADER not in _read_config_text(path):
+            if uid in config.servers or uid == file_contents.CLIENTS:
+                continue
+            if GENERATED_HEADER not in _read_config_text(path):
                 servers = load_config(path, reads_password=False).servers
                 deployment.add_servers({uid: servers[uid]} if uid in servers else {})
         return deployment
 
     @property
     def config(self) -> Config:
-        """The configuration."""
+        """The parsed *config_text*."""
         path = self.folder / file_contents.CONFIG
         return read_config(tomllib.loads(self.config_text), path, reads_password=False)
 
     @property
     def is_for_kubernetes(self) -> bool:
-        """Whether its servers are pods."""
+        """Whether the servers are Kubernetes pods."""
         return self._has(kubernetes.KUSTOMIZATION)
 
     @property
     def origin(self) -> str:
-        """The origin of the cluster that it has had; empty if none is known."""
+        """The origin of the deployed cluster; empty if none is known."""
         if self._has(ORIGIN_FILE):
             return self._read(ORIGIN_FILE).decode(errors="replace").strip()
         successor = self._successor()
@@ -132,7 +135,7 @@ class Deployment:
 
     @property
     def server_host_names(self) -> dict[str, list[str]]:
-        """The names that each certificate must have, by its folder."""
+        """The host names that each server certificate must cover, by its folder."""
         if self.is_for_kubernetes:
             return {kubernetes.PODS: self.kubernetes_target().host_names}
         return {uid: [server.client.host] for uid, server in self.config.servers.items()}
@@ -150,65 +153,64 @@ class Deployment:
 
     @property
     def proxies(self) -> Proxies:
-        """The proxies that it installs."""
+        """The hosts that get a proxy or a Valkey."""
         return parse_proxies(self._proxies_text())
 
     @property
     def valkey_host_names(self) -> dict[str, list[str]]:
-        """The names that the certificate of each Valkey must have, by its folder."""
+        """The host names that each Valkey's certificate must cover, by its folder."""
         return {name: [proxy.host] for name, proxy in self.proxies.items() if proxy.role == VALKEY}
 
     def host_of(self, name: str) -> str:
         """Return the host of the server or proxy *name*."""
-        return (
-            self.proxies[name].host if name in self.proxies else self.config.server(name).peer.host
-        )
+        if name in self.proxies:
+            return self.proxies[name].host
+        return self.config.server(name).peer.host
 
     def kubernetes_target(self) -> kubernetes.KubernetesTarget:
-        """Return where its pods are."""
+        """Return the namespace and image of the pods."""
         return kubernetes.KubernetesTarget.from_kustomization(self._read(kubernetes.KUSTOMIZATION))
 
     def set_proxies(self, proxies: Proxies) -> None:
-        """List just these *proxies*."""
+        """Replace the list of proxies, and add the files that a first Valkey needs."""
         text = with_proxies(self._proxies_text(), proxies)
         self.pending_files[PROXIES] = text.encode(errors="surrogateescape")
         if self.valkey_host_names and not self._has(valkey.PASSWORD):
-            users_file = "".join(self._read_source_files(self.config.users_file))
-            initial_files = valkey.initial_files(users_file, self._read)
+            initial_files = valkey.initial_files(self._users_file_name(), self._read)
             if self._has(valkey.SETTINGS):
                 del initial_files[valkey.SETTINGS]
             self.pending_files |= initial_files
 
     def record_successor(self, successor: SuccessorChain) -> None:
-        """Let clients and proxies use no chain before *successor*, unless a later one is known."""
+        """Keep clients and proxies off chains before *successor*, unless a later chain is known."""
         recorded = self._successor()
-        if recorded is None or not (
-            recorded.chain_id == successor.chain_id
-            or recorded.supersedes(successor.chain_id, successor.link, succeeds=successor.succeeds)
-        ):
-            self.pending_successor = successor
-            self.pending_files[CHAIN_FILE] = chain_record.encode_successor(successor).encode()
+        if recorded is not None:
+            if recorded.chain_id == successor.chain_id:
+                return
+            if recorded.supersedes(successor.chain_id, successor.link, succeeds=successor.succeeds):
+                return
+        self.pending_successor = successor
+        self.pending_files[CHAIN_FILE] = chain_record.encode_successor(successor).encode()
 
     def record_origin(self, origin: str) -> None:
-        """Remember that its cluster has this *origin*."""
+        """Record the *origin* of the deployed cluster."""
         self.pending_files[ORIGIN_FILE] = f"{origin}\n".encode()
 
     def record_members(self, origin: str, peers: Collection[str]) -> None:
-        """Note that the cluster of this *origin* now has members only at these addresses."""
-        self._set_former_peers(
-            {
-                peer: "" if served == origin and str(peer) not in peers else served
-                for peer, served in self.former_peers.items()
-            }
-        )
+        """Record that the cluster of this *origin* now has members only at these addresses."""
+        former_peers = dict(self.former_peers)
+        for peer, served_origin in self.former_peers.items():
+            if served_origin == origin and str(peer) not in peers:
+                former_peers[peer] = ""
+        self._set_former_peers(former_peers)
 
     def add_servers(self, servers: ServerConfigs) -> None:
-        """List the *servers* too."""
+        """Add *servers* to the configuration."""
         self.config_text = with_servers(self.config_text, {**self.config.servers, **servers})
 
     def remove(self, uid: str, *, served_origin: str = "") -> None:
         """
-        No longer list the server or proxy *uid*. A server's address becomes a former one.
+        Remove the server or proxy *uid*. A server's address is added to *former_peers*.
 
         *served_origin* is the origin of the chain that the server still serves, if any.
         """
@@ -238,14 +240,13 @@ class Deployment:
     def certificate_hosts(self, uid: str) -> list[str]:
         """Return the hosts in the saved certificate of the folder *uid*, if it has one."""
         certificate, key = (self.folder / uid / name for name in file_contents.CERTIFICATE)
-        return (
-            hosts_of(read_certificate_and_key(certificate, key)[0][0])
-            if certificate.exists()
-            else []
-        )
+        if not certificate.exists():
+            return []
+        certificates, _ = read_certificate_and_key(certificate, key)
+        return hosts_of(certificates[0])
 
     def certificate_problem(self, uids: Sequence[str] = ()) -> str | None:
-        """Name a saved certificate that clients would refuse, among those of *uids*, or of all."""
+        """Return why clients would refuse the certificate of one of *uids* (default: all)."""
         config = self.config
         ca = (config.tls or TlsFiles()).ca_file
         if ca is None or ca.parent != self.folder:
@@ -262,23 +263,24 @@ class Deployment:
         return None
 
     def save(self) -> list[str]:
-        """Write all that is new or out of date, or nothing. Return the names of those files."""
+        """Write the new and changed files, and return their names. A failed write undoes all."""
         is_new = not os.path.lexists(self.folder / file_contents.CONFIG)
         for uid, hosts in (self.valkey_host_names | self.server_host_names).items():
             if f"{uid}/server.crt" not in self.pending_files and not self.certificate_hosts(uid):
                 self.issue_certificate(uid, hosts)
         self._refuse_duplicate_names()
         wheel = self.wheel
-        files = (
-            self.pending_files
-            | {file_contents.CONFIG: self.config_text.encode()}
-            | self._client_files()
-        )
-        files |= (
-            self._pod_files(files) if self.is_for_kubernetes else self._host_files(files, wheel)
-        )
+        files = self.pending_files | {file_contents.CONFIG: self.config_text.encode()}
+        files |= self._client_files()
+        if self.is_for_kubernetes:
+            files |= self._pod_files(files)
+        else:
+            files |= self._host_files(files, wheel)
+        changed = []
         with ExitStack() as undo:
-            changed = [n for n in files if _write(self.folder / n, files[n], undo, is_new=is_new)]
+            for name, contents in files.items():
+                if _write(self.folder / name, contents, undo, is_new=is_new):
+                    changed.append(name)
             undo.pop_all()
         with report_write_errors(self.folder, BadInputError):
             self._remove_outdated(files, wheel)
@@ -287,9 +289,8 @@ class Deployment:
     def _set_former_peers(self, former: former_servers.FormerServers) -> None:
         if former != self.former_peers:
             self.former_peers = former
-            self.pending_files[FORMER_SERVERS_FILE] = former_servers.format_former_servers(
-                former
-            ).encode()
+            text = former_servers.format_former_servers(former)
+            self.pending_files[FORMER_SERVERS_FILE] = text.encode()
 
     def _refuse_duplicate_names(self) -> None:
         taken = {file_contents.CLIENTS, "wheels", *map(str.lower, self.config.servers)}
@@ -298,7 +299,7 @@ class Deployment:
                 raise BadInputError(f"Two folders would be called {name}: choose another name.")
             taken.add(name.lower())
 
-    # ------------------------------------------------------------------------------ derived files
+    # ---------------------------------------------------------------------------- generated files
 
     def _client_files(self) -> file_contents.Files:
         name = f"{file_contents.CLIENTS}/{file_contents.CONFIG}"
@@ -306,22 +307,21 @@ class Deployment:
             return {}
         load_config(self.folder / name, reads_password=False)
         text = with_servers(_read_config_text(self.folder / name), self.config.servers)
-        ca = (
-            {f"{file_contents.CLIENTS}/ca.crt": self._read("ca.crt")} if self._has("ca.crt") else {}
-        )
-        chain = {
-            f"{file_contents.CLIENTS}/{file_name}": contents
-            for file_name, contents in self._chain_record().items()
-        }
-        return {name: text.encode()} | ca | chain
+        files = {name: text.encode()}
+        if self._has("ca.crt"):
+            files[f"{file_contents.CLIENTS}/ca.crt"] = self._read("ca.crt")
+        for file_name, contents in self._chain_record().items():
+            files[f"{file_contents.CLIENTS}/{file_name}"] = contents
+        return files
 
     def _successor(self) -> SuccessorChain | None:
-        """Return the newest chain that the folder knows of, if there was a recovery or restore."""
+        """Return the newest recorded chain, if there was a recovery or restore."""
         return self.pending_successor or chain_record.read_successor(self.folder / CHAIN_FILE)
 
     def _chain_record(self) -> file_contents.Files:
-        """Return the files that keep this cluster's clients, and no others, from earlier chains."""
-        if (successor := self._successor()) is None:
+        """Return the files that keep clients off earlier chains, at this cluster's addresses."""
+        successor = self._successor()
+        if successor is None:
             return {}
         addresses = chain_record.format_addresses(
             server.client.endpoint for server in self.config.servers.values()
@@ -332,64 +332,55 @@ class Deployment:
         }
 
     def _proxy_files(self, files: file_contents.Files) -> file_contents.Files:
-        """Return the clients' configuration among *files*, and the files that it names."""
-        folder, name = (
-            self.folder / file_contents.CLIENTS,
-            f"{file_contents.CLIENTS}/{file_contents.CONFIG}",
-        )
+        """Return the clients' configuration among *files*, and the files that it refers to."""
+        folder = self.folder / file_contents.CLIENTS
+        name = f"{file_contents.CLIENTS}/{file_contents.CONFIG}"
         text = (files.get(name) or self._read(name)).decode()
         config = read_config(tomllib.loads(text), self.folder / name, reads_password=False)
-        password, tls = tomllib.loads(text).get("client_password_file"), config.tls or TlsFiles()
-        paths = (password and folder / password, tls.ca_file, tls.certificate_file, tls.key_file)
-        names = [path.name for path in paths if path and path.parent == folder]
-        sources = {file_name: f"{file_contents.CLIENTS}/{file_name}" for file_name in names}
-        referenced_files = {
-            file_name: files.get(path) or self._read(path) for file_name, path in sources.items()
-        }
-        return (
-            referenced_files
-            | self._chain_record()
-            | {file_contents.CONFIG: (GENERATED_HEADER + text).encode()}
-        )
+        password_file = tomllib.loads(text).get("client_password_file")
+        password_path = folder / password_file if password_file else None
+        tls = config.tls or TlsFiles()
+        proxy_files = {}
+        for path in (password_path, tls.ca_file, tls.certificate_file, tls.key_file):
+            if path and path.parent == folder:
+                source = f"{file_contents.CLIENTS}/{path.name}"
+                proxy_files[path.name] = files.get(source) or self._read(source)
+        proxy_files |= self._chain_record()
+        proxy_files[file_contents.CONFIG] = (GENERATED_HEADER + text).encode()
+        return proxy_files
 
     def _server_files(self, uid: str) -> tuple[file_contents.Files, file_contents.Files]:
         """Return the files that the server *uid* reloads, and those that it reads at its start."""
-        text, config = config_for_servers(self.config_text), self.config
-        password = tomllib.loads(text).get("client_password_file")
+        text = config_for_servers(self.config_text)
+        config = self.config
+        password_file = tomllib.loads(text).get("client_password_file")
+        password_path = self.folder / password_file if password_file else None
         reloaded = self._read_source_files(
             config.cluster_key_file, config.users_file, *_ca_files(config)
         )
-        reloaded |= (
-            {FORMER_SERVERS_FILE: self._read(FORMER_SERVERS_FILE)}
-            if self._has(FORMER_SERVERS_FILE)
-            else {}
-        )
+        if self._has(FORMER_SERVERS_FILE):
+            reloaded[FORMER_SERVERS_FILE] = self._read(FORMER_SERVERS_FILE)
         reloaded |= {name: self._read(f"{uid}/{name}") for name in file_contents.CERTIFICATE}
-        at_start = self._read_source_files(password and self.folder / password)
+        at_start = self._read_source_files(password_path)
         return reloaded, at_start | {file_contents.CONFIG: text.encode()}
 
     def _host_files(self, shared: file_contents.Files, wheel: str) -> file_contents.Files:
         program = {wheel: self._read(wheel)} if wheel else {}
         files = {file_contents.REQUIREMENTS: file_contents.requirements_of(program.get(wheel))}
         program |= files
-        users = "".join(self._read_source_files(self.config.users_file))
+        users_file = self._users_file_name()
         for name, proxy in self.proxies.items():
+            reloaded = self._proxy_files(shared)
             if proxy.role == PROXY:
-                host_files = file_contents.proxy_files(
-                    name, proxy, self._proxy_files(shared), wheel
-                )
+                host_files = file_contents.proxy_files(name, proxy, reloaded, wheel)
             else:
-                host_files = valkey.host_files(
-                    name, proxy, self._proxy_files(shared), self._read_for_valkey, wheel
-                )
-            files |= {
-                f"{name}/{file_name}": contents
-                for file_name, contents in (host_files | program).items()
-            }
+                host_files = valkey.host_files(name, proxy, reloaded, self._read_for_valkey, wheel)
+            for file_name, contents in (host_files | program).items():
+                files[f"{name}/{file_name}"] = contents
         for uid in self.server_host_names:
-            host_files = (
-                file_contents.server_files(uid, *self._server_files(uid), wheel, users) | program
-            )
+            reloaded, read_at_start = self._server_files(uid)
+            host_files = file_contents.server_files(uid, reloaded, read_at_start, wheel, users_file)
+            host_files |= program
             old = f"{uid}/{file_contents.CONFIG}"
             if self._has(old) and GENERATED_HEADER.encode() not in self._read(old):
                 files[f"{old}.old"] = self._read(old)  # The operator may have edited it.
@@ -399,27 +390,29 @@ class Deployment:
         return files | {folder + file_contents.REVISIONS: revisions for folder in folders}
 
     def _read_for_valkey(self, name: str) -> bytes:
-        is_edited = name == valkey.SETTINGS and name not in self.pending_files
-        return (is_edited and valkey.inline_included_files(self.folder)) or self._read(name)
+        if name == valkey.SETTINGS and name not in self.pending_files:
+            return valkey.inline_included_files(self.folder) or self._read(name)
+        return self._read(name)
 
     def _updated_revisions(self, files: file_contents.Files) -> bytes:
-        return append_revision(
-            self._read(file_contents.REVISIONS) if self._has(file_contents.REVISIONS) else b"",
-            files,
-        )
+        """Return the revision history, by which hosts detect an outdated copy of the folder."""
+        revisions = b""
+        if self._has(file_contents.REVISIONS):
+            revisions = self._read(file_contents.REVISIONS)
+        return append_revision(revisions, files)
 
     def _pod_files(self, files: file_contents.Files) -> file_contents.Files:
         reloaded, read_at_start = self._server_files(kubernetes.PODS)
         revisions = {file_contents.REVISIONS: self._updated_revisions(reloaded | read_at_start)}
         file_groups = (reloaded | revisions, read_at_start, self._proxy_files(files))
-        return revisions | kubernetes.manifests(
-            self.kubernetes_target(), self.config.servers, *file_groups
-        )
+        target = self.kubernetes_target()
+        return revisions | kubernetes.manifests(target, self.config.servers, *file_groups)
 
     def _remove_outdated(self, files: file_contents.Files, wheel: str) -> None:
         """Delete the copies that are not among *files*, and move removed servers' folders aside."""
         outdated = [self.folder / uid / "admin.password" for uid in self.server_host_names]
-        outdated += self._wheels_in(".", *self.server_host_names, *self.proxies) if wheel else ()
+        if wheel:
+            outdated += self._wheels_in(".", *self.server_host_names, *self.proxies)
         for path in outdated:
             if path.relative_to(self.folder).as_posix() not in (*files, wheel):
                 path.unlink(missing_ok=True)
@@ -428,10 +421,14 @@ class Deployment:
                 shutil.rmtree(self.folder / f"{uid}.removed", ignore_errors=True)
                 (self.folder / uid).rename(self.folder / f"{uid}.removed")
 
-    # ---------------------------------------------------------------------------------- originals
+    # ------------------------------------------------------------------------------- source files
+
+    def _users_file_name(self) -> str:
+        """Return the name of the users file; empty if it is not among the source files."""
+        return next(iter(self._read_source_files(self.config.users_file)), "")
 
     def _read_source_files(self, *paths: Path | None) -> file_contents.Files:
-        """Return those of *paths* that are at the folder's top. Any other is the host's affair."""
+        """Read the *paths* at the folder's top level. The hosts must provide any other file."""
         names = [path.name for path in paths if path and path.parent == self.folder]
         return {name: self._read(name) for name in names}
 
@@ -446,11 +443,9 @@ class Deployment:
         return name in self.pending_files or (self.folder / name).exists()
 
     def _read(self, name: str) -> bytes:
-        return (
-            self.pending_files[name]
-            if name in self.pending_files
-            else read_file(self.folder / name)
-        )
+        if name in self.pending_files:
+            return self.pending_files[name]
+        return read_file(self.folder / name)
 
 
 def read_file(path: Path) -> bytes:
@@ -480,13 +475,16 @@ def _write(path: Path, contents: bytes, undo: ExitStack, *, is_new: bool) -> boo
     mode = file_contents.file_mode(path.name)
     with report_write_errors(path, BadInputError):
         if before is not None:
-            mode &= path.stat().st_mode | 0o700  # The operator may have shut others out.
+            mode &= path.stat().st_mode | 0o700  # Keep the operator's stricter permissions.
         for parent in reversed(path.parents):
             if not parent.exists():
                 parent.mkdir(0o700)
                 undo.callback(parent.rmdir)
         with write_atomically(path.resolve(), may_replace=True, failure=BadInputError) as file:
             file.write(contents)
-        undo.callback(lambda: path.unlink() if before is None else path.write_bytes(before))
+        if before is None:
+            undo.callback(path.unlink)
+        else:
+            undo.callback(path.write_bytes, before)
         path.chmod(mode)
     return True

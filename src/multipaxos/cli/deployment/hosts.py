@@ -1,4 +1,4 @@
-"""How ``multipaxos install`` reaches the hosts: by ssh, or through kubectl."""
+"""Sends a deployment folder ("set-up") to its hosts for ``multipaxos install``: ssh or kubectl."""
 
 import io
 import json
@@ -20,6 +20,7 @@ from multipaxos.cli.deployment.revisions import descends_from
 from multipaxos.cli.framework.entry_point import BadInputError, CommandFailedError, as_sentence
 from multipaxos.configuration.users import changes_between, parse_users, read_users
 
+# The exit codes of install.sh, and of ssh itself.
 EXIT_NEEDS_RESTART = 3
 EXIT_OLD_FOLDER = 4
 EXIT_NEVER_HAD_DATA = 6
@@ -35,55 +36,52 @@ UNPACK_AND_RUN = (
     "set -e; copy=$(mktemp -d /run/multipaxos.XXXXXX); trap 'rm -rf $copy' EXIT; "
     "trap 'exit 1' HUP INT PIPE TERM; tar -xmf - -C $copy; sh $copy/install.sh \"$@\""
 )
-"""Runs on a host. The copy of its secrets stays in memory."""
+"""The shell command for a host. It unpacks under /run, so the temporary secrets stay in memory."""
 
 
 @dataclass(frozen=True)
 class Hosts:
-    """The hosts of *deployment*, where *user* logs in. Their scripts always get the *options*."""
+    """The hosts of *deployment*, reached as the ssh *user*. Every install script gets *options*."""
 
     deployment: Deployment
     user: str
     options: tuple[str, ...] = ()
 
     def statuses(self) -> StatusResponses:
-        """Ask their servers."""
+        """Fetch the status of each server."""
         config = client_config(self.deployment.folder / file_contents.CONFIG)
-        return fetch_cluster_status(Targets.from_config(config, TIMEOUT_SECONDS))[1]
+        _, responses = fetch_cluster_status(Targets.from_config(config, TIMEOUT_SECONDS))
+        return responses
 
     def run_installer(self, name: str, *options: str) -> int:
-        """Send a server or proxy its folder, and run its script with *options*; return the code."""
+        """Send a server or proxy its files, run ``install.sh``, and return the exit code."""
         command = ["sudo", "--non-interactive"] if self.user != "root" else []
         command += ["sh", "-c", UNPACK_AND_RUN, "sh", *options, *self.options]
         ssh = ["ssh", "-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=15", "-l", self.user]
         archive = self._archive(name, with_wheels="--check" not in options)
-        return _run(
-            [*ssh, "--", self.deployment.host_of(name), shlex.join(command)], archive
-        ).returncode
+        process = _run([*ssh, "--", self.deployment.host_of(name), shlex.join(command)], archive)
+        return process.returncode
 
     def _archive(self, name: str, *, with_wheels: bool) -> bytes:
-        folder, buffer = self.deployment.folder, io.BytesIO()
+        folder = self.deployment.folder
+        buffer = io.BytesIO()
         paths = {path.name: path for path in (folder / name).iterdir() if path.is_file()}
         paths |= {f"wheels/{path.name}": path for path in folder.glob("wheels/*.*")}
         with tarfile.open(fileobj=buffer, mode="w") as archive:
             for archive_name, path in paths.items():
                 if with_wheels or path.suffix != ".whl":
-                    entry, contents = tarfile.TarInfo(archive_name), read_file(path)
-                    entry.size, entry.mode = len(contents), 0o600
+                    contents = read_file(path)
+                    entry = tarfile.TarInfo(archive_name)
+                    entry.size = len(contents)
+                    entry.mode = 0o600
                     archive.addfile(entry, io.BytesIO(contents))
         return buffer.getvalue()
 
 
 def apply_to_pods(deployment: Deployment, *, force: bool) -> None:
-    """Apply a set-up for Kubernetes, unless the pods have a newer one; name the changed users."""
-    get = [
-        "kubectl",
-        "get",
-        "secret",
-        "multipaxos",
-        "--namespace",
-        deployment.kubernetes_target().namespace,
-    ]
+    """Apply *deployment* with kubectl, unless the pods' files are newer. Print changed users."""
+    namespace = deployment.kubernetes_target().namespace
+    get = ["kubectl", "get", "secret", "multipaxos", "--namespace", namespace]
     process = _run([*get, "--ignore-not-found", "--output", "json"], stdout=subprocess.PIPE)
     if process.returncode:
         raise CommandFailedError("kubectl could not read the pods' files; its message is above.")
@@ -91,11 +89,10 @@ def apply_to_pods(deployment: Deployment, *, force: bool) -> None:
     installed = {name: b64decode(text) for name, text in secret.items()}
     revisions = read_file(deployment.folder / file_contents.REVISIONS)
     if not (force or descends_from(revisions, installed.get(file_contents.REVISIONS, b""))):
-        raise CommandFailedError(
-            NOTHING_CHANGED_PREFIX
-            + OLD_FOLDER_MESSAGE.format(folder=deployment.folder, who="the pods")
-        )
-    if (path := deployment.config.users_file) and path.parent == deployment.folder:
+        message = OLD_FOLDER_MESSAGE.format(folder=deployment.folder, who="the pods")
+        raise CommandFailedError(NOTHING_CHANGED_PREFIX + message)
+    path = deployment.config.users_file
+    if path and path.parent == deployment.folder:
         before = parse_users(installed.get(path.name, b"[users]").decode(errors="replace"))
         for change in changes_between(before, read_users(path)):
             click.echo(as_sentence(f"the user {change}"))

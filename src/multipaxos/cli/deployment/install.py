@@ -1,4 +1,8 @@
-"""``multipaxos install``: bring the hosts of a set-up up to date with its folder."""
+"""
+``multipaxos install``: bring a cluster's hosts up to date with its deployment folder ("set-up").
+
+The proxies here include the keepers: the ``multipaxos valkey`` processes, which each run a Valkey.
+"""
 
 import time
 from collections.abc import Sequence
@@ -38,11 +42,11 @@ from multipaxos.cli.framework.parameters import (
 from multipaxos.configuration.advice import shell_quote
 
 UNHEALTHY = -1
-"""Stands among the exit codes for a server that was installed, but does not serve."""
+"""A pseudo exit code for a server that was installed, but does not serve."""
 RELOAD_SECONDS = 2.0
 """A server loads changed users and keys within this time."""
 STEADY_SECONDS = 6.0
-"""A server that has started must serve for this long: more than it takes to be cut off."""
+"""A started server must stay healthy this long: longer than it takes to notice a lost quorum."""
 
 
 @click.command()
@@ -77,9 +81,8 @@ def install(
     if folder.is_dir():
         click.get_current_context().with_resource(lock_folder(folder))
     deployment = Deployment.open(folder)
-    proxies = [
-        name for name in dict.fromkeys(uids or deployment.proxies) if name in deployment.proxies
-    ]
+    requested = dict.fromkeys(uids or deployment.proxies)
+    proxies = [name for name in requested if name in deployment.proxies]
     servers = [uid for uid in dict.fromkeys(uids) if uid not in proxies]
     for uid in servers:
         require_server(deployment.config, uid)
@@ -91,18 +94,19 @@ def install(
         refuse_options(("uids", "ssh_user", "wait_seconds"), why)
         apply_to_pods(deployment, force=force)
         return
-    hosts = Hosts(deployment, ssh_user, ("--force",) * force)
+    script_options = ("--force",) if force else ()
+    hosts = Hosts(deployment, ssh_user, script_options)
     responses = hosts.statuses()
     if not force:
         checks.refuse_unknown_keys(deployment, responses)
     if checks.check_release(deployment.wheel, responses):
+        # The wheel can read the cluster's state, so allow a downgrade.
         hosts = replace(hosts, options=(*hosts.options, "--may-go-back"))
     servers = servers if uids else _all_members(deployment, responses)
     installation = Installation(hosts, wait_seconds, force)
     if not force:
-        installation.refuse_old_folder(
-            [*checks.listed_members(deployment, responses), *servers, *proxies]
-        )
+        members = checks.listed_members(deployment, responses)
+        installation.refuse_old_folder([*members, *servers, *proxies])
     installation.update_all(servers, proxies, responses, are_named=bool(uids))
     if failed := [name for name in (*servers, *proxies) if installation.exit_codes[name]]:
         raise CommandFailedError(
@@ -118,10 +122,10 @@ class Installation:
     wait_seconds: float
     force: bool
     exit_codes: dict[str, int] = field(default_factory=dict)
-    """The newest exit code of each host's script; 0 means that all is well."""
+    """The latest exit code of each host's install script."""
 
     def refuse_old_folder(self, host_names: Sequence[str]) -> None:
-        """Ask *host_names* first: a host that has missed the last change would take the folder."""
+        """Refuse an outdated folder up front: a host that missed the last change would take it."""
         codes = {
             name: self.hosts.run_installer(name, "--check") for name in dict.fromkeys(host_names)
         }
@@ -140,15 +144,19 @@ class Installation:
         *,
         are_named: bool,
     ) -> None:
-        """Update *servers*, then *proxies*. Only force may begin again with an empty cluster."""
-        deployment, prevents_data_loss = self.hosts.deployment, not (are_named or self.force)
+        """
+        Update *servers*, then *proxies*; *are_named* is true if the user has chosen them.
+
+        Starting over with an empty cluster needs ``--force``.
+        """
+        deployment = self.hosts.deployment
+        prevents_data_loss = not (are_named or self.force)
         if prevents_data_loss:
             data_loss_guard.refuse_empty_cluster(deployment, before)
-        if (
-            servers
-            and not self.force
-            and (why := data_loss_guard.why_not_to_start(self.hosts, before))
-        ):
+        why = ""
+        if servers and not self.force:
+            why = data_loss_guard.why_not_to_start(self.hosts, before)
+        if why:
             if proxies or not are_named:
                 raise CommandFailedError(NOTHING_CHANGED_PREFIX + why)
             for uid in servers:  # A restore needs the program on their hosts.
@@ -167,7 +175,7 @@ class Installation:
         self.update_proxies(proxies, after)
 
     def update_servers(self, uids: Sequence[str], before: StatusResponses) -> None:
-        """Give the servers their files, restart those that need it, and see that all serve."""
+        """Send the servers their files, restart those that need it, and check their health."""
         if not uids:
             return
         for uid in uids:
@@ -182,44 +190,43 @@ class Installation:
         self._wait_until_healthy(done, STEADY_SECONDS if were_started else 0.0)
 
     def update_proxies(self, proxies: Sequence[str], responses: StatusResponses) -> None:
-        """Tell the clients' folder and the *proxies* of the newest chain, and update these."""
+        """Record the newest chain for clients and proxies, and then update the *proxies*."""
         deployment = self.hosts.deployment
         statuses = successful_statuses(responses).values()
         for successor in filter(None, map(successor_chain, statuses)):
             deployment.record_successor(successor)
         deployment.save()
+        # The origin is the part of a chain id that survives restores and recoveries.
         origins = {origin_of(status["chain"]) for status in statuses if status.get("chain")}
-        served = "several" if len(origins) > 1 else "".join(origins) or "unknown"
+        served = "several"
+        if len(origins) <= 1:
+            served = "".join(origins) or "unknown"
         self.hosts = replace(self.hosts, options=(*self.hosts.options, f"--origin={served}"))
         # A proxy gets a new program only when the servers have shown that it works.
         are_servers_done = not any(self.exit_codes.get(uid) for uid in deployment.config.servers)
+        keepers = deployment.valkey_host_names
         # The keepers that are down come first, so that they can take over from the others.
-        for name in sorted(
-            proxies,
-            key=lambda name: name not in deployment.valkey_host_names or self._is_serving(name),
-        ):
-            is_needed = name in deployment.valkey_host_names and self._must_keep_running(name)
-            may_restart = self.force or (are_servers_done and not is_needed)
-            self._update(name, *() if may_restart else ("--keep-running",))
+        for name in sorted(proxies, key=lambda name: name not in keepers or self._is_serving(name)):
+            is_needed = name in keepers and self._must_keep_running(name)
+            if self.force or (are_servers_done and not is_needed):
+                self._update(name)
+            else:
+                self._update(name, "--keep-running")
             if self.exit_codes[name] == EXIT_NEEDS_RESTART:
-                awaited = (
-                    "the other keepers to serve, or for --force"
-                    if is_needed
-                    else "the servers to restart"
-                )
+                if is_needed:
+                    awaited = "the other keepers to serve, or for --force"
+                else:
+                    awaited = "the servers to restart"
                 click.echo(f"{name}: has its files, but waits for {awaited}.", err=True)
 
     def _must_keep_running(self, keeper: str) -> bool:
-        """Tell whether *keeper* serves, while the others are down or one has just failed."""
+        """Return whether *keeper* serves while all others are down, or one's update has failed."""
         others = [name for name in self.hosts.deployment.valkey_host_names if name != keeper]
-        has_failed = any(
-            self.exit_codes.get(name, 0) not in (0, EXIT_SSH_FAILED) for name in others
-        )
-        return (
-            bool(others)
-            and self._is_serving(keeper)
-            and (has_failed or not any(map(self._is_serving, others)))
-        )
+        if not others or not self._is_serving(keeper):
+            return False
+        codes = [self.exit_codes.get(name, 0) for name in others]
+        has_failed = any(code not in (0, EXIT_SSH_FAILED) for code in codes)
+        return has_failed or not any(map(self._is_serving, others))
 
     def _is_serving(self, name: str) -> bool:
         is_reached = self.exit_codes.get(name) != EXIT_SSH_FAILED
@@ -229,13 +236,15 @@ class Installation:
         if self.exit_codes.get(name) != EXIT_SSH_FAILED:
             self.exit_codes[name] = self.hosts.run_installer(name, *options)
         if self.exit_codes[name] == EXIT_OLD_FOLDER:
-            # Another copy has got there since the check. Going on would split the hosts.
+            # Another copy of the folder was installed since the check. Continuing would leave the
+            # hosts with different files.
             raise CommandFailedError(
                 OLD_FOLDER_MESSAGE.format(folder=self.hosts.deployment.folder, who=name)
             )
 
     def _restart(self, uid: str) -> None:
-        if not self.force and (why := checks.why_unsafe_to_stop(uid, self.hosts.statuses())):
+        why = None if self.force else checks.why_unsafe_to_stop(uid, self.hosts.statuses())
+        if why:
             click.echo(f"{uid}: has the users and keys, but was not restarted: {why}.", err=True)
             return
         self._update(uid)
@@ -243,15 +252,18 @@ class Installation:
             self._wait_until_healthy([uid], STEADY_SECONDS)
 
     def _wait_until_healthy(self, uids: Sequence[str], steady_seconds: float) -> None:
-        if uids:
-            seconds = {"wait_seconds": self.wait_seconds, "steady_seconds": steady_seconds}
-            for uid, why in checks.wait_until_healthy(uids, self.hosts.statuses, **seconds).items():
-                click.echo(f"{uid}: {why}.", err=True)
-                self.exit_codes[uid] = UNHEALTHY
+        if not uids:
+            return
+        problems = checks.wait_until_healthy(
+            uids, self.hosts.statuses, wait_seconds=self.wait_seconds, steady_seconds=steady_seconds
+        )
+        for uid, problem in problems.items():
+            click.echo(f"{uid}: {problem}.", err=True)
+            self.exit_codes[uid] = UNHEALTHY
 
 
 def _all_members(deployment: Deployment, responses: StatusResponses) -> list[str]:
-    """Return the listed servers that are members, so that a removed one gets no new secrets."""
+    """Return the listed servers that are members, so that a removed server gets no new secrets."""
     checks.refuse_unlisted_members(deployment, responses)
     members = checks.listed_members(deployment, responses)
     for uid in deployment.config.servers:

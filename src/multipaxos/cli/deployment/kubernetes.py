@@ -1,4 +1,4 @@
-"""The manifests of a set-up for Kubernetes."""
+"""Generates the Kubernetes manifests for ``multipaxos setup --kubernetes``."""
 
 import re
 from base64 import b64encode
@@ -15,7 +15,7 @@ from multipaxos.cli.framework.entry_point import BadInputError
 from multipaxos.cli.framework.parameters import invalid_value_error
 
 KUSTOMIZATION = "kustomization.yaml"
-"""The operator's own file. The other manifests are derived."""
+"""The file that the operator edits. The other manifests are generated."""
 PODS = "pods"
 FIRST_PODS = ("multipaxos-0", "multipaxos-1", "multipaxos-2")
 STATE_DIRECTORY = "/var/lib/multipaxos/state"
@@ -41,7 +41,7 @@ class KubernetesTarget:
 
     @classmethod
     def from_kustomization(cls, kustomization: bytes) -> Self:
-        """Return the place that the operator's *kustomization* names."""
+        """Read the namespace and image from the contents of ``kustomization.yaml``."""
         try:
             document = yaml.safe_load(kustomization)
             (image,) = (entry for entry in document["images"] if entry["name"] == "multipaxos")
@@ -62,11 +62,11 @@ class KubernetesTarget:
         return [*names, *(f"{name}.cluster.local" for name in names), "multipaxos-client"]
 
     def host_of(self, pod: str) -> str:
-        """Return the name of *pod*, which resolves in all namespaces."""
+        """Return the DNS name of *pod*, which resolves in all namespaces."""
         return f"{pod}.multipaxos.{self.namespace}.svc"
 
     def kustomization(self) -> str:
-        """Return the first version of the operator's own file."""
+        """Return the initial ``kustomization.yaml``."""
         # Kustomize renames twice, so a newName of "multipaxos:1" would become "multipaxos:1:1".
         tagged, _, digest = self.image.partition("@")
         name = re.sub(r":[^:/]*$", "", tagged)
@@ -75,7 +75,7 @@ class KubernetesTarget:
         return self.render_template(KUSTOMIZATION, image_fields=fields)
 
     def render_template(self, name: str, **variables: object) -> str:
-        """Return the template *name* for this place."""
+        """Fill in the template *name* with the namespace, the image and *variables*."""
         return Template(read_template(name)).safe_substitute(vars(self), **variables)
 
 
@@ -86,7 +86,11 @@ def manifests(
     read_at_start: Files,
     clients: Files,
 ) -> Files:
-    """Return the manifests for *servers* with their files, and for *clients* with theirs."""
+    """
+    Return the manifests for *servers*, and for the clients, whose files are *clients*.
+
+    Running servers pick up changes to the *reloaded* files. Changing *read_at_start* restarts them.
+    """
     for uid, server in servers.items():
         if not re.fullmatch(r"multipaxos-\d", uid) or server.peer.host != target.host_of(uid):
             wanted = f"like multipaxos-3={target.host_of('multipaxos-3')}"

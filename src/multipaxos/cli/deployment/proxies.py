@@ -1,4 +1,4 @@
-"""The proxies of a set-up, which its file ``proxies.toml`` lists."""
+"""Reads and edits ``proxies.toml``, where ``multipaxos setup`` lists proxy and Valkey hosts."""
 
 import re
 import tomllib
@@ -15,9 +15,13 @@ PROXIES = "proxies.toml"
 HEADING = "# The hosts that get a proxy. listen and metrics are options of 'multipaxos proxy'.\n"
 LISTEN = "127.0.0.1:6379"
 METRICS_PORT = 9121
-PROXY, VALKEY, FORWARDER = ROLES = "proxy", "valkey", "forwarder"
-"""What a host may run: ``proxy``, ``valkey``, or ``valkey --forward-only``."""
-CONFIRMED_READS, LEASE_READS = "confirmed", "lease"
+PROXY = "proxy"
+VALKEY = "valkey"
+FORWARDER = "forwarder"
+ROLES = (PROXY, VALKEY, FORWARDER)
+"""The subcommand that a host runs: ``proxy``, ``valkey``, or ``valkey --forward-only``."""
+CONFIRMED_READS = "confirmed"
+LEASE_READS = "lease"
 DEFAULTS = {"role": PROXY, "reads": CONFIRMED_READS}
 
 
@@ -30,7 +34,7 @@ class ProxyHost:
     metrics: str
     role: str = PROXY
     reads: str = CONFIRMED_READS
-    """How a keeper answers reads."""
+    """Whether a Valkey primary confirms its role with the cluster for reads, or trusts a lease."""
 
 
 Proxies: TypeAlias = Mapping[str, ProxyHost]
@@ -46,11 +50,12 @@ def parse_proxies(text: str) -> Proxies:
 
 
 def with_proxies(text: str, proxies: Proxies) -> str:
-    """Return the file's *text* with just these *proxies*. Those that it has stay as they are."""
-    listed, text = parse_proxies(text), text or HEADING
+    """Return the file's *text* with just these *proxies*. Existing entries are unchanged."""
+    listed = parse_proxies(text)
+    text = text or HEADING
     for name, proxy in proxies.items():
         if name not in listed:
-            # Earlier releases refuse the keys that they do not know.
+            # Leave out defaults, because earlier releases refuse unknown keys.
             values = [item for item in asdict(proxy).items() if item not in DEFAULTS.items()]
             text = edit_toml(text, (name,), dict(values))
     for name in listed:
@@ -69,7 +74,7 @@ def _parse_proxy(value: object, name: str) -> ProxyHost:
     if table["reads"] not in (CONFIRMED_READS, LEASE_READS):
         raise ConfigError(f"{name}.reads must be {CONFIRMED_READS} or {LEASE_READS}")
     for key in keys:
-        # The values go into a unit and to ssh as they are.
+        # The values go into a systemd unit and to ssh without escaping.
         if not re.fullmatch(r"[\w/\[:][\w./:\[\]-]*", str(table.get(key, "")), re.ASCII):
             raise ConfigError(f"{name}.{key} must be an address, without spaces")
     return ProxyHost(**{key: str(table[key]) for key in keys})

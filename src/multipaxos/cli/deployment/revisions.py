@@ -1,9 +1,9 @@
 """
-The revisions of a set-up, by which a host tells an old copy of the folder from the current one.
+The revision history of a deployment folder, by which ``multipaxos install`` detects an old copy.
 
 Each change of the hosts' files adds a line to the folder's list, and a host keeps the list that it
 was given last. A folder may replace the host's files only if it has the host's newest revision. A
-revision's name depends on all earlier ones, so editing an old copy does not make it current.
+revision's id depends on all earlier revisions, so editing an old copy does not make it current.
 """
 
 from datetime import UTC, datetime
@@ -17,7 +17,7 @@ IGNORED_SUFFIXES = (".sh", ".service", ".chain", ".chains", ".old", REQUIREMENTS
 
 
 def append_revision(revisions: bytes, files: Files) -> bytes:
-    """Return the list *revisions*, with a new line if its last one is not for these *files*."""
+    """Return *revisions*, with a line appended if *files* have changed since the last revision."""
     tracked = sorted(name for name in files if not name.endswith(IGNORED_SUFFIXES))
     contents_digest = _digest(*(_digest(name.encode(), files[name]) for name in tracked))
     lines = revisions.strip().splitlines()
@@ -25,19 +25,19 @@ def append_revision(revisions: bytes, files: Files) -> bytes:
     if contents_digest in last.split():
         return revisions
     now = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}".encode()
-    return b"\n".join(
-        [
-            *lines,
-            b" ".join([_digest(*last.split()[:1], contents_digest), contents_digest, now]),
-            b"",
-        ]
-    )
+    previous_id = last.split()[:1]  # Empty for the first revision.
+    revision_id = _digest(*previous_id, contents_digest)
+    lines.append(b" ".join([revision_id, contents_digest, now]))
+    return b"\n".join(lines) + b"\n"
 
 
 def descends_from(revisions: bytes, installed: bytes) -> bool:
-    """Tell whether the list *revisions* has the newest revision of the *installed* list."""
+    """Return whether the list *revisions* contains the newest revision of the *installed* list."""
     lines = installed.strip().splitlines()
-    return not lines or lines[-1].split()[0] in revisions.split()
+    if not lines:
+        return True
+    newest_id = lines[-1].split()[0]
+    return newest_id in revisions.split()
 
 
 def _digest(*parts: bytes) -> bytes:

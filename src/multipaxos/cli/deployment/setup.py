@@ -1,4 +1,4 @@
-"""``multipaxos setup``: make all files of a secured cluster, or change them."""
+"""``multipaxos setup``: create or change the deployment folder ("set-up") of a secured cluster."""
 
 import os
 from collections.abc import Mapping, Sequence
@@ -106,7 +106,8 @@ def setup(
 
     Exit code 0: the files are written. Otherwise none is.
     """
-    hosts, path = _parse_hosts(typed), folder / file_contents.CONFIG
+    hosts = _parse_hosts(typed)
+    path = folder / file_contents.CONFIG
     if os.path.lexists(path):
         why = f"{{option}} is for a new cluster, but {path} exists."
         refuse_options(["cluster", "namespace", "image"], why)
@@ -115,7 +116,8 @@ def setup(
         deployment.add_servers(_with_hosts(existing, hosts, options))
     else:
         refuse_options(["renew", "remove"], f"{{option}} needs a set-up, but {folder} has none.")
-        deployment, existing = _new_deployment(folder, hosts, options), {}
+        deployment = _new_deployment(folder, hosts, options)
+        existing = {}
     if deployment.is_for_kubernetes:
         refuse_options(["wheel", *ROLES, *PORTS], "{option} is for hosts, not for Kubernetes.")
     serving = _serving_among(remove, deployment)
@@ -130,13 +132,12 @@ def setup(
         _add_wheel(deployment, wheel)
     hosts = _parse_hosts(options[VALKEY]) | hosts
     for uid, needed in (deployment.valkey_host_names | deployment.server_host_names).items():
-        certified_names, requested_names = (
-            deployment.certificate_hosts(uid),
-            [name.rstrip(".") for name in hosts.get(uid, ())],
-        )
+        certified_names = deployment.certificate_hosts(uid)
+        requested_names = [name.rstrip(".") for name in hosts.get(uid, ())]
         if renew or {*requested_names} - {*certified_names}:
             deployment.issue_certificate(uid, [*needed, *certified_names, *requested_names])
-    click.echo(_instructions(deployment, existing, deployment.save()))
+    changed = deployment.save()
+    click.echo(_instructions(deployment, existing, changed))
     for advice in retirement_advice:
         click.echo(advice)
     if serving:
@@ -164,8 +165,9 @@ def _warn_of_risks(deployment: Deployment) -> None:
 def _new_deployment(
     folder: Path, hosts: Mapping[str, list[str]], options: Mapping[str, Any]
 ) -> Deployment:
-    """Return a new set-up."""
-    cluster, state_dir, files = options["cluster"], file_contents.STATE_DIRECTORY, {}
+    cluster = options["cluster"]
+    state_dir = file_contents.STATE_DIRECTORY
+    files = {}
     if not is_cluster_name(cluster):
         raise invalid_value_error("--cluster", "1 to 32 letters, digits, '_', '-' or '.'", cluster)
     if bool(hosts) == (options["namespace"] is not None):
@@ -173,38 +175,40 @@ def _new_deployment(
     if hosts:
         refuse_options(["image"], "{option} goes with --kubernetes.")
     else:
-        place = kubernetes.KubernetesTarget(options["namespace"], options["image"])
-        hosts = {pod: [place.host_of(pod)] for pod in kubernetes.FIRST_PODS}
+        target = kubernetes.KubernetesTarget(options["namespace"], options["image"])
+        hosts = {pod: [target.host_of(pod)] for pod in kubernetes.FIRST_PODS}
         state_dir = kubernetes.STATE_DIRECTORY
-        files[kubernetes.KUSTOMIZATION] = place.kustomization().encode()
+        files[kubernetes.KUSTOMIZATION] = target.kustomization().encode()
     servers = _with_hosts({}, hosts, options).values()
     has_host_names = not all(_is_ip_address(server.peer.host) for server in servers)
     text = file_contents.new_config(cluster, state_dir=state_dir, has_host_names=has_host_names)
-    return Deployment(
-        folder,
-        text + format_server_tables(servers),
-        files | file_contents.new_files(cluster, servers),
-    )
+    text += format_server_tables(servers)
+    files |= file_contents.new_files(cluster, servers)
+    return Deployment(folder, text, files)
 
 
 def _serving_among(uids: Sequence[str], deployment: Deployment) -> dict[str, str]:
-    """Return those servers among *uids* that serve, each with the origin of its chain."""
+    """
+    Return the servers among *uids* that still serve, each with the origin of its chain.
+
+    The origin is the part of a chain id that stays the same through restores and recoveries.
+    """
     servers = {uid: server for uid, server in deployment.config.servers.items() if uid in uids}
     responses: StatusResponses = {}
     if servers:
-        with suppress(ConfigError):  # Without the password, no server can be asked.
+        with suppress(ConfigError):  # Without the password, no status can be fetched.
             config = client_config(deployment.folder / file_contents.CONFIG)
-            responses = fetch_target_statuses(
-                Targets.from_config(config, STATUS_TIMEOUT_SECONDS, ",".join(servers))
-            )
+            targets = Targets.from_config(config, STATUS_TIMEOUT_SECONDS, ",".join(servers))
+            responses = fetch_target_statuses(targets)
     serving = {}
     for uid, server in servers.items():
-        if isinstance(status := responses.get(uid), dict):
+        status = responses.get(uid)
+        if isinstance(status, OtherServerError):
+            continue
+        if isinstance(status, dict):
             if status["phase"] == "serving":
                 serving[uid] = origin_of(status["chain"])
-        elif not isinstance(status, OtherServerError) and accepts_connections(
-            server.client.endpoint
-        ):
+        elif accepts_connections(server.client.endpoint):
             serving[uid] = UNKNOWN_ORIGIN  # It refuses the login, or is too busy to answer.
     return serving
 
@@ -216,7 +220,7 @@ def _add_wheel(deployment: Deployment, wheel: Path) -> None:
 
 
 def _parse_hosts(arguments: Sequence[str]) -> dict[str, list[str]]:
-    """Return the names of each server's host, beginning with the one that the others use."""
+    """Parse ``NAME=HOST,...`` arguments. The first host name is the one that peers use."""
     hosts: dict[str, list[str]] = {}
     for argument in arguments:
         uid, _, names = argument.partition("=")
@@ -245,7 +249,7 @@ def _is_ip_address(host: str) -> bool:
 def _with_hosts(
     existing: ServerConfigs, hosts: Mapping[str, list[str]], ports: Mapping[str, int]
 ) -> ServerConfigs:
-    """Return the *existing* servers and the new ones. On a shared host, the *ports* count up."""
+    """Return the *existing* and the new servers. Servers on one host get consecutive *ports*."""
     servers = dict(existing)
     for uid, (host, *_) in hosts.items():
         if uid not in existing:
@@ -260,12 +264,9 @@ def _with_hosts(
 def _with_proxies(existing: Proxies, hosts: Mapping[str, list[str]], role: str) -> Proxies:
     """Return the *existing* proxies, and new ones in this *role*."""
     proxies = dict(existing)
-    # Keepers that were set up without leases may still run a release that does not respect them.
-    have_leases = all(
-        existing_proxy.reads == LEASE_READS
-        for existing_proxy in existing.values()
-        if existing_proxy.role == VALKEY
-    )
+    # Valkey hosts that were set up without leases may still run a release that ignores leases.
+    valkeys = [proxy for proxy in existing.values() if proxy.role == VALKEY]
+    have_leases = all(valkey.reads == LEASE_READS for valkey in valkeys)
     reads = LEASE_READS if role == VALKEY and have_leases else CONFIRMED_READS
     for name, (host, *_) in hosts.items():
         if name in existing and host != existing[name].host:
@@ -274,7 +275,8 @@ def _with_proxies(existing: Proxies, hosts: Mapping[str, list[str]], role: str) 
             if proxy.host == host and (other, proxy.role) != (name, role):
                 raise BadInputError(f"{host} has a {proxy.role} already, and can have only one.")
         # A host may resolve its own name to a loopback address.
-        metrics = Address(host=host if _is_ip_address(host) else "0.0.0.0", port=METRICS_PORT)  # noqa: S104
+        bind_host = host if _is_ip_address(host) else "0.0.0.0"  # noqa: S104
+        metrics = Address(host=bind_host, port=METRICS_PORT)
         listen = str(replace(metrics, port=REDIS_PORT)) if role == VALKEY else LISTEN
         proxies.setdefault(
             name, ProxyHost(host=host, listen=listen, metrics=str(metrics), role=role, reads=reads)
@@ -283,17 +285,18 @@ def _with_proxies(existing: Proxies, hosts: Mapping[str, list[str]], role: str) 
 
 
 def _instructions(deployment: Deployment, existing: ServerConfigs, changed: Sequence[str]) -> str:
-    """Say which files *changed*, and what to do next in a cluster that had the *existing* servers."""
-    folder, has_hosts = deployment.folder, not deployment.is_for_kubernetes
+    """Describe the *changed* files, and the next steps for a cluster with *existing* servers."""
+    folder = deployment.folder
+    has_hosts = not deployment.is_for_kubernetes
     new = [server for uid, server in deployment.config.servers.items() if uid not in existing]
-    names = join_with_and(
-        sorted({"".join(name.partition("/")[:2]) for name in changed}) or ["nothing"]
-    )
+    top_level_names = {"".join(name.partition("/")[:2]) for name in changed}
+    names = join_with_and(sorted(top_level_names) or ["nothing"])
     lines = [f"Changed {names} in {folder}."]
     if not existing:
+        clients_folder = folder / file_contents.CLIENTS
         lines = [
             f"Wrote {folder}. Keep it, and keep it secret: all later changes start from there.",
-            f"Give {folder / file_contents.CLIENTS} to your programs: the user app may change all keys.",
+            f"Give {clients_folder} to your programs: the user app may change all keys.",
         ]
     commands = [f"multipaxos install {shell_quote(folder)}"]
     if new and has_hosts:

@@ -1,4 +1,9 @@
-"""The files of the hosts that run ``multipaxos valkey``. ``proxies.toml`` lists those hosts too."""
+"""
+Generates the files of the hosts that run ``multipaxos valkey``, for a deployment folder ("set-up").
+
+Such a host runs a Valkey that stores its writes in the cluster, or only forwards clients to the
+primary. These hosts are listed in ``proxies.toml``, together with the proxies.
+"""
 
 import os
 import tomllib
@@ -59,19 +64,20 @@ def host_files(
 ) -> file_contents.Files:
     """Return the files of *host*. *client_files* are those that a proxy would get."""
     options = f"--listen {host.listen} --metrics {host.metrics}"
-    reloaded, at_start = dict(client_files), {}
+    reloaded = dict(client_files)  # Changes to these files need no restart.
+    at_start = {}
     if host.role == FORWARDER:
         options += " --forward-only"
     else:
-        # It logs in as a user of its own, who has no right to the applications' keys.
+        # The host logs in as a separate user, who cannot access the applications' keys.
         config = client_files[file_contents.CONFIG].decode()
-        reloaded.pop(Path(tomllib.loads(config).get("client_password_file", "")).name, None)
+        app_password_path = Path(tomllib.loads(config).get("client_password_file", ""))
+        reloaded.pop(app_password_path.name, None)
         login = f'client_user = "{USER}"\nclient_password_file = "{PASSWORD}"\n'
         reloaded[file_contents.CONFIG] = (login + without_login(config)).encode()
         reloaded[PASSWORD] = read(PASSWORD)
-        reloaded |= {
-            file_name: read(f"{name}/{file_name}") for file_name in file_contents.CERTIFICATE
-        }
+        for file_name in file_contents.CERTIFICATE:
+            reloaded[file_name] = read(f"{name}/{file_name}")
         at_start = {SETTINGS: read(SETTINGS)}
         port = parse_address(host.listen, f"{name}.listen", allows_wildcard=True).port
         options += (
@@ -94,7 +100,7 @@ def host_files(
 
 def inline_included_files(folder: Path) -> bytes | None:
     """
-    Return ``valkey.conf`` with the files in *folder* that it includes, or names as its aclfile.
+    Return ``valkey.conf`` with its includes and its aclfile inlined, where they are in *folder*.
 
     A host gets them as one file, which is replaced in one step. Return None if there are none.
     """
@@ -102,24 +108,25 @@ def inline_included_files(folder: Path) -> bytes | None:
     bases = [folder]
     directives = [*_expand_includes(bases, folder / SETTINGS, depth=0)]
     aclfiles = [directive for directive in directives if directive.name == "aclfile"]
-    for path in _referenced_files(bases, aclfiles[-1]) if aclfiles else ():
-        directives = [directive for directive in directives if directive.name != "aclfile"] + [
-            *read_acl_file(path)
-        ]
+    if aclfiles:
+        for path in _referenced_files(bases, aclfiles[-1]):
+            directives = [directive for directive in directives if directive.name != "aclfile"]
+            directives += read_acl_file(path)
     if directives == [*read_directives(folder / SETTINGS, depth=0)]:
         return None
-    locations = (
-        printable(directive.location.removeprefix(f"{folder}{os.sep}")) for directive in directives
-    )
-    lines = (
-        f"{ORIGIN_COMMENT}{location}\n{directive.text()}\n"
-        for location, directive in zip(locations, directives, strict=True)
-    )
+    lines = []
+    for directive in directives:
+        location = printable(directive.location.removeprefix(f"{folder}{os.sep}"))
+        lines.append(f"{ORIGIN_COMMENT}{location}\n{directive.text()}\n")
     return ("".join(lines) or "\n").encode(errors="surrogateescape")
 
 
 def _expand_includes(bases: list[Path], path: Path, *, depth: int) -> Iterator[Directive]:
-    """*bases* begins with the set-up's folder, and gets each directory that ``dir`` leads to."""
+    """
+    Yield the directives of *path*, with its includes expanded.
+
+    *bases* begins with the deployment folder. Each ``dir`` directive appends its directory.
+    """
     for directive in read_directives(path, depth=depth):
         if directive.name == "dir":
             bases.append(bases[-1] / directive.value.removeprefix(f"{ETC}/"))
@@ -131,7 +138,7 @@ def _expand_includes(bases: list[Path], path: Path, *, depth: int) -> Iterator[D
 
 
 def _referenced_files(bases: list[Path], directive: Directive) -> list[Path]:
-    """Return the files of the set-up that *directive* names. Any other must be on the hosts."""
+    """Return the deployment's files that *directive* names. The hosts must provide any others."""
     folder = bases[0]
     for base in (bases[-1], folder):
         paths = expand_include(base, directive.value.removeprefix(f"{ETC}/"))

@@ -1,4 +1,4 @@
-"""How commands write their files, and what they say if they cannot."""
+"""Atomic file writes and folder locks for the command line, with readable error messages."""
 
 import os
 import stat
@@ -23,7 +23,7 @@ def write_atomically(
     path: Path, *, may_replace: bool, failure: type[click.ClickException] = CommandFailedError
 ) -> Iterator[BinaryIO]:
     """
-    Yield a file that gets the name *path* at the end, unless there is an exception.
+    Yield a temporary file that is renamed to *path* at the end, unless there is an exception.
 
     Only its owner may read it. Raises BadInputError if *path* exists and *may_replace* is false,
     and *failure* if the file cannot be written.
@@ -57,7 +57,7 @@ def _check_destination(path: Path, *, may_replace: bool) -> None:
 
 @contextmanager
 def lock_folder(folder: Path) -> Iterator[None]:
-    """Wait for other commands that work in *folder*, so that no change is lost or mixed."""
+    """Lock *folder* against other commands, so that concurrent changes are not lost or mixed."""
     with ExitStack() as stack:
         with report_write_errors(folder, BadInputError):
             stack.enter_context(native.locked_directory(folder))

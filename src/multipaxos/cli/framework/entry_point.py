@@ -26,7 +26,9 @@ from multipaxos.system.platforms import IS_WINDOWS
 EXIT_FAILED = 1
 EXIT_USAGE = 2
 EXIT_NOT_DONE = 3
+"""The command's condition did not hold, as in a failed compare-and-set."""
 EXIT_UNDECIDED = 4
+"""A checker could not reach a verdict."""
 EXIT_INTERRUPTED = 128 + signal.SIGINT
 EXIT_BROKEN_PIPE = 128 + 13  # SIGPIPE, which Windows lacks.
 
@@ -41,7 +43,6 @@ class CommandFailedError(click.ClickException):
     """The command failed: an error message, and exit code 1 by default."""
 
     def __init__(self, message: str, exit_code: int = EXIT_FAILED) -> None:
-        """End with *message* and *exit_code*."""
         super().__init__(message)
         self.exit_code = exit_code  # type: ignore[misc]
 
@@ -58,14 +59,14 @@ class BadInputError(click.ClickException):
 
 @dataclass(eq=False)
 class OutputLostError(Exception):
-    """*error* kept *what* from being printed. Commands let this pass: it ends the program."""
+    """Printing *what* failed with *error*. Commands do not catch this: it ends the program."""
 
     error: OSError
     what: str = ""
 
 
 def error_as_json(error: click.ClickException, **extra_fields: int) -> str:
-    """Return *error* as a JSON object with its kind, its message, and the fields *more*."""
+    """Return *error* as a JSON object with its kind, its message, and the *extra_fields*."""
     kind = getattr(error, "kind", "input")
     return json.dumps({"error": kind, "reason": error.format_message(), **extra_fields})
 
@@ -73,12 +74,14 @@ def error_as_json(error: click.ClickException, **extra_fields: int) -> str:
 def as_sentence(message: object) -> str:
     """Return *message*, usually an error, with a capital letter and a full stop."""
     text = str(message)
-    return capitalized(text if text.endswith((".", "?", "!")) else f"{text}.")
+    if not text.endswith((".", "?", "!")):
+        text += "."
+    return capitalized(text)
 
 
 @contextmanager
 def as_bad_input(*error_types: type[Exception]) -> Iterator[None]:
-    """Turn errors of these *kinds* into a BadInputError with their message."""
+    """Turn errors of these *error_types* into a BadInputError with their message."""
     try:
         yield
     except error_types as error:
@@ -109,13 +112,13 @@ class LazyCommandGroup(click.Group):
     """
     A group of commands that reports an error if its output cannot be written.
 
-    A command's module is imported only to run it: neither a server nor the help loads the explorer.
+    A command's module is imported only to run it, so servers and ``--help`` load no unused tools.
     """
 
     def __init__(
         self, *arguments: Any, sections: Mapping[str, Mapping[str, tuple[str, str]]], **extra: Any
     ) -> None:
-        """Take the *sections* of the help: each maps commands to their home and summary."""
+        """Take the *sections* of the help: each maps commands to their module and summary."""
         super().__init__(*arguments, **extra)
         self.sections = sections
         self.modules_and_summaries = {
@@ -142,8 +145,9 @@ class LazyCommandGroup(click.Group):
             return None
         if cmd_name in UNSUPPORTED_COMMANDS:
             return _unsupported_command(cmd_name)
-        module = _load(self.modules_and_summaries[cmd_name][0])
-        if hasattr(module, "__path__"):
+        module_name, _ = self.modules_and_summaries[cmd_name]
+        module = _load(module_name)
+        if hasattr(module, "__path__"):  # A package has a module for each command.
             module = _load(f"{module.__name__}.{cmd_name}")
         command: click.Command = getattr(module, cmd_name)
         command.short_help = self._summary(cmd_name)
@@ -158,7 +162,8 @@ class LazyCommandGroup(click.Group):
         extra["windows_expand_args"] = False  # Or click would rewrite a value such as "~" or "*".
         if not standalone_mode:
             return run(*arguments, standalone_mode=False, **extra)
-        atexit.register(gc.freeze)  # Or the last collection takes a third of a short command.
+        # The garbage collection at exit would take a third of a short command's time.
+        atexit.register(gc.freeze)
         try:
             code = run(*arguments, standalone_mode=False, **extra)
             sys.stdout.flush()
@@ -189,17 +194,15 @@ class LazyCommandGroup(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find the command, and note whether it is to print JSON even if *args* are invalid."""
         name, command, arguments = super().resolve_command(ctx, args)
-        has_option = command is not None and any(
-            "--json" in parameter.opts for parameter in command.params
-        )
-        ctx.meta[WANTS_JSON] = has_option and "--json" in takewhile(
-            lambda argument: argument != "--", arguments
-        )
+        parameters = [] if command is None else command.params
+        has_option = any("--json" in parameter.opts for parameter in parameters)
+        before_separator = takewhile(lambda argument: argument != "--", arguments)
+        ctx.meta[WANTS_JSON] = has_option and "--json" in before_separator
         return name, command, arguments
 
     @override
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command; report a closed pipe before click exits, and bad input as it asks."""
+        """Run the command. Report a closed pipe, and with --json report bad input as JSON."""
         try:
             with _reporting_closed_pipe(), config_errors_as_bad_input():
                 return super().invoke(ctx)
@@ -209,15 +212,14 @@ class LazyCommandGroup(click.Group):
             raise CommandFailedError(error_as_json(error), error.exit_code) from error
 
     def _summary(self, name: str) -> str:
-        return (
-            UNSUPPORTED_SUMMARY
-            if name in UNSUPPORTED_COMMANDS
-            else self.modules_and_summaries[name][1]
-        )
+        if name in UNSUPPORTED_COMMANDS:
+            return UNSUPPORTED_SUMMARY
+        _, summary = self.modules_and_summaries[name]
+        return summary
 
 
 def _load(name: str) -> ModuleType:
-    """Import the module *name*, and keep the garbage collector from scanning all that it brings."""
+    """Import the module *name*, and exempt the imported objects from garbage collection."""
     if name in sys.modules:
         return import_module(name)
     with no_garbage_collection():
@@ -227,7 +229,7 @@ def _load(name: str) -> ModuleType:
 
 
 def _unsupported_command(name: str) -> click.Command:
-    """Return a stand-in for the command *name*, which says that it cannot work here."""
+    """Return a stub for the command *name*, which reports that this system is unsupported."""
 
     def refuse() -> None:
         raise BadInputError(
@@ -257,7 +259,7 @@ def _refuse_closed_output() -> None:
         # Otherwise the next file opened would become standard error.
         sys.stderr = open(os.devnull, "w", encoding="utf-8")  # noqa: PTH123, SIM115
     if sys.stdout is None and sys.argv[1:2] == ["lock"]:
-        # It prints nothing, and its command does not inherit this file.
+        # `multipaxos lock` prints nothing, and the command that it runs does not inherit this file.
         sys.stdout = open(os.devnull, "w", encoding="utf-8")  # noqa: PTH123, SIM115
     if sys.stdout is None:
         sys.stderr.write(
@@ -286,7 +288,7 @@ def _is_output_lost() -> bool:
 
 
 def _report_lost_output(error: OSError, what: str = "") -> int:
-    """Say why *what* could not be printed, if it is named; return the exit code for *error*."""
+    """Report why *what* could not be printed, unless it is empty; return the exit code."""
     is_closed = isinstance(error, BrokenPipeError)
     if what:
         cause = "the reader closed the pipe" if is_closed else error.strerror

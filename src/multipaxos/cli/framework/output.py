@@ -26,7 +26,7 @@ def table(
     numeric_columns: Container[int] = (),
     gap: str = COLUMN_GAP,
 ) -> list[Text]:
-    """Return a line for each of *rows*, with aligned columns; those with *numeric_columns* to the right."""
+    """Return a line for each of *rows*, in columns. The *numeric_columns* are right-aligned."""
     cells = [[Text.assemble(cell) for cell in row] for row in rows]
     for index, column in enumerate(zip(*cells, strict=True)):
         width = max(cell.cell_len for cell in column)
@@ -50,4 +50,5 @@ def format_local_time(seconds: float | None) -> str | None:
 
 def table_lines(rows: Sequence[Sequence[object]]) -> list[str]:
     """Return a table without colours, and with control characters escaped."""
-    return [line.plain for line in table([[printable(str(cell)) for cell in row] for row in rows])]
+    escaped_rows = [[printable(str(cell)) for cell in row] for row in rows]
+    return [line.plain for line in table(escaped_rows)]

@@ -34,7 +34,7 @@ T = TypeVar("T")
 
 
 class ParsedType(click.ParamType, Generic[T]):  # type: ignore[type-arg]  # generic only since click 8.4
-    """A parameter type made of a function, which gets the typed text and the parameter's name."""
+    """A parameter type that calls a function with the user's input and the parameter's name."""
 
     def __init__(self, parse: Callable[[str, str], T]) -> None:
         """Convert with *parse*, which raises BadInputError."""
@@ -65,7 +65,7 @@ def quote_truncated(text: str) -> str:
 
 
 def float_type(expected: str, accepts: Callable[[float], bool]) -> ParsedType[float]:
-    """Return the type of a number that *accepts* holds for; *expected* says which those are."""
+    """Return the type of a number that satisfies *accepts*; *expected* describes it in errors."""
 
     def number(text: str, name: str) -> float:
         with suppress(ValueError):
@@ -77,7 +77,7 @@ def float_type(expected: str, accepts: Callable[[float], bool]) -> ParsedType[fl
 
 
 def integer_type(minimum: int, maximum: int) -> ParsedType[int]:
-    """Return the type of a whole number from *minimum* to *maximum*."""
+    """Return the type of an integer from *minimum* to *maximum*."""
 
     def number(text: str, name: str) -> int:
         # int() alone would also accept non-ASCII digits, blanks and underscores.
@@ -96,7 +96,7 @@ def host_and_port(text: str, name: str) -> Address:
 
 @ParsedType
 def own_address(text: str, name: str) -> str:
-    """Parse a numeric address to listen at."""
+    """Parse an IP address to listen on."""
     with suppress(ValueError):
         return str(ip_address(text))
     raise invalid_value_error(name, "a numeric address of this machine, or 0.0.0.0 for all", text)
@@ -114,7 +114,7 @@ def state_kind(text: str, _name: str) -> str:
 
 
 def _user_traceback(cause: BaseException | None) -> str:
-    """Return the traceback of *cause* from the user's code on; nothing if that raised nothing."""
+    """Return the frames of *cause*'s traceback that are in user code; empty if there are none."""
     frames = extract_tb(cause.__traceback__) if cause else []
     library_paths = (
         str(Path(__file__).parents[2]),
@@ -131,7 +131,7 @@ class FilePath(click.Path):
     """A path that is not empty. A leading ``~`` is expanded, even where the shell does not."""
 
     def __init__(self, *, what: str, file_okay: bool = True, dir_okay: bool = True) -> None:
-        """Accept the path of a *what*, such as a file, which need not exist."""
+        """Accept a path that need not exist. *what* is its noun in errors, such as "file"."""
         super().__init__(path_type=Path, file_okay=file_okay, dir_okay=dir_okay)
         self.what = what
 
@@ -144,10 +144,9 @@ class FilePath(click.Path):
 
 
 class RenamedOption(click.Option):
-    """An option whose last name is its *former* one, which works but is not shown."""
+    """An option whose last flag is its former name, which still works but is not in the help."""
 
     def __init__(self, *arguments: Any, **extra: Any) -> None:
-        """Hide the last name."""
         super().__init__(*arguments, **extra)
         self.former = self.opts.pop()
 
@@ -168,13 +167,12 @@ def is_given(name: str) -> bool:
 
 
 def refuse_options(names: Iterable[str], why: str) -> None:
-    """Refuse the first of the options *names* that is given; *why* names it as ``{option}``."""
-    flags = {
-        parameter.name: parameter.opts[0]
-        for parameter in click.get_current_context().command.params
-    }
-    for name in filter(is_given, names):
-        raise BadInputError(why.format(option=flags[name]))
+    """Refuse the options *names* with the message *why*, in which ``{option}`` is the flag."""
+    parameters = click.get_current_context().command.params
+    flags = {parameter.name: parameter.opts[0] for parameter in parameters}
+    for name in names:
+        if is_given(name):
+            raise BadInputError(why.format(option=flags[name]))
 
 
 def refuse_overwriting(outputs: Mapping[str, Path | None], inputs: Iterable[Path]) -> None:
@@ -193,7 +191,7 @@ def refuse_overwriting(outputs: Mapping[str, Path | None], inputs: Iterable[Path
 
 
 def read_user_text(path: Path, what: str, *, length_max: int) -> str:
-    """Return the text of the user's file at *path*, or say why it is not *what* it should be."""
+    """Read the text file *path*, or raise BadInputError. *what* describes the expected content."""
     try:
         return read_text(path, length_max=length_max)
     except OSError as error:
@@ -210,13 +208,13 @@ def allow_import_from_cwd(name: str) -> None:
 
 
 def option(*names: str, **attributes: Any) -> Callable[[F], F]:
-    """Return a click option whose help ends with its default, unless the help says it in words."""
+    """Return a click option that shows its default, unless its help already states the default."""
     is_shown = "default" in attributes and "Default" not in attributes["help"]
     return click.option(*names, **{"show_default": is_shown, **attributes})
 
 
 def number_option(*names: str, within: tuple[int, int], **attributes: Any) -> Callable[[F], F]:
-    """Return an option for a whole number *within* a minimum and a maximum."""
+    """Return an option for an integer *within* a minimum and a maximum."""
     return option(*names, **{"metavar": "N", "type": integer_type(*within), **attributes})
 
 
@@ -290,7 +288,7 @@ verbose_option = option(
 
 
 def state_directory(config: Config, explicit: Path | None) -> Path:
-    """Return the directory for the state of *config*'s servers: the *explicit* one, if any."""
+    """Return the state directory: *explicit* if given, else from *config*, else the default."""
     if explicit is not None:
         return explicit
     if config.patroni is not None and config.patroni.directory is not None:

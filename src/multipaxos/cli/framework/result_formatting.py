@@ -1,4 +1,4 @@
-"""Format values and results as ``redis-cli`` does, without ambiguity."""
+"""Formats values and results for the command line as ``redis-cli`` does, without ambiguity."""
 
 import re
 from collections.abc import Sequence
@@ -8,12 +8,13 @@ from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.trace import printable
 
 NOT_DONE = "(not done)"
+"""Shown for a conditional command whose condition did not hold."""
 DONE = "OK"
 
 
 def quote_string(text: str) -> str:
     r"""
-    Return *text* quoted on one line, so that :func:`expand_template` reads it back unchanged.
+    Return *text* quoted on one line, so that ``multipaxos shell`` reads it back unchanged.
 
     >>> print(quote_string('say "hi"\n'))
     "say \"hi\"\n"
@@ -23,7 +24,7 @@ def quote_string(text: str) -> str:
 
 
 def value_lines(value: Any) -> list[str]:
-    """Return a text with its control characters escaped; anything else as a result."""
+    """Return the lines that show *value*, like :func:`result_lines`, but a string is not quoted."""
     return [printable(value)] if isinstance(value, str) else result_lines(value)
 
 

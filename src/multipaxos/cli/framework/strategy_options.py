@@ -1,4 +1,9 @@
-"""``--with``, ``--without`` and ``--plain``: choose the strategies of the servers."""
+"""
+``--with``, ``--without`` and ``--plain``: choose the strategies of the servers.
+
+A strategy is a mixin that adds one feature to the protocol. ``SHORTCUTS`` is the name of the group
+that ``--plain`` leaves out: optimizations and operational features.
+"""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -30,7 +35,7 @@ def _store_plain_flag(ctx: click.Context, _option: click.Parameter, is_plain: bo
 def _apply_plain_flag(
     ctx: click.Context, _option: click.Parameter, names: Sequence[str]
 ) -> Sequence[str]:
-    """Return the *names* after ``--without``, which ``--plain`` extends by all shortcuts."""
+    """Return the *names* given to ``--without``, plus ``SHORTCUTS`` if ``--plain`` is given."""
     return (*names, SHORTCUTS) if ctx.meta.get("plain") else names
 
 
@@ -94,7 +99,7 @@ def check_strategies(
 
 @contextmanager
 def reporting_strategy_errors() -> Iterator[None]:
-    """End the command with a sentence if a strategy breaks a rule, and name the calling line."""
+    """Report a strategy's misuse of the API as a command error, with the line in user code."""
     try:
         yield
     except StrategyError as error:
@@ -104,6 +109,5 @@ def reporting_strategy_errors() -> Iterator[None]:
             if hasattr(frame.f_locals.get("self"), "strategy")
             and not frame.f_globals["__name__"].startswith("multipaxos.")
         ]
-        raise CommandFailedError(
-            f"A strategy broke a rule{''.join(locations[-1:])}: {error}."
-        ) from error
+        location = locations[-1] if locations else ""
+        raise CommandFailedError(f"A strategy broke a rule{location}: {error}.") from error

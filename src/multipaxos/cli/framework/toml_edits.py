@@ -1,4 +1,4 @@
-"""Change a TOML file that people edit too, and keep their comments and layout."""
+"""Edits TOML files that people also edit by hand, keeping their comments and layout."""
 
 import tomllib
 from collections.abc import Sequence
@@ -22,18 +22,19 @@ def edit_toml(text: str, keys: Sequence[str], value: object) -> str:
     The result is checked with the parser that the servers use. Raises BadInputError if it is wrong.
     """
     expected = tomllib.loads(text)
-    table = _table_at(expected, keys[:-1])
-    if table.get(keys[-1]) == value:
+    *parent_keys, key = keys
+    table = _table_at(expected, parent_keys)
+    if table.get(key) == value:
         return text
     with suppress(TOMLKitError, tomllib.TOMLDecodeError):
         if value is None:
-            del table[keys[-1]]
+            del table[key]
             text = _delete_key(text, keys)
-            if not table and keys[:-1]:
+            if not table and parent_keys:
                 # A table without a heading of its own vanishes with its last key.
-                text = edit_toml(text, keys[:-1], {})
+                text = edit_toml(text, parent_keys, {})
         else:
-            table[keys[-1]] = value
+            table[key] = value
             text = _set_key(text, keys, value)
         if tomllib.loads(text) == expected:
             return text
@@ -43,16 +44,18 @@ def edit_toml(text: str, keys: Sequence[str], value: object) -> str:
 
 
 def with_user(text: str, name: str, user: User | None) -> str:
-    """Return the users' file *text* with this *user* as *name*; None removes the user."""
+    """Return the users file *text* with this *user* as *name*; None removes the user."""
     existing = parse_users(text).get(name) if text else None
     if existing is None or user is None:
         return edit_toml(text, ("users", name), user and user_to_table(user))
-    old, new = user_to_table(existing), user_to_table(user)
+    old = user_to_table(existing)
+    new = user_to_table(user)
     written = tomllib.loads(text)["users"][name]
     for key in new | old:
-        if old.get(key) != (value := new.get(key)):
+        value = new.get(key)
+        if old.get(key) != value:
             if key in ("read", "write") and isinstance(value, list):
-                # A prefix that was written without its star stays so, with its comment.
+                # A key prefix written without the optional "*" keeps its spelling and its comment.
                 original_spelling = {
                     f"{prefix.removesuffix('*')}*": prefix for prefix in written.get(key, ())
                 }
@@ -74,8 +77,9 @@ def _set_key(text: str, keys: Sequence[str], value: object) -> str:
     document = tomlkit.parse(text)
     table = _table_at(document, keys[:-1])
     comments = _pop_last_comments(table) if isinstance(table, Table) else ""
-    if isinstance(value, list) and isinstance(array := table.get(keys[-1]), Array):
-        _change_items(array, value)
+    old_value = table.get(keys[-1]) if isinstance(value, list) else None
+    if isinstance(value, list) and isinstance(old_value, Array):
+        _change_items(old_value, value)
     else:
         table[keys[-1]] = value
     if comments:
@@ -84,7 +88,7 @@ def _set_key(text: str, keys: Sequence[str], value: object) -> str:
 
 
 def _change_items(array: Array, items: list[Any]) -> None:
-    """Give *array* these *items*. A new array would lack the comments between them."""
+    """Change *array* in place to hold *items*. Replacing it would lose the comments inside."""
     for index, item in enumerate(items):
         if item in [*array][index:]:  # An older tomlkit cannot slice an array.
             while array[index] != item:
@@ -108,7 +112,8 @@ def _remove(container: Container, keys: Sequence[str]) -> None:
             continue
         if len(keys) == 1:
             comments = _pop_last_comments(item) if isinstance(item, Table) else ""
-            container.body[index] = None, tomlkit.ws(comments if comments.strip() else "")
+            replacement = comments if comments.strip() else ""
+            container.body[index] = None, tomlkit.ws(replacement)
         elif isinstance(item, InlineTable):
             del _table_at(item, keys[1:-1])[keys[-1]]
         else:
@@ -116,7 +121,7 @@ def _remove(container: Container, keys: Sequence[str]) -> None:
 
 
 def _pop_last_comments(table: Table) -> str:
-    """Take out what follows the last key. tomlkit puts comments about the next table there."""
+    """Remove and return what follows the last key: tomlkit puts the next table's comments there."""
     body = table.value.body
     last = [item for _, item in takewhile(lambda line: line[0] is None, reversed(body))]
     del body[len(body) - len(last) :]

@@ -1,4 +1,9 @@
-"""The wrapper's side of ``multipaxos lock``: it stands in for the command towards the caller."""
+"""
+Runs the command of ``multipaxos lock`` under a watchdog process, which stops it in time.
+
+This process holds the lock and keeps sending the watchdog the deadline. It also forwards signals to
+the command, and passes the command's exit status on to the caller.
+"""
 
 import json
 import os
@@ -17,8 +22,10 @@ from multipaxos.recipes import Lock
 from multipaxos.recipes.locking.once_per_period import JobNotStartedError
 from multipaxos.system.clock import boot_seconds, choose_clock
 
-SIGTERM_LEASE_FRACTION, SIGKILL_LEASE_FRACTION = 1 / 4, 1 / 8
-"""The command gets SIGTERM when only this share of the lease is left, and SIGKILL at this one."""
+SIGTERM_LEASE_FRACTION = 1 / 4
+"""The command gets SIGTERM when only this fraction of the lease is left."""
+SIGKILL_LEASE_FRACTION = 1 / 8
+"""The command gets SIGKILL when only this fraction of the lease is left."""
 WATCHDOG_UPDATE_SECONDS = 0.05
 HARMLESS_SIGNALS = (signal.SIGWINCH, signal.SIGCONT)
 """These signals do not end a wait for the lock."""
@@ -29,29 +36,30 @@ FORWARDED_SIGNALS = (
     signal.SIGALRM,
     *HARMLESS_SIGNALS,
 )
-EXIT_NOT_EXECUTABLE, EXIT_NOT_FOUND, EXIT_SIGNAL = 126, 127, 128
-"""As in a shell."""
+# The exit codes that shells use.
+EXIT_NOT_EXECUTABLE = 126
+EXIT_NOT_FOUND = 127
+EXIT_SIGNAL = 128
 
 
 class GroupSignalDetector:
     """
-    An idle shell in this process group, which tells the signals that it gets.
+    An idle shell in this process group, which reports the signals that it receives.
 
-    A signal does not say whether it was sent to a process or to its group. If the witness has got
-    it too, then so has the command, which must not get it twice.
+    A signal does not show whether it was sent to a process or to its group. If the shell has
+    received it too, then so has the command, which must not get it twice.
     """
 
     def __init__(self, helpers: ExitStack) -> None:
-        """Start it, as one of the *helpers*."""
-        traps = "".join(
-            f"trap 'echo {n:d}; hit=1' {n:d}; " for n in FORWARDED_SIGNALS if n != signal.SIGCONT
-        )
+        """Start the shell. Closing *helpers* kills it."""
+        trapped = [number for number in FORWARDED_SIGNALS if number != signal.SIGCONT]
+        traps = "".join(f"trap 'echo {number:d}; hit=1' {number:d}; " for number in trapped)
         script = traps + 'while hit=; read line && echo || [ "$hit" ]; do :; done'
         pipes: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
         self._shell = _start_helper(helpers, ["/bin/sh", "-c", script], bufsize=0, env={}, **pipes)
 
     def take_signals(self) -> set[int]:
-        """Return the signals that it has got since it was last asked, and SIGCONT."""
+        """Return the signals that the shell has received since the last call, and SIGCONT."""
         assert self._shell.stdin is not None, "it is a pipe"
         assert self._shell.stdout is not None, "it is a pipe"
         self._shell.send_signal(signal.SIGCONT)  # It may have been stopped with the group.
@@ -67,14 +75,13 @@ class SupervisedCommand:
     """Runs *command*, whose program is at *path*, under a :mod:`.watchdog`."""
 
     def __init__(self, path: str, command: tuple[str, ...], *, leaves_running: bool) -> None:
-        """Start nothing yet."""
         self.exit_code: int | None = None
         """The command's exit code if it has ended by itself. It is negative for a signal."""
         self._path = path
         self._received_signals: set[int] = set()
         """All signals that this process has received."""
         self._signals_to_forward: list[int] | None = None
-        """The signals that are still to be passed on to the command; None unless that runs."""
+        """The signals that are still to be forwarded; None while the command is not running."""
         self._start_message = {
             "path": _reencode_as_utf8(path),
             "command": list(map(_reencode_as_utf8, command)),
@@ -85,7 +92,7 @@ class SupervisedCommand:
         }
 
     def __enter__(self) -> Self:
-        """Start the helpers now, so that little can fail once the lock is taken."""
+        """Start the helper processes now, so that little can fail once the lock is taken."""
         for signal_number in FORWARDED_SIGNALS:
             if signal.getsignal(signal_number) is not signal.SIG_IGN:  # As under nohup.
                 signal.signal(signal_number, self._on_signal)
@@ -103,19 +110,21 @@ class SupervisedCommand:
             )
             watchdog_socket.close()
             self._replies = helpers.enter_context(self._socket.makefile("rb"))
-            self._replies.readline()  # On a busy machine, its start can take longer than a lease.
+            # Wait for the watchdog now: on a busy machine, its start can take longer than a lease.
+            self._replies.readline()
             self._helpers = helpers.pop_all()
         return self
 
     def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
-        """Die of a signal that has ended the command or the wait, or else a script would go on."""
+        """Re-raise a signal that ended the command or the wait, so a calling script stops too."""
         self._helpers.close()
         if (
             error is SystemExit
             and self.exit_code is not None
             and -self.exit_code in self._received_signals
         ):
-            resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # Ours would replace the command's.
+            # A core dump of this process would overwrite the command's.
+            resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
             signal.signal(-self.exit_code, signal.SIG_DFL)
             signal.raise_signal(-self.exit_code)
 
@@ -128,31 +137,36 @@ class SupervisedCommand:
             sys.exit(EXIT_SIGNAL + signal_number)
 
     def run(self, lock: Lock, token: int) -> None:
-        """Run the command while the lock is *lock*. Raises NotBegunError and FailedError."""
+        """
+        Run the command while *lock* is held, and pass it the fencing *token*.
+
+        Raises JobNotStartedError if it cannot start, and CommandFailedError if the watchdog dies.
+        """
         if self._watchdog.poll() is not None:
             raise JobNotStartedError("its watchdog process has died")
         signals = self._signals_to_forward = []
-        self._signal_detector.take_signals()  # It is ready, and forgets what came before.
-        lease_seconds, seen = lock.leases.lease_seconds, set[int]()
+        self._signal_detector.take_signals()  # Wait until it is ready, and discard older signals.
+        lease_seconds = lock.leases.lease_seconds
+        seen: set[int] = set()
+        environment = {"MULTIPAXOS_TOKEN": str(token), **_callers_locale()}
+        stop_at = _stop_time(lock, 0.0)
         self._send(
             **self._start_message,
-            environment={"MULTIPAXOS_TOKEN": str(token), **_callers_locale()},
+            environment=environment,
             grace_seconds=lease_seconds * (SIGTERM_LEASE_FRACTION - SIGKILL_LEASE_FRACTION),
-            stop_at=(stop_at := _stop_time(lock, 0.0)),
+            stop_at=stop_at,
         )
         while self._watchdog.returncode is None:
             self._watchdog.send_signal(signal.SIGCONT)  # In case somebody has paused it.
+            # Pop them one by one, because the signal handler may append meanwhile.
             signal_numbers = [signals.pop(0) for _ in tuple(signals)]
-            # The witness may have told of a signal just before it arrived here.
-            seen_before, seen = (
-                seen - {signal.SIGCONT},
-                self._signal_detector.take_signals() if signal_numbers else set(),
-            )
-            forwarded = [
-                (signal_number, signal_number in seen | seen_before)
-                for signal_number in signal_numbers
-            ]
-            self._send(stop_at=(stop_at := _stop_time(lock, stop_at)), signals=forwarded)
+            # The detector may have reported a signal just before it arrived here.
+            seen_before = seen - {signal.SIGCONT}
+            seen = self._signal_detector.take_signals() if signal_numbers else set()
+            sent_to_group = seen | seen_before
+            forwarded = [(number, number in sent_to_group) for number in signal_numbers]
+            stop_at = _stop_time(lock, stop_at)
+            self._send(stop_at=stop_at, signals=forwarded)
             seen -= set(signal_numbers)
             with suppress(subprocess.TimeoutExpired):
                 self._watchdog.wait(WATCHDOG_UPDATE_SECONDS)
@@ -165,7 +179,8 @@ class SupervisedCommand:
             for answer in self._replies:
                 result |= json.loads(answer)
         if "code" not in result:
-            self._descendants.names = {result.get("pid", -1): ""}  # On macOS, nobody adopts it.
+            # On macOS, the orphaned command is not reparented to this process.
+            self._descendants.names = {result.get("pid", -1): ""}
             while self._descendants.send_signals(signal.SIGKILL):
                 with suppress(ChildProcessError):
                     os.wait()
@@ -196,24 +211,25 @@ def _start_helper(
 
 
 def _stop_time(lock: Lock, last: float) -> float:
-    """Return the boot time at which the command must stop; *last* is the previous result."""
+    """Return when the command must stop, in seconds since boot; *last* is the previous result."""
     # The clock is read first, so a pause here can only make the time earlier.
-    now, seconds_left = boot_seconds(), lock.seconds_left
-    return (
-        now + seconds_left - lock.leases.lease_seconds * SIGTERM_LEASE_FRACTION
-        if seconds_left
-        else min(now, last)
-    )
+    now = boot_seconds()
+    seconds_left = lock.seconds_left
+    if not seconds_left:
+        return min(now, last)
+    return now + seconds_left - lock.leases.lease_seconds * SIGTERM_LEASE_FRACTION
 
 
 def _callers_locale() -> dict[str, str | None]:
     """Return LC_CTYPE as the caller has set it: in the C locale, as in cron, Python changes it."""
     with suppress(OSError):
         entries = os.fsdecode(Path("/proc/self/environ").read_bytes()).split("\0")
-        return {"LC_CTYPE": dict(entry.partition("=")[::2] for entry in entries).get("LC_CTYPE")}
+        assignments = (entry.partition("=") for entry in entries)
+        initial_environment = {name: value for name, _, value in assignments}
+        return {"LC_CTYPE": initial_environment.get("LC_CTYPE")}
     return {"LC_CTYPE": os.environ.get("LC_CTYPE")}
 
 
 def _reencode_as_utf8(argument: str) -> str:
-    """Return the text that the watchdog, which uses UTF-8, turns into the bytes of *argument*."""
+    """Return the string that the watchdog, which uses UTF-8, encodes to the bytes of *argument*."""
     return os.fsencode(argument).decode(errors="surrogateescape")

@@ -1,17 +1,18 @@
 """
 The process between ``multipaxos lock`` and its command, which ends the command in time.
 
-The wrapper that renews the lease may be killed or paused, so it is not the one to enforce it. It
-keeps telling this process until when the command may run. When that time comes, or the wrapper is
-gone, or the command exits, all that the command has started gets SIGTERM, and soon after SIGKILL.
+The wrapper (the ``multipaxos lock`` process) renews the lease, but cannot enforce it, because it
+may be killed or paused. So it keeps sending this process a deadline for the command. When the
+deadline passes, the wrapper dies, or the command exits, all of the command's processes get SIGTERM,
+and soon after SIGKILL.
 
 The command stays in the wrapper's process group, as under flock, so the terminal and the shell
 treat it as they would without us. This process blocks all signals and moves to a session of its
 own. From another group of the same session, it would keep that group from ever being orphaned.
 
 This file runs as a script, and imports only the standard library so that it starts quickly. It
-reads orders from a socket, one JSON object a line: first the *command*, and then again and again a
-time to *stop_at* and *signals*. It answers with the command's *pid*, then its exit *code*.
+reads one JSON object per line from a socket: first the *command*, and then updates with a time to
+*stop_at* and *signals* to forward. It replies with the command's *pid*, then its exit *code*.
 """
 
 import ctypes
@@ -31,9 +32,10 @@ from pathlib import Path
 
 POLL_SECONDS = 0.02
 EXIT_GRACE_SECONDS = 0.5
-"""What the command leaves behind gets this long to end by itself, as a tee of its output does."""
-SCAN_TIME_FRACTION, SCAN_INTERVAL_SECONDS_MAX = 0.01, 2.0
-"""Looking for new descendants takes this share of the time, but is done at least this often."""
+"""How long leftover processes, such as a ``tee`` of the output, get to exit by themselves."""
+SCAN_TIME_FRACTION = 0.01
+"""The fraction of the time that is spent scanning for new descendants."""
+SCAN_INTERVAL_SECONDS_MAX = 2.0
 DESCENDANT_SIGNALS = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
 """The command's descendants get these too: a shell acts on them only once its child has ended."""
 TERMINATING_SIGNALS = (signal.SIGHUP, *DESCENDANT_SIGNALS)
@@ -49,30 +51,30 @@ def _processes() -> Iterator[tuple[int, int, str]]:
         for folder in Path("/proc").glob("[0-9]*"):
             with suppress(OSError, IndexError):  # It has just ended.
                 head, _, tail = os.fsdecode((folder / "stat").read_bytes()).rpartition(")")
-                yield int(folder.name), int(tail.split()[1]), head.partition("(")[2]
+                name = head.partition("(")[2]
+                parent = tail.split()[1]
+                yield int(folder.name), int(parent), name
     else:
         command = ["/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "ucomm="]
         with subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True) as ps:
-            for row in ps.communicate()[0].splitlines():
-                pid, parent, *name = os.fsdecode(row).split()
+            output, _ = ps.communicate()
+            for row in output.splitlines():
+                pid, parent, *name_parts = os.fsdecode(row).split()
                 if int(pid) != ps.pid:
-                    yield int(pid), int(parent), " ".join(name)
+                    yield int(pid), int(parent), " ".join(name_parts)
 
 
 class Descendants:
-    """The processes that descend from this one from now on; on Linux, even daemons."""
+    """The descendants that this process gets from now on; on Linux, even those that daemonize."""
 
     def __init__(self) -> None:
-        """Spare the children that this process has already."""
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If it is ignored, no exit is reported.
         if sys.platform == "linux":
             ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
         self.names: dict[int, str] = {}
         """The names of the processes that were last seen, by process id."""
         self.command_process: dict[int, str] = {}
-        """
-        The id and name of the command itself, which counts even if the system does not list it.
-        """
+        """The id and name of the command, which is included even if the system does not list it."""
         self._kill_pipes: dict[int, tuple[int, int]] = {}
         """For each process, a pipe through which the kernel kills it if this process dies."""
         self._preexisting_children = {
@@ -84,8 +86,10 @@ class Descendants:
         children: dict[int, list[tuple[int, str]]] = {}
         for pid, parent, name in _processes():
             if pid not in self._preexisting_children:
+                # Only Linux reparents orphans to this process. Elsewhere, remember them.
                 is_adopted = sys.platform != "linux" and pid in self.names
-                children.setdefault(os.getpid() if is_adopted else parent, []).append((pid, name))
+                effective_parent = os.getpid() if is_adopted else parent
+                children.setdefault(effective_parent, []).append((pid, name))
         descendants = children.pop(os.getpid(), [])
         for pid, _ in descendants:
             descendants += children.pop(pid, [])
@@ -93,14 +97,14 @@ class Descendants:
         return self.names
 
     def in_process_group(self, group: int) -> Iterator[int]:
-        """Yield those last seen that are in this process *group*, parents before their children."""
+        """Yield the known descendants in this process *group*, parents before their children."""
         for pid in self.names:
             with suppress(OSError):
                 if os.getpgid(pid) == group:
                     yield pid
 
     def send_signals(self, *signal_numbers: int) -> dict[int, str]:
-        """Send these signals to all; return the names of those that we may signal."""
+        """Send these signals to all descendants; return the names of those that were signalled."""
         signalled = {}
         for pid, name in self.scan().items():
             with suppress(OSError):
@@ -133,7 +137,7 @@ def _send_signal(pid: int, signal_number: int) -> None:
 
 
 def _is_job_of_a_shell(wrapper: int, caller: int) -> bool:
-    """Tell whether the *caller* of the *wrapper* does job control at a terminal."""
+    """Return whether the *caller* of the *wrapper* does job control at a terminal."""
     with suppress(OSError):
         os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
         return os.getpgid(caller) != os.getpgid(wrapper)
@@ -141,7 +145,7 @@ def _is_job_of_a_shell(wrapper: int, caller: int) -> bool:
 
 
 def _is_script_without_shebang(path: str) -> bool:
-    """Tell whether the file at *path* is no binary, and names no interpreter."""
+    """Return whether the file at *path* is not a binary, and names no interpreter."""
     with Path(path).open("rb") as file:
         line = file.readline(FIRST_LINE_BYTES)
     return b"\0" not in line and not (line.startswith(b"#!") and line[2:].strip())
@@ -161,13 +165,11 @@ class Watchdog:
     """Runs one command for the wrapper at the other end of *connection*."""
 
     def __init__(self, connection: socket.socket) -> None:
-        """Say that it is ready, and wait for the first order: the wrapper has the lock."""
+        """Report readiness, and wait for the start message, sent once the wrapper has the lock."""
         self.connection = connection
-        self.wrapper_pid, self.process_group, self.descendants = (
-            os.getppid(),
-            os.getpgrp(),
-            Descendants(),
-        )
+        self.wrapper_pid = os.getppid()
+        self.process_group = os.getpgrp()
+        self.descendants = Descendants()
         self.messages = connection.makefile("rb", buffering=0)
         self._reply()
         try:
@@ -184,7 +186,7 @@ class Watchdog:
         self._next_scan_at = 0.0
 
     def run(self) -> None:
-        """Start the command, follow orders until it ends or must end, and end what is left."""
+        """Run the command until it exits or its deadline passes, then end leftover processes."""
         try:
             if self._now() >= self.stop_at:
                 self._reply(code=None)
@@ -213,7 +215,8 @@ class Watchdog:
     def _spawn(self) -> int:
         """Fork the command, and let it run once a SIGKILL to its group cannot hit this process."""
         parent_socket, child_socket = socket.socketpair()
-        if not (pid := os.fork()):
+        pid = os.fork()
+        if pid == 0:
             try:
                 parent_socket.close()
                 if child_socket.recv(1):
@@ -224,9 +227,8 @@ class Watchdog:
                 os._exit(1)
         child_socket.close()
         os.setsid()
-        for signal_number in signal.sigpending() & set(
-            TERMINATING_SIGNALS
-        ):  # The group got it before the command ran.
+        # Forward the signals that the group received before the command existed.
+        for signal_number in signal.sigpending() & set(TERMINATING_SIGNALS):
             os.kill(pid, signal_number)
         with parent_socket:
             parent_socket.sendall(b"!")
@@ -235,9 +237,12 @@ class Watchdog:
         return pid
 
     def _execute(self, path: str, command: list[str]) -> None:
-        """Become the command, with the caller's environment and signals."""
+        """Exec the command, with the caller's environment and signal settings."""
         for name, value in self.start_message["environment"].items():
-            os.unsetenv(name) if value is None else os.putenv(name, value)
+            if value is None:
+                os.unsetenv(name)
+            else:
+                os.putenv(name, value)
         if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
             signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl+C may come between fork and exec.
         for signal_number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them.
@@ -253,24 +258,27 @@ class Watchdog:
     def _scan_descendants(self) -> None:
         began_at = self._now()
         self.descendants.kill_when_watchdog_dies(list(self.descendants.scan()))
-        self._next_scan_at = began_at + min(
-            (self._now() - began_at) / SCAN_TIME_FRACTION, SCAN_INTERVAL_SECONDS_MAX
-        )
+        scan_seconds = self._now() - began_at
+        interval_seconds = min(scan_seconds / SCAN_TIME_FRACTION, SCAN_INTERVAL_SECONDS_MAX)
+        self._next_scan_at = began_at + interval_seconds
 
     def _process_messages(self) -> set[int]:
-        """Follow the orders that have come; return the signals among them."""
-        wait_seconds, signal_numbers = POLL_SECONDS, set()
+        """Handle the wrapper's pending messages; return the signals in them."""
+        wait_seconds = POLL_SECONDS
+        signal_numbers = set()
         while select.select([self.connection], [], [], wait_seconds)[0]:
             try:
                 message = json.loads(self.messages.readline())
             except (OSError, ValueError):
                 self.stop_at = min(self.stop_at, self._now())  # The wrapper is gone.
                 break
-            self.stop_at, wait_seconds = message["stop_at"], 0
+            self.stop_at = message["stop_at"]
+            wait_seconds = 0
             for signal_number, is_for_group in message["signals"]:
                 signal_numbers.add(signal_number)
                 if signal_number in TERMINATING_SIGNALS:
-                    self._scan_descendants()  # The signal may end the command, and orphan its children.
+                    # The signal may end the command, and orphan its children.
+                    self._scan_descendants()
                 with suppress(OSError):
                     self._forward_signal(signal_number, is_for_group=is_for_group)
         return signal_numbers
@@ -282,39 +290,42 @@ class Watchdog:
             return
         group = os.getpgid(pid)
         if not is_for_group:
-            # The caller may be in this group too. Parents come first, or a script would go on.
-            for descendant in (
-                self.descendants.in_process_group(group)
-                if signal_number in DESCENDANT_SIGNALS
-                else [pid]
-            ):
-                _send_signal(descendant, signal_number)
-        elif group != self.process_group:  # It has left the group, as timeout does.
+            if signal_number in DESCENDANT_SIGNALS:
+                # Avoid killpg, because the caller may be in this group too. Parents come first, or
+                # a script would continue with its next command.
+                for descendant in self.descendants.in_process_group(group):
+                    _send_signal(descendant, signal_number)
+            else:
+                _send_signal(pid, signal_number)
+        elif group != self.process_group:  # The command has left the group, as `timeout` does.
             os.killpg(group, signal_number)
         if self.is_stopped and signal_number in TERMINATING_SIGNALS:
             for descendant in self.descendants.in_process_group(group):
                 _send_signal(descendant, signal.SIGCONT)
 
     def _reap(self) -> bool:
-        """Note what has become of the children; return whether any is left."""
+        """Collect the children's state changes; return whether any child is left."""
         with suppress(ChildProcessError):
-            while (wait_result := os.waitpid(-1, os.WNOHANG | os.WUNTRACED | os.WCONTINUED))[0]:
-                if wait_result[0] == self.pid:
-                    self._handle_wait_status(wait_result[1])
-            return True
+            while True:
+                pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED | os.WCONTINUED)
+                if pid == 0:
+                    return True
+                if pid == self.pid:
+                    self._handle_wait_status(status)
         return False
 
     def _handle_wait_status(self, status: int) -> None:
-        was_stopped, self.is_stopped = self.is_stopped, os.WIFSTOPPED(status)
+        was_stopped = self.is_stopped
+        self.is_stopped = os.WIFSTOPPED(status)
         if not (self.is_stopped or os.WIFCONTINUED(status)):
-            self.exit_code, self.descendants.command_process = os.waitstatus_to_exitcode(status), {}
-        # The shell sees only the wrapper, so that stops and continues with the command.
-        if (
-            self.has_job_control
-            and (was_stopped or self.is_stopped)
-            and os.getppid() == self.wrapper_pid
-        ):
-            os.kill(self.wrapper_pid, os.WSTOPSIG(status) if self.is_stopped else signal.SIGCONT)
+            self.exit_code = os.waitstatus_to_exitcode(status)
+            self.descendants.command_process = {}
+        # The shell sees only the wrapper, so the wrapper must stop and continue with the command.
+        if self.has_job_control and os.getppid() == self.wrapper_pid:
+            if self.is_stopped:
+                os.kill(self.wrapper_pid, os.WSTOPSIG(status))
+            elif was_stopped:
+                os.kill(self.wrapper_pid, signal.SIGCONT)
 
     def _terminate_descendants(self, template: str) -> None:
         term_at = min(self._now() + EXIT_GRACE_SECONDS, self.stop_at)
@@ -323,9 +334,12 @@ class Watchdog:
         ended = self.descendants.send_signals(signal.SIGTERM, signal.SIGCONT)
         self._any_alive_at(term_at + self.start_message["grace_seconds"])
         killed: dict[int, str] = {}
-        while (signalled := self.descendants.send_signals(signal.SIGKILL)).keys() - killed.keys():
-            killed |= signalled  # One of them may have forked meanwhile.
-        # Only now, because a write may block.
+        signalled = self.descendants.send_signals(signal.SIGKILL)
+        while signalled.keys() - killed.keys():
+            killed |= signalled
+            # One of them may have forked meanwhile.
+            signalled = self.descendants.send_signals(signal.SIGKILL)
+        # Report only after the kill, because a write may block.
         _report_processes(template, ended | killed)
         unkillable = {
             pid: name for pid, name in self.descendants.names.items() if pid not in killed
@@ -337,7 +351,7 @@ class Watchdog:
             self.descendants.send_signals(signal.SIGKILL)
 
     def _any_alive_at(self, deadline: float) -> bool:
-        """Wait for the family to end; return whether any of it is left at *deadline*."""
+        """Wait for the descendants to exit; return whether any is left at *deadline*."""
         while self._reap() or self.descendants.scan():
             if self._now() >= deadline:
                 return True

@@ -1,4 +1,4 @@
-"""Execute one line of the shell, from a prompt or a pipe."""
+"""Executes one line of ``multipaxos shell``, from a prompt or a pipe."""
 
 from collections.abc import Mapping, Sequence
 from functools import cached_property
@@ -34,7 +34,6 @@ class Interpreter:
     """Executes lines on the *store* of the servers in *targets*."""
 
     def __init__(self, targets: Targets, store: Value) -> None:
-        """Print to standard output."""
         self.targets = targets
         self.store = store
         self.console = open_console()
@@ -67,7 +66,7 @@ class Interpreter:
                 raise BadInputError(f"Usage: {SHELL_USAGES[name]}")
         return self._execute(words)
 
-    # -- the state machine's -----------------------------------------------------------------------
+    # -- the state machine's commands --------------------------------------------------------------
 
     def _execute(self, words: Sequence[str]) -> int:
         check_arguments(self.targets, *words)
@@ -88,14 +87,15 @@ class Interpreter:
             self.console.print(Text(line))
         self.console.print(Text.assemble(link_label))
 
-    # -- the shell's own ---------------------------------------------------------------------------
+    # -- the shell's own commands ------------------------------------------------------------------
 
     def _help(self, arguments: Sequence[str]) -> int:
         names = {name.upper(): usage for name, usage in self.usages.items()}
         for requested in arguments:
             if requested.upper() not in names:
                 raise BadInputError(f'There is no command "{requested}". Type "help" for the list.')
-        for usage in [names[requested.upper()] for requested in arguments] or names.values():
+        requested_usages = [names[requested.upper()] for requested in arguments]
+        for usage in requested_usages or names.values():
             click.echo(usage)
         return 0
 

@@ -1,4 +1,4 @@
-"""The prompt of the shell: history, completion, and hints about arguments."""
+"""The prompt of ``multipaxos shell``: history, completion, and hints about arguments."""
 
 import os
 from collections.abc import Iterator, Mapping, Sequence
@@ -45,7 +45,7 @@ def run_prompt(interpreter: Interpreter) -> None:
     with suppress(EOFError):
         while True:
             try:
-                # Pasted lines arrive as one text.
+                # Pasted lines arrive as one string.
                 for line in prompt.prompt().split("\n"):
                     _run_line(interpreter, line)
             except KeyboardInterrupt:
@@ -58,7 +58,8 @@ def _print_banner(interpreter: Interpreter) -> str:
         status = interpreter.store.status()
     except ClientError:
         return "multipaxos"
-    cluster, kind = printable(str(status["cluster"])), printable(str(status.get("state", "value")))
+    cluster = printable(str(status["cluster"]))
+    kind = printable(str(status.get("state", "value")))  # The kind of state machine.
     interpreter.console.print(
         Text(f'cluster {cluster}: {kind}; type "help" for the commands, Ctrl+D to quit', "dim")
     )
@@ -83,14 +84,13 @@ def _warn_interrupted(interpreter: Interpreter, line: str) -> None:
         interpreter.console.print(Text(message, ERROR_STYLE))
 
 
-# ------------------------------------------------------------------------------------------- typing
+# ----------------------------------------------------------------------------- completion and hints
 
 
 class NameCompleter(Completer):
     """Completes the names of commands, and shows the syntax of each."""
 
     def __init__(self, usages: Mapping[str, str]) -> None:
-        """Complete the commands in *usages*."""
         self.usages = usages
 
     @override
@@ -143,14 +143,14 @@ def remaining_usage(usage: str, words: Sequence[str]) -> str:
 class _PrivateHistory(FileHistory):
     @override
     def store_string(self, string: str) -> None:
-        """Store *string* unless it begins with a blank, as system shells do."""
+        """Store *string* unless it begins with a space, as system shells do."""
         if not string.startswith(" "):
             with suppress(OSError):
                 super().store_string(string)
 
 
 def _open_history() -> History:
-    # Not in the directory of the servers' state: there, any name may be that of a cluster.
+    # Avoid the servers' state directory, where the file name could clash with a cluster's name.
     directory = user_directory("multipaxos-shell")
     if directory is None:
         click.echo("the history is not saved: this user has no home directory", err=True)

@@ -1,4 +1,4 @@
-"""Split a line of the shell into words, with quotes and escapes."""
+"""Splits a line of ``multipaxos shell`` into words, with quotes and escapes."""
 
 import re
 from itertools import groupby
@@ -16,7 +16,7 @@ _TOKEN = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 _ESCAPE = re.compile(
-    r"\\(?:x(?P<x>[0-9a-fA-F]{2})|u(?P<u>[0-9a-fA-F]{4})|U(?P<U>[0-9a-fA-F]{8})|(?P<sign>.))",
+    r"\\(?:x(?P<x>[0-9a-fA-F]{2})|u(?P<u>[0-9a-fA-F]{4})|U(?P<U>[0-9a-fA-F]{8})|(?P<character>.))",
     re.DOTALL,
 )
 _ESCAPED_CHARACTERS = {"n": "\n", "r": "\r", "t": "\t", "\\": "\\", '"': '"', "'": "'"}
@@ -25,7 +25,7 @@ CODE_POINT_MAX = 0x10FFFF
 
 def split_line(line: str) -> list[str]:
     r"""
-    Return the words of *line*, which blanks separate.
+    Return the whitespace-separated words of *line*.
 
     In 'single quotes' every character stands for itself. In "double quotes" a backslash begins an
     escape: ``\n``, ``\r``, ``\t``, ``\"``, ``\\``, or a character by its number: ``\x1b``,
@@ -54,6 +54,6 @@ def _unescape(escape: re.Match[str]) -> str:
     digits = escape["x"] or escape["u"] or escape["U"]
     if digits and int(digits, 16) <= CODE_POINT_MAX:
         return chr(int(digits, 16))
-    if escape["sign"] in _ESCAPED_CHARACTERS:
-        return _ESCAPED_CHARACTERS[escape["sign"]]
+    if escape["character"] in _ESCAPED_CHARACTERS:
+        return _ESCAPED_CHARACTERS[escape["character"]]
     raise BadInputError(f"Unknown escape {escape[0]} in double quotes: write \\\\ for a backslash.")

@@ -1,4 +1,8 @@
-"""Describes messages: as a brief label, a full label or a sentence."""
+"""
+Describes the protocol messages in a trace: as a brief label, a full label or a sentence.
+
+Messages come in their plain (JSON) form: a dict of their fields, with the class name as ``type``.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -29,18 +33,16 @@ _FIELDS_IN_NAME = ("type", "proposal_id")
 
 
 def describe_message(message: Mapping[str, Any]) -> str:
-    """Return the plain *message* in the words of the paper: ``Accept 2.A  "hello"``."""
+    """Describe *message* by its name and content: ``Accept 2.A  "hello"``."""
     return "  ".join(filter(None, (message_name(message), message_content(message))))
 
 
 def message_name(message: Mapping[str, Any]) -> str:
     """Return the name of the plain *message*: ``Accept 2.A``."""
     name = printable(str(message["type"]))
-    return (
-        f"{name} {_format_proposal_id(message['proposal_id'])}"
-        if "proposal_id" in message
-        else name
-    )
+    if "proposal_id" not in message:
+        return name
+    return f"{name} {_format_proposal_id(message['proposal_id'])}"
 
 
 def _format_proposal_id(proposal_id: Any) -> str:
@@ -55,10 +57,11 @@ def message_content(  # noqa: C901, PLR0911, PLR0912 - one case per message
         case "Promise" if message["accepted_id"] == NO_PROPOSAL:
             return "nothing accepted"
         case "Promise":
-            return f"accepted {_format_proposal_id(message['accepted_id'])} {format_value(message['accepted_value'])}"
+            accepted_id = _format_proposal_id(message["accepted_id"])
+            return f"accepted {accepted_id} {format_value(message['accepted_value'])}"
         case "Accept" | "Accepted" if message["value"] is not None:
             return format_value(message["value"])
-        case "AcceptEarly":
+        case "AcceptEarly":  # Pipelining: sent before the previous link is decided.
             return f"{format_value(message['value'])} in link {message['link']}"
         case "AcceptedEarly":
             return f"link {message['link']}"
@@ -79,12 +82,10 @@ def message_content(  # noqa: C901, PLR0911, PLR0912 - one case per message
         case "Prepare" | "Accept" | "Accepted" | "Sync" | "WhereAreYou" | "Probe" | "Probed":
             return ""
         case _:
-            fields = (
-                (name, value) for name, value in message.items() if name not in _FIELDS_IN_NAME
-            )
             return ", ".join(
                 f"{printable(name)} {_describe_field(value, format_value)}"
-                for name, value in fields
+                for name, value in message.items()
+                if name not in _FIELDS_IN_NAME
             )
 
 
@@ -101,35 +102,42 @@ def _describe_field(value: Any, format_value: Callable[[Any], str]) -> str:
             return describe_state(value["value"])
         case list():
             items = [_describe_field(item, format_value) for item in value[:ARGUMENTS_MAX]]
-            return f"[{', '.join(items + ['...'] * (len(items) < len(value)))}]"
+            if len(items) < len(value):
+                items.append("...")
+            return f"[{', '.join(items)}]"
         case _:
             return printable(str(value), length_max=VALUE_LENGTH_MAX)
 
 
 def _describe_read(result: Any) -> str:
     # For a read, None is a real result and must be shown.
-    return quoted(result) if result is None or isinstance(result, str) else describe_result(result)
+    if result is None or isinstance(result, str):
+        return quoted(result)
+    return describe_result(result)
 
 
 def describe_position(message: Mapping[str, Any]) -> str:
-    """Describe the sender's position in an ``IAmAt``, and what it has heard of the receiver."""
-    if message["newborn"]:
+    """Describe an ``IAmAt``, the reply in which a server reports its position in the chain."""
+    if message["newborn"]:  # The sender has no state yet.
         return "new too"
-    if not message.get("release"):
+    if not message.get("release"):  # Old protocol releases do not report their number.
         return f"may have voted on link {message['may_have_voted_on']}"
     return f"at link {message['may_have_voted_on']}{_last_seen_clause(message, 'your')}"
 
 
 def _last_seen_clause(message: Mapping[str, Any], possessive: str) -> str:
-    """Return what the sender of an ``IAmAt`` has heard of the one who asked, if anything."""
-    if heard := message.get("heard"):
-        return f", heard of {possessive} vote {_format_proposal_id(heard[1])} on link {heard[0]}"
-    saves = [count[2] for count in message.get("stamps", ())]
-    return f", heard of {possessive} save {max(saves)}" if saves else ""
+    """Describe the receiver's latest vote or disk save that the sender of an ``IAmAt`` knows of."""
+    if last_vote := message.get("heard"):
+        link, proposal_id = last_vote
+        return f", heard of {possessive} vote {_format_proposal_id(proposal_id)} on link {link}"
+    save_counts = [save_count for _, _, save_count in message.get("stamps", ())]
+    if not save_counts:
+        return ""
+    return f", heard of {possessive} save {max(save_counts)}"
 
 
 def message_label(message: Mapping[str, Any]) -> str:
-    """Return *message* in the words of the paper: ``Accept 2.A "x"``."""
+    """Return the full label for *message*: ``Accept 2.A "x"``."""
     separator = " " if message["type"] in ("Accept", "Accepted") else ", "
     parts = (message_name(message), message_content(message, describe_value))
     return truncate(separator.join(filter(None, parts)), LABEL_LENGTH_MAX)
@@ -142,7 +150,8 @@ def brief_label(message: Mapping[str, Any]) -> str:
         case "Promise" if message["accepted_id"] == NO_PROPOSAL:
             description += " nothing"
         case "Promise":
-            description += f" has {format_proposal(message['accepted_id'])} {brief_link(message['accepted_value'])}"
+            accepted_id = format_proposal(message["accepted_id"])
+            description += f" has {accepted_id} {brief_link(message['accepted_value'])}"
         case "Nack":
             description += f": {message_content(message)}"
         case "CatchUp":
@@ -163,10 +172,9 @@ def brief_label(message: Mapping[str, Any]) -> str:
 
 
 def message_sentence(fields: Mapping[str, Any]) -> str:
-    """Describe the message in *fields* in one sentence."""
-    description = _verb_phrase(
-        fields["message"], format_name(fields["receiver"]), fields["instance"]
-    )
+    """Describe the message in a trace event's *fields* in one sentence."""
+    receiver = format_name(fields["receiver"])
+    description = _verb_phrase(fields["message"], receiver, fields["instance"])
     return f"{format_name(fields['sender'])} {description}."
 
 
@@ -176,8 +184,9 @@ def is_admission_request(message: Mapping[str, Any]) -> bool:
 
 
 def _verb_phrase(message: Mapping[str, Any], receiver: str, link: int) -> str:  # noqa: C901, PLR0911, PLR0912 - one case per message
-    """Say what the sender of *message* does."""
-    proposal, for_link = format_proposal(message.get("proposal_id")), f"for link {link}"
+    """Describe what the sender of *message* does."""
+    proposal = format_proposal(message.get("proposal_id"))
+    for_link = f"for link {link}"
     match message["type"]:
         case "Prepare":
             return f"asks {receiver} to promise {proposal} {for_link}"
@@ -186,19 +195,20 @@ def _verb_phrase(message: Mapping[str, Any], receiver: str, link: int) -> str:  
             promises = f"it promises {proposal} {for_link}"
             return f"tells {receiver} that {promises}, and that it has accepted {accepted}"
         case "Accept":
-            return f"asks {receiver} to accept {describe_value(message['value'])} under {proposal} {for_link}"
+            value = describe_value(message["value"])
+            return f"asks {receiver} to accept {value} under {proposal} {for_link}"
         case "Accepted":
-            value_clause = (
-                "" if message["value"] is None else f" with {describe_value(message['value'])}"
-            )
+            value_clause = ""
+            if message["value"] is not None:
+                value_clause = f" with {describe_value(message['value'])}"
             return f"tells {receiver} that it has accepted {proposal}{value_clause} {for_link}"
         case "AcceptEarly":
             return f"asks {receiver} to vote early for {message_content(message, describe_value)}"
         case "AcceptedEarly":
             return f"tells {receiver} that it has voted early in link {message['link']}"
         case "Nack":
-            promised = format_proposal(message["promised_id"])
-            return f"tells {receiver} that it refuses {proposal} {for_link}: it has promised {promised}"
+            reason = f"it has promised {format_proposal(message['promised_id'])}"
+            return f"tells {receiver} that it refuses {proposal} {for_link}: {reason}"
         case "Sync":
             return f"tells {receiver} that it is at link {link}{_sync_extras(message, link)}"
         case "CatchUp":
@@ -206,13 +216,15 @@ def _verb_phrase(message: Mapping[str, Any], receiver: str, link: int) -> str:  
         case "Decided":
             return f"tells {receiver} what was decided: {message_content(message)}"
         case "SnapshotPart":
-            return f"sends {receiver} part {message['number']} of the state before link {message['at']}"
+            chunk_number = message["number"]
+            return f"sends {receiver} part {chunk_number} of the state before link {message['at']}"
         case "OtherChain":
             return f"tells {receiver} that it keeps another chain"
         case "Forward" if is_admission_request(message):
             return f"asks {receiver} for a link that names it a member"
         case "Forward":
-            return f"hands {pluralize(len(message['updates']), 'request')} of its clients on to {receiver}"
+            requests = pluralize(len(message["updates"]), "request")
+            return f"hands {requests} of its clients on to {receiver}"
         case "Answered":
             read = request_name(message["request_id"])
             return f"tells {receiver} the result of its read {read}, as of link {message['link']}"
@@ -225,9 +237,13 @@ def _verb_phrase(message: Mapping[str, Any], receiver: str, link: int) -> str:  
 
 
 def _sync_extras(message: Mapping[str, Any], link: int) -> str:
-    votes_from, digest = message["votes_from"], message.get("digest")
-    abstention = f", and votes on no link below {votes_from}" if votes_from > link else ""
-    return abstention + (f", and a digest of its state before link {digest[0]}" if digest else "")
+    clauses = ""
+    if message["votes_from"] > link:
+        clauses += f", and votes on no link below {message['votes_from']}"
+    if digest := message.get("digest"):
+        digest_link = digest[0]
+        clauses += f", and a digest of its state before link {digest_link}"
+    return clauses
 
 
 def _position_phrase(message: Mapping[str, Any], receiver: str) -> str:

@@ -1,4 +1,9 @@
-"""Formats names, numbers, values and times, with length limits: a trace may hold anything."""
+"""
+Formats the names, numbers, values and times in a trace for display.
+
+Values come in their plain (JSON) form. A trace may contain anything, so they are escaped and
+truncated. An update is a client's command in a link, and ``Founding`` is a chain's first link.
+"""
 
 import re
 from collections.abc import Collection, Mapping, Sequence
@@ -33,7 +38,7 @@ NO_PROPOSAL = "0."
 """How a trace writes :data:`composable_paxos.LOWEST`, which means no proposal."""
 
 _BYTE = re.compile(r"\\U0010ff([89a-f][0-9a-f])")
-"""A character that stands for a byte: see :mod:`multipaxos.machines.texts`."""
+"""An escaped character that encodes a raw byte: see :mod:`multipaxos.machines.texts`."""
 
 
 def printable(value: str, *, length_max: int | None = None) -> str:
@@ -44,7 +49,9 @@ def printable(value: str, *, length_max: int | None = None) -> str:
     """
     prefix = value if length_max is None else value[:length_max]
     escaped = prefix if prefix.isprintable() else "".join(map(_escape, prefix))
-    return escaped if len(prefix) == len(value) else f"{escaped}... ({len(value)} characters)"
+    if len(prefix) == len(value):
+        return escaped
+    return f"{escaped}... ({len(value)} characters)"
 
 
 def _escape(character: str) -> str:
@@ -58,10 +65,12 @@ def quoted(value: object, *, length_max: int | None = VALUE_LENGTH_MAX) -> str:
     database, text = split_qualified_key(str(value))
     if database:
         return f"{quoted(text, length_max=length_max)} in database {database}"
-    length = byte_length(text) if is_base64(text) else len(text)
+    length = len(text)
     if is_base64(text):
-        # To unpack all of a long value would slow down a server that prints it.
-        text = as_text(text[: length_max and len(BASE64_PREFIX) + 8 * length_max])
+        length = byte_length(text)
+        # Decoding all of a long value would slow down a server that prints it.
+        encoded_length_max = length_max and len(BASE64_PREFIX) + 8 * length_max
+        text = as_text(text[:encoded_length_max])
     escaped = _BYTE.sub(r"\\x\1", printable(text[:length_max]))
     if text[:length_max] != text:
         return f'"{escaped}"... ({length} characters)'
@@ -103,9 +112,10 @@ def _describe_update(update: Any, length_max: int | None) -> str:
         case {"command": ["PIPELINE" | "READS" | "TRANSACTION", *_] as arguments}:
             commands = pipelines.commands_of(tuple(arguments))
             listed = commands if length_max is None else commands[:PIPELINED_MAX]
-            formatted = (_describe_command(command, length_max) for command in listed)
-            omitted = [f"... ({len(commands)} commands)"] * (len(listed) < len(commands))
-            return " | ".join((*formatted, *omitted))
+            formatted = [_describe_command(command, length_max) for command in listed]
+            if len(listed) < len(commands):
+                formatted.append(f"... ({len(commands)} commands)")
+            return " | ".join(formatted)
         case {"command": [str(), *_] as arguments}:
             return _describe_command(arguments, length_max)
         case _:
@@ -113,7 +123,7 @@ def _describe_update(update: Any, length_max: int | None) -> str:
 
 
 def describe_reconfiguration(command: Sequence[Any]) -> str | None:
-    """Return how *command* changes a chain's members or rules: ``add D``; None if it does not."""
+    """Describe a change of the members or shared settings (``add D``); None for other commands."""
     match command:
         case ["MULTIPAXOS", "MEMBERS", "ADD", _, uid, *_]:
             description = f"add {uid}"
@@ -121,8 +131,10 @@ def describe_reconfiguration(command: Sequence[Any]) -> str | None:
             description = f"replace {old} by {uid}"
         case ["MULTIPAXOS", "MEMBERS", "REMOVE", _, uid]:
             description = f"remove {uid}"
-        case ["MULTIPAXOS", "NAME", uid, _, old_incarnation]:
-            description = f"{uid} is a member{' anew' if old_incarnation else ''}"
+        case ["MULTIPAXOS", "NAME", uid, _, old_incarnation]:  # Admits a server's incarnation.
+            description = f"{uid} is a member"
+            if old_incarnation:
+                description += " anew"
         case ["MULTIPAXOS", "RULES", "SET", _, rule, value]:
             description = f"the rule {rule} is {value}"
         case ["MULTIPAXOS", "BEGIN", *arguments]:
@@ -141,8 +153,10 @@ def _describe_command(command: Sequence[Any], length_max: int | None) -> str:
     change = describe_reconfiguration(command)
     if change is not None:
         return change
-    if command and (database := split_database((str(command[-1]),))[1]):
-        return f"{_describe_command(command[:-1], length_max)} in database {database}"
+    if command:
+        _, database = split_database((str(command[-1]),))
+        if database:
+            return f"{_describe_command(command[:-1], length_max)} in database {database}"
     match command:
         case ["SET", value]:
             return quoted(value, length_max=length_max)
@@ -150,9 +164,10 @@ def _describe_command(command: Sequence[Any], length_max: int | None) -> str:
             return "a read"
         case [name, *arguments]:
             listed = arguments if length_max is None else arguments[:ARGUMENTS_MAX]
-            formatted = (quoted(argument, length_max=length_max) for argument in listed)
-            omitted = [f"... ({len(arguments)} arguments)"] * (len(listed) < len(arguments))
-            return " ".join((printable(str(name)), *formatted, *omitted))
+            formatted = [quoted(argument, length_max=length_max) for argument in listed]
+            if len(listed) < len(arguments):
+                formatted.append(f"... ({len(arguments)} arguments)")
+            return " ".join((printable(str(name)), *formatted))
         case _:
             return printable(str(command), length_max=length_max)
 
@@ -161,7 +176,8 @@ def describe_link_range(numbers: Sequence[Any]) -> str:
     """Describe the consecutive link *numbers*: ``link 3``, or ``links 3 to 5``."""
     if not numbers:
         return "no links"
-    first, last = numbers[0], numbers[-1]
+    first = numbers[0]
+    last = numbers[-1]
     return f"link {first}" if first == last else f"links {first} to {last}"
 
 
@@ -205,7 +221,9 @@ def format_proposal(proposal_id: object) -> str:
 
 def join_with_and(words: Sequence[str]) -> str:
     """Return *words* as one phrase: ``A, B and C``."""
-    return words[0] if len(words) == 1 else f"{', '.join(words[:-1])} and {words[-1]}"
+    if len(words) == 1:
+        return words[0]
+    return f"{', '.join(words[:-1])} and {words[-1]}"
 
 
 def join_names(uids: Collection[object]) -> str:
@@ -218,11 +236,12 @@ def join_names(uids: Collection[object]) -> str:
 
 def names_with_have(uids: Collection[str]) -> str:
     """Return names in order, as the subject of a sentence: ``A has``, ``A and B have``."""
-    return f"{join_names(sorted(uids))} {'has' if len(uids) == 1 else 'have'}"
+    verb = "has" if len(uids) == 1 else "have"
+    return f"{join_names(sorted(uids))} {verb}"
 
 
 def describe_value(link: Any) -> str:  # noqa: PLR0911 - one case per kind
-    """Describe a link, or a bare role's value: ``"x"``, ``A as master for 2 s``."""
+    """Describe a link, or a value of single-decree Paxos: ``"x"``, ``A as master for 2 s``."""
     match link:
         case None:
             return "an unstated value"
@@ -272,16 +291,16 @@ def describe_acceptance(proposal_id: object, link: Any) -> str:
 
 
 def describe_call(fields: Mapping[str, Any], *, length_max: int = VALUE_LENGTH_MAX) -> str:
-    """Return what a client asks for: ``set "hello"``."""
+    """Describe the client request in a trace event's *fields*: ``set "hello"``."""
     arguments = list(fields["arguments"])
     change = describe_reconfiguration([str(fields["operation"]).upper(), *arguments])
     if change is not None:
         return truncate(change, LINK_LENGTH_MAX)
     formatted = [quoted(item, length_max=length_max) for item in arguments[:UPDATES_MAX]]
-    omitted = [f"... ({len(arguments)} arguments)"] * (len(arguments) > UPDATES_MAX)
-    return truncate(
-        " ".join([format_name(fields["operation"]), *formatted, *omitted]), LINK_LENGTH_MAX
-    )
+    if len(arguments) > UPDATES_MAX:
+        formatted.append(f"... ({len(arguments)} arguments)")
+    description = " ".join([format_name(fields["operation"]), *formatted])
+    return truncate(description, LINK_LENGTH_MAX)
 
 
 def format_duration(seconds: float) -> str:
@@ -297,7 +316,7 @@ def safe_text(raw: object, length_max: int = SENTENCE_LENGTH_MAX) -> str:
 
 
 def pluralize(count: int, noun: str) -> str:
-    """Return *count* with *noun* in the right number: ``1 link``, ``2,000 links``."""
+    """Return *count* with *noun* in the singular or plural: ``1 link``, ``2,000 links``."""
     return f"1 {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
