@@ -37,7 +37,7 @@ def main(clients: int, seconds: float, repeat: int, *, rewrites: bool) -> None:
     """Measure each load."""
     loads = [("`SET`", 1), ("`GET`", 1), *((title, clients) for title in COMMANDS)]
     rows, ratios = [], {}
-    with cluster() as servers, running(RedisRaft(servers.processes.directory)) as raft:
+    with cluster() as servers, running(RedisRaft(servers.programs.directory)) as raft:
         keeper = LOOPBACK, int(servers.start_valkey("valkey", "--lease-reads").rpartition(":")[2])
         for title, count in loads:
             master = servers.addresses[servers.wait_for_master()].client.endpoint
