@@ -292,7 +292,9 @@ class AsyncMethods(BaseStore):
         """Return the values of *keys* at one moment; None for each key that does not exist."""
         if not keys:
             return []
-        values = await self._execute_typed(("MGET", *keys), timeout_seconds, tuple)
+        values: tuple[Result, ...] = await self._execute_typed(
+            ("MGET", *keys), timeout_seconds, tuple
+        )
         return [*map(expect_string, values)]
 
     async def get_versions(

@@ -56,7 +56,7 @@ class ByteLocks:
         if self._descriptor_and_stat is not None:
             descriptor, opened_stat = self._descriptor_and_stat
             with suppress(OSError):
-                current_stats = map(os.stat, (descriptor, self._path))
+                current_stats = os.fstat(descriptor), self._path.stat()
                 if all(os.path.samestat(opened_stat, stat) for stat in current_stats):
                     return
         directory = self._path.parent

@@ -491,9 +491,8 @@ def _encode_score(score: float) -> str:
 
 def _decode_score(digits: str) -> float:
     bits = bytes.fromhex(digits)
-    score: float
     if digits < "8":  # The highest bit is clear, so the score is negative.
-        (score,) = _DOUBLE.unpack(bits.translate(_INVERT_BITS))
+        score: float = _DOUBLE.unpack(bits.translate(_INVERT_BITS))[0]
         return score
-    (score,) = _DOUBLE.unpack(bits)
-    return -score
+    negated_score: float = _DOUBLE.unpack(bits)[0]
+    return -negated_score

@@ -191,7 +191,8 @@ def backup_chunks(
 def backup_entries(state: State) -> Iterable[tuple[str | None, State]]:
     """Return the keys and values that a backup of *state* has, in no particular order."""
     if isinstance(state, Map):
-        return flatten_databases(state).items()
+        entries: Iterable[tuple[str, State]] = flatten_databases(state).items()
+        return entries
     return [(None, state)]
 
 

@@ -90,7 +90,7 @@ class FaultPlan:
     def without(self, *fault_names: str) -> "FaultPlan":
         """Return a copy without *fault_names*, which are among :data:`SWITCHABLE_FAULTS`."""
         network = self.network
-        network_changes = {
+        network_changes: dict[str, float] = {
             name: 0.0 for name in ("loss", "duplication", "detour") if name in fault_names
         }
         message_changes = dict(network_changes)
