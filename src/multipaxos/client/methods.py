@@ -292,9 +292,7 @@ class AsyncMethods(BaseStore):
         """Return the values of *keys* at one moment; None for each key that does not exist."""
         if not keys:
             return []
-        values: tuple[Result, ...] = await self._execute_typed(
-            ("MGET", *keys), timeout_seconds, tuple
-        )
+        values: tuple[Any, ...] = await self._execute_typed(("MGET", *keys), timeout_seconds, tuple)
         return [*map(expect_string, values)]
 
     async def get_versions(
