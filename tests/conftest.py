@@ -1,4 +1,4 @@
-"""Options of the test run, and what it must not inherit."""
+"""Set-up for all tests: options, a clean environment, garbage collection and coverage tracing."""
 
 import atexit
 import gc
@@ -33,7 +33,7 @@ settings.register_profile(
 settings.load_profile("multipaxos")
 
 RAM_DISK = "/dev/shm"  # noqa: S108 - pytest makes a private directory there
-"""Where ``tmp_path`` is, unless TMPDIR is set: no test cuts the power, so none waits for a disk."""
+"""Holds ``tmp_path`` unless TMPDIR is set. No test cuts the power, so none needs a real disk."""
 FREE_BYTES_MIN = 2 * 2**30
 OBJECTS_PER_COLLECTION = 1_000_000
 """A test keeps nearly all that it creates until it ends, so a collection within it is wasted."""
@@ -42,11 +42,11 @@ TRACER = pytest.StashKey[Any]()
 
 def pytest_configure(config: pytest.Config) -> None:
     """
-    Undo what a shell may have handed on, here and for all processes that the tests start.
+    Reset what was inherited from the shell, for this process and those that the tests start.
 
     A shell's background job ignores SIGINT and SIGQUIT, which the tests send. SIGHUP stays ignored
-    under ``nohup``, so a test that sends it uses :func:`tests.live.fork_server.sighup_disposition`.
-    Where Python may not keep what it compiled, each process compiles the whole project anew.
+    under ``nohup``, so a test that sends it uses ``sighup_disposition``. Without bytecode caching,
+    each process would compile the whole project again.
     """
     config.addinivalue_line(
         "markers",
@@ -58,7 +58,7 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     for name in ("CONFIG", "PEERS", "ME", "SECRET", "STATE_DIR", "STOPPED"):
         os.environ.pop(f"MULTIPAXOS_{name}", None)  # They may name a cluster with real data.
-    os.environ["XDG_STATE_HOME"] = tempfile.mkdtemp()  # Clients write down recoveries there.
+    os.environ["XDG_STATE_HOME"] = tempfile.mkdtemp()  # Clients record cluster recoveries there.
     atexit.register(shutil.rmtree, os.environ["XDG_STATE_HOME"], ignore_errors=True)
     for name in ("WORKER", "WORKER_COUNT", "TESTRUNUID"):
         os.environ.pop(f"PYTEST_XDIST_{name}", None)  # Some tests start a pytest of their own.
@@ -70,7 +70,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def _is_usable_temp_root(directory: str) -> bool:
-    """Tell whether the tests can keep their files in *directory*, and run programs from there."""
+    """Return whether the tests can keep their files in *directory*, and run programs from there."""
     if not os.access(directory, os.W_OK):
         return False
     stats = os.statvfs(directory)
@@ -89,7 +89,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_collection_finish() -> None:
-    """Let the garbage collector pass over what all tests brought along: it finds nothing there."""
+    """Exempt the objects of the collected tests from garbage collection, as they stay alive."""
     gc.collect()
     gc.freeze()
 
@@ -134,7 +134,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, o
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    """Note why a test was skipped, one line each, where `make test` gathers that."""
+    """Append the reason for each skipped test to the file that `make test` summarizes."""
     skip_log = os.environ.get("SKIPPED_TESTS")
     is_copy = hasattr(report, "node")  # xdist repeats the reports of its workers.
     if not is_copy and skip_log and report.skipped and isinstance(report.longrepr, tuple):
@@ -143,7 +143,7 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Let a person rewrite the golden traces, to read the difference before committing it."""
+    """Add the options that rewrite golden files. Review the diff before committing it."""
     parser.addoption(
         "--rewrite-scenarios",
         action="store_true",
@@ -170,7 +170,7 @@ def _separate_streams() -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def internal_errors() -> Iterator[list[Exception]]:
-    """Fail a test in which an exception was contained, unless it takes that out of the list."""
+    """Fail a test in which a server suppressed an exception, unless the test removes it here."""
     suppressed: list[Exception] = []
     observers.append(suppressed.append)
     yield suppressed
@@ -181,8 +181,8 @@ def internal_errors() -> Iterator[list[Exception]]:
 
 @pytest.fixture
 def search_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let each search for an order of what clients saw give up at its first try."""
+    """Make the linearizability checker give up each search after its first try."""
     search = "multipaxos.instruments.invariants.linearizability.search"
     monkeypatch.setattr(f"{search}.TRIES_MAX", 1)
-    # The order of the links explains what a correct cluster does without any search.
+    # A correct cluster is linearizable in link order, so the search would never start.
     monkeypatch.setattr(f"{search}.is_linearizable_in_link_order", lambda *_: False)

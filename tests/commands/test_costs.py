@@ -1,4 +1,11 @@
-"""Whatever a command really does, it has paid for. So the limits on work bound time and memory."""
+"""
+Each Redis command is charged for the time and memory that it really uses.
+
+Cost is a deterministic estimate of processor time. Limits on cost therefore bound time and memory.
+A server may also abandon a costly request midway, and run it again in the background.
+``populated_state()`` has keys of every type, such as ``s:text`` (a set) and ``r:several`` (a list).
+Tests marked ``uncounted`` run without coverage tracing.
+"""
 
 import tracemalloc
 from collections.abc import Sized
@@ -25,18 +32,18 @@ from multipaxos.machines.execution import running
 from multipaxos.machines.execution.applying import apply_within_quota
 from multipaxos.machines.execution.pipelined import PipelinedMachine
 from multipaxos.machines.keyed_machine import COMMANDS
-from multipaxos.machines.keyspace import cost as work
+from multipaxos.machines.keyspace import cost as cost_model
 from multipaxos.machines.keyspace import legacy_cost_limits
 from multipaxos.machines.pipelines import pack_conditional
 from multipaxos.machines.state_machine import Command, Failure
 
 FREE_CALLS_PER_ARGUMENT = 100
 COST_PER_CALL_MIN = 25
-"""A call is free if the request is longer for it, and otherwise costs at least so much work."""
+"""Beyond the free Python calls for each argument, every call must be charged this cost."""
 UNCHARGED_COPIES_MAX = 4
-"""One value may be copied just before that is paid for, but not one for each operand."""
+"""A command may copy one value just before it is charged, but not one value per operand."""
 COPIES_PER_FREED_BYTE = 3
-"""What leaves the state is measured once more. That was paid for when it was added."""
+"""Deleted data is measured once more. That cost was charged when the data was added."""
 
 
 @pytest.mark.slow
@@ -44,9 +51,9 @@ COPIES_PER_FREED_BYTE = 3
 @pytest.mark.parametrize("name", COMMANDS)
 def test_a_command_pays_for_its_work_as_it_goes(name: str) -> None:
     """
-    With repeated operands, large elements of each kind, extreme counts and slow patterns.
+    The samples have repeated operands, large elements, extreme counts and slow patterns.
 
-    The costliest are then repeated in a transaction, and in a script whose writes a link applies.
+    The costliest samples are then repeated in a transaction, and as the writes of a script.
     """
     samples = [*sample_costs(name)]
     for case, cost in samples:
@@ -60,37 +67,31 @@ def test_a_command_pays_for_its_work_as_it_goes(name: str) -> None:
 
             assert type(cost.result) is tuple, request
             assert_cost_covers_usage(cost, request, freed_bytes=freed_bytes)
-            if (
-                cost.charged_cost > work.COST_BETWEEN_CHECKS
-            ):  # So its server can move it to the background.
+            if cost.charged_cost > cost_model.COST_BETWEEN_CHECKS:
+                # A server must be able to move such a request to the background.
                 keyspace = MACHINE.keyspace_of(populated_state().state, populated_state())
-                with pytest.raises(work.AbandonedError):
-                    work.abandonable_context(lambda: True).run(
+                with pytest.raises(cost_model.AbandonedError):
+                    cost_model.abandonable_context(lambda: True).run(
                         running.run_request, MACHINE, keyspace, request
                     )
 
 
 def assert_cost_covers_usage(cost: MeasuredCost, arguments: Sized, *, freed_bytes: int) -> None:
-    """Assert that a request of these *arguments* has spent enough for its real *cost*."""
-    assert (
-        cost.python_calls
-        <= FREE_CALLS_PER_ARGUMENT * (1 + len(arguments)) + cost.charged_cost / COST_PER_CALL_MIN
-    ), arguments
-    free_bytes = SMALL_SCALE.value_bytes / 2 + COPIES_PER_FREED_BYTE * freed_bytes
-    assert cost.allocated_bytes <= COPIED_BYTES_PER_COST_UNIT * cost.charged_cost + free_bytes, (
+    """Assert that the request with these *arguments* was charged enough for what it used."""
+    charged = cost.charged_cost
+    value_bytes = SMALL_SCALE.value_bytes
+    free_calls = FREE_CALLS_PER_ARGUMENT * (1 + len(arguments))
+    free_bytes = value_bytes / 2 + COPIES_PER_FREED_BYTE * freed_bytes
+    assert cost.python_calls <= free_calls + charged / COST_PER_CALL_MIN, arguments
+    assert cost.allocated_bytes <= COPIED_BYTES_PER_COST_UNIT * charged + free_bytes, arguments
+    assert cost.uncharged_bytes <= UNCHARGED_COPIES_MAX * value_bytes + free_bytes, arguments
+    assert cost.growth_bytes <= cost_model.BYTES_PER_COST_UNIT * charged + value_bytes / 2, (
         arguments
     )
-    assert cost.uncharged_bytes <= UNCHARGED_COPIES_MAX * SMALL_SCALE.value_bytes + free_bytes, (
-        arguments
-    )
-    assert (
-        cost.growth_bytes
-        <= work.BYTES_PER_COST_UNIT * cost.charged_cost + SMALL_SCALE.value_bytes / 2
-    ), arguments
 
 
 def test_an_abandoned_request_raises_instead_of_returning_an_error() -> None:
-    """Other servers may have more patience, so it must never become an error in the chain."""
+    """Other servers may finish the request, so abandoning it must never become its result."""
     apply = partial(
         apply_within_quota,
         0,
@@ -100,32 +101,35 @@ def test_an_abandoned_request_raises_instead_of_returning_an_error() -> None:
         0,
     )
 
-    with pytest.raises(work.AbandonedError):
-        work.abandonable_context(lambda: True).run(apply)
+    with pytest.raises(cost_model.AbandonedError):
+        cost_model.abandonable_context(lambda: True).run(apply)
 
     assert type(apply()[1]) is tuple
 
 
 @pytest.mark.parametrize("command", [("DEL", "k"), ("SET", "k", "short"), ("PEXPIRE", "k", "0")])
 def test_removing_long_text_that_is_not_ascii_can_be_abandoned(command: Command) -> None:
-    """It must be encoded to be measured. That is free of charge, but may need the background."""
+    """The string must be encoded to be measured. That is not charged, but it can be slow."""
     keyspace = MACHINE.keyspace_of(populated_state().state, populated_state())
     running.run_request(MACHINE, keyspace, ("SET", "k", "é" * 1000))
 
-    with pytest.raises(work.AbandonedError):
-        work.abandonable_context(lambda: True).run(running.run_request, MACHINE, keyspace, command)
+    with pytest.raises(cost_model.AbandonedError):
+        cost_model.abandonable_context(lambda: True).run(
+            running.run_request, MACHINE, keyspace, command
+        )
 
 
 def test_building_a_reply_can_be_abandoned_after_its_cost_was_charged(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Its server would otherwise finish it as a trial, and again in the same turn."""
-    keyspace, converted = MACHINE.keyspace_of(populated_state().state, populated_state()), []
+    """The server would otherwise build it twice in one event loop iteration, once as a dry run."""
+    keyspace = MACHINE.keyspace_of(populated_state().state, populated_state())
+    converted: list[object] = []
     running.run_request(MACHINE, keyspace, ("SADD", "k", *map(str, range(2000))))
     monkeypatch.setattr(Set, "_parse_record", converted.append)
 
-    with pytest.raises(work.AbandonedError):
-        work.abandonable_context(lambda: bool(converted)).run(
+    with pytest.raises(cost_model.AbandonedError):
+        cost_model.abandonable_context(lambda: bool(converted)).run(
             running.run_request, MACHINE, keyspace, ("SMEMBERS", "k")
         )
 
@@ -134,7 +138,7 @@ def test_building_a_reply_can_be_abandoned_after_its_cost_was_charged(
 
 @pytest.mark.parametrize("name, copies", [("RPUSH", 1), ("SADD", 3)])
 def test_adding_long_elements_makes_no_concatenated_copy(name: str, copies: int) -> None:
-    """That would be one long step."""
+    """A concatenation would be one long step that cannot be interrupted."""
     elements = [str(number).ljust(100_000) for number in range(32)]
     keyspace = MACHINE.keyspace_of(populated_state().state, populated_state())
     start_tracing()
@@ -149,7 +153,11 @@ def test_adding_long_elements_makes_no_concatenated_copy(name: str, copies: int)
 
 
 def padded_transaction(*templates: str) -> Command:
-    """Return a transaction that may spend the most. It repeats *texts*, with a number for #."""
+    """
+    Return a transaction that repeats *templates*, with a number in place of each #.
+
+    The transaction is padded, because a longer request gets higher limits.
+    """
     lines = (
         template.replace("#", str(number))
         for number in range(120 // len(templates))
@@ -164,7 +172,7 @@ def padded_transaction(*templates: str) -> Command:
 @pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize(
-    "texts",
+    "templates",
     [
         ("COPY text #",),
         ("COPY emoji #", "APPEND # x"),
@@ -174,29 +182,30 @@ def padded_transaction(*templates: str) -> Command:
         ("LRANGE r:several 0 -1",),
         ("HRANDFIELD h:many -1000",),
     ],
-    ids=lambda texts: texts[0],
+    ids=lambda templates: templates[0],
 )
 def test_padding_a_request_does_not_evade_the_allocation_limit(
-    texts: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+    templates: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The machine itself stops it, so it also cannot end a server that applies or replays it."""
-    request, state = padded_transaction(*texts), populated_state()
+    """The state machine enforces the limit, so it also protects servers that replay the request."""
+    request = padded_transaction(*templates)
+    state = populated_state()
     monkeypatch.setattr(running, "ALLOCATED_BYTES_MAX", SMALL_SCALE.value_bytes)
-    monkeypatch.setattr(running, "QUICK_COST_MAX", work.COST_BETWEEN_CHECKS)
+    monkeypatch.setattr(running, "QUICK_COST_MAX", cost_model.COST_BETWEEN_CHECKS)
 
     start_tracing()
     after, result, _, _ = apply_within_quota(0, PipelinedMachine(MACHINE), state, request, 0)
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
 
-    assert (after.state, result) == (state.state, work.TOO_COSTLY)
+    assert (after.state, result) == (state.state, cost_model.TOO_COSTLY)
     assert peak < 3 * running.BYTES_PER_CHARACTER * sum(map(len, request))
 
 
 def test_version_6_charges_no_cost_for_copies(monkeypatch: pytest.MonkeyPatch) -> None:
-    """All servers of a chain must refuse the same requests."""
+    """All servers that run one version of the state machine must refuse the same requests."""
     monkeypatch.setattr(running, "ALLOCATED_BYTES_MAX", 0)
-    monkeypatch.setattr(legacy_cost_limits, "COMMAND_COST_MAX", 20 * work.PAGE_COST)
+    monkeypatch.setattr(legacy_cost_limits, "COMMAND_COST_MAX", 20 * cost_model.PAGE_COST)
     monkeypatch.setattr(
         legacy_cost_limits, "pipeline_cost_limit", lambda _: legacy_cost_limits.TRANSACTION_COST_MAX
     )
@@ -216,7 +225,7 @@ def test_version_6_charges_no_cost_for_copies(monkeypatch: pytest.MonkeyPatch) -
 @pytest.mark.slow
 @pytest.mark.parametrize("byte", [b"x", b"\xff"])
 def test_the_largest_element_can_be_moved_next_to_another(byte: bytes) -> None:
-    """No charge may leave it stuck in its queue."""
+    """No cost limit may leave an element stuck in its queue."""
     pushes = (prepare_command((b"RPUSH", key, byte * ELEMENT_BYTES_MAX)) for key in (b"a", b"b"))
     keyspace = MACHINE.keyspace_of(MACHINE.apply_all(MACHINE.initial(), pushes)[0])
 
@@ -226,7 +235,6 @@ def test_the_largest_element_can_be_moved_next_to_another(byte: bytes) -> None:
 @pytest.mark.slow
 @pytest.mark.uncounted
 def test_a_command_stores_as_many_long_elements_as_in_version_6() -> None:
-    """That takes a while, but in the background."""
     adds = (("ZADD", "z", "1", str(number) * 2_000_000) for number in range(10))
     state, _ = MACHINE.apply_all(MACHINE.initial(), adds)
 

@@ -1,4 +1,11 @@
-"""A rate limiter's write takes a short way through the keyspace, which no other write may take."""
+"""
+The keyspace has a fast path for updating a counter with a TTL, as rate limiters do.
+
+The fast path keeps the state's change marker, which lets the server skip its search for new
+expiries. No other write with an expiry may take it. An entry is a string, or a tuple of the string
+and its expiry. An ``ATTACHED`` key expires with the lease key that it names. ``HELD_PREFIX`` begins
+the value of a held lock.
+"""
 
 import pytest
 from immutables import Map
@@ -14,15 +21,15 @@ NOW, EXPIRY_TIME = 8, 9
 
 
 @pytest.mark.parametrize(
-    "old, text, expiry, keeps_era",
+    "old, value, expiry, keeps_marker",
     [
         pytest.param(("9", EXPIRY_TIME), "10", (EXPIRY_TIME,), True, id="longer"),
         pytest.param(
             ("10", EXPIRY_TIME, 5), "9", (EXPIRY_TIME, 5), True, id="shorter, until a date"
         ),
-        pytest.param(("1", ATTACHED, "a"), "2", (ATTACHED, "a"), True, id="tied"),
-        pytest.param(("1", ATTACHED, "a"), "2", (ATTACHED, "b"), False, id="another anchor"),
-        pytest.param(("1", EXPIRY_TIME + 1), "2", (EXPIRY_TIME,), False, id="another end"),
+        pytest.param(("1", ATTACHED, "a"), "2", (ATTACHED, "a"), True, id="attached"),
+        pytest.param(("1", ATTACHED, "a"), "2", (ATTACHED, "b"), False, id="another lease key"),
+        pytest.param(("1", EXPIRY_TIME + 1), "2", (EXPIRY_TIME,), False, id="another expiry"),
         pytest.param(("1", EXPIRY_TIME), "2", (), False, id="no more expiry"),
         pytest.param("1", "2", (EXPIRY_TIME,), False, id="first expiry"),
         pytest.param(("1", NOW), "2", (NOW,), False, id="just expired"),
@@ -39,15 +46,15 @@ NOW, EXPIRY_TIME = 8, 9
     ],
 )
 def test_only_a_counter_update_with_the_same_expiry_keeps_the_change_marker(
-    old: Entry, text: str, expiry: Expiry, keeps_era: bool
+    old: Entry, value: str, expiry: Expiry, keeps_marker: bool
 ) -> None:
-    """Either way, the size is what measuring the whole state finds."""
-    machine, before = Dictionary(), measure_state(Map(k=old))
+    machine = Dictionary()
+    before = measure_state(Map(k=old))
     keyspace = Keyspace(before.state, NOW, machine.encoding, before)
 
-    keyspace.put("k", text, expiry)
+    keyspace.put("k", value, expiry)
 
     after = sized_state_after(machine, before, keyspace)
     measured = measure_state(after.state)
-    assert (after.change_marker is before.change_marker) is keeps_era
+    assert (after.change_marker is before.change_marker) is keeps_marker
     assert (after.bytes, after.key_index) == (measured.bytes, measured.key_index)

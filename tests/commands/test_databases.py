@@ -1,4 +1,13 @@
-"""Databases 0 to 15, where they meet connections, expiry, the quota and older members."""
+"""
+Redis databases 0 to 15: selection, scripts, expiry, the quota, upgrades and storage.
+
+``Dictionary`` is the state machine that executes Redis commands. It has had several databases since
+version 7. Pages are the nodes of the tree that stores a collection.
+
+``client.ask`` sends a command and returns the reply. ``set_rules`` presets the cluster's state and
+replicated settings. ``tally()`` returns a snapshot's state with its tracked size. ``TIE``,
+``MFILL`` and ``MPTTL`` are our own commands; ``TIE`` makes a key expire with a lease key.
+"""
 
 from random import Random
 from typing import Any
@@ -67,7 +76,6 @@ def converged_state(cluster: Cluster) -> Any:
 
 
 def test_only_a_successful_select_or_reset_changes_the_database(cluster: Cluster) -> None:
-    """A SELECT that fails, or is discarded, changes nothing. RESET goes back to 0."""
     client = connect_to_database(cluster, 15)
 
     replies = send_pipeline(client, "SET k 1; SELECT 16; SELECT x; MULTI; SELECT 1; DISCARD; GET k")
@@ -78,7 +86,6 @@ def test_only_a_successful_select_or_reset_changes_the_database(cluster: Cluster
 
 
 def test_select_outlasts_a_transaction_but_not_a_script(cluster: Cluster) -> None:
-    """As in Redis."""
     client = connect_to_database(cluster, 1)
     script = "redis.call('select', 1) return {redis.call('incr', 'k'), redis.pcall('select', 16)}"
 
@@ -95,7 +102,6 @@ def test_select_outlasts_a_transaction_but_not_a_script(cluster: Cluster) -> Non
 def test_a_key_is_watched_in_the_database_of_its_watch(
     cluster: Cluster, database: int, write: str, *, runs: bool
 ) -> None:
-    """Wherever the transaction runs."""
     client = connect_to_database(cluster, 1)
     send_pipeline(client, "SET k 1; WATCH k; SELECT 2")
 
@@ -105,7 +111,6 @@ def test_a_key_is_watched_in_the_database_of_its_watch(
 
 
 def test_transaction_conditions_apply_to_the_selected_database(cluster: Cluster) -> None:
-    """It sends them together with their commands."""
     request = pack_conditional([expect_value("k", "1"), expect(("GET", "k"), "1")], [("INCR", "k")])
     connect_to_database(cluster, 1).ask("SET", "k", 1)
 
@@ -113,8 +118,8 @@ def test_transaction_conditions_apply_to_the_selected_database(cluster: Cluster)
 
 
 def test_a_blocked_client_pops_only_from_its_database(cluster: Cluster) -> None:
-    """A list that is moved there wakes it."""
-    waiter, other = connect_to_database(cluster, 1), connect_to_database(cluster, 2)
+    waiter = connect_to_database(cluster, 1)
+    other = connect_to_database(cluster, 2)
     waiter.send(["BLPOP", "q", 0])
 
     send_pipeline(other, "RPUSH q job")
@@ -128,8 +133,8 @@ def test_a_blocked_client_pops_only_from_its_database(cluster: Cluster) -> None:
 def test_last_id_lookup_and_push_back_use_the_database_of_the_blocked_client(
     cluster: Cluster,
 ) -> None:
-    """It looks up the end of a stream, or puts back an element."""
-    reader, writer = connect_to_database(cluster, 1), connect_to_database(cluster, 1)
+    reader = connect_to_database(cluster, 1)
+    writer = connect_to_database(cluster, 1)
     send_pipeline(writer, "XADD s 1-0 a old")
     reader.send(["XREAD", "BLOCK", 0, "STREAMS", "s", "$"])
     cluster.run(0.1)
@@ -138,14 +143,13 @@ def test_last_id_lookup_and_push_back_use_the_database_of_the_blocked_client(
     cluster.run(0.1)
 
     assert reader.read()[-1] == [["s", [["2-0", ["a", "new"]]]]]
-    assert push_back_command(
-        append_database(("BLPOP", "q", "0"), 1), ("q", "a")
-    ) == append_database(("LPUSH", "q", "a"), 1)
+    pop = append_database(("BLPOP", "q", "0"), 1)
+    assert push_back_command(pop, ("q", "a")) == append_database(("LPUSH", "q", "a"), 1)
 
 
 def test_scans_of_two_databases_find_their_own_keys(cluster: Cluster) -> None:
-    """Also those that were set after an earlier scan."""
-    one, two = connect_to_database(cluster, 1), connect_to_database(cluster, 2)
+    one = connect_to_database(cluster, 1)
+    two = connect_to_database(cluster, 2)
     send_pipeline(one, "SET a 1; SCAN 0")
     send_pipeline(two, "SET b 1; SCAN 0; SET c 1; MOVE c 1")
 
@@ -155,12 +159,10 @@ def test_scans_of_two_databases_find_their_own_keys(cluster: Cluster) -> None:
 def test_a_watcher_sees_only_its_database(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """FLUSHDB of a small database is no gap for it, however large the others are."""
+    """A small FLUSHDB must not overflow the change log, however large the other databases are."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 20)
-    watchers, writer = (
-        [connect_to_database(cluster, 1), connect_to_database(cluster, 1)],
-        connect_to_database(cluster, 0),
-    )
+    watchers = [connect_to_database(cluster, 1), connect_to_database(cluster, 1)]
+    writer = connect_to_database(cluster, 0)
     writer.ask("MSET", *range(60))
     for watcher, key_filter in zip(watchers, ([], ["k"]), strict=True):
         watcher.ask(
@@ -173,13 +175,12 @@ def test_a_watcher_sees_only_its_database(
 
     send_pipeline(writer, "SET k 0; SELECT 2; SET k 2; SELECT 1; SET k 1; FLUSHDB; SET bare")
 
+    # Skip the reply to SELECT, and the heartbeats.
     all_changes, key_changes = (
-        [push[3:] for push in w.read()[1:] if push[0] != "beat"] for w in watchers
+        [push[3:] for push in watcher.read()[1:] if push[0] != "beat"] for watcher in watchers
     )
-    assert (key_changes, all_changes) == (
-        [["k", '"1"'], ["k", "null"]],
-        [*key_changes, [None, '"bare"']],
-    )
+    assert key_changes == [["k", '"1"'], ["k", "null"]]
+    assert all_changes == [*key_changes, [None, '"bare"']]
 
 
 # ------------------------------------------------------------------------------------------ scripts
@@ -188,7 +189,6 @@ def test_a_watcher_sees_only_its_database(
 def test_a_scripts_writes_are_merged_only_within_a_database(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The followers get the same lists as the master."""
     monkeypatch.setattr(script_keyspace, "UNMERGED_WRITES_MAX", 2)
     client = connect_to_database(cluster, 1)
 
@@ -204,7 +204,6 @@ def test_a_scripts_writes_are_merged_only_within_a_database(
 def test_expired_keys_and_deleted_pages_are_freed_without_further_writes(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The longest key, a tied one, its copy in another database, and the pages of a list."""
     monkeypatch.setattr(page_store, "PAGES_FREED_PER_WRITE", 1)
     client = connect_to_database(cluster, 3)
     client.ask("RPUSH", "list", *PAGE_SIZED_ELEMENTS)
@@ -219,7 +218,7 @@ def test_expired_keys_and_deleted_pages_are_freed_without_further_writes(
 
 
 def test_flushdb_leaves_the_expiries_and_locks_of_other_databases(cluster: Cluster) -> None:
-    """Its own locks are revoked, and expire."""
+    """The locks of the flushed database are revoked (marked "lost"), and then expire."""
     replica: Any = cluster.servers[cluster.master].replica
     clients = [connect_to_database(cluster, number) for number in range(3)]
     for client in clients:
@@ -239,10 +238,11 @@ def test_flushdb_leaves_the_expiries_and_locks_of_other_databases(cluster: Clust
 
 
 def test_databases_share_the_quota_and_its_reserve() -> None:
-    """A full cache stops producers elsewhere, but not workers. A key can still be moved."""
+    """A full cache stops producers in other databases, but consumers may still use the reserve."""
     cluster = Cluster(has_master=False, uids="A")
     cluster.set_rules(quota_mib=1)
-    cache, queue = connect_to_database(cluster, 1), connect_to_database(cluster, 2)
+    cache = connect_to_database(cluster, 1)
+    queue = connect_to_database(cluster, 2)
     send_pipeline(queue, "RPUSH q a b")
     cache.ask("SET", "full", "x" * (MIB - size_of(converged_state(cluster)) - 132))
 
@@ -253,7 +253,6 @@ def test_databases_share_the_quota_and_its_reserve() -> None:
 
 
 def test_a_collection_too_large_to_move_stays_whole(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its pages are copied, which is work like any other."""
     state, _ = Dictionary().apply(Map(), ("RPUSH", "list", *PAGE_SIZED_ELEMENTS))
     monkeypatch.setattr(cost.CostMeter, "cost_max", 2 * cost.PAGE_COST)
     monkeypatch.setattr(cost.CostMeter, "_next_check_cost", 0)
@@ -264,7 +263,7 @@ def test_a_collection_too_large_to_move_stays_whole(monkeypatch: pytest.MonkeyPa
 
 
 def test_mfill_sets_only_missing_keys_and_mpttl_returns_all_ttls(cluster: Cluster) -> None:
-    """A migration relies on it that MFILL overwrites nothing."""
+    """A migration relies on MFILL never overwriting a key."""
     client = connect_to_database(cluster, 1)
 
     replies = send_pipeline(
@@ -278,7 +277,7 @@ def test_mfill_sets_only_missing_keys_and_mpttl_returns_all_ttls(cluster: Cluste
 
 
 def test_there_is_only_database_0_until_the_upgrade_is_finished() -> None:
-    """An older member would take the database for an argument, and the way back would close."""
+    """An older member would mistake the database for an argument, and downgrades would break."""
     cluster = Cluster(has_master=False, version=6)
     client = connect_to_database(cluster, 0)
 
@@ -293,7 +292,7 @@ def test_there_is_only_database_0_until_the_upgrade_is_finished() -> None:
 
 
 def test_only_later_keys_expire_after_a_flush_in_version_6() -> None:
-    """Its link does not say which keys it changed, so servers find the expiry times again."""
+    """A flush does not record which keys it changed, so servers must rebuild the expiry index."""
     cluster = Cluster(has_master=False, version=6)
     client = connect_to_database(cluster, 0)
     send_pipeline(client, "SET old 1 EX 900")
@@ -306,30 +305,30 @@ def test_only_later_keys_expire_after_a_flush_in_version_6() -> None:
 
 @pytest.mark.parametrize("version", [6, 7])
 def test_a_server_without_state_answers_select_only_once_it_knows_the_version(version: int) -> None:
-    """Until then it could not send a command's database along."""
+    """Without the version, the server cannot know whether commands may carry a database."""
     cluster = Cluster(has_master=False, version=version)
     cluster.set_rules(Map(k="1"))
     cluster.restart("C", None)
 
     replies = send_pipeline(cluster.connect("C"), "MULTI; SELECT 1; DEL k; EXEC")
 
-    assert replies[-1] == ["OK", 0] if version == 7 else "upgrade finish" in replies[1]
+    if version == 7:
+        assert replies[-1] == ["OK", 0]
+    else:
+        assert "upgrade finish" in replies[1]
     assert converged_state(cluster) == Map(k="1")
 
 
 def test_a_server_that_missed_the_upgrade_catches_up_instead_of_refusing_select() -> None:
-    """And a request that is under way at a change of the rules is not taken for an old one."""
     cluster = Cluster(has_master=False, version=6)
     cluster.cut_off = {"C"}
     send_pipeline(cluster.connect("A"), "MULTIPAXOS RULES SET 0 machine_version 7")
     cluster.cut_off = set()
 
-    assert send_pipeline(cluster.connect("C"), "SELECT 1; INCR k; SELECT 0; GET k") == [
-        "OK",
-        1,
-        "OK",
-        None,
-    ]
+    replies = send_pipeline(cluster.connect("C"), "SELECT 1; INCR k; SELECT 0; GET k")
+
+    assert replies == ["OK", 1, "OK", None]
+    # A request that is in flight during a version switch must not be mistaken for an old one.
     assert not has_outdated_encoding(Dictionary(), append_database(("DEL", "k"), 1))
     assert not has_outdated_encoding(Dictionary(), ("MOVE", "k", "1"))
 
@@ -339,7 +338,8 @@ def test_a_server_that_missed_the_upgrade_catches_up_instead_of_refusing_select(
 
 def random_write(rng: Random) -> Command:
     """Return a write in one of three databases."""
-    key, other = rng.choice("ab"), str(rng.randrange(3))
+    key = rng.choice("ab")
+    other = str(rng.randrange(3))
     writes: list[Command] = [
         ("RPUSH", key, *PAGE_SIZED_ELEMENTS),
         ("LPOP", key),
@@ -351,17 +351,16 @@ def random_write(rng: Random) -> Command:
 
 
 def test_the_named_keys_and_their_pages_are_all_that_must_be_saved() -> None:
-    """And the size that each write derives is the one that a restart finds."""
-    rng, machine, before = Random(0), PipelinedMachine(Dictionary()), measure_state(Map())
+    rng = Random(0)
+    machine = PipelinedMachine(Dictionary())
+    before = measure_state(Map())
     for _ in range(300):
         request = pack([random_write(rng) for _ in range(rng.randint(1, 4))], reads=False)
 
         after, _, _, _ = apply_within_quota(0, machine, before, request, 0)
 
-        saved, current_entries = (
-            StateBuilder(before.state),
-            dict(flatten_databases(after.state).items()),
-        )
+        saved = StateBuilder(before.state)
+        current_entries = dict(flatten_databases(after.state).items())
         named_keys = machine.keys_of_all([request]) or [
             *flatten_databases(before.state),
             *current_entries,
@@ -378,14 +377,13 @@ def test_the_named_keys_and_their_pages_are_all_that_must_be_saved() -> None:
 
 
 def test_a_database_is_transferred_in_snapshot_chunks() -> None:
-    """The receiver drops what it had in another."""
     setup_command = ("MSET", *map(str, range(40)))
     old, new = (
         Dictionary().apply(Map(), append_database(setup_command, number))[0] for number in (1, 2)
     )
-    founding: Any = None
+    bootstrap_link: Any = None
     outgoing = OutgoingSnapshot(1, Snapshot(value=new), chunk_characters=100)
-    incoming = IncomingSnapshot(1, "A", founding, Snapshot(value=None), old)
+    incoming = IncomingSnapshot(1, "A", bootstrap_link, Snapshot(value=None), old)
 
     while outgoing.prepare(incoming.next_chunk) and (chunk := outgoing.chunk(incoming.next_chunk)):
         assert incoming.add(chunk[0].value)
@@ -394,8 +392,8 @@ def test_a_database_is_transferred_in_snapshot_chunks() -> None:
 
 
 def test_a_key_of_an_early_version_may_look_like_a_database_qualified_key() -> None:
-    """It stays where it is."""
-    state, builder = Map({qualify_key(1, "k"): "v"}), StateBuilder()
+    state = Map({qualify_key(1, "k"): "v"})
+    builder = StateBuilder()
 
     builder.update(flatten_databases(state))
 

@@ -1,4 +1,12 @@
-"""What drawn commands miss: loops in scripts, older chains, users' machines, bad packing."""
+"""
+Cases that randomly generated Redis commands miss: scripts, old versions, subclasses, bad input.
+
+``Dictionary`` is the state machine that executes Redis commands. It is versioned, and a released
+version must never change its behavior. ``dated`` adds the time of day to a command, ``refusal``
+returns its validation error, and ``ends`` returns a state's expiry times. ``STAMP`` and
+``GETSTAMP`` write and read a key's version stamp. ``FirstRegister`` is version 1 of the
+single-value machine, and ``GuardedMachine`` wraps a user's machine to check it.
+"""
 
 from typing import Any
 
@@ -44,7 +52,6 @@ def test_commands_on_two_keys_respect_the_type_of_each(line: str, results: tuple
 
 
 def test_a_script_lists_only_what_it_has_set_after_a_flush() -> None:
-    """It need not ask for the keys that it has deleted."""
     store = SimulatedStore()
     store.send([(b"SET", b"old", b"1")])
     script = "redis.call('flushdb') redis.call('set', 'new', 1) return redis.call('keys', '*')"
@@ -53,7 +60,7 @@ def test_a_script_lists_only_what_it_has_set_after_a_flush() -> None:
 
 
 def test_a_script_that_copies_a_ttl_does_not_extend_it() -> None:
-    """Before version 7, its link names that time. Otherwise the time to live would grow."""
+    """Before version 7, the link must record when the script read the TTL, or the TTL grows."""
     store = SimulatedStore()
     store.server.replica.machine = store.server.replica.newest_machine.of_version(6)
     store.send([(b"SET", b"old", b"1", b"EX", b"900")])
@@ -66,7 +73,6 @@ def test_a_script_that_copies_a_ttl_does_not_extend_it() -> None:
 
 
 def test_getstamp_in_a_script_becomes_a_condition_of_its_link_in_version_6() -> None:
-    """Before version 7, its link checks the stamp again."""
     store = SimulatedStore()
     store.server.replica.machine = store.server.replica.newest_machine.of_version(6)
     store.send([(b"SET", b"k", b"1")])
@@ -77,7 +83,7 @@ def test_getstamp_in_a_script_becomes_a_condition_of_its_link_in_version_6() -> 
 
 
 def test_in_version_2_a_script_compares_values_and_cannot_list_keys() -> None:
-    """Its servers know no other condition."""
+    """Comparing a value is the only transaction condition that version 2 has."""
     store = SimulatedStore()
     store.server.replica.machine = store.server.replica.newest_machine.of_version(2)
 
@@ -87,11 +93,8 @@ def test_in_version_2_a_script_compares_values_and_cannot_list_keys() -> None:
 
 
 def test_preprocessing_leaves_an_invalid_command_unchanged() -> None:
-    """No step before the check stumbles over it."""
-    machine, conflicting_options = (
-        PipelinedMachine(Dictionary()),
-        ("SET", "k", "v", "NX", "XX", "NOW", "1"),
-    )
+    machine = PipelinedMachine(Dictionary())
+    conflicting_options = ("SET", "k", "v", "NX", "XX", "NOW", "1")
     malformed = decode_command(machine, "TRANSACTION", [b"9", b"\xff"])
 
     assert with_durations(conflicting_options) == conflicting_options
@@ -101,8 +104,6 @@ def test_preprocessing_leaves_an_invalid_command_unchanged() -> None:
 
 
 def test_a_subclass_applies_every_command_itself() -> None:
-    """Also many together."""
-
     class Silent(Dictionary):
         @override
         def apply(self, state: Any, command: Command) -> tuple[Any, None]:
@@ -112,7 +113,6 @@ def test_a_subclass_applies_every_command_itself() -> None:
 
 
 def test_a_machine_without_time_has_no_expiries_and_adds_no_timestamp() -> None:
-    """Guarded, it is its own present version."""
     machine = GuardedMachine(FirstRegister())
 
     assert (machine.ends("value"), machine.dated(("GET",), 1)) == ((), ("GET",))
@@ -136,7 +136,6 @@ def test_a_machine_without_time_has_no_expiries_and_adds_no_timestamp() -> None:
     ],
 )
 def test_a_write_of_the_same_value_drops_the_version_stamp(line: str) -> None:
-    """It drops the stamp."""
     machine = Dictionary()
     stamped, _ = machine.apply(Map(k="1"), ("STAMP", "k", "5f"))
     commands = [
@@ -159,7 +158,7 @@ def test_a_write_of_the_same_value_drops_the_version_stamp(line: str) -> None:
 def test_a_transaction_changes_its_connection_only_if_it_runs(
     before: str, inside: str, name: bytes | None
 ) -> None:
-    """It does not after a watched key has changed, nor with a script and a new protocol."""
+    """EXEC fails if a watched key has changed, or if HELLO and a script are both queued."""
     line = f"{before};MULTI;CLIENT SETNAME me;{inside};EXEC;CLIENT GETNAME"
 
     *_, exec_reply, client_name = SimulatedStore().send(
@@ -171,7 +170,7 @@ def test_a_transaction_changes_its_connection_only_if_it_runs(
 
 @pytest.mark.parametrize("quota_mib, error", [(1, "OOM"), (2, "REFUSED")])
 def test_a_script_in_a_full_store_can_dequeue_but_not_enqueue(quota_mib: int, error: str) -> None:
-    """Each has its own part of the reserve, be it that of the quota or of the server's memory."""
+    """Consumers may use more of the reserved quota, and of the reserved memory, than producers."""
     store = SimulatedStore(quota_mib=quota_mib)
     store.server.requests.admission.headroom = Headroom(4 * MIB * (3 - quota_mib), lambda _: 0)
     store.send([(b"RPUSH", b"queue", b"a", b"b"), (b"SET", b"full", b"x" * (MIB - 400))])

@@ -1,4 +1,9 @@
-"""What follows from Redis' compact encodings. Each reply in the table is that of Redis 7.2."""
+"""
+The visible effects of Redis' compact encodings: element order, scans and OBJECT ENCODING.
+
+The expected replies come from Redis 7.2. ``Dictionary`` is the state machine that executes Redis
+commands. It is versioned, and a released version must never change its behavior.
+"""
 
 from typing import Any
 
@@ -33,20 +38,19 @@ MACHINE_V7 = Dictionary().of_version(7)
 def test_a_small_collection_is_returned_in_redis_order_since_version_8(
     lines: str, reply: Any
 ) -> None:
-    """Version 7 had another order, and still has."""
     assert replies_to(SETUP, lines)[-1] == reply
     assert replies_to(SETUP, lines, machine=MACHINE_V7)[-1] != reply
 
 
 def test_sort_store_without_weights_orders_by_bytes() -> None:
-    """As in Redis, even in a set of integers."""
+    """Redis orders by bytes here, even in a set of integers."""
     *_, stored = replies_to(SETUP, "SORT s BY nothing STORE l; LRANGE l 0 -1")
 
     assert stored == [b"-3", b"10", b"100", b"9"]
 
 
 @pytest.mark.parametrize(
-    "name, element, most, compact, other",
+    "name, element, elements_max, compact, other",
     [
         ("SADD", "#", 512, b"intset", b"hashtable"),
         ("SADD", "0#", 128, b"listpack", b"hashtable"),
@@ -55,10 +59,9 @@ def test_sort_store_without_weights_orders_by_bytes() -> None:
     ],
 )
 def test_a_collection_is_compact_up_to_redis_limit(
-    name: str, element: str, most: int, compact: bytes, other: bytes
+    name: str, element: str, elements_max: int, compact: bytes, other: bytes
 ) -> None:
-    """Up to there, a scan takes one step."""
-    *first, last = (element.replace("#", str(number)) for number in range(most + 1))
+    *first, last = (element.replace("#", str(number)) for number in range(elements_max + 1))
     queries = f"OBJECT ENCODING k; {name[0]}SCAN k 0"
 
     replies = replies_to(f"{name} k {' '.join(first)}", queries, f"{name} k {last}", queries)
@@ -91,7 +94,6 @@ def test_object_encoding_depends_on_the_string_length(
 
 
 def test_object_has_no_other_subcommand() -> None:
-    """Its help says so."""
     assert replies_to("OBJECT FREQ k; OBJECT HELP") == [
         "ERR unknown subcommand 'FREQ'. Try OBJECT HELP.",
         [b"ENCODING key", b"HELP"],
@@ -99,6 +101,5 @@ def test_object_has_no_other_subcommand() -> None:
 
 
 def test_version_7_knows_none_of_the_new_commands() -> None:
-    """Servers of its release would refuse them."""
     for name in bitmaps.COMMANDS | hyperloglogs.COMMANDS | geo.COMMANDS | object_encoding.COMMANDS:
         assert replies_to(f"{name} k", machine=MACHINE_V7) == [f"ERR unknown command '{name}'"]

@@ -1,4 +1,9 @@
-"""FLUSHDB and FLUSHALL clear an application's keys, and leave a stored Valkey whole."""
+"""
+FLUSHDB and FLUSHALL delete an application's keys, but preserve a stored Valkey.
+
+The cluster can store a Valkey server's replication log and snapshot, under ``valkey/NAME/``.
+``Dictionary``, the state machine, has preserved these keys since version 10.
+"""
 
 from random import Random
 
@@ -34,7 +39,6 @@ FLUSHES = [
 @pytest.mark.parametrize("database", [0, 3])
 @pytest.mark.parametrize("flush", FLUSHES)
 def test_flush_preserves_the_keys_of_a_stored_valkey(flush: str, database: int) -> None:
-    """Keys that only look like those of a Valkey are deleted."""
     cluster = Cluster()
     client = connect_to_database(cluster, database)
     client.ask_all(*(["SET", *pair] for pair in (VALKEY_KEYS | OTHER_KEYS).items()))
@@ -48,7 +52,6 @@ def test_flush_preserves_the_keys_of_a_stored_valkey(flush: str, database: int) 
 
 @pytest.mark.parametrize("flush", FLUSHES)
 def test_flush_of_a_stored_valkey_is_refused_until_the_upgrade_is_finished(flush: str) -> None:
-    """The commands around it work, and so does a flush of another database."""
     cluster = Cluster(version=9)
     client = connect_to_database(cluster, 0)
     client.ask_all(*(["SET", *pair] for pair in VALKEY_KEYS.items()))
@@ -62,22 +65,22 @@ def test_flush_of_a_stored_valkey_is_refused_until_the_upgrade_is_finished(flush
 
 
 def test_flush_preserves_the_deletion_notice() -> None:
-    """Without it, the next keeper would found an empty store."""
+    """Without the notice, the deleted Valkey would silently start again as a new, empty store."""
     state = Map({"valkey/v/erased": f"{7:020} advice"})
 
     assert Dictionary().apply(state, ("FLUSHDB",))[0] == state
 
 
 def test_flush_in_version_9_still_deletes_a_stored_valkey() -> None:
-    """Version 9 has deleted a Valkey."""
+    """A released version must never change its behavior."""
     assert Dictionary().of_version(9).apply(Map(VALKEY_KEYS), ("FLUSHDB",))[0] == Map()
     assert not Dictionary().erases_valkey(measure_state(Map(VALKEY_KEYS)), [("FLUSHDB",)])
 
 
 def test_flush_cost_does_not_grow_with_the_valkey_log() -> None:
-    """Neither its work nor the keys that servers examine afterwards grow with the Valkey."""
     state = Map(VALKEY_KEYS | {f"valkey/v/log/{number}": "x" for number in range(5000)})
-    machine, sized_state = Dictionary(), measure_state(state.set("cached", "1"))
+    machine = Dictionary()
+    sized_state = measure_state(state.set("cached", "1"))
     keyspace = machine.keyspace_of(sized_state.state, sized_state)
 
     keyspace.clear()
@@ -88,8 +91,10 @@ def test_flush_cost_does_not_grow_with_the_valkey_log() -> None:
 
 
 def test_incremental_key_index_equals_a_rebuilt_one_after_any_write() -> None:
-    """A server that has restarted, and built the index anew, flushes as the others do."""
-    rng, machine, sized_state = Random(1), PipelinedMachine(Dictionary()), measure_state(Map())
+    """A restarted server rebuilds the index, and must then flush the same keys as the others."""
+    rng = Random(1)
+    machine = PipelinedMachine(Dictionary())
+    sized_state = measure_state(Map())
     for time in range(0, 1_500_000, 1000):
         key, other = rng.sample([*VALKEY_KEYS, *OTHER_KEYS], 2)
         value = rng.choice([LOG_HEAD, LOG_HEAD, HELD_LOCK_VALUE, "1"])

@@ -1,4 +1,4 @@
-"""Geo indexes. Each reply in the table is that of Redis 7.2."""
+"""Redis' GEO commands and their geohash arithmetic. The table's replies come from Redis 7.2."""
 
 import math
 from random import Random
@@ -102,7 +102,7 @@ def test_a_command_on_positions_replies_as_in_redis(lines: str, reply: Any) -> N
 
 
 def test_stored_distances_are_the_same_on_every_platform() -> None:
-    """These digits are ours. No function of the C library may have a part in them."""
+    """The digits come from our own trigonometry, as the C library's varies between platforms."""
     store_distances = "GEORADIUSBYMEMBER g berlin 9000 km STOREDIST d; ZMSCORE d munich york"
     from_math = {
         name for name, value in vars(geohash).items() if value is getattr(math, name, math)
@@ -113,13 +113,10 @@ def test_stored_distances_are_the_same_on_every_platform() -> None:
 
 
 def test_a_distance_is_as_exact_as_with_the_c_library() -> None:
-    """From centimeters to thousands of kilometers."""
     rng = Random(1)
     for _ in range(300):
-        point, spread = (
-            Point(rng.uniform(-90, 90), rng.uniform(-40, 40)),
-            10 ** rng.uniform(-7, 1.6),
-        )
+        point = Point(rng.uniform(-90, 90), rng.uniform(-40, 40))
+        spread = 10 ** rng.uniform(-7, 1.6)
         other = Point(*(degrees + rng.uniform(-spread, spread) for degrees in point))
         (east, north), (other_east, other_north) = (
             map(math.radians, position) for position in (point, other)
@@ -134,8 +131,8 @@ def test_a_distance_is_as_exact_as_with_the_c_library() -> None:
 
 @pytest.mark.parametrize("is_box", [False, True])
 def test_the_cells_of_a_search_hold_all_points_of_its_area(is_box: bool) -> None:
-    """Also where the area crosses the date line."""
-    rng, inside = Random(2), 0
+    rng = Random(2)
+    inside = 0
     for _ in range(100):
         center = Point(rng.choice((rng.uniform(-180, 180), 179.999)), rng.uniform(-75, 75))
         degrees = 10 ** rng.uniform(-3, 0.6)
@@ -151,7 +148,7 @@ def test_the_cells_of_a_search_hold_all_points_of_its_area(is_box: bool) -> None
 
 
 def test_the_key_that_a_search_stores_in_may_be_binary() -> None:
-    """Any word of a search may be a member or a key, and each is held in its own way."""
+    """Any argument of a search may be a member or a key, and the two are encoded differently."""
     lines = "GEOADD g 1 1 \xff; GEORADIUSBYMEMBER g \xff 1 m STORE \xfe; ZRANGE \xfe 0 -1"
 
     assert SimulatedStore().send(parse_commands(lines)) == [1, 1, [b"\xff"]]
@@ -159,7 +156,6 @@ def test_the_key_that_a_search_stores_in_may_be_binary() -> None:
 
 @pytest.mark.parametrize("details", ["", "WITHHASH ", "WITHDIST WITHHASH "])
 def test_only_coordinates_are_doubles_in_resp3(details: str) -> None:
-    """A distance is a text there too."""
     search = f"GEOSEARCH g FROMMEMBER york BYRADIUS 1 m {details}WITHCOORD"
 
     *_, ((*others, position),) = SimulatedStore().send(

@@ -1,4 +1,4 @@
-"""HyperLogLogs. The replies, strings and checksums here are those of Redis 7.2."""
+"""Redis' HyperLogLog commands. The expected replies, strings and checksums come from Redis 7.2."""
 
 from random import Random
 from typing import Any
@@ -23,7 +23,6 @@ SETUP = "PFADD h a b c; PFADD other c d; SET text x; RPUSH list x"
 
 
 def pfadd_command(key: bytes, numbers: range) -> RawCommand:
-    """Return the command that adds these *numbers* to *key*."""
     return b"PFADD", key, *(b"%d" % number for number in numbers)
 
 
@@ -60,7 +59,6 @@ def pfadd_command(key: bytes, numbers: range) -> RawCommand:
     ],
 )
 def test_a_command_on_a_hyperloglog_replies_as_in_redis(lines: str, reply: Any) -> None:
-    """A count that Redis has cached is used until the registers change."""
     assert replies_to(SETUP, lines)[-1] == reply
 
 
@@ -78,7 +76,6 @@ def test_a_command_on_a_hyperloglog_replies_as_in_redis(lines: str, reply: Any) 
 def test_the_stored_bytes_match_redis(
     elements: int, length: int, checksum: int, count: int
 ) -> None:
-    """It becomes dense at the same size."""
     _, string, estimated = replies_to(pfadd_command(b"h", range(elements)), "GET h; PFCOUNT h")
 
     assert (len(string), crc32(string), estimated) == (length, checksum, count)
@@ -103,26 +100,23 @@ def test_a_rank_that_no_opcode_holds_makes_the_string_dense() -> None:
     hyperloglog.update_register(REGISTERS - 1, 33)
 
     assert (was_dense, is_dense(hyperloglog.to_bytes())) == (False, True)
-    assert HyperLogLog(hyperloglog.to_bytes()).registers() == bytes(
-        [32, *[0] * (REGISTERS - 2), 33]
-    )
+    expected_registers = bytes([32, *[0] * (REGISTERS - 2), 33])
+    assert HyperLogLog(hyperloglog.to_bytes()).registers() == expected_registers
 
 
 def test_full_registers_are_estimated_too() -> None:
-    """If all are full, the estimate would be infinite."""
+    """If all registers are full, the formula gives an infinite estimate."""
     assert estimate(bytes([RANK_MAX] * 384 + [40] * 16000)) == 13306409494006814
     assert estimate(bytes([RANK_MAX] * REGISTERS)) == INTEGER_MAX
 
 
 def test_a_union_has_the_higher_rank_of_each_register() -> None:
-    """For any ranks that six bits hold."""
     first, second = (bytes(Random(seed).choices(range(64), k=REGISTERS)) for seed in (1, 2))
 
     assert union(first, second) == bytes(map(max, first, second))
 
 
 def test_one_command_adds_tens_of_thousands_of_elements() -> None:
-    """That is more work than a short command may spend."""
     added, count = replies_to(pfadd_command(b"h", range(30_000)), "PFCOUNT h")
 
     assert (added, count) == (1, pytest.approx(30_000, rel=0.02))
@@ -130,7 +124,7 @@ def test_one_command_adds_tens_of_thousands_of_elements() -> None:
 
 @pytest.mark.slow
 def test_a_year_of_daily_keys_is_counted_together() -> None:
-    """Sparse keys cost the most."""
+    """The keys are sparse, because sparse keys cost the most to merge."""
     days = [f"day{number}" for number in range(365)]
     copies = "; ".join(f"COPY h {day}" for day in days)
 

@@ -1,4 +1,13 @@
-"""Collections where they meet the rest: other commands, the quota, scripts, storage, old chains."""
+"""
+How large Redis collections interact with other commands, the quota, storage and upgrades.
+
+A collection is a tree of pages. Each page is a hidden entry of the state, and the collection's own
+key holds a header. ``Dictionary`` is the state machine that executes Redis commands. It is
+versioned, and a released version must never change its behavior. The "register" machine also has a
+value without a key. ``ends`` returns a state's expiry times, and ``set_rules`` presets a cluster's
+state and replicated settings. Cost is a deterministic estimate of processor time. Tests marked
+``uncounted`` run without coverage tracing.
+"""
 
 from contextlib import closing
 from dataclasses import replace
@@ -68,7 +77,6 @@ def populated_state(count: int) -> Entries:
 
 
 def apply_lines(state: Entries, *lines: str, time: int = 0) -> tuple[Entries, tuple[Any, ...]]:
-    """Apply the commands in *lines*."""
     return MACHINE.at(time).apply_all(state, [tuple(line.split()) for line in lines])
 
 
@@ -76,9 +84,9 @@ def apply_lines(state: Entries, *lines: str, time: int = 0) -> tuple[Entries, tu
 @pytest.mark.uncounted
 @pytest.mark.parametrize("line", SMALL_WRITES)
 def test_a_small_write_to_a_large_collection_touches_few_pages(line: str) -> None:
-    """Its work is at most twice that among ten, and a checkpoint has little to write."""
     state = populated_state(LARGE_COUNT)
-    few, many = MACHINE.keyspace_of(populated_state(10)), MACHINE.keyspace_of(state)
+    few = MACHINE.keyspace_of(populated_state(10))
+    many = MACHINE.keyspace_of(state)
 
     for keyspace in (few, many):
         MACHINE.run_commands(keyspace, [tuple(line.split())])
@@ -89,7 +97,6 @@ def test_a_small_write_to_a_large_collection_touches_few_pages(line: str) -> Non
 
 
 def test_pages_are_not_visible_as_keys() -> None:
-    """Listings, the count, the summary and the expiry times know only the collections."""
     state, _ = apply_lines(populated_state(300), "SET text 1", "PEXPIRE set 5")
     names = ("hash", "list", "set", "text", "zset")
 
@@ -102,19 +109,17 @@ def test_pages_are_not_visible_as_keys() -> None:
 
 @pytest.mark.parametrize("line", ["GET list", "APPEND set x", "INCR hash", "SET zset 1 GET"])
 def test_commands_on_strings_refuse_a_collection(line: str) -> None:
-    """They change nothing."""
     assert apply_lines(populated_state(300), line) == (populated_state(300), (Failure(WRONG_TYPE),))
 
 
 def test_mget_and_getprefix_skip_collections() -> None:
-    """So the recipes, which read with these, never see one."""
+    """The client's locks and queues read with these commands, and must never see a collection."""
     state, _ = apply_lines(populated_state(10), "SET stone 1")
 
     assert apply_lines(state, "MGET set stone", "GETPREFIX s")[1] == ((None, "1"), ("stone", "1"))
 
 
 def test_to_watchers_a_collection_is_a_missing_key() -> None:
-    """They hear only of a string that it replaces, or that replaces it."""
     state, _ = apply_lines(populated_state(300), "SET text 1")
     lines = [*SMALL_WRITES, "DEL hash", "RENAME list text", "SET set 2", "FLUSHDB"]
 
@@ -133,18 +138,18 @@ def test_to_watchers_a_collection_is_a_missing_key() -> None:
     ],
 )
 def test_a_removed_collection_leaves_no_page(lines: list[str]) -> None:
-    """It may be deleted, replaced, expired or flushed."""
     state, _ = apply_lines(
         populated_state(300), *(f"PEXPIRE {key} 1" for key in ("set", "hash", "zset"))
     )
 
-    state, _ = apply_lines(state, *lines, time=1000 * lines[0].startswith("PEXPIRE"))
+    time = 1000 if lines[0].startswith("PEXPIRE") else 0
+    state, _ = apply_lines(state, *lines, time=time)
 
     assert not [key for key in state if key.startswith(PAGE_PREFIX)]
 
 
 def test_flushdb_deletes_a_collection_even_if_a_read_lock_names_it() -> None:
-    """The lock of a revoked reader survives, but a head could not without its pages."""
+    """A revoked read lock survives a flush, but a header must not survive without its pages."""
     held_lock_value = '{"holder": "ann", "hold": "5f"}'
     state, _ = MACHINE.apply(
         populated_state(300), ("SET", "list#readers/a", held_lock_value, "EX", "5")
@@ -154,7 +159,6 @@ def test_flushdb_deletes_a_collection_even_if_a_read_lock_names_it() -> None:
 
 
 def test_each_write_frees_a_bounded_number_of_pages() -> None:
-    """Later writes free the rest."""
     count = 3 * PAGES_FREED_PER_WRITE // 2
     state = apply_change(
         Map(), lambda keyspace: List(keyspace, "list").splice(0, 0, ["x" * 2100] * count)
@@ -168,7 +172,6 @@ def test_each_write_frees_a_bounded_number_of_pages() -> None:
 
 @pytest.mark.uncounted
 def test_a_renamed_or_copied_collection_keeps_its_expiry() -> None:
-    """The copy is independent of the original."""
     lines = ["EXPIRE list 9", "COPY list a", "RENAME list b", "RPOP a", "TTL a", "TTL b", "LLEN b"]
 
     state, results = apply_lines(populated_state(LARGE_COUNT), *lines, "MEMORY USAGE a")
@@ -185,7 +188,7 @@ def test_a_renamed_or_copied_collection_keeps_its_expiry() -> None:
 
 @pytest.mark.uncounted
 def test_the_fingerprint_shows_each_change() -> None:
-    """That includes one which keeps the number of elements and of bytes, but not a copy's pages."""
+    """The second HSET changes neither the number of elements nor the number of bytes."""
     _, (before, _, same, _, after) = apply_lines(
         populated_state(LARGE_COUNT),
         *["FINGERPRINT hash", "HSET hash 7 7", "FINGERPRINT hash", "HSET hash 7 8"],
@@ -201,8 +204,8 @@ def test_the_fingerprint_shows_each_change() -> None:
 def test_version_8_limits_the_cost_of_each_command(
     line: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It stops at the limit and changes nothing, and the next command has its own allowance."""
-    state, limit = populated_state(LARGE_COUNT), 10**6
+    state = populated_state(LARGE_COUNT)
+    limit = 10**6
     monkeypatch.setattr(legacy_cost_limits, "COMMAND_COST_MAX", limit)
     keyspace = MACHINE_V8.keyspace_of(state)
 
@@ -215,15 +218,15 @@ def test_version_8_limits_the_cost_of_each_command(
 def test_a_longer_command_has_a_higher_cost_limit_in_version_8(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The elements that it brings along never make it too costly by themselves."""
+    """The elements in a command's own arguments must never make it too costly."""
     monkeypatch.setattr(legacy_cost_limits, "COMMAND_COST_MAX", 0)
 
     assert MACHINE_V8.apply(Map(), ("LPUSH", "list", "x" * 2000, "y" * 2000))[1] == 2
 
 
 def test_a_state_over_its_quota_allows_removals_but_no_additions() -> None:
-    """Pages count against the quota."""
-    sized_state, machine = measure_state(populated_state(LARGE_COUNT)), find_machine("dictionary")
+    sized_state = measure_state(populated_state(LARGE_COUNT))
+    machine = find_machine("dictionary")
 
     def result(line: str) -> object:
         return apply_within_quota(1, machine, sized_state, tuple(line.split()), time=0)[1]
@@ -233,14 +236,12 @@ def test_a_state_over_its_quota_allows_removals_but_no_additions() -> None:
 
 
 def cluster_with_state(state: Entries) -> Cluster:
-    """Return servers that have this *state*."""
     cluster = Cluster()
     cluster.set_rules(state)
     return cluster
 
 
 def test_an_embedded_watch_that_missed_changes_sees_no_internals() -> None:
-    """It gets the current value: none of a collection, and a string's without its expiry."""
     state, _ = apply_lines(populated_state(10), "SET text 1 EX 999")
     replica = cluster_with_state(state).servers["A"].replica
 
@@ -248,7 +249,6 @@ def test_an_embedded_watch_that_missed_changes_sees_no_internals() -> None:
 
 
 def test_a_command_that_fails_in_a_script_is_undone() -> None:
-    """The script goes on with the pages as they were."""
     client = cluster_with_state(populated_state(300)).connect()
     script = """
         redis.pcall('LMOVE', 'list', 'set', 'LEFT', 'LEFT')
@@ -275,7 +275,7 @@ def first_save(value: Entries) -> Save:
 def test_storages_keep_collections(
     kind: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A checkpoint of SQLite finds the changed pages, although commands name only their keys."""
+    """An SQLite checkpoint must find the changed pages, although commands name only keys."""
     monkeypatch.setattr(CheckpointTracker, "is_due", lambda _: True)
     settings = {"cluster": "main", "uid": "A", "sessions_max": 3, "history_max": 9}
     save = first_save(with_stream(populated_state(300)))
@@ -298,21 +298,21 @@ def test_storages_keep_collections(
 @pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("last", ["SET a 1", "FLUSHDB"])
-@pytest.mark.parametrize("saves_more", [0, 3, 20])
+@pytest.mark.parametrize("repeats", [0, 3, 20])
 def test_sqlite_writes_many_pages_in_steps(
-    saves_more: int, last: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    repeats: int, last: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No save writes much, and a server may stop, or flush its state, after any of them."""
     for name in ("STEP_BYTES", "BLOCK_BYTES", "GARBAGE_BYTES_MIN"):
         monkeypatch.setattr(blocks, name, 10_000)
     monkeypatch.setattr(blocks, "ENTRIES_PER_STEP", 50)
     monkeypatch.setattr(CheckpointTracker, "is_due", lambda _: True)
-    save, count = first_save(populated_state(2000)), "SELECT count(*) FROM blocks"
+    save = first_save(populated_state(2000))
+    count = "SELECT count(*) FROM blocks"
     with closing(saves.sqlite_storage(tmp_path)) as storage:
         storage.save(save)
-    lines = ["COPY zset a", *["COPY hash a REPLACE", "HSET a 7 y", "RPOP list"] * saves_more, last]
+    lines = ["COPY zset a", *["COPY hash a REPLACE", "HSET a 7 y", "RPOP list"] * repeats, last]
 
-    for number in (100, 1000):  # The second run meets what the first has left.
+    for number in (100, 1000):  # The second pass starts from the file that the first has left.
         with (
             closing(saves.sqlite_storage(tmp_path)) as storage,
             closing(connect(storage.path)) as file,
@@ -332,20 +332,21 @@ def test_sqlite_writes_many_pages_in_steps(
 
 
 def test_a_catch_up_sends_a_collection_in_small_chunks() -> None:
-    """A part ends within a page of its size."""
     outgoing = OutgoingSnapshot(1, Snapshot(value=populated_state(LARGE_COUNT)), 50_000)
-    received, number, is_last = Map[str, Any](), 0, False
+    received = Map[str, Any]()
+    number = 0
+    is_last = False
     while not is_last:
         assert outgoing.prepare(number)
         chunk, is_last = outgoing.chunk(number) or (Snapshot(), True)
         assert len(to_json(thaw(chunk.value))) < 100_000
-        received, number = received.update(chunk.value), number + 1
+        received = received.update(chunk.value)
+        number += 1
 
     assert received == populated_state(LARGE_COUNT)
 
 
 def test_a_backup_holds_a_collection_in_small_chunks() -> None:
-    """It is restored whole."""
     state = with_stream(populated_state(LARGE_COUNT))
     chunks = [*backup_chunks(cluster_with_state(state).servers["A"].replica, 50_000)]
     text = b"".join(chunks)
@@ -359,7 +360,6 @@ def test_a_backup_holds_a_collection_in_small_chunks() -> None:
 
 
 def test_a_backup_reports_a_collection_as_one_entry() -> None:
-    """That is what `backup`, `inspect` and `restore` print, in words and as JSON."""
     state = with_stream(populated_state(300))
     header = read_header(
         next(backup_chunks(cluster_with_state(state).servers["A"].replica, 50_000))
@@ -373,11 +373,11 @@ def test_a_backup_reports_a_collection_as_one_entry() -> None:
 
 @pytest.mark.parametrize("version", [3, 4, 5])
 def test_collection_commands_are_refused_until_the_version_switch(version: int) -> None:
-    """Alone, in a pipeline, in a transaction and in a script, their refusal says what to do."""
     cluster = Cluster()
     cluster.cut_off = {"C"}
     cluster.set_rules(machine_version=version)
-    client, push = cluster.connect(), ["LPUSH", "a", "1"]
+    client = cluster.connect()
+    push = ["LPUSH", "a", "1"]
 
     replies = [
         client.ask(*push),
@@ -396,26 +396,23 @@ def test_collection_commands_are_refused_until_the_version_switch(version: int) 
 
 
 def test_a_subclass_inherits_no_collections() -> None:
-    """Its version knows nothing of ours, so older servers would not know that it has them."""
+    """A subclass has its own version numbers, so older servers could not detect new commands."""
 
-    class Own(Dictionary):
+    class Custom(Dictionary):
         kind = "own"
 
-    assert Own().refusal(("LPUSH", "a", "1")) == "ERR unknown command 'LPUSH'"
-    assert Own().apply(Map(), ("SET", "a", f"{HEADER_PREFIX}list"))[0] == Map(
-        a=f"{HEADER_PREFIX}list"
-    )
+    assert Custom().refusal(("LPUSH", "a", "1")) == "ERR unknown command 'LPUSH'"
+    header_lookalike = f"{HEADER_PREFIX}list"
+    assert Custom().apply(Map(), ("SET", "a", header_lookalike))[0] == Map(a=header_lookalike)
 
 
 def test_an_upgrade_from_version_4_or_5_leaves_the_state_unchanged() -> None:
-    """The state is the same object."""
     state = Map({"a": "1", "b": ("2", 5)})
 
     assert all(MACHINE.upgraded_from(version, state) is state for version in (4, 5))
 
 
 def test_a_register_holds_a_collection_under_the_empty_key() -> None:
-    """That is no value of the register."""
     register = find_machine("register")
     state, _ = register.apply(None, ("LPUSH", "", "x"))
 

@@ -1,4 +1,9 @@
-"""Two parts of large work, tried at a small size."""
+"""
+The cost limit and the chunked sorting of large Redis commands, with lowered thresholds.
+
+Cost is a deterministic estimate of processor time. ``Dictionary`` is the state machine that
+executes Redis commands.
+"""
 
 import pytest
 from immutables import Map
@@ -14,9 +19,9 @@ from multipaxos.machines.keyspace.quota import measure_state
 def test_a_single_command_over_the_cost_limit_changes_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It has written some of the members by then."""
     monkeypatch.setattr(CostMeter, "cost_max", 100_000)
-    before, command = measure_state(Map()), ("SADD", "s", *map(str, range(500)))
+    before = measure_state(Map())
+    command = ("SADD", "s", *map(str, range(500)))
 
     after, result, *_ = apply_within_quota(0, PipelinedMachine(Dictionary()), before, command, 0)
 
@@ -27,10 +32,8 @@ def test_a_single_command_over_the_cost_limit_changes_nothing(
 def test_sorted_in_chunks_with_a_key_is_stable(
     reverse: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Equal ones keep their order."""
     monkeypatch.setattr(chunking, "CHUNK_ITEMS", 2)
     words = ["one", "two", "three", "four", "five", "six", "seven"]
 
-    assert chunking.sorted_in_chunks(words, len, reverse=reverse) == sorted(
-        words, key=len, reverse=reverse
-    )
+    expected = sorted(words, key=len, reverse=reverse)
+    assert chunking.sorted_in_chunks(words, len, reverse=reverse) == expected

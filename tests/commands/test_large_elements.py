@@ -1,4 +1,4 @@
-"""What the state machine does with large elements, and with commands that have many of them."""
+"""Size limits and encodings for large elements of Redis collections, and for long replies."""
 
 import pytest
 from tests.commands.command_lines import replies_to
@@ -11,7 +11,7 @@ from multipaxos.machines.texts.sizes import LEGACY_JSON_BYTES_MAX, REPLY_TOO_LON
 
 
 def test_a_member_has_a_lower_limit_than_a_value() -> None:
-    """The branches of a tree repeat members."""
+    """Members are also stored in the branch nodes of a collection's tree."""
     large = b"x" * (data_types.ELEMENT_BYTES_MAX + 1)
 
     pushed, added = replies_to((b"RPUSH", b"list", large), (b"SADD", b"set", large))
@@ -20,7 +20,7 @@ def test_a_member_has_a_lower_limit_than_a_value() -> None:
 
 
 def test_an_element_must_fit_a_message_with_its_escapes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A control character takes six bytes there."""
+    """A control character takes six bytes in JSON."""
     monkeypatch.setattr(data_types, "ELEMENT_BYTES_MAX", 10)
     monkeypatch.setattr(data_types, "LARGE_ELEMENT_JSON_BYTES_MAX", 100)
 
@@ -30,7 +30,6 @@ def test_an_element_must_fit_a_message_with_its_escapes(monkeypatch: pytest.Monk
 
 
 def test_a_scan_of_long_members_returns_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise a set of so few members would be returned whole."""
     monkeypatch.setattr(data_types, "SCAN_CHARACTERS_MAX", 150)
     members = (letter.encode() * 100 for letter in "abcd")
 
@@ -49,14 +48,13 @@ def test_a_reply_of_too_many_values_is_refused(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_sorted_in_chunks_equals_sorted() -> None:
-    """The pieces are merged."""
     strings = [str(number * 7919 % 100_003) for number in range(4 * CHUNK_ITEMS + 9)]
 
     assert sorted_in_chunks(strings) == sorted(strings)
 
 
 def test_a_long_string_is_base64_encoded_only_if_it_needs_many_escapes() -> None:
-    """JSON would make it up to six times as long."""
+    """JSON escapes would make the string up to six times as long."""
     plain, escaped = (byte * (LEGACY_JSON_BYTES_MAX // 5) for byte in (b"x", b"\x1f"))
 
     values = [*map(compact_value_of, (plain, escaped))]

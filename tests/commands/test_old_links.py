@@ -1,4 +1,12 @@
-"""Old links lead to what they led to then, and a chain moves on to today's version."""
+"""
+Links recorded by old releases replay with the same results, and old chains can be upgraded.
+
+``Dictionary`` is the state machine that executes Redis commands. It is versioned, and a released
+version must never change its behavior. ``Register`` is the variant that also has a value without a
+key. ``SecondDictionary`` and ``ThirdDictionary`` are versions 2 and 3, and ``RELEASE`` is the
+newest version. A machine's ``forms`` declare the syntax of its commands. ``set_rules`` presets a
+cluster's replicated settings.
+"""
 
 from pathlib import Path
 from typing import ClassVar
@@ -23,7 +31,7 @@ OLD_LINKS_DIRECTORY = Path(__file__).with_name("old_links")
     "path", sorted(OLD_LINKS_DIRECTORY.glob("*.jsonl")), ids=lambda path: path.stem
 )
 def test_old_links_replay_as_they_did_in_their_release(path: Path) -> None:
-    """Random links, of which the code of that release wrote the outcomes."""
+    """The links are random. Each release's own code recorded the expected outcomes."""
     lines = path.read_text().splitlines()
     links = [line for line in lines if line.startswith("[")]
 
@@ -36,7 +44,7 @@ def test_old_links_replay_as_they_did_in_their_release(path: Path) -> None:
 
 
 def test_the_newest_version_has_old_links() -> None:
-    """Otherwise nothing would notice a change to it after its release."""
+    """Without recorded links, no test would notice a change to the version after its release."""
     assert any(
         f'"version": {RELEASE},' in path.read_text() for path in OLD_LINKS_DIRECTORY.glob("*.jsonl")
     )
@@ -44,8 +52,8 @@ def test_the_newest_version_has_old_links() -> None:
 
 @pytest.mark.parametrize("data", [b"\xff", b"a\0", BASE64_PREFIX.encode() + b"QQ=="])
 def test_the_upgrade_to_version_4_encodes_binary_values_in_base64(data: bytes) -> None:
-    """Their bytes, their expiry and their keys stay."""
-    old, new = text_of(data), value_from_bytes(data)
+    old = text_of(data)
+    new = value_from_bytes(data)
 
     assert Dictionary().of_version(4).upgraded(Map({old: old, "b": (old, 5), "c": "é"})) == Map(
         {old: new, "b": (new, 5), "c": "é"}
@@ -55,7 +63,6 @@ def test_the_upgrade_to_version_4_encodes_binary_values_in_base64(data: bytes) -
 
 
 def test_a_chain_switches_versions_only_when_every_member_has_answered() -> None:
-    """Until then, a new command is unknown on all servers alike."""
     cluster = Cluster()
     cluster.cut_off = {"C"}
     cluster.set_rules(machine_version=3)
@@ -74,9 +81,9 @@ def test_a_chain_switches_versions_only_when_every_member_has_answered() -> None
 
 
 def test_a_custom_subclass_keeps_its_old_behavior() -> None:
-    """Its own version says nothing of ours, so its old links must not change their meaning."""
+    """A subclass has its own version numbers, so our upgrades must not change its old links."""
 
-    class Own(Dictionary):
+    class Custom(Dictionary):
         forms: ClassVar = {**Dictionary.forms, "COPY": CommandForm(usage="COPY")}
 
     class Older(SecondDictionary):
@@ -84,8 +91,12 @@ def test_a_custom_subclass_keeps_its_old_behavior() -> None:
 
     binary = text_of(b"\xff")
 
-    assert Own().apply(Map(), ("SET", "k", binary))[0] == Map(k=binary)
-    assert Own().upgraded(Map(k=binary)) == Own().upgraded_from(1, Map(k=binary)) == Map(k=binary)
-    assert Own().refusal(("COPY",)) is None
-    assert Own().apply(Map(k="v"), ("GETSTAMP", "k"))[1] is None
+    assert Custom().apply(Map(), ("SET", "k", binary))[0] == Map(k=binary)
+    assert (
+        Custom().upgraded(Map(k=binary))
+        == Custom().upgraded_from(1, Map(k=binary))
+        == Map(k=binary)
+    )
+    assert Custom().refusal(("COPY",)) is None
+    assert Custom().apply(Map(k="v"), ("GETSTAMP", "k"))[1] is None
     assert isinstance(Older().apply(Map(), ("GETPREFIX", "k"))[1], Failure)

@@ -1,4 +1,11 @@
-"""The structure of collections, against Python's own lists and dictionaries."""
+"""
+Model-based tests of the trees that store Redis collections, against Python lists and dicts.
+
+A tree's nodes are called pages. Each page is a hidden entry of the state, and the collection's own
+key holds a header. The meta page lists the pages that wait to be freed. A ``Keyspace`` is a working
+copy of the state. ``Dictionary`` is the state machine that executes Redis commands. Cost is a
+deterministic estimate of processor time.
+"""
 
 from collections.abc import Callable, Iterator
 from math import inf
@@ -77,40 +84,38 @@ def pages_under(state: Entries, key: str) -> Iterator[str]:
 
 
 def assert_no_page_is_leaked(state: Entries) -> None:
-    """Each page belongs to one collection, or waits to be freed."""
+    """Assert that each page belongs to exactly one collection, or waits to be freed."""
     headers = [collection_header(entry) for entry in state.values()]
-    roots = [header.root for header in headers if header and header.root] + [META_PAGE_KEY] * (
-        META_PAGE_KEY in state
-    )
+    roots = [header.root for header in headers if header and header.root]
+    if META_PAGE_KEY in state:
+        roots.append(META_PAGE_KEY)
     reached = [page for root in roots for page in pages_under(state, root)]
     assert sorted(reached) == sorted(key for key in state if key.startswith(PAGE_PREFIX))
     assert key_count(state) == len(state) - len(reached)
 
 
 class ModelTester:
-    """Does the same to a keyspace and to a *model*, which has a kind and contents by key."""
+    """Applies the same operations to a keyspace and to a model: a type and contents per key."""
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
         self.model: dict[str, tuple[str, Any]] = {}
 
     def random_element(self) -> bytes:
-        """Draw an element."""
         rng = self.rng
         if rng.random() < 0.03:
             return rng.choice([BASE64_PREFIX.encode() + b"#", b"long" * 30])
         return b"".join(rng.choices(ELEMENT_FRAGMENTS, k=rng.randrange(3)))
 
     def random_elements(self) -> list[bytes]:
-        """Draw one element or many."""
         return [self.random_element() for _ in range(self.rng.choice([1, 1, 2, 25]))]
 
     def encode_elements(self, elements: list[bytes]) -> list[str]:
-        """Return elements in either form of text."""
+        """Return *elements* as strings, with binary data either escaped or in base64."""
         return [*map(self.rng.choice([text_of, value_from_bytes]), elements)]
 
     def apply_random_operation(self, keyspace: Keyspace) -> list[str]:
-        """Make a move, and return the keys that it names."""
+        """Change the keyspace and the model, and return the keys that may have changed."""
         rng, model = self.rng, self.model
         key, other = rng.sample("abcd", 2)
         match rng.randrange(40):
@@ -131,12 +136,15 @@ class ModelTester:
         return [key, other]
 
     def change_collection(self, collection: Any, contents: Any) -> None:
-        """Add elements to both, or remove some."""
-        rng, elements, before = self.rng, self.random_elements(), len(contents)
+        """Add or remove the same random elements in *collection* and in the model's *contents*."""
+        rng = self.rng
+        elements = self.random_elements()
+        before = len(contents)
         if isinstance(collection, List):
             begin = rng.choice([0, before, rng.randint(0, before + 1)])
             end = begin + rng.choice([0, 0, 1, 20])
-            elements *= rng.random() < 0.6
+            if rng.random() >= 0.6:
+                elements = []
             collection.splice(begin, end, self.encode_elements(elements))
             contents[begin:end] = elements
         elif rng.random() < 0.4:
@@ -157,13 +165,11 @@ class ModelTester:
                 for _ in elements
             ]
             contents.update(zip(elements, items, strict=True))
-            assert (
-                collection.update(zip(self.encode_elements(elements), items, strict=True))
-                == len(contents) - before
-            )
+            added = collection.update(zip(self.encode_elements(elements), items, strict=True))
+            assert added == len(contents) - before
 
     def check(self, keyspace: Keyspace, key: str) -> None:
-        """Read *key* in every way."""
+        """Assert that every way of reading *key* agrees with the model."""
         if key not in self.model:
             assert keyspace.type_name(key) is None
             return
@@ -196,7 +202,8 @@ class ModelTester:
     def check_ranks(self, collection: SortedSet, scores: dict[bytes, float], name: bytes) -> None:
         """Read a sorted set by rank and by score."""
         ranked = sorted((score, member) for member, score in scores.items())
-        score, member = self.rng.choice(SCORES), text_of(name)
+        score = self.rng.choice(SCORES)
+        member = text_of(name)
         assert collection.range(1, 9) == [
             (value_from_bytes(element), member_score) for member_score, element in ranked[1:9]
         ]
@@ -216,8 +223,9 @@ class ModelTester:
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("seed", range(3))
 def test_collections_behave_like_lists_and_dictionaries(seed: int) -> None:
-    """Contents, size and changed pages are right after each move, and no page is left over."""
-    tester, state, size = ModelTester(seed), Map[str, Any](), 0
+    tester = ModelTester(seed)
+    state = Map[str, Any]()
+    size = 0
     for step in range(200):
         keyspace = Keyspace(state, 0, CURRENT_ENCODING)
         named_keys = [
@@ -226,7 +234,9 @@ def test_collections_behave_like_lists_and_dictionaries(seed: int) -> None:
             for key in tester.apply_random_operation(keyspace)
         ]
         after = keyspace.finish()
-        before, state, size = state, state if after is None else after, size + keyspace.growth_bytes
+        before = state
+        state = state if after is None else after
+        size += keyspace.growth_bytes
 
         tester.check(Keyspace(state, 0, CURRENT_ENCODING), named_keys[0])
         differing = {key for key in {*before, *state} if before.get(key) is not state.get(key)}
@@ -247,31 +257,31 @@ def test_collections_behave_like_lists_and_dictionaries(seed: int) -> None:
 
 
 @pytest.mark.usefixtures("small_pages")
-def test_pages_are_those_of_the_release_that_brought_them() -> None:
-    """Servers of 0.5.0 must build the same pages and heads, and count the same work and peak."""
-    tester, state, checksum = ModelTester(11), Map[str, Any](), 0
+def test_the_page_layout_is_unchanged_since_its_first_release() -> None:
+    """Servers of 0.5.0 must agree with us on pages, headers, cost and peak growth."""
+    tester = ModelTester(11)
+    state = Map[str, Any]()
+    checksum = 0
 
     for _ in range(400):
         keyspace = Keyspace(state, 0, CURRENT_ENCODING)
         tester.apply_random_operation(keyspace)
-        state = state if (after := keyspace.finish()) is None else after
-        checksum = crc32(
-            ascii(
-                (sorted(state.items()), keyspace.total_cost, keyspace.peak_growth_bytes)
-            ).encode(),
-            checksum,
-        )
+        after = keyspace.finish()
+        state = state if after is None else after
+        outcome = (sorted(state.items()), keyspace.total_cost, keyspace.peak_growth_bytes)
+        checksum = crc32(ascii(outcome).encode(), checksum)
 
     assert checksum == 3226875705  # What the code of 0.5.0 gives.
 
 
 @pytest.mark.usefixtures("small_pages")
 def test_undo_takes_back_pages() -> None:
-    """A command that fails leaves the state and its size as they were."""
-    tester, state = ModelTester(7), Map[str, Any]()
+    tester = ModelTester(7)
+    state = Map[str, Any]()
     for _ in range(60):
         state = apply_change(state, tester.apply_random_operation)
-    keyspace, key = Keyspace(state, 0, CURRENT_ENCODING), min(tester.model)
+    keyspace = Keyspace(state, 0, CURRENT_ENCODING)
+    key = min(tester.model)
     keyspace.undo_log = []
     for _ in range(100):
         tester.apply_random_operation(keyspace)
@@ -287,11 +297,10 @@ def test_undo_takes_back_pages() -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("small_pages")
 def test_commands_that_share_their_trees_do_what_they_do_alone() -> None:
-    """So it is if one fails, or if a collection with an expiry becomes empty in between."""
-    rng, state = Random(3), Map[str, Any]()
-    machine: Any = Dictionary().of_version(
-        8
-    )  # Later versions change the pages of a series at once.
+    rng = Random(3)
+    state = Map[str, Any]()
+    # Later versions change the pages only once for a batch of writes.
+    machine: Any = Dictionary().of_version(8)
     for step in range(150):
         commands: list[tuple[str, ...]] = [("EXPIRE", "set", "9")]
         for _ in range(6):
@@ -314,7 +323,6 @@ def test_commands_that_share_their_trees_do_what_they_do_alone() -> None:
 
 
 def test_a_small_collection_is_one_entry() -> None:
-    """A queue that goes from empty to a few elements and back needs no page."""
     state = apply_change(
         Map(), lambda keyspace: List(keyspace, "queue").splice(0, 0, ["task" * 200] * 3)
     )
@@ -324,7 +332,6 @@ def test_a_small_collection_is_one_entry() -> None:
 
 
 def test_opening_a_key_of_another_type_raises_wrongtype() -> None:
-    """A collection opens only its own kind."""
     keyspace = Keyspace(Map({"text": "1"}), 0, CURRENT_ENCODING)
     Set(keyspace, "set").update(["a"])
 
@@ -334,7 +341,7 @@ def test_opening_a_key_of_another_type_raises_wrongtype() -> None:
 
 
 def test_long_members_keep_branches_small() -> None:
-    """A branch holds the names that divide its children, so it has few if those are long."""
+    """A branch stores members as separators, so it must have few children if they are long."""
     members = [f"{number}{'x' * 20_000}" for number in range(20)]
 
     state = apply_change(Map(), lambda keyspace: Set(keyspace, "set").update(members))
@@ -345,9 +352,10 @@ def test_long_members_keep_branches_small() -> None:
 
 @pytest.mark.slow
 def test_an_element_is_limited_to_16_mib() -> None:
-    """The limit counts bytes, however they are written."""
-    keyspace, longest = Keyspace(Map(), 0, CURRENT_ENCODING), b"\xff" * 16 * 2**20
-    items, keyspace.command = List(keyspace, "list"), ("LPUSH", "list", value_from_bytes(longest))
+    keyspace = Keyspace(Map(), 0, CURRENT_ENCODING)
+    longest = b"\xff" * 16 * 2**20
+    items = List(keyspace, "list")
+    keyspace.command = ("LPUSH", "list", value_from_bytes(longest))
 
     items.splice(0, 0, [value_from_bytes(longest)])
 

@@ -1,8 +1,14 @@
 """
-What a server stores or refuses depends neither on its Python nor on that Python's settings.
+What a server stores or refuses depends neither on the Python version nor on Python's settings.
 
-A newer Python knows characters that an older one lacks. So these tests hold a known character to
-what an unassigned one does. ``old_links`` has checksums that every Python must reach.
+A newer Python knows Unicode characters that an older one lacks, so an assigned character must be
+treated like an unassigned one. The directory ``old_links`` has checksums that every Python must
+reproduce.
+
+``Dictionary`` is the state machine that executes Redis commands. It is versioned, and a released
+version must never change its behavior. ``Register`` is the variant that also has a value without a
+key. A ``Charter`` holds the cluster's members and replicated settings (``Rules``). An ``ATTACHED``
+entry carries a lease key or a version stamp.
 """
 
 import decimal
@@ -27,9 +33,11 @@ from multipaxos.machines.state_machine import Failure, digest_after
 LETTER, DIGIT, UNASSIGNED = "\xe9", "\u0663", "\U000e0080"
 
 
-@pytest.mark.parametrize("version, is_alike", [(Dictionary.version, True), (7, False)])
-def test_the_quota_reserve_treats_only_ascii_as_letters(version: int, is_alike: bool) -> None:
-    """A result of taskiq has the word ``is_err``."""
+@pytest.mark.parametrize("version, is_treated_equally", [(Dictionary.version, True), (7, False)])
+def test_the_quota_reserve_treats_only_ascii_as_letters(
+    version: int, is_treated_equally: bool
+) -> None:
+    """Task results may use reserved quota, and taskiq's are recognized by the word ``is_err``."""
     store = FullStore(version)
     store.fill(MIB)
 
@@ -37,17 +45,17 @@ def test_the_quota_reserve_treats_only_ascii_as_letters(version: int, is_alike: 
         store.apply(("SET", "a", f"{character}is_err")) for character in (LETTER, UNASSIGNED)
     ]
 
-    assert (is_over_quota(results[0]) == is_over_quota(results[1])) == is_alike
+    assert (is_over_quota(results[0]) == is_over_quota(results[1])) == is_treated_equally
 
 
-@pytest.mark.parametrize("version, is_taken", [(Dictionary.version, False), (7, True)])
-def test_the_record_of_a_free_lock_has_only_ascii_digits(version: int, is_taken: bool) -> None:
-    """Any other text is that of somebody's hold."""
+@pytest.mark.parametrize("version, is_acquired", [(Dictionary.version, False), (7, True)])
+def test_the_record_of_a_free_lock_has_only_ascii_digits(version: int, is_acquired: bool) -> None:
+    """Any other value means that the lock is held."""
     lock = "LOCK", "a", "line", "line/x:1", "mine", "9000"
 
     result = Dictionary().of_version(version).apply(Map(a=legacy_lock_value(DIGIT)), lock)[1]
 
-    assert (result is True) == is_taken
+    assert (result is True) == is_acquired
 
 
 @pytest.mark.parametrize(
@@ -57,18 +65,19 @@ def test_the_record_of_a_free_lock_has_only_ascii_digits(version: int, is_taken:
         (Map(a=("1", ATTACHED, LETTER)), f"a\x00111({ATTACHED}, '\\xe9')"),
         (Map(a=("1", ATTACHED, (LETTER,))), f"a\x00111({ATTACHED}, ('\\xe9',))"),
     ],
-    ids=["register", "anchor", "stamp"],
+    ids=["register", "lease key", "version stamp"],
 )
 def test_a_digest_escapes_non_ascii_characters(state: Any, digested: str) -> None:
-    """Version 7 left the characters that its Python could print."""
-    machine_v7, printed = Register().of_version(7), digested.replace(r"\xe9", LETTER)
+    """Version 7 did not escape the characters that its Python considered printable."""
+    machine_v7 = Register().of_version(7)
+    printed = digested.replace(r"\xe9", LETTER)
 
     assert digest_after(0, state, ("a",), Register()) == crc32(digested.encode())
     assert digest_after(0, state, ("a",), machine_v7) == crc32(printed.encode())
 
 
 def test_a_membership_error_escapes_non_ascii_characters() -> None:
-    """Sessions store it."""
+    """The error is stored in the client's session, which is replicated state."""
     charter = Charter(members=(), rules=Rules(sessions_max=1), since=0)
 
     _, result = apply_charter_command(
@@ -80,14 +89,14 @@ def test_a_membership_error_escapes_non_ascii_characters() -> None:
 
 @pytest.mark.parametrize("count", [DIGIT, "0" * 700 + "3"], ids=["Arabic", "long"])
 def test_an_argument_count_must_be_a_few_ascii_digits(count: str) -> None:
-    """Python can be told to refuse more than 640."""
+    """Python can be configured to refuse integers of more than 640 digits."""
     assert (
         PipelinedMachine(Dictionary()).refusal(("TRANSACTION", count, "SET", "a", "1")) == MALFORMED
     )
 
 
 def test_sums_and_timeouts_ignore_the_decimal_context(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The program in which a server is embedded may have changed it."""
+    """A program that embeds a server may have changed the context."""
     commands = [
         ("INCRBYFLOAT", "a", "1e99"),
         ("INCRBYFLOAT", "b", "1e-20"),
@@ -102,7 +111,7 @@ def test_sums_and_timeouts_ignore_the_decimal_context(monkeypatch: pytest.Monkey
 
 
 def test_a_script_never_sees_the_error_messages_of_pythons_json_parser() -> None:
-    """It could store them, and Python 3.13 has changed those for a trailing comma."""
+    """A script could store a message, and Python 3.13 changed the message for a trailing comma."""
     script = b"return select(2, pcall(cjson.decode, ARGV[1]))"
 
     (error,) = SimulatedStore().send([(b"EVAL", script, b"0", b"[1,]")])

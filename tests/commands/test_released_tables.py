@@ -1,7 +1,10 @@
 """
 A released version of the state machine never changes: servers of that release run it too.
 
-Each line of ``tests/releases/commands`` is a declaration, after the first version that has it.
+Each line of ``tests/releases/commands`` has a version number and the syntax of a command that this
+version introduced or changed. ``Dictionary`` is the state machine that executes Redis commands.
+``Register`` is the variant that also has a value without a key. A machine's ``forms`` declare the
+syntax of its commands.
 """
 
 from pathlib import Path
@@ -38,7 +41,6 @@ A server of that release would apply the same link differently, and lose acknowl
 
 @pytest.mark.parametrize("version", range(1, LAST_RELEASED_VERSION + 1))
 def test_a_released_version_has_the_commands_of_its_release(version: int) -> None:
-    """No more, no fewer, and with the same arguments."""
     released = {line.split()[1]: line for since, line in RELEASED_DECLARATIONS if since <= version}
     forms = Dictionary().of_version(version).forms.values()
 
@@ -54,7 +56,7 @@ def test_a_released_version_has_the_commands_of_its_release(version: int) -> Non
 
 
 def test_both_machines_have_every_version_up_to_the_release() -> None:
-    """Servers tell by each other's release which versions they have."""
+    """A server infers from a peer's release number which versions the peer supports."""
     for machine in (Dictionary(), Register()):
         versions = range(1, RELEASE + 1)
         assert [machine.of_version(version).version for version in versions] == [*versions]

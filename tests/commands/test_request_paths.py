@@ -1,4 +1,16 @@
-"""A command means one thing, by whatever way it comes. The declarations generate these tests."""
+"""
+A Redis command has the same effect on every request path.
+
+A path is how the command reaches the server: alone, in a pipeline, a transaction or a script,
+through a proxy, or from a program that embeds the server. The commands are generated at random from
+their declarations, which are checked too.
+
+``Dictionary`` is the state machine that executes Redis commands. ``Register`` is the variant that
+also has a value without a key. ``dated`` adds the time of day to a command, and ``tally()`` returns
+a snapshot's state with its tracked size. An entry is a string, or a tuple of the string and its
+expiry. An ``ATTACHED`` entry carries a lease key or a version stamp instead, and ``HIDDEN_EXPIRY``
+marks internal entries. Tests marked ``uncounted`` run without coverage tracing.
+"""
 
 import time
 from collections.abc import Iterator, Sequence
@@ -57,15 +69,17 @@ from multipaxos.machines.texts import text_of
 from multipaxos.runtime.node import connectivity
 from multipaxos.runtime.scripting import effects
 
-MACHINE_COMMANDS = {name: one for name, one in COMMANDS.items() if name not in COMMAND_TABLE}
+MACHINE_COMMANDS = {
+    name: declaration for name, declaration in COMMANDS.items() if name not in COMMAND_TABLE
+}
 REQUEST_PATHS = NON_ATOMIC_PATHS | ATOMIC_PATHS
 PROXIED_PATHS = ("pipeline", "transaction", "beside a script")
 FREE_BYTES = 1200
-"""The bytes that the quota leaves for the drawn keys."""
+"""The bytes that the quota leaves for the generated keys."""
 FILL_QUOTA: RawCommand = (b"SET", b"~", b"x" * (MIB - FREE_BYTES - ENTRY_BYTES - 1))
 PAUSE_SECONDS = 0.7
 DATABASE_CYCLE = (b"0", b"1", b"0", b"1", b"15")
-"""The databases of the groups of commands."""
+"""Successive groups of commands run in these databases."""
 
 
 class GroupOutcome(NamedTuple):
@@ -79,23 +93,24 @@ class GroupOutcome(NamedTuple):
 
 
 @pytest.fixture(autouse=True)
-def _instant_workers(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let a script take no time, so that all ways happen at the same times."""
+def _instant_scripts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make scripts take no time, so that commands run at the same times on all paths."""
     monkeypatch.setattr(Cluster, "hop_seconds", 0)
     # A link within a pause would round the chain's time differently.
     monkeypatch.setattr("multipaxos.proxy.requests.FREE_RESULT_DELAY_SECONDS", 0)
-    monkeypatch.setattr(waits, "SEEN_TIME_INTERVAL_MS", 0)  # A consumer is seen even if it waits.
+    # Update a stream consumer's seen time even while it is blocked.
+    monkeypatch.setattr(waits, "SEEN_TIME_INTERVAL_MS", 0)
 
 
 def start_nearly_full_store(monkeypatch: pytest.MonkeyPatch, start_time_ms: int) -> SimulatedStore:
-    """Return a nearly full store, whose time of day begins at *start_time_ms* and follows its clock."""
+    """Return a nearly full store whose simulated time of day begins at *start_time_ms*."""
     store = SimulatedStore(value_bytes_max=2 * MIB)
-    started_at, seconds = store.cluster.reactor.seconds(), store.cluster.reactor.seconds
+    started_at = store.cluster.reactor.seconds()
+    seconds = store.cluster.reactor.seconds
 
     def time_ns() -> int:
-        return (
-            int(start_time_ms + round(1000 * (seconds() - started_at - store.seconds_ago))) * 10**6
-        )
+        elapsed_ms = round(1000 * (seconds() - started_at - store.seconds_ago))
+        return int(start_time_ms + elapsed_ms) * 10**6
 
     monkeypatch.setattr(time, "time_ns", time_ns)
     store.send([FILL_QUOTA])
@@ -103,7 +118,7 @@ def start_nearly_full_store(monkeypatch: pytest.MonkeyPatch, start_time_ms: int)
 
 
 def advance_and_refill(store: SimulatedStore) -> None:
-    """Let some time pass, and end that with a link, which puts back the ballast if it has room."""
+    """Let time pass, then write a link. The link restores the filler key if that fits."""
     store.cluster.run(PAUSE_SECONDS)
     has_free_space = store.server.replica.snapshot.tally().bytes <= FREE_BYTES
     store.send([(b"SELECT", b"0"), FILL_QUOTA if has_free_space else (b"DEL", b"~~")])
@@ -112,7 +127,7 @@ def advance_and_refill(store: SimulatedStore) -> None:
 def run_group(
     store: SimulatedStore, send: RequestPath, commands: Sequence[RawCommand], database: bytes
 ) -> GroupOutcome:
-    """Let some time pass, and send *commands* in this *send*."""
+    """Let time pass, then send *commands* to *database* on the path *send*."""
     advance_and_refill(store)
     store.send([(b"SELECT", database)])
     if send is REQUEST_PATHS["embedded"] and database != b"0":
@@ -125,8 +140,9 @@ def run_group(
 
 
 def generate_groups(seed: int, generator: RedisCommandGenerator) -> Iterator[list[RawCommand]]:
-    """Yield groups of commands. Over a few seeds, each command has its turn."""
-    rng, names = generator.rng, list(MACHINE_COMMANDS)
+    """Yield groups of commands. Four consecutive seeds cover every command."""
+    rng = generator.rng
+    names = list(MACHINE_COMMANDS)
     for name in names[seed % 4 :: 4] * 2:
         generator.now += round(1000 * PAUSE_SECONDS)
         group = [
@@ -139,20 +155,18 @@ def generate_groups(seed: int, generator: RedisCommandGenerator) -> Iterator[lis
 
 
 def has_wrong_arity(command: RawCommand) -> bool:
-    """Tell whether *command* has too many arguments, or too few."""
     refusal = Dictionary().refusal(tuple(map(text_of, command))) or ""
     return refusal.startswith(("ERR wrong number", "ERR unknown"))
 
 
 def is_over_quota(reply: Any) -> bool:
-    """Tell whether *reply* is that error."""
     return isinstance(reply, str) and reply.startswith("OOM")
 
 
 def truncate_at_quota(
     store: SimulatedStore, groups: Iterator[list[RawCommand]]
 ) -> Iterator[list[RawCommand]]:
-    """Yield *groups*, each cut before a command that exceeds the quota, or else after it."""
+    """Yield *groups*, each cut before its first command over the quota, but never empty."""
     for group, database in zip(groups, cycle(DATABASE_CYCLE)):
         advance_and_refill(store)
         store.send([(b"SELECT", database)])
@@ -169,7 +183,6 @@ def truncate_at_quota(
 def test_all_request_paths_give_the_same_replies_state_and_changes(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The same replies, entries, size and notifications; and so does a replay of the links."""
     generator = RedisCommandGenerator(Random(seed), MACHINE_COMMANDS)
     start_time_ms = generator.now
     groups = [
@@ -190,7 +203,7 @@ def test_all_request_paths_give_the_same_replies_state_and_changes(
         if has_proxy:
             store.use_proxy()
         for group, baseline, database in zip(groups, expected, cycle(DATABASE_CYCLE)):
-            # The reserve judges a request as a whole, so it may refuse what it grants in parts.
+            # Over the quota, an atomic request may be refused although each command would pass.
             must_split = name in ATOMIC_PATHS and baseline.size > MIB and len(group) > 1
             actual = run_group(
                 store, REQUEST_PATHS["alone" if must_split else name], group, database
@@ -199,24 +212,19 @@ def test_all_request_paths_give_the_same_replies_state_and_changes(
             if name in NON_ATOMIC_PATHS or must_split:
                 assert actual.changes == baseline.changes, (name, group)
             else:
-                assert sorted(actual.changes, key=str) == expected_atomic_changes(baseline), (
-                    name,
-                    group,
-                )
+                changes = sorted(actual.changes, key=str)
+                assert changes == expected_atomic_changes(baseline), (name, group)
         assert replay_links(store) == store.server.replica.snapshot, name
 
 
 def expected_atomic_changes(outcome: GroupOutcome) -> list[tuple[bytes, bytes | None]]:
-    """Return what watchers get of commands that run as one: the last values, and every bell."""
+    """Return what watchers see of an atomic group: final values, and all wake-ups for locks."""
     wakeups = [change for change in outcome.changes if b"#bell/" in change[0]]
     last_values = dict(change for change in outcome.changes if change not in wakeups).items()
-    return sorted(
-        [
-            *wakeups,
-            *(item for item in last_values if outcome.values_before.get(item[0]) != item[1]),
-        ],
-        key=str,
-    )
+    changed = [
+        (key, value) for key, value in last_values if outcome.values_before.get(key) != value
+    ]
+    return sorted([*wakeups, *changed], key=str)
 
 
 def replay_links(store: SimulatedStore) -> Any:
@@ -227,7 +235,7 @@ def replay_links(store: SimulatedStore) -> Any:
     return snapshot
 
 
-# ---------------------------------------------------------------------------------- a refused unit
+# ------------------------------------------------------------------ a refused transaction or script
 
 OVER_LIMIT_COMMANDS: dict[str, list[RawCommand]] = {
     "OOM": [(b"MSET", b"~", FILL_QUOTA[-1], b"new", b"x" * 2 * FREE_BYTES)],
@@ -241,14 +249,18 @@ OVER_LIMIT_COMMANDS: dict[str, list[RawCommand]] = {
 }
 
 
-@pytest.mark.parametrize("way", ATOMIC_PATHS)
+@pytest.mark.parametrize("path", ATOMIC_PATHS)
 @pytest.mark.parametrize("cause", OVER_LIMIT_COMMANDS)
 def test_a_refused_transaction_or_script_changes_nothing(
-    way: str, cause: str, monkeypatch: pytest.MonkeyPatch
+    path: str, cause: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whatever its other commands did before the one that was too much."""
     generator = RedisCommandGenerator(
-        Random(cause), {name: one for name, one in MACHINE_COMMANDS.items() if not one.flushes}
+        Random(cause),
+        {
+            name: declaration
+            for name, declaration in MACHINE_COMMANDS.items()
+            if not declaration.flushes
+        },
     )
     store = start_nearly_full_store(monkeypatch, generator.now)
     for module in (running, pipelined, effects) if "costly" in cause else ():
@@ -264,7 +276,8 @@ def test_a_refused_transaction_or_script_changes_nothing(
         store.send(LOCK_SETUPS[1])
         before, store.changes = store.server.replica.snapshot.value, []
 
-        replies = REQUEST_PATHS[way](store, [one for one in group if not has_wrong_arity(one)])
+        commands = [command for command in group if not has_wrong_arity(command)]
+        replies = REQUEST_PATHS[path](store, commands)
 
         assert replies[0].startswith((cause.split(maxsplit=1)[0], "EXECABORT")), group
         assert (store.server.replica.snapshot.value, store.changes) == (before, [])
@@ -273,7 +286,6 @@ def test_a_refused_transaction_or_script_changes_nothing(
 def test_a_script_that_builds_an_oversized_value_changes_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Even if it catches the error."""
     store = start_nearly_full_store(monkeypatch, 0)
     script = b"redis.call('incr', 'n') return redis.pcall('set', 'new', ('x'):rep(3e6))"
 
@@ -285,21 +297,23 @@ def test_a_script_that_builds_an_oversized_value_changes_nothing(
 # ------------------------------------------------------------------------- a script that takes time
 
 COMMANDS_WITHOUT_TTL = {
-    name: one for name, one in MACHINE_COMMANDS.items() if "seconds" not in one.usage
+    name: declaration
+    for name, declaration in MACHINE_COMMANDS.items()
+    if "seconds" not in declaration.usage
 }
 COPY_TTL_SCRIPT = b"""
 local left = redis.call('pttl', KEYS[1])
 if left > 0 then redis.call('set', KEYS[2], 'moved', 'px', left) end
 """
-"""Gives a key the time to live of another, or its own."""
+"""Sets the second key with the remaining TTL of the first. The two may be the same key."""
 
 
 @pytest.mark.slow
 @pytest.mark.uncounted
 def test_a_slow_script_extends_no_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Unless it asks for a new time to live, each end after it was an end before it."""
     monkeypatch.setattr(Cluster, "hop_seconds", 0.05)
-    generator, store = RedisCommandGenerator(Random(1), COMMANDS_WITHOUT_TTL), SimulatedStore()
+    generator = RedisCommandGenerator(Random(1), COMMANDS_WITHOUT_TTL)
+    store = SimulatedStore()
 
     def expiry_times() -> set[int]:
         entries = flatten_databases(as_entries(store.server.replica.snapshot.value)).values()
@@ -311,7 +325,8 @@ def test_a_slow_script_extends_no_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
 
     for name in [*COMMANDS_WITHOUT_TTL] * 3:
         store.send([(b"SET", key, b"1", b"EX", b"900") for key in generator.rng.sample(KEYS, 4)])
-        before, commands = expiry_times(), [generator.command(name), generator.command()]
+        before = expiry_times()
+        commands = [generator.command(name), generator.command()]
 
         REQUEST_PATHS["script"](store, commands)
         store.send([(b"EVAL", COPY_TTL_SCRIPT, b"2", *generator.rng.choices(KEYS, k=2))])
@@ -326,14 +341,12 @@ def test_a_slow_script_extends_no_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_ttl_read_by_a_slow_script_is_linearizable(
     uid: str, seconds: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However many *seconds* it takes. Only its last milliseconds and its request's way remain."""
+    """The tolerance covers only the script's last milliseconds and its request's network delay."""
     monkeypatch.setattr(Cluster, "hop_seconds", 0.001)
     monkeypatch.setattr(InlineScriptThreads, "slow_seconds", seconds)
     cluster = Cluster()
-    runner, observer = (
-        cluster.connect(cluster.master if uid == "master" else cluster.followers[0]),
-        cluster.connect(cluster.master),
-    )
+    runner = cluster.connect(cluster.master if uid == "master" else cluster.followers[0])
+    observer = cluster.connect(cluster.master)
     observer.ask("SET", "lease", "me", "EX", 900)
     script = "redis.call('set', KEYS[2], 1) return redis.call('pttl', KEYS[1]) -- slow"
 
@@ -356,29 +369,30 @@ def test_a_ttl_read_by_a_slow_script_is_linearizable(
     "name",
     [
         name
-        for name, one in MACHINE_COMMANDS.items()
-        if one.depends_on_time and name not in STREAM_COMMANDS
+        for name, declaration in MACHINE_COMMANDS.items()
+        if declaration.depends_on_time and name not in STREAM_COMMANDS
     ],
 )
-@pytest.mark.parametrize("also", ["", "redis.call('incr', 'n')"])
+@pytest.mark.parametrize("script_prefix", ["", "redis.call('incr', 'n')"])
 def test_a_script_reads_no_stale_time(
-    name: str, also: str, monkeypatch: pytest.MonkeyPatch
+    name: str, script_prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Not even at a follower whose own time stops at an expiry that it has missed."""
-    monkeypatch.setattr(
-        connectivity, "TIMEOUT_POLLS", 100
-    )  # It would refuse once it feels cut off.
+    """A follower's chain time stops at an expiry whose link it has missed."""
+    # The follower would refuse requests once it notices the partition.
+    monkeypatch.setattr(connectivity, "TIMEOUT_POLLS", 100)
     monkeypatch.setattr(Cluster, "hop_seconds", 0.001)
     cluster = Cluster()
     monkeypatch.setattr(time, "time_ns", lambda: 10**18 + int(cluster.reactor.seconds() * 10**9))
-    lagging, master = cluster.connect(cluster.followers[0]), cluster.connect(cluster.master)
+    lagging = cluster.connect(cluster.followers[0])
+    master = cluster.connect(cluster.master)
     master.ask_all(["SET", "k", 1, "EX", 900], ["SET", "other", 1, "PX", 100])
     lagging.ask("GET", "k")
     cluster.cut_off = {cluster.followers[0]}
     cluster.run(5)
-    earlier, cluster.cut_off = master.ask(name, "k"), set()
+    earlier = master.ask(name, "k")
+    cluster.cut_off = set()
 
-    later = lagging.eval(f"{also} return redis.call('{name}', 'k')")
+    later = lagging.eval(f"{script_prefix} return redis.call('{name}', 'k')")
 
     if isinstance(later, list):
         (later,), (earlier,) = later, earlier
@@ -408,7 +422,7 @@ STATES = [
         {"a": LONG_VALUE, "b": (LONG_VALUE, 9 * SECOND), "c": LONG_VALUE}
         | {str(n): "" for n in range(500)}
     ),
-    Dictionary().apply_all(Map(), [tuple(map(text_of, one)) for one in SETUP_COMMANDS])[0],
+    Dictionary().apply_all(Map(), [tuple(map(text_of, command)) for command in SETUP_COMMANDS])[0],
 ]
 
 
@@ -416,16 +430,13 @@ STATES = [
 @pytest.mark.uncounted
 @pytest.mark.parametrize("name", MACHINE_COMMANDS)
 def test_a_command_does_what_is_declared(name: str) -> None:
-    """It changes only its keys, and none if it reads or fails. Its record and fields are true."""
-    declaration, generator = (
-        MACHINE_COMMANDS[name],
-        RedisCommandGenerator(Random(name), MACHINE_COMMANDS),
-    )
-    machine, later = Dictionary().at(SECOND), Dictionary().at(3 * SECOND)
+    declaration = MACHINE_COMMANDS[name]
+    generator = RedisCommandGenerator(Random(name), MACHINE_COMMANDS)
+    machine = Dictionary().at(SECOND)
+    later = Dictionary().at(3 * SECOND)
 
-    for state, size, sized_state in [
-        (sample, size_of(sample), measure_state(sample)) for sample in STATES
-    ] * 16:
+    samples = [(sample, size_of(sample), measure_state(sample)) for sample in STATES]
+    for state, size, sized_state in samples * 16:
         command = machine.dated(tuple(map(text_of, generator.command(name))), generator.now)
         keyspace = machine.keyspace_of(state, sized_state)
 
@@ -440,13 +451,15 @@ def test_a_command_does_what_is_declared(name: str) -> None:
         assert not (changed and (declaration.is_read or isinstance(result, Failure))), command
         assert keyspace.key_index == build_key_index(after), command
         assert size + keyspace.growth_bytes == (size if after is state else size_of(after)), command
+        # Without a new change marker, a write may only replace short strings and keep expiries.
         for key in changed if keyspace.new_change_marker is None else ():
-            old, entry = state.get(key, ""), new.get(key)
+            old = state.get(key, "")
+            entry = new.get(key)
             if isinstance(old, tuple) and isinstance(entry, tuple) and old[1:] == entry[1:]:
                 old, entry = old[0], entry[0]
             assert type(old) is type(entry) is str, command
             assert len(old) <= SHORT_VALUE_CHARACTERS_MAX, command
-        # A lock's line is copied, but only the library writes it: a few bytes for each waiter.
+        # A lock's wait queue is copied, but only our client writes it: a few bytes per waiter.
         uses_wait_queue = "linekey" in declaration.syntax.required
         assert (
             keyspace.total_cost - keyspace.command_cost < len(LONG_VALUE)
@@ -463,27 +476,21 @@ def test_a_command_does_what_is_declared(name: str) -> None:
 @pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize(
-    "name", [name for name, one in MACHINE_COMMANDS.items() if not one.crosses_databases]
+    "name",
+    [name for name, declaration in MACHINE_COMMANDS.items() if not declaration.crosses_databases],
 )
 def test_a_command_does_the_same_in_every_database(name: str) -> None:
-    """It names the same keys there. Only FLUSHALL changes another database."""
-    generator, machine = (
-        RedisCommandGenerator(Random(name), MACHINE_COMMANDS),
-        Dictionary().at(SECOND),
-    )
+    generator = RedisCommandGenerator(Random(name), MACHINE_COMMANDS)
+    machine = Dictionary().at(SECOND)
 
     for state in STATES * 3:
         command = machine.dated(tuple(map(text_of, generator.command(name))), generator.now)
         if machine.refusal(command) is not None:
             continue
-        number, (expected, result) = (
-            generator.rng.choice(DATABASES[1:]),
-            machine.apply(state, command),
-        )
-        two_databases, bound_command = (
-            with_databases(state, {number: state}),
-            bind_to_database(machine, command, number),
-        )
+        number = generator.rng.choice(DATABASES[1:])
+        expected, result = machine.apply(state, command)
+        two_databases = with_databases(state, {number: state})
+        bound_command = bind_to_database(machine, command, number)
         other = expected if name == "FLUSHALL" else state
 
         assert machine.apply(two_databases, bound_command) == (
@@ -499,8 +506,10 @@ def test_a_command_does_the_same_in_every_database(name: str) -> None:
 
 
 def test_a_read_that_outlasts_the_lease_is_answered(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A lone master has a new lease at once, but must not begin the read again under each."""
-    cluster, apply, reads = Cluster(uids="A"), Register.apply, []
+    """A lone master gets a new lease at once, but must not restart the read under each lease."""
+    cluster = Cluster(uids="A")
+    apply = Register.apply
+    reads = []
 
     def slow_apply(machine: Register, state: Any, command: Command) -> Any:
         reads.append(command)

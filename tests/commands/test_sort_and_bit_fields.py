@@ -1,4 +1,9 @@
-"""SORT reads keys that it does not name, and BITFIELD changes parts of bytes."""
+"""
+Redis' SORT, which can read keys that it does not name, and BITFIELD.
+
+``Dictionary`` is the state machine that executes Redis commands. Its method ``bounded`` adds a
+limit on value sizes to a command. ``Rights`` lists the key prefixes that a user may access.
+"""
 
 from typing import Any
 
@@ -50,17 +55,15 @@ def last_result(lines: str) -> Any:
     ],
 )
 def test_sort_and_bitfield_reply_as_in_redis(lines: str, result: Any) -> None:
-    """They are those of Redis."""
     assert last_result(f"{SETUP}; {lines}") == result
 
 
 @pytest.mark.parametrize(
-    "words, cause",
+    "arguments, cause",
     [("GET u64 0", "type"), ("GET u8 -1", "offset"), ("SET u8 4000000000 1", "allowed size")],
 )
-def test_a_field_out_of_range_is_refused(words: str, cause: str) -> None:
-    """Before any memory is taken for it."""
-    assert cause in last_result(f"BITFIELD b {words}")
+def test_a_field_out_of_range_is_refused(arguments: str, cause: str) -> None:
+    assert cause in last_result(f"BITFIELD b {arguments}")
 
 
 @pytest.mark.slow
@@ -88,7 +91,7 @@ def test_sort_is_charged_for_the_values_that_it_looks_up(options: str) -> None:
 def test_a_by_or_get_pattern_needs_permission_for_its_prefix(
     options: str, is_allowed: bool
 ) -> None:
-    """Even the order would reveal something of the values."""
+    """Even the sort order would reveal something about the values."""
     ann = Rights("ann", read=("ann/", "news/"), write=("ann/",), databases=(0, 1))
     command = MACHINE.bounded(("SORT", "ann/1", *options.split()), 1000)
 
@@ -97,7 +100,7 @@ def test_a_by_or_get_pattern_needs_permission_for_its_prefix(
 
 
 def test_merging_a_scripts_writes_moves_none_before_a_sort() -> None:
-    """Writes to one key are joined, but the other servers must sort what the script has sorted."""
+    """Writes to one key are merged, but other servers must sort the data that the script sorted."""
     keyspace = ScriptKeyspace(MACHINE, measure_state(MACHINE.initial()))
     lines = ["RPUSH l 1", "HSET h1 f old", "SORT l GET h*->f STORE out"]
     for line in lines + ["HSET h1 f new"] * UNMERGED_WRITES_MAX:

@@ -1,4 +1,11 @@
-"""Streams: what the generated tests and the comparison with Redis cannot show."""
+"""
+Redis streams: the cases that generated tests and the comparison with real Redis cannot cover.
+
+``Dictionary`` is the state machine that executes Redis commands. Its method ``dated`` appends the
+time of day to a command, as ``NOW milliseconds``. Chain time is the replicated clock that links
+carry. Pages are the nodes of the tree that stores a collection. Cost is a deterministic estimate of
+processor time. Tests marked ``uncounted`` run without coverage tracing.
+"""
 
 import json
 from functools import cache
@@ -30,7 +37,8 @@ from multipaxos.machines.keyspace.entries import MILLISECOND, Entries
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of
 
-MACHINE, NOW_MS = Dictionary(), 1_800_000_000_000
+MACHINE = Dictionary()
+NOW_MS = 1_800_000_000_000
 LARGE_COUNT = 3000
 
 
@@ -42,13 +50,13 @@ def timestamped_command(line: str) -> Command:
 def apply_lines(
     state: Entries, *lines: str, milliseconds: int = 0
 ) -> tuple[Entries, tuple[Any, ...]]:
-    """Apply the commands in *lines* at that time of the chain."""
+    """Apply the commands in *lines* at the chain time *milliseconds*."""
     return MACHINE.at(milliseconds * MILLISECOND).apply_all(state, map(timestamped_command, lines))
 
 
 @cache
 def state_with_stream(count: int) -> Entries:
-    """Return a stream with the ids from 1 to *count*, whose first half is pending at ann."""
+    """Return a state with a stream of ids 1 to *count*. Consumer ann has the first half pending."""
     adds = (f"XADD s {number + 1} a 1" for number in range(count))
     read = f"XREADGROUP GROUP g ann COUNT {count // 2} STREAMS s >"
     return apply_lines(Map(), *adds, "XGROUP CREATE s g 0", read)[0]
@@ -75,11 +83,8 @@ def state_with_stream(count: int) -> Entries:
     ],
 )
 def test_the_cost_does_not_grow_with_the_stream(line: str) -> None:
-    """Nor with its pending entries."""
-    few, many = (
-        MACHINE.keyspace_of(state_with_stream(10)),
-        MACHINE.keyspace_of(state_with_stream(LARGE_COUNT)),
-    )
+    few = MACHINE.keyspace_of(state_with_stream(10))
+    many = MACHINE.keyspace_of(state_with_stream(LARGE_COUNT))
 
     for keyspace in (few, many):
         assert not isinstance(MACHINE.run_command(keyspace, timestamped_command(line)), Failure)
@@ -88,7 +93,7 @@ def test_the_cost_does_not_grow_with_the_stream(line: str) -> None:
 
 
 def test_results_do_not_depend_on_the_page_size(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Redis is compared with streams of one leaf. Here those are compared with deep trees."""
+    """The comparison with Redis uses streams of one page. This test extends it to deep trees."""
     generator = RedisCommandGenerator(Random(1), STREAM_COMMANDS)
     setup = [
         raw_command for raw_command in SETUP_COMMANDS if raw_command[0].decode() in STREAM_COMMANDS
@@ -121,29 +126,27 @@ def test_results_do_not_depend_on_the_page_size(monkeypatch: pytest.MonkeyPatch)
     ],
 )
 def test_an_approximate_trim_removes_multiples_of_100_entries(options: str, trimmed: int) -> None:
-    """So most calls of XADD trim nothing."""
-    assert apply_lines(state_with_stream(LARGE_COUNT), f"XTRIM s {options}", "XLEN s")[1] == (
-        trimmed,
-        LARGE_COUNT - trimmed,
-    )
+    _, results = apply_lines(state_with_stream(LARGE_COUNT), f"XTRIM s {options}", "XLEN s")
+
+    assert results == (trimmed, LARGE_COUNT - trimmed)
 
 
 def test_an_approximate_trim_realigns_after_an_exact_one() -> None:
-    """As in Redis."""
-    assert apply_lines(state_with_stream(LARGE_COUNT), "XTRIM s MINID 31", "XTRIM s MINID ~ 150")[
-        1
-    ] == (30, 70)
+    state = state_with_stream(LARGE_COUNT)
+
+    _, results = apply_lines(state, "XTRIM s MINID 31", "XTRIM s MINID ~ 150")
+
+    assert results == (30, 70)
 
 
 def test_long_entries_are_trimmed_one_by_one() -> None:
-    """A hundred more than were asked for could fill the store."""
+    """Keeping up to a hundred extra entries could fill the store."""
     assert apply_lines(Map(), *[f"XADD s MAXLEN ~ 3 * a {'x' * 5000}"] * 9, "XLEN s")[1][-1] == 3
 
 
 def test_a_trim_that_keeps_few_entries_is_charged_only_for_those(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Groups and the expiry stay, also among commands that share the tree."""
     state, _ = apply_lines(
         state_with_stream(LARGE_COUNT), "XGROUP DELCONSUMER s g ann", "EXPIRE s 9"
     )
@@ -161,7 +164,6 @@ def test_a_trim_that_keeps_few_entries_is_charged_only_for_those(
 
 
 def test_only_a_blocking_read_has_a_default_count() -> None:
-    """Any other gets all that it asks for."""
     _, results = apply_lines(
         state_with_stream(LARGE_COUNT), "XREAD BLOCK 0 STREAMS s 0", "XREAD STREAMS s 0"
     )
@@ -170,7 +172,6 @@ def test_only_a_blocking_read_has_a_default_count() -> None:
 
 
 def test_an_entry_is_limited_as_one_element() -> None:
-    """All its fields count together."""
     half = "x" * (ELEMENT_BYTES_MAX // 2)
 
     assert apply_lines(Map(), f"XADD s * a {half} b {half}") == (
@@ -183,7 +184,7 @@ def test_an_entry_is_limited_as_one_element() -> None:
 
 
 def test_a_field_may_look_like_the_injected_timestamp() -> None:
-    """Even if a transaction dates its command again."""
+    """The command is timestamped twice, as it is in a transaction."""
     state, added = MACHINE.apply(Map(), MACHINE.dated(timestamped_command("XADD s * NOW 5"), 7))
 
     assert MACHINE.refusal(("XADD", "s", "*", "NOW", "5")) == NO_TIME_OF_DAY
@@ -191,7 +192,6 @@ def test_a_field_may_look_like_the_injected_timestamp() -> None:
 
 
 def test_idle_times_are_measured_in_chain_time() -> None:
-    """A Unix time is converted with the time of day, in both directions."""
     state, _ = apply_lines(
         state_with_stream(4), f"XCLAIM s g ann 0 2 TIME {NOW_MS - 30}", milliseconds=50
     )
@@ -211,7 +211,7 @@ def test_idle_times_are_measured_in_chain_time() -> None:
 
 @pytest.mark.parametrize("group, woken", [("g", 2), ("gone", maxsize)])
 def test_a_group_wakes_one_consumer_for_each_new_entry(group: str, woken: int) -> None:
-    """All must hear that their group is gone."""
+    """If the group is gone, all its consumers must be woken to get the error."""
     wait = parse_wait(timestamped_command(f"XREADGROUP GROUP {group} ann BLOCK 0 STREAMS s >"))
     keyspace = MACHINE.keyspace_of(state_with_stream(4))
 
@@ -233,7 +233,7 @@ def test_a_group_wakes_one_consumer_for_each_new_entry(group: str, woken: int) -
 def test_a_blocked_read_without_entries_runs_only_to_update_its_seen_time_or_fail(
     line: str, milliseconds: int, *, runs: bool
 ) -> None:
-    """Each run takes a link."""
+    """Each execution costs a link."""
     state, _ = apply_lines(state_with_stream(4), "XGROUP SETID s g $")
     wait = parse_wait(timestamped_command(line))
 
@@ -276,15 +276,14 @@ def test_stream_edge_cases_get_the_expected_reply(lines: str, reply: str) -> Non
 
 
 def test_the_keys_of_a_read_follow_its_options() -> None:
-    """Any name may look like an option. An invalid read has no keys, so it needs all rights."""
-    assert MACHINE.keys(timestamped_command("XREADGROUP GROUP STREAMS a STREAMS COUNT 1")) == (
-        "COUNT",
-    )
+    """Any name may look like an option. An invalid read has no keys, so it needs full access."""
+    read = timestamped_command("XREADGROUP GROUP STREAMS a STREAMS COUNT 1")
+
+    assert MACHINE.keys(read) == ("COUNT",)
     assert MACHINE.keys(timestamped_command("XREAD STREAMS a b 0")) == ()
 
 
 def test_a_read_is_a_map_to_a_script_in_resp3() -> None:
-    """Its fields are binary. Without BLOCK, a read does not wait."""
     script = b"redis.setresp(3) return redis.call('xread', 'streams', 's', 0).map.s[1][2]"
     read = b"XREAD", b"STREAMS", b"s", b"0"
 
@@ -296,7 +295,6 @@ def test_a_read_is_a_map_to_a_script_in_resp3() -> None:
 
 
 def test_xinfo_stream_full_has_nested_maps_in_resp3() -> None:
-    """The last option decides the shape of the reply."""
     report = b"redis.call('xinfo', 'stream', 's', 'full')"
     script = b"redis.setresp(3) return %b.map.groups[1].map.name" % report
     create = b"XGROUP", b"CREATE", b"s", b"g", b"0", b"MKSTREAM"
@@ -305,7 +303,6 @@ def test_xinfo_stream_full_has_nested_maps_in_resp3() -> None:
 
 
 def test_a_stream_stored_by_version_7_is_still_readable() -> None:
-    """The file has the entries of a state with pages, as version 7 first stored them."""
     state = freeze(json.loads(Path(__file__).with_name("stream.json").read_bytes()))
     lines = "XRANGE s 8 +", "XPENDING s g - + 9 ann", "XINFO GROUPS s", "XINFO CONSUMERS s g"
 

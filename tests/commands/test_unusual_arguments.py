@@ -1,4 +1,10 @@
-"""What the fuzzer has found. Each reply here is that of Redis 7.2."""
+"""
+Unusual arguments of Redis commands, found by fuzzing. The expected replies are Redis 7.2's.
+
+``Dictionary`` is the state machine that executes Redis commands. It is versioned, and a released
+version must never change its behavior. ``forms`` declares its commands, ``dated`` adds the time of
+day to a command, and ``refusal`` returns its validation error, if any.
+"""
 
 from random import Random
 from typing import Any
@@ -17,7 +23,7 @@ from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of
 
 LOOKALIKES = str.maketrans("IS", "\u0131\u017f")
-"""Unicode's capitals of these two letters are ASCII."""
+"""Maps I and S to non-ASCII letters that ``str.upper`` turns back into I and S."""
 MACHINE_V7 = Dictionary().of_version(7)
 
 
@@ -28,10 +34,8 @@ def replies_to(lines: str) -> list[Any]:
 
 def with_lookalikes(name: str) -> set[Command]:
     """Return valid commands of this *name*, each with one option spelled with a lookalike."""
-    generator, literal = (
-        RedisCommandGenerator(Random(name), COMMANDS),
-        COMMANDS[name].usage.partition(" ")[2],
-    )
+    generator = RedisCommandGenerator(Random(name), COMMANDS)
+    usage = COMMANDS[name].usage.partition(" ")[2]
     generated = (
         MACHINE_V7.dated(tuple(map(text_of, generator.command(name))), 1) for _ in range(30)
     )
@@ -42,13 +46,12 @@ def with_lookalikes(name: str) -> set[Command]:
         for index, argument in enumerate(command)
         if index
         and argument.isupper()
-        and argument in literal
+        and argument in usage
         and argument.translate(LOOKALIKES) != argument
     }
 
 
 def test_an_option_with_a_unicode_lookalike_is_refused_since_version_8() -> None:
-    """Version 7 took the lookalikes, and still does."""
     commands = [command for name in MACHINE_V7.forms for command in with_lookalikes(name)]
 
     assert len({command[0] for command in commands}) > 35
@@ -68,7 +71,6 @@ def test_an_option_with_a_unicode_lookalike_is_refused_since_version_8() -> None
     ],
 )
 def test_a_command_name_with_a_unicode_lookalike_is_refused(line: str) -> None:
-    """The last word in capitals that has an I or an S gets a lookalike."""
     arguments = line.split()
     index = max(
         position
@@ -84,7 +86,7 @@ def test_a_command_name_with_a_unicode_lookalike_is_refused(line: str) -> None:
     assert in_script.startswith("ERR")
 
 
-@pytest.mark.parametrize("way", ["alone", "with an id"])
+@pytest.mark.parametrize("path", ["alone", "with an id"])
 @pytest.mark.parametrize(
     "line, reply",
     [
@@ -94,18 +96,17 @@ def test_a_command_name_with_a_unicode_lookalike_is_refused(line: str) -> None:
         ("XTRIM s LIMIT 0 MAXLEN ~ 0", 2),
     ],
 )
-def test_options_may_precede_a_required_clause(way: str, line: str, reply: Any) -> None:
-    """Version 7 refused that, and still does."""
-    store, setup = SimulatedStore(), b"XADD s 1 a b;XADD s 2 c d;XGROUP CREATE s g 0"
+def test_options_may_precede_a_required_clause(path: str, line: str, reply: Any) -> None:
+    store = SimulatedStore()
+    setup = b"XADD s 1 a b;XADD s 2 c d;XGROUP CREATE s g 0"
     store.send([tuple(setup_line.split()) for setup_line in setup.split(b";")])
 
-    assert NON_ATOMIC_PATHS[way](store, [tuple(line.encode().split())]) == [reply]
+    assert NON_ATOMIC_PATHS[path](store, [tuple(line.encode().split())]) == [reply]
     assert MACHINE_V7.apply(Map(), tuple(line.split()))[1] == Failure(SYNTAX_ERROR)
 
 
 @pytest.mark.parametrize("options", ["SAMPLES", "SAMPLES -1", "OTHER 1"])
 def test_the_options_of_memory_are_checked(options: str) -> None:
-    """Version 7 ignored them, and still does."""
     command = tuple(f"MEMORY USAGE a {options}".split())
 
     assert Dictionary().apply(Map(a="1"), command)[1] == Failure(SYNTAX_ERROR)
@@ -113,7 +114,7 @@ def test_the_options_of_memory_are_checked(options: str) -> None:
 
 
 def test_memory_has_only_one_subcommand_in_each_version() -> None:
-    """A log of version 7 may hold any other, and it must fail there as it did."""
+    """A log of version 7 may contain another subcommand, which must fail on replay as it did."""
     for machine in (Dictionary(), MACHINE_V7):
         _, result = machine.apply(Map(a="1"), ("MEMORY", "STATS", "a"))
 
@@ -122,28 +123,24 @@ def test_memory_has_only_one_subcommand_in_each_version() -> None:
 
 @pytest.mark.parametrize("line", ["WATCH", "MULTI x", "DISCARD x", "RESET x"])
 def test_a_wrong_number_of_arguments_discards_a_transaction(line: str) -> None:
-    """Even in a command that is never queued."""
     *_, refused, exec_reply, value = replies_to(f"MULTI;SET a 1;{line};EXEC;GET a")
 
     assert (refused[:16], exec_reply[:9], value) == ("ERR wrong number", "EXECABORT", None)
 
 
 def test_exec_with_an_argument_ends_its_transaction() -> None:
-    """The next command is not queued."""
     *_, exec_reply, value = replies_to("MULTI;SET a 1;EXEC now;GET a")
 
     assert (exec_reply[:9], value) == ("EXECABORT", None)
 
 
 def test_a_client_name_must_be_ascii() -> None:
-    """Bytes that are not UTF-8 are no exception."""
     (reply,) = SimulatedStore().send([(b"CLIENT", b"SETNAME", b"a\xff")])
 
     assert reply.startswith("ERR Client names cannot contain")
 
 
 def test_config_get_takes_patterns() -> None:
-    """Unless they are too many to compile."""
     by_pattern, by_name, too_many = replies_to(
         "CONFIG GET MAXMEMORY* sa?e;CONFIG GET maxmemory maxmemory-policy save;CONFIG GET "
         + f"{'?' * 100} " * 100

@@ -1,4 +1,10 @@
-"""What follows from the one reading of a usage line."""
+"""
+What is derived from a command's usage line: its arity, key positions and reply shape.
+
+A usage line has the syntax of Redis' documentation. ``CommandInfo`` holds the arity, first key,
+last key and step that COMMAND INFO reports. A ``CommandForm`` declares a command of a user's state
+machine. A reply shape says which RESP types a result is converted to.
+"""
 
 from math import inf
 
@@ -16,7 +22,7 @@ from multipaxos.machines.state_machine import CommandForm
 
 
 @pytest.mark.parametrize(
-    "line, least, most",
+    "line, minimum, maximum",
     [
         ("A", 0, 0),
         ("A key [NX | EX seconds] [GET]", 1, 4),
@@ -27,15 +33,16 @@ from multipaxos.machines.state_machine import CommandForm
         ("A [TYPE type | ID id ...]", 0, inf),
     ],
 )
-def test_a_usage_line_bounds_the_number_of_arguments(line: str, least: int, most: float) -> None:
-    """Brackets count with their longest alternative, and angle brackets also with the shortest."""
+def test_a_usage_line_bounds_the_number_of_arguments(
+    line: str, minimum: int, maximum: float
+) -> None:
     (parts,) = parse_usage(line).variants
 
-    assert (arguments_min(parts), arguments_max(parts)) == (least, most)
+    assert (arguments_min(parts), arguments_max(parts)) == (minimum, maximum)
 
 
 @pytest.mark.parametrize(
-    "line, outline",
+    "line, command_info",
     [
         ("APPEND key value [bytes_max]", CommandInfo(3, 1, 1, 1)),
         ("MSET key value [key value ...]", CommandInfo(-3, 1, -1, 2)),
@@ -44,13 +51,14 @@ def test_a_usage_line_bounds_the_number_of_arguments(line: str, least: int, most
         ("ZDIFF numkeys key [key ...]", CommandInfo(-3, has_movable_keys=True)),
     ],
 )
-def test_a_usage_line_determines_arity_and_key_positions(line: str, outline: CommandInfo) -> None:
-    """An argument that servers fill in does not count."""
-    assert info_by_subcommand([line]) == {"": outline}
+def test_a_usage_line_determines_arity_and_key_positions(
+    line: str, command_info: CommandInfo
+) -> None:
+    """An argument that the server injects, such as ``bytes_max``, does not count."""
+    assert info_by_subcommand([line]) == {"": command_info}
 
 
 def test_each_subcommand_has_its_own_command_info() -> None:
-    """The command itself has no keys, and needs a subcommand unless it has a usage without one."""
     assert info_by_subcommand(["A GET key | HELP"]) == {
         "": CommandInfo(-2),
         "GET": CommandInfo(3, 2, 2, 1),
@@ -60,7 +68,7 @@ def test_each_subcommand_has_its_own_command_info() -> None:
 
 
 def test_the_info_of_a_custom_command_follows_from_its_command_form() -> None:
-    """Its usage may be any text, and counts arguments from 0."""
+    """A form's usage may be any text, and its key positions count arguments from 0."""
     keyed = CommandForm(usage="[", arguments_min=1, arguments_max=None, first_key=0, last_key=-1)
 
     assert info_from_form(keyed) == CommandInfo(-2, 1, -1, 1)
@@ -68,7 +76,6 @@ def test_the_info_of_a_custom_command_follows_from_its_command_form() -> None:
 
 
 def test_a_reply_shape_applies_only_if_all_its_options_are_given() -> None:
-    """Other options leave the reply plain."""
     search = ("GEORADIUSBYMEMBER", "k", "m", "1", "km", "WITHDIST")
 
     assert COMMANDS[search[0]].reply_shape_for(search) is PLAIN

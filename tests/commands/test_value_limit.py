@@ -1,4 +1,12 @@
-"""The keyspace keeps the limit on values, whatever a command does about it."""
+"""
+The keyspace enforces the limit on value sizes, even for commands that do not check it.
+
+``Dictionary`` is the state machine that executes Redis commands. It is versioned, and a released
+version must never change its behavior. ``Register`` is the variant that also has a value without a
+key. ``forms`` declares a machine's commands. ``bounded`` injects a server's limit into a command,
+and ``dated`` injects the time of day. ``ACQUIRE`` and ``RELEASE`` are our own lock commands. Tests
+marked ``uncounted`` run without coverage tracing.
+"""
 
 from typing import Any
 
@@ -23,7 +31,7 @@ OVERSIZED_VALUE = "x" * (VALUE_LIMIT_DEFAULT + 1)
 
 @UNCHECKED_COMMANDS.writes("PAD end key [key ...]")
 def _pad(keyspace: Keyspace, end: int, *names: str) -> int:
-    """Pad each value to *end* bytes more than the one before."""
+    """Pad the first value to *end* bytes, the second to twice that, and so on."""
     for position, key in enumerate(names, 1):
         keyspace.put(
             key,
@@ -40,7 +48,7 @@ def _twice(keyspace: Keyspace, key: str) -> bool:
 
 
 @pytest.fixture(autouse=True)
-def _with_careless_commands(monkeypatch: pytest.MonkeyPatch) -> None:
+def _with_unchecked_commands(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, declaration in UNCHECKED_COMMANDS.items():
         monkeypatch.setitem(COMMANDS, name, declaration)
         for machine in (Dictionary, Register):
@@ -48,26 +56,19 @@ def _with_careless_commands(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.uncounted
-@pytest.mark.parametrize("way", REQUEST_PATHS)
+@pytest.mark.parametrize("path", REQUEST_PATHS)
 @pytest.mark.parametrize("limit", [5000, VALUE_BYTES_DEFAULT])
-def test_the_value_limit_holds_for_a_command_that_does_not_check_it(way: str, limit: int) -> None:
-    """And nothing remains of it, although it has written to other keys before."""
+def test_the_value_limit_holds_for_a_command_that_does_not_check_it(path: str, limit: int) -> None:
     store = SimulatedStore(quota_mib=9, value_bytes_max=limit)
     store.send([(b"SET", b"a", b"old")])
-    bytes_max = limit
+    send = REQUEST_PATHS[path]
 
-    (refused,) = REQUEST_PATHS[way](
-        store, [(b"PAD", b"%d" % (bytes_max // 3 + 1), b"a", b"b", b"c")]
-    )
-    assert (refused.startswith("ERR the text would be too large"), store.values) == (
-        True,
-        {b"a": b"old"},
-    )
-    assert REQUEST_PATHS[way](store, [(b"PAD", b"%d" % bytes_max, b"a")]) == [1]
-    assert REQUEST_PATHS[way](store, [(b"TWICE", b"a")])[0].startswith(
-        "ERR the text would be too large"
-    )
-    assert len(store.values[b"a"]) == bytes_max
+    (refused,) = send(store, [(b"PAD", b"%d" % (limit // 3 + 1), b"a", b"b", b"c")])
+    assert refused.startswith("ERR the text would be too large")
+    assert store.values == {b"a": b"old"}
+    assert send(store, [(b"PAD", b"%d" % limit, b"a")]) == [1]
+    assert send(store, [(b"TWICE", b"a")])[0].startswith("ERR the text would be too large")
+    assert len(store.values[b"a"]) == limit
 
 
 @pytest.mark.parametrize(
@@ -88,7 +89,6 @@ def test_an_oversized_value_that_another_server_accepted_can_be_stored(
 
 
 def test_an_oversized_lock_wait_queue_shrinks_but_does_not_grow() -> None:
-    """Version 4 let it grow without end."""
     wait_queue = "x:1 " * (VALUE_BYTES_DEFAULT // 4 + 2)
     state = Map({"lock": "held", "line": wait_queue, "line/x:1": ("waitingnext", 9)})
     acquire = ("ACQUIRE", "lock", "line", "line/y:2", "mine", "9")
@@ -104,9 +104,11 @@ def test_an_oversized_lock_wait_queue_shrinks_but_does_not_grow() -> None:
 
 
 def test_the_injected_limit_is_not_a_key_and_is_removed_for_older_versions() -> None:
-    """They would refuse a command that this one applies."""
-    machine, command = Dictionary(), ("COPY", "a", "b")
-    limited, machine_v4 = machine.bounded(command, 9), machine.of_version(4)
+    """Older servers would refuse a command that has the extra argument."""
+    machine = Dictionary()
+    command = ("COPY", "a", "b")
+    limited = machine.bounded(command, 9)
+    machine_v4 = machine.of_version(4)
 
     assert (
         machine.bounded(command, VALUE_LIMIT_DEFAULT) == machine_v4.bounded(command, 9) == command
@@ -114,6 +116,5 @@ def test_the_injected_limit_is_not_a_key_and_is_removed_for_older_versions() -> 
     assert machine.bounded(limited, 9) == machine.dated(limited, 1) == limited != command
     assert machine.keys(machine.bounded(("PAD", "1", "a"), 9)) == ("a",)
     assert downgrade_command(machine_v4, limited) == command
-    assert downgrade_command(machine_v4, pack([limited], reads=False)) == pack(
-        [command], reads=False
-    )
+    pipeline = pack([limited], reads=False)
+    assert downgrade_command(machine_v4, pipeline) == pack([command], reads=False)

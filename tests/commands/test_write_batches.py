@@ -1,4 +1,10 @@
-"""Consecutive writes to one key change it once, and do what they would do one by one."""
+"""
+Consecutive writes to one key are applied as a batch, with the same results as one by one.
+
+``Dictionary`` is the state machine that executes Redis commands. Its method ``bounded`` adds a
+limit on value sizes to a command. Pages are the nodes of the tree that stores a collection. Cost is
+a deterministic estimate of processor time.
+"""
 
 from random import Random
 from typing import Any
@@ -36,12 +42,14 @@ def random_batch(rng: Random) -> list[Command]:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("small_pages")
-def test_a_series_does_what_its_commands_do_one_by_one() -> None:
-    """The results, the contents, the expiry and the keys that abort a WATCH are the same."""
-    rng, state, saved_cost = Random(5), Map[str, Any](), 0
+def test_a_batch_does_what_its_commands_do_one_by_one() -> None:
+    rng = Random(5)
+    state = Map[str, Any]()
+    saved_cost = 0
     for _ in range(200):
         commands = [("EXPIRE", "S", "9", "NX"), *random_batch(rng), *random_batch(rng)]
-        unbatched, batched = MACHINE.keyspace_of(state), MACHINE.keyspace_of(state)
+        unbatched = MACHINE.keyspace_of(state)
+        batched = MACHINE.keyspace_of(state)
 
         results = MACHINE.run_commands(batched, commands)
 
@@ -55,7 +63,7 @@ def test_a_series_does_what_its_commands_do_one_by_one() -> None:
 
 
 def test_a_score_that_is_changed_and_changed_back_counts_as_written() -> None:
-    """As in Redis, that aborts a WATCH, and setting the same score again does not."""
+    """As in Redis, such a change aborts a WATCH, but setting the same score again does not."""
     state, _ = MACHINE.apply(Map(), ("ZADD", "z", "1", "a"))
     for scores, written in (("121", ["z"]), ("111", [])):
         keyspace = MACHINE.keyspace_of(state)
@@ -69,12 +77,15 @@ def test_a_score_that_is_changed_and_changed_back_counts_as_written() -> None:
 def test_a_long_transaction_on_one_key_stores_each_page_once(
     line: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Commands one by one would store a page and the head for each element."""
     commands = [tuple(line.replace("#", str(number)).split()) for number in range(1000)]
-    stored, put = [], Keyspace.put_page
-    monkeypatch.setattr(
-        Keyspace, "put_page", lambda *arguments: stored.append(arguments[1]) or put(*arguments)
-    )  # type: ignore[func-returns-value]
+    stored = []
+    put_page: Any = Keyspace.put_page
+
+    def record_page(*arguments: Any) -> Any:
+        stored.append(arguments[1])
+        return put_page(*arguments)
+
+    monkeypatch.setattr(Keyspace, "put_page", record_page)
 
     PipelinedMachine(MACHINE).apply(Map(), pack_conditional([], commands))
 
@@ -82,7 +93,7 @@ def test_a_long_transaction_on_one_key_stores_each_page_once(
 
 
 def test_the_writes_of_a_script_give_all_servers_the_same_pages() -> None:
-    """The master keeps the pages that a script has built, so the others repeat each write."""
+    """The master keeps the pages that the script built, so followers must repeat each write."""
     cluster = Cluster()
 
     cluster.connect().eval("for i = 1, 300 do redis.call('zadd', 'z', i, i) end")
@@ -106,7 +117,7 @@ def test_a_batch_of_writes_to_a_string_copies_it_once(line: str, count: int) -> 
 
 
 def test_commands_with_different_limits_on_values_run_one_by_one() -> None:
-    """They may come from servers with different settings."""
+    """The commands may come from servers with different settings."""
     commands = [MACHINE.bounded(("SETBIT", "B", "900", "1"), limit) for limit in (50, 500)]
 
     _, (refused, *done) = MACHINE.apply_all(Map(), [*commands, *commands[1:] * 8])

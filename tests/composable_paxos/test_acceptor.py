@@ -1,4 +1,8 @@
-"""The acceptor: what it answers, and what it remembers."""
+"""
+The single-decree Paxos acceptor: its replies and its durable state.
+
+``LOWEST`` is the proposal id below all others, and stands for "none yet".
+"""
 
 import pytest
 
@@ -20,14 +24,12 @@ THIRD = ProposalID(3, "A")
 
 
 def test_a_new_acceptor_has_promised_and_accepted_nothing() -> None:
-    """The state of the beginning is below every proposal."""
     assert AcceptorState() == AcceptorState(
         promised_id=LOWEST, accepted_id=LOWEST, accepted_value=None
     )
 
 
 def test_the_first_promise_reports_no_acceptance() -> None:
-    """Who has accepted nothing says so with LOWEST and None."""
     acceptor = Acceptor("C", AcceptorState())
 
     reply = acceptor.receive_prepare(Prepare(proposal_id=FIRST))
@@ -39,7 +41,6 @@ def test_the_first_promise_reports_no_acceptance() -> None:
 
 
 def test_a_promise_reports_the_last_acceptance_and_keeps_it() -> None:
-    """To promise more is not to forget what was accepted."""
     acceptor = Acceptor("C", AcceptorState())
     acceptor.receive_accept(Accept(proposal_id=FIRST, value="x"))
 
@@ -65,7 +66,6 @@ def test_a_duplicated_prepare_gets_the_same_promise() -> None:
 
 
 def test_a_prepare_repeated_after_its_accept_reports_that_acceptance() -> None:
-    """Late copies of a Prepare are answered from the present, not from the past."""
     acceptor = Acceptor("C", AcceptorState())
     acceptor.receive_prepare(Prepare(proposal_id=SECOND))
     acceptor.receive_accept(Accept(proposal_id=SECOND, value="y"))
@@ -78,7 +78,6 @@ def test_a_prepare_repeated_after_its_accept_reports_that_acceptance() -> None:
 
 
 def test_an_old_prepare_is_refused_and_changes_nothing() -> None:
-    """The refusal names the refused proposal and the promise that stands against it."""
     acceptor = Acceptor("C", AcceptorState())
     acceptor.receive_prepare(Prepare(proposal_id=SECOND))
     state = acceptor.state
@@ -90,7 +89,6 @@ def test_an_old_prepare_is_refused_and_changes_nothing() -> None:
 
 
 def test_an_accept_at_the_promised_number_is_accepted() -> None:
-    """A promise binds against lower numbers only."""
     acceptor = Acceptor("C", AcceptorState())
     acceptor.receive_prepare(Prepare(proposal_id=FIRST))
 
@@ -114,7 +112,6 @@ def test_a_duplicated_accept_gets_the_same_answer() -> None:
 
 
 def test_an_old_accept_is_refused_and_changes_nothing() -> None:
-    """An Accept below the promise meets the promise."""
     acceptor = Acceptor("C", AcceptorState())
     acceptor.receive_prepare(Prepare(proposal_id=SECOND))
     state = acceptor.state
@@ -126,7 +123,6 @@ def test_an_old_accept_is_refused_and_changes_nothing() -> None:
 
 
 def test_an_accept_above_the_promise_raises_the_promise() -> None:
-    """To accept a number is to promise it: after a restart, too, nothing lower gets in between."""
     acceptor = Acceptor("C", AcceptorState())
     acceptor.receive_prepare(Prepare(proposal_id=FIRST))
     acceptor.receive_accept(Accept(proposal_id=THIRD, value="z"))
@@ -140,7 +136,6 @@ def test_an_accept_above_the_promise_raises_the_promise() -> None:
 
 
 def test_a_higher_acceptance_replaces_the_lower_one() -> None:
-    """An acceptor remembers its highest-numbered acceptance and no other."""
     acceptor = Acceptor("C", AcceptorState())
     acceptor.receive_accept(Accept(proposal_id=FIRST, value="x"))
 
@@ -152,6 +147,6 @@ def test_a_higher_acceptance_replaces_the_lower_one() -> None:
 
 
 def test_a_state_that_no_acceptor_can_reach_is_refused() -> None:
-    """AcceptedWithinPromise: an acceptance above the promise is a sign of a damaged memory."""
+    """An acceptance above the promise violates an invariant, so the saved state must be corrupt."""
     with pytest.raises(AssertionError, match="AcceptedWithinPromise"):
         AcceptorState(promised_id=FIRST, accepted_id=SECOND, accepted_value="y")

@@ -1,4 +1,9 @@
-"""One server's part in an instance: the three roles share what they have seen."""
+"""
+``PaxosInstance``: one server's proposer, acceptor and learner for a single Paxos decision.
+
+The three roles share the proposal numbers that they have seen. ``LOWEST`` is the proposal id below
+all others, and stands for "none yet".
+"""
 
 import pytest
 
@@ -32,7 +37,6 @@ def new_instance(acceptors: str = "ABC", state: AcceptorState | None = None) -> 
 
 
 def test_a_prepare_goes_to_the_acceptor() -> None:
-    """It answers with a promise or a refusal."""
     instance = new_instance()
 
     promised = instance.receive(Prepare(proposal_id=SECOND))
@@ -45,7 +49,6 @@ def test_a_prepare_goes_to_the_acceptor() -> None:
 
 
 def test_an_accept_goes_to_the_acceptor() -> None:
-    """It answers with an acceptance or a refusal."""
     instance = new_instance()
 
     accepted = instance.receive(Accept(proposal_id=SECOND, value="y"))
@@ -56,7 +59,6 @@ def test_an_accept_goes_to_the_acceptor() -> None:
 
 
 def test_a_promise_goes_to_the_proposer() -> None:
-    """At a quorum it answers with the Accept."""
     instance = new_instance()
     instance.propose_value("x")
     instance.prepare()
@@ -71,7 +73,6 @@ def test_a_promise_goes_to_the_proposer() -> None:
 
 
 def test_a_nack_goes_to_the_proposer() -> None:
-    """When no quorum is left it answers with the next Prepare."""
     instance = new_instance()
     instance.prepare()
     replies = [
@@ -82,7 +83,6 @@ def test_a_nack_goes_to_the_proposer() -> None:
 
 
 def test_an_accepted_goes_to_the_learner() -> None:
-    """At a quorum it answers with the resolution."""
     instance = new_instance()
     replies = [
         instance.receive(Accepted(acceptor=uid, proposal_id=SECOND, value="y")) for uid in "BC"
@@ -95,7 +95,6 @@ def test_an_accepted_goes_to_the_learner() -> None:
 
 
 def test_a_single_server_agrees_with_itself() -> None:
-    """All three roles in one object are enough for a cluster of one."""
     instance = new_instance("A")
     instance.propose_value("x")
     message: Message = instance.prepare()
@@ -125,7 +124,6 @@ def test_a_single_server_agrees_with_itself() -> None:
     ids=lambda message: type(message).__name__,
 )
 def test_a_round_is_numbered_above_every_proposal_seen(message: Message) -> None:
-    """A number met in any role is not issued again by the proposer, nor one below it."""
     instance = new_instance()
 
     instance.receive(message)
@@ -137,7 +135,6 @@ def test_a_round_is_numbered_above_every_proposal_seen(message: Message) -> None
     "message", [Prepare(proposal_id=FIRST), Accept(proposal_id=FIRST, value="x")]
 )
 def test_a_refused_number_does_not_lower_the_next_round(message: Message) -> None:
-    """Old messages leave the numbering where it is."""
     instance = new_instance(state=AcceptorState(promised_id=FOURTH))
 
     reply = instance.receive(message)
@@ -147,7 +144,7 @@ def test_a_refused_number_does_not_lower_the_next_round(message: Message) -> Non
 
 
 def test_proposal_numbers_keep_increasing_after_a_restart() -> None:
-    """What the own acceptor promised before the crash is not issued for another value after it."""
+    """A number used before the crash must not be used for another value after it."""
     instance = new_instance()
     prepare = instance.prepare()
     instance.receive(prepare)
@@ -159,17 +156,15 @@ def test_proposal_numbers_keep_increasing_after_a_restart() -> None:
 
 
 def test_rounds_of_an_instance_begin_at_its_lowest_number() -> None:
-    """Numbers below belong to somebody else."""
     instance = PaxosInstance("A", Quorums.majority("ABC"), AcceptorState(), lowest_number=2)
 
     assert instance.prepare() == Prepare(proposal_id=ProposalID(2, "A"))
 
 
-# ------------------------------------------------------------------------------------ brief answers
+# ------------------------------------------------------------------------------ values of proposals
 
 
 def test_an_acceptor_knows_the_value_of_the_proposal_it_accepted() -> None:
-    """It was asked to accept number and value together (OneValuePerNumber)."""
     instance = new_instance()
     instance.receive(Accept(proposal_id=SECOND, value="y"))
 
@@ -177,7 +172,6 @@ def test_an_acceptor_knows_the_value_of_the_proposal_it_accepted() -> None:
 
 
 def test_a_proposer_knows_the_value_of_its_proposal() -> None:
-    """Also where its own acceptor has accepted something else, or nothing."""
     instance = new_instance()
     instance.receive(Accept(proposal_id=FIRST, value="x"))
     instance.skip_prepare(FOURTH, "z")
@@ -187,7 +181,6 @@ def test_a_proposer_knows_the_value_of_its_proposal() -> None:
 
 
 def test_a_proposal_that_was_neither_accepted_nor_proposed_has_no_known_value() -> None:
-    """What was accepted under another number, before or after, says nothing of this one."""
     instance = new_instance()
     instance.receive(Accept(proposal_id=FIRST, value="x"))
     instance.receive(Accept(proposal_id=FOURTH, value="z"))
@@ -199,11 +192,10 @@ def test_a_proposal_that_was_neither_accepted_nor_proposed_has_no_known_value() 
     assert unknown == [None, None, None]
 
 
-# ------------------------------------------------------------------------------------------- memory
+# ----------------------------------------------------------------------------------------- restarts
 
 
 def test_a_restarted_instance_keeps_what_its_acceptor_remembers() -> None:
-    """The acceptor's memory survives; the wish, the round and the counted votes do not."""
     instance = new_instance()
     instance.propose_value("wish")
     instance.receive(Accept(proposal_id=SECOND, value="y"))
@@ -220,7 +212,6 @@ def test_a_restarted_instance_keeps_what_its_acceptor_remembers() -> None:
 
 
 def test_an_accept_above_the_promise_is_a_promise_after_a_restart() -> None:
-    """An acceptance raises the saved promise, so that nothing lower is accepted afterwards."""
     instance = new_instance()
     instance.receive(Prepare(proposal_id=FIRST))
     instance.receive(Accept(proposal_id=FOURTH, value="z"))
@@ -233,6 +224,5 @@ def test_an_accept_above_the_promise_is_a_promise_after_a_restart() -> None:
 
 
 def test_the_package_exports_what_it_names() -> None:
-    """Each public name is listed once and exists."""
     assert len(set(composable_paxos.__all__)) == len(composable_paxos.__all__)
     assert all(hasattr(composable_paxos, name) for name in composable_paxos.__all__)

@@ -1,4 +1,8 @@
-"""The learner: one vote an acceptor, the newest counts, and all votes for one proposal."""
+"""
+The single-decree Paxos learner, which counts each acceptor's highest-numbered acceptance.
+
+It returns a ``Resolution`` (the chosen value) once a quorum has accepted the same proposal.
+"""
 
 from composable_paxos import LOWEST, Accepted, Learner, ProposalID, Quorums, Resolution
 
@@ -8,12 +12,10 @@ THIRD = ProposalID(3, "C")
 
 
 def accepted(acceptor: str, proposal_id: ProposalID, value: str | None) -> Accepted:
-    """Tell that *acceptor* accepted *value* under *proposal_id*."""
     return Accepted(acceptor=acceptor, proposal_id=proposal_id, value=value)
 
 
 def test_a_quorum_of_acceptances_resolves_the_value() -> None:
-    """The learner names the proposal, its value and who accepted it."""
     learner = Learner(Quorums.majority("ABC"))
 
     first = learner.receive_accepted(accepted("A", FIRST, "x"))
@@ -25,7 +27,6 @@ def test_a_quorum_of_acceptances_resolves_the_value() -> None:
 
 
 def test_a_duplicated_acceptance_is_one_vote() -> None:
-    """Acceptors are counted, not messages."""
     learner = Learner(Quorums.majority("ABC"))
 
     replies = [learner.receive_accepted(accepted("A", FIRST, "x")) for _ in range(3)]
@@ -35,7 +36,6 @@ def test_a_duplicated_acceptance_is_one_vote() -> None:
 
 
 def test_acceptances_of_different_proposals_do_not_add_up() -> None:
-    """Two acceptors that accepted different proposals chose nothing, even with one value."""
     learner = Learner(Quorums.majority("ABC"))
 
     learner.receive_accepted(accepted("A", FIRST, "x"))
@@ -46,7 +46,6 @@ def test_acceptances_of_different_proposals_do_not_add_up() -> None:
 
 
 def test_of_each_acceptor_only_the_newest_acceptance_counts() -> None:
-    """An acceptor that moved on no longer counts for the proposal it left."""
     learner = Learner(Quorums.majority("ABC"))
     learner.receive_accepted(accepted("A", FIRST, "x"))
     learner.receive_accepted(accepted("A", SECOND, "y"))
@@ -59,7 +58,7 @@ def test_of_each_acceptor_only_the_newest_acceptance_counts() -> None:
 
 
 def test_an_old_acceptance_does_not_replace_a_newer_one() -> None:
-    """Messages may arrive in any order; the number tells which is newer, not the arrival."""
+    """Messages may be reordered, so the proposal number decides which acceptance is newer."""
     learner = Learner(Quorums.majority("ABC"))
     learner.receive_accepted(accepted("A", SECOND, "y"))
 
@@ -71,7 +70,6 @@ def test_an_old_acceptance_does_not_replace_a_newer_one() -> None:
 
 
 def test_three_acceptors_with_three_proposals_resolve_nothing() -> None:
-    """Mixed proposal numbers wait until a quorum meets in one of them."""
     learner = Learner(Quorums.majority("ABC"))
     learner.receive_accepted(accepted("A", FIRST, "x"))
     learner.receive_accepted(accepted("B", SECOND, "y"))
@@ -83,7 +81,6 @@ def test_three_acceptors_with_three_proposals_resolve_nothing() -> None:
 
 
 def test_a_resolution_is_final() -> None:
-    """Whatever arrives afterwards, the learner's answer stays the one it found."""
     learner = Learner(Quorums.majority("ABC"))
     learner.receive_accepted(accepted("A", FIRST, "x"))
     resolution = learner.receive_accepted(accepted("B", FIRST, "x"))
@@ -107,7 +104,6 @@ def test_an_acceptance_of_nothing_is_no_vote() -> None:
 
 
 def test_a_non_member_has_no_vote() -> None:
-    """Only the acceptors of the cluster choose."""
     learner = Learner(Quorums.majority("ABC"))
     learner.receive_accepted(accepted("X", FIRST, "x"))
 
@@ -119,7 +115,6 @@ def test_a_non_member_has_no_vote() -> None:
 
 
 def test_the_quorum_of_phase_two_decides() -> None:
-    """Where one acceptance is a quorum, one resolves; where all are needed, two of three do not."""
     one = Learner(Quorums(acceptors=frozenset("ABC"), promise_size=3, accept_size=1))
     three = Learner(Quorums(acceptors=frozenset("ABC"), promise_size=1, accept_size=3))
     three.receive_accepted(accepted("A", FIRST, "x"))
@@ -135,7 +130,6 @@ def test_the_quorum_of_phase_two_decides() -> None:
 
 
 def test_an_acceptance_without_a_value_counts_for_nothing() -> None:
-    """None stands for no value, so nothing can be chosen by it."""
     learner = Learner(Quorums.majority("ABC"))
 
     replies = [learner.receive_accepted(accepted(uid, FIRST, None)) for uid in "ABC"]
@@ -145,7 +139,6 @@ def test_an_acceptance_without_a_value_counts_for_nothing() -> None:
 
 
 def test_a_learner_knows_the_value_that_was_chosen() -> None:
-    """And of no other proposal."""
     learner = Learner(Quorums.majority("ABC"))
     for uid in "AB":
         learner.receive_accepted(accepted(uid, FIRST, "x"))

@@ -1,4 +1,4 @@
-"""Proposal numbers: a total order in which no two servers share a number."""
+"""Paxos proposal ids, pairs of a number and a server's name (uid), are totally ordered."""
 
 import itertools
 
@@ -8,7 +8,6 @@ from composable_paxos import LOWEST, ProposalID
 
 
 def test_the_number_decides_the_order() -> None:
-    """A higher number is a higher proposal, whoever issued it."""
     earlier = ProposalID(1, "Z")
     later = ProposalID(2, "A")
 
@@ -16,7 +15,6 @@ def test_the_number_decides_the_order() -> None:
 
 
 def test_the_uid_decides_between_equal_numbers() -> None:
-    """Of two proposals with one number, the one of the server with the later name is higher."""
     ascending = [ProposalID(2, "A"), ProposalID(2, "B"), ProposalID(2, "BA"), ProposalID(10, "A")]
     descending = ascending[::-1]
 
@@ -24,7 +22,6 @@ def test_the_uid_decides_between_equal_numbers() -> None:
 
 
 def test_any_two_proposals_of_different_servers_differ() -> None:
-    """Equal means: the same number of the same server."""
     proposals = [ProposalID(number, uid) for number in (1, 2, 3) for uid in "ABC"]
 
     assert ProposalID(1, "A") == ProposalID(1, "A")
@@ -38,5 +35,4 @@ def test_lowest_is_below_every_proposal(proposal: ProposalID) -> None:
 
 
 def test_a_proposal_is_written_as_in_the_literature() -> None:
-    """Number first, then the server's name."""
     assert str(ProposalID(12, "B")) == "12.B"

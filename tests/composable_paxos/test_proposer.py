@@ -1,4 +1,9 @@
-"""The proposer: rounds and their numbers, promises and refusals, and the value it may ask for."""
+"""
+The single-decree Paxos proposer: round numbers, promises, refusals (nacks) and value choice.
+
+``wish`` is the proposer's preferred value, which it proposes unless a promise reports an accepted
+value. ``LOWEST`` is the proposal id below all others, and stands for "none yet".
+"""
 
 import pytest
 
@@ -29,7 +34,6 @@ def promise(
     accepted_id: ProposalID = LOWEST,
     accepted_value: str | None = None,
 ) -> Promise:
-    """Promise *proposal_id* as *acceptor*, with nothing accepted unless told otherwise."""
     return Promise(
         acceptor=acceptor,
         proposal_id=proposal_id,
@@ -39,7 +43,6 @@ def promise(
 
 
 def nack(acceptor: str, proposal_id: ProposalID, promised_id: ProposalID) -> Nack:
-    """Refuse *proposal_id* as *acceptor*, because of *promised_id*."""
     return Nack(acceptor=acceptor, proposal_id=proposal_id, promised_id=promised_id)
 
 
@@ -47,7 +50,6 @@ def nack(acceptor: str, proposal_id: ProposalID, promised_id: ProposalID) -> Nac
 
 
 def test_rounds_are_numbered_upwards() -> None:
-    """Each round of a server has a number of its own, above the one before."""
     proposer = new_proposer()
 
     prepares = [proposer.prepare() for _ in range(3)]
@@ -56,7 +58,6 @@ def test_rounds_are_numbered_upwards() -> None:
 
 
 def test_rounds_begin_at_the_lowest_number_allowed() -> None:
-    """Numbers below *lowest_number* are reserved and never issued."""
     proposer = Proposer("A", Quorums.majority("ABC"), highest_seen=LOWEST, lowest_number=2)
 
     prepares = [proposer.prepare(), proposer.prepare()]
@@ -65,7 +66,6 @@ def test_rounds_begin_at_the_lowest_number_allowed() -> None:
 
 
 def test_rounds_continue_above_what_was_seen_before_a_restart() -> None:
-    """The number that the own acceptor promised is used up, also for its own proposer."""
     proposer = Proposer(
         "A", Quorums.majority("ABC"), highest_seen=ProposalID(4, "A"), lowest_number=2
     )
@@ -74,7 +74,7 @@ def test_rounds_continue_above_what_was_seen_before_a_restart() -> None:
 
 
 def test_the_next_round_is_above_a_refusals_promise() -> None:
-    """Even a refusal of an old round tells which number is taken."""
+    """Even a refusal of another round shows which number is in use."""
     proposer = new_proposer()
     proposer.prepare()
 
@@ -84,7 +84,6 @@ def test_the_next_round_is_above_a_refusals_promise() -> None:
 
 
 def test_the_next_round_is_above_an_acceptance_that_was_reported() -> None:
-    """Even a promise of an old round tells which number is taken."""
     proposer = new_proposer()
 
     proposer.receive_promise(promise("B", ProposalID(7, "A"), ProposalID(4, "C"), "x"))
@@ -93,7 +92,6 @@ def test_the_next_round_is_above_an_acceptance_that_was_reported() -> None:
 
 
 def test_lower_numbers_seen_later_do_not_lower_the_next_round() -> None:
-    """The highest number seen counts, not the latest."""
     proposer = new_proposer()
     proposer.note_proposal(ProposalID(4, "B"))
 
@@ -106,7 +104,6 @@ def test_lower_numbers_seen_later_do_not_lower_the_next_round() -> None:
 
 
 def test_none_cannot_be_proposed() -> None:
-    """None means "no value", so it is refused and leaves no trace."""
     proposer = new_proposer()
 
     with pytest.raises(ValueError, match=r"^None stands for no value and cannot be proposed$"):
@@ -116,7 +113,6 @@ def test_none_cannot_be_proposed() -> None:
 
 
 def test_a_second_proposed_value_does_not_replace_the_first() -> None:
-    """A second value does not replace the first: one round stands for one value."""
     proposer = new_proposer()
     proposer.propose_value("x")
 
@@ -128,7 +124,6 @@ def test_a_second_proposed_value_does_not_replace_the_first() -> None:
 
 @pytest.mark.parametrize("value", ["", 0, False, ()])
 def test_a_value_that_looks_empty_is_a_value(value: object) -> None:
-    """Only None means "no value"."""
     proposer = new_proposer("A")
     proposer.propose_value(value)
     proposer.propose_value("another")
@@ -140,7 +135,6 @@ def test_a_value_that_looks_empty_is_a_value(value: object) -> None:
 
 
 def test_a_value_proposed_before_the_promises_waits_for_them() -> None:
-    """The Accept leaves at the promise that completes the quorum."""
     proposer = new_proposer()
     at_the_proposal = proposer.propose_value("x")
     proposer.prepare()
@@ -154,7 +148,6 @@ def test_a_value_proposed_before_the_promises_waits_for_them() -> None:
 
 
 def test_a_value_proposed_after_the_promises_goes_out_at_once() -> None:
-    """A prepared proposer waits for a value, then asks for its acceptance."""
     proposer = new_proposer()
     proposer.prepare()
     proposer.receive_promise(promise("B", ROUND_1))
@@ -167,7 +160,6 @@ def test_a_value_proposed_after_the_promises_goes_out_at_once() -> None:
 
 
 def test_a_value_proposed_between_two_promises_does_not_end_phase_one_early() -> None:
-    """One promise of three is no quorum, whatever is wished for."""
     proposer = new_proposer()
     proposer.prepare()
     proposer.receive_promise(promise("B", ROUND_1))
@@ -176,7 +168,6 @@ def test_a_value_proposed_between_two_promises_does_not_end_phase_one_early() ->
 
 
 def test_a_value_proposed_after_the_accept_changes_nothing() -> None:
-    """The Accept leaves once; a later wish neither repeats nor replaces it."""
     proposer = new_proposer()
     proposer.propose_value("x")
     proposer.prepare()
@@ -193,7 +184,6 @@ def test_a_value_proposed_after_the_accept_changes_nothing() -> None:
 
 
 def test_a_duplicated_promise_counts_once() -> None:
-    """Acceptors are counted, not messages."""
     proposer = new_proposer()
     proposer.propose_value("x")
     proposer.prepare()
@@ -205,7 +195,6 @@ def test_a_duplicated_promise_counts_once() -> None:
 
 
 def test_a_non_members_promise_does_not_complete_a_quorum() -> None:
-    """Only the acceptors of the cluster count."""
     proposer = new_proposer()
     proposer.propose_value("x")
     proposer.prepare()
@@ -217,7 +206,6 @@ def test_a_non_members_promise_does_not_complete_a_quorum() -> None:
 
 
 def test_a_promise_of_an_older_round_does_not_count() -> None:
-    """A promise is for one number; the next round needs its own."""
     proposer = new_proposer()
     proposer.propose_value("x")
     proposer.prepare()
@@ -231,7 +219,6 @@ def test_a_promise_of_an_older_round_does_not_count() -> None:
 
 
 def test_a_new_round_forgets_the_promises_of_the_one_before() -> None:
-    """Promises do not carry over from round to round."""
     proposer = new_proposer()
     proposer.propose_value("x")
     proposer.prepare()
@@ -244,7 +231,6 @@ def test_a_new_round_forgets_the_promises_of_the_one_before() -> None:
 
 
 def test_a_late_promise_changes_nothing_once_the_accept_is_out() -> None:
-    """The value was settled by the quorum; what a third acceptor reports comes too late."""
     proposer = new_proposer()
     proposer.propose_value("x")
     proposer.prepare()
@@ -258,7 +244,6 @@ def test_a_late_promise_changes_nothing_once_the_accept_is_out() -> None:
 
 
 def test_a_promise_at_an_idle_proposer_does_nothing() -> None:
-    """Without a round there is nothing to count."""
     proposer = new_proposer()
     proposer.propose_value("x")
 
@@ -268,12 +253,11 @@ def test_a_promise_at_an_idle_proposer_does_nothing() -> None:
     assert proposer.request_in_flight() is None
 
 
-# -------------------------------------------------------------------------------- the binding value
+# --------------------------------------------------------------------------------- adopting a value
 
 
 @pytest.mark.parametrize("order", [("B", "C"), ("C", "B")])
 def test_the_value_of_the_highest_reported_acceptance_is_adopted(order: tuple[str, str]) -> None:
-    """The number of the acceptance decides, not the order of arrival, nor the own wish."""
     reports = {
         "B": promise("B", ROUND_5, ProposalID(3, "B"), "newer"),
         "C": promise("C", ROUND_5, ProposalID(1, "C"), "older"),
@@ -291,7 +275,7 @@ def test_the_value_of_the_highest_reported_acceptance_is_adopted(order: tuple[st
 
 
 def test_a_single_reported_acceptance_determines_the_value() -> None:
-    """It needs no majority of reports: a single acceptance may belong to a chosen value."""
+    """Even a single reported acceptance may belong to a chosen value."""
     proposer = new_proposer("ABCDE")
     proposer.propose_value("wish")
     proposer.note_proposal(ProposalID(1, "B"))
@@ -305,7 +289,6 @@ def test_a_single_reported_acceptance_determines_the_value() -> None:
 
 
 def test_a_proposer_without_a_preferred_value_adopts_the_reported_one() -> None:
-    """A proposer without a wish carries a reported value on."""
     proposer = new_proposer()
     proposer.note_proposal(ProposalID(1, "B"))
     proposer.prepare()
@@ -317,7 +300,6 @@ def test_a_proposer_without_a_preferred_value_adopts_the_reported_one() -> None:
 
 
 def test_the_preferred_value_is_kept_while_another_is_adopted() -> None:
-    """The round stands for the adopted value; the wish waits behind it."""
     proposer = new_proposer()
     proposer.propose_value("wish")
     proposer.note_proposal(ProposalID(1, "B"))
@@ -330,7 +312,7 @@ def test_the_preferred_value_is_kept_while_another_is_adopted() -> None:
 
 
 def test_the_preferred_value_is_used_if_the_adopted_one_is_not_reported_again() -> None:
-    """Each round is bound by its own promises only; a value nobody of them holds was not chosen."""
+    """A value that no acceptor in the new round's quorum reports cannot have been chosen."""
     proposer = new_proposer()
     proposer.propose_value("wish")
     proposer.note_proposal(ProposalID(1, "B"))
@@ -348,7 +330,6 @@ def test_the_preferred_value_is_used_if_the_adopted_one_is_not_reported_again() 
 
 
 def test_one_refusal_of_three_does_not_end_the_round() -> None:
-    """Two acceptors are left, and two are a quorum: the round still succeeds."""
     proposer = new_proposer()
     proposer.propose_value("x")
     proposer.prepare()
@@ -362,7 +343,6 @@ def test_one_refusal_of_three_does_not_end_the_round() -> None:
 
 
 def test_a_duplicated_refusal_counts_once() -> None:
-    """Acceptors are counted, not messages."""
     proposer = new_proposer()
     proposer.prepare()
 
@@ -373,7 +353,6 @@ def test_a_duplicated_refusal_counts_once() -> None:
 
 
 def test_a_second_refusal_of_three_begins_a_round_above_both_promises() -> None:
-    """One acceptor is no quorum, so the proposer tries again where it can win."""
     proposer = new_proposer()
     proposer.prepare()
     proposer.receive_nack(nack("C", ROUND_1, ProposalID(4, "C")))
@@ -385,7 +364,6 @@ def test_a_second_refusal_of_three_begins_a_round_above_both_promises() -> None:
 
 
 def test_refusals_of_an_older_round_do_not_count() -> None:
-    """A refusal is of one number; it says nothing against the next."""
     proposer = new_proposer()
     proposer.prepare()
     proposer.prepare()
@@ -397,7 +375,6 @@ def test_refusals_of_an_older_round_do_not_count() -> None:
 
 
 def test_a_new_round_forgets_the_refusals_of_the_one_before() -> None:
-    """Refusals do not carry over from round to round."""
     proposer = new_proposer()
     proposer.prepare()
     proposer.receive_nack(nack("B", ROUND_1, ProposalID(1, "B")))
@@ -409,7 +386,6 @@ def test_a_new_round_forgets_the_refusals_of_the_one_before() -> None:
 
 
 def test_a_non_members_refusal_does_not_end_a_round() -> None:
-    """Only the acceptors of the cluster count."""
     proposer = new_proposer()
     proposer.prepare()
 
@@ -419,7 +395,6 @@ def test_a_non_members_refusal_does_not_end_a_round() -> None:
 
 
 def test_replies_to_the_lowest_proposal_id_are_ignored() -> None:
-    """No round is under way before the first: what names LOWEST concerns nobody."""
     proposer = new_proposer()
 
     for acceptor in "ABC":
@@ -430,7 +405,6 @@ def test_replies_to_the_lowest_proposal_id_are_ignored() -> None:
 
 
 def test_a_stray_refusal_at_an_idle_proposer_does_nothing() -> None:
-    """Without a round there is nothing to refuse, and nothing to start."""
     proposer = new_proposer()
 
     replies = [proposer.receive_nack(nack(uid, ROUND_1, ProposalID(2, "C"))) for uid in "ABC"]
@@ -440,7 +414,6 @@ def test_a_stray_refusal_at_an_idle_proposer_does_nothing() -> None:
 
 
 def test_promises_and_refusals_mix_until_the_quorum_is_out_of_reach() -> None:
-    """Of five acceptors, two promises and two refusals leave the round open; a third ends it."""
     proposer = new_proposer("ABCDE")
     proposer.propose_value("x")
     proposer.prepare()
@@ -458,7 +431,6 @@ def test_promises_and_refusals_mix_until_the_quorum_is_out_of_reach() -> None:
 
 
 def test_promises_and_refusals_mix_and_the_round_succeeds() -> None:
-    """Of five acceptors, three promises suffice, whatever the other two say in between."""
     proposer = new_proposer("ABCDE")
     proposer.propose_value("x")
     proposer.prepare()
@@ -473,7 +445,7 @@ def test_promises_and_refusals_mix_and_the_round_succeeds() -> None:
 
 
 def test_refusals_of_both_phases_add_up() -> None:
-    """Who refused the Prepare refuses the Accept as well: one more refusal ends the round."""
+    """An acceptor that refused the Prepare will also refuse the Accept."""
     proposer = new_proposer()
     proposer.propose_value("x")
     proposer.prepare()
@@ -501,7 +473,6 @@ def test_one_refused_accept_of_three_does_not_end_the_round() -> None:
 
 
 def test_refusals_are_counted_against_the_quorum_of_their_phase() -> None:
-    """With three promises but one acceptance of three, one refusal ends phase 1, not phase 2."""
     quorums = Quorums(acceptors=frozenset("ABC"), promise_size=3, accept_size=1)
     in_phase_1 = Proposer("A", quorums, highest_seen=LOWEST, lowest_number=1)
     in_phase_1.prepare()
@@ -519,7 +490,6 @@ def test_refusals_are_counted_against_the_quorum_of_their_phase() -> None:
 
 
 def test_a_skipped_prepare_asks_to_accept_at_once() -> None:
-    """Where the caller vouches for the number, phase 2 comes first."""
     proposer = new_proposer()
 
     accept = proposer.skip_prepare(ROUND_1, "x")
@@ -529,7 +499,7 @@ def test_a_skipped_prepare_asks_to_accept_at_once() -> None:
 
 
 def test_promises_after_a_skipped_prepare_change_nothing() -> None:
-    """The Accept is out; nothing may send a second value under its number."""
+    """The Accept has been sent, and no second value may be sent under its number."""
     proposer = new_proposer()
     proposer.skip_prepare(ROUND_1, "x")
 
@@ -542,7 +512,6 @@ def test_promises_after_a_skipped_prepare_change_nothing() -> None:
 
 
 def test_a_skipped_prepare_takes_one_value_only() -> None:
-    """OneValuePerNumber: another wish than the given value is a mistake of the caller."""
     proposer = new_proposer()
     proposer.propose_value("x")
 
@@ -551,7 +520,6 @@ def test_a_skipped_prepare_takes_one_value_only() -> None:
 
 
 def test_the_preferred_value_may_skip_the_prepare() -> None:
-    """The same value again is no second value."""
     proposer = new_proposer()
     proposer.propose_value("x")
 
@@ -559,7 +527,6 @@ def test_the_preferred_value_may_skip_the_prepare() -> None:
 
 
 def test_a_skipped_prepare_that_is_refused_leads_to_an_ordinary_round() -> None:
-    """The value stays the wish, and the new round has a number above the skipped one."""
     proposer = new_proposer()
     proposer.skip_prepare(ROUND_1, "x")
     proposer.receive_nack(nack("B", ROUND_1, ProposalID(1, "B")))
@@ -573,7 +540,6 @@ def test_a_skipped_prepare_that_is_refused_leads_to_an_ordinary_round() -> None:
 
 
 def test_a_skipped_prepare_forgets_what_an_earlier_round_adopted() -> None:
-    """The request repeated later is the one that was sent, with its own value."""
     proposer = new_proposer()
     proposer.prepare()
     proposer.receive_promise(promise("B", ROUND_1, ProposalID(0, "Z"), "z"))
@@ -583,11 +549,10 @@ def test_a_skipped_prepare_forgets_what_an_earlier_round_adopted() -> None:
     assert proposer.request_in_flight() == Accept(proposal_id=ROUND_2, value="x")
 
 
-# --------------------------------------------------------------------------------- the open request
+# ---------------------------------------------------------------------------- the request in flight
 
 
 def test_the_request_in_flight_follows_the_round() -> None:
-    """Nothing before the first round; then the Prepare; then the Accept; then the next Prepare."""
     proposer = new_proposer()
     proposer.propose_value("x")
 
@@ -611,7 +576,6 @@ def test_the_request_in_flight_follows_the_round() -> None:
 
 
 def test_a_prepared_proposer_without_a_value_repeats_its_prepare() -> None:
-    """With all promises but no value, there is no Accept to repeat."""
     proposer = new_proposer()
     proposer.prepare()
     for uid in "ABC":

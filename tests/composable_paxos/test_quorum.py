@@ -1,4 +1,4 @@
-"""Quorums: their sizes are checked, and only acceptors count."""
+"""Paxos quorums: the two phases' sizes may differ, but their quorums must intersect."""
 
 import pytest
 
@@ -9,7 +9,6 @@ from composable_paxos import Quorums
     "acceptors, size", [("A", 1), ("AB", 2), ("ABC", 2), ("ABCD", 3), ("ABCDE", 3), ("AAAB", 2)]
 )
 def test_a_majority_is_more_than_half(acceptors: str, size: int) -> None:
-    """Half is no majority, and a name given twice is one acceptor."""
     quorums = Quorums.majority(acceptors)
 
     assert quorums.acceptors == frozenset(acceptors)
@@ -18,7 +17,6 @@ def test_a_majority_is_more_than_half(acceptors: str, size: int) -> None:
 
 
 def test_each_phase_has_its_own_quorum_size() -> None:
-    """With three promises and two acceptances of four, two uids suffice for phase 2 only."""
     quorums = Quorums(acceptors=frozenset("ABCD"), promise_size=3, accept_size=2)
 
     assert quorums.have_promised("ABC")
@@ -28,7 +26,6 @@ def test_each_phase_has_its_own_quorum_size() -> None:
 
 
 def test_deciding_needs_a_quorum_of_both_phases() -> None:
-    """Of four that need three promises and two acceptances, three need nobody else."""
     quorums = Quorums(acceptors=frozenset("ABCD"), promise_size=3, accept_size=2)
 
     assert quorums.size == 3
@@ -37,7 +34,6 @@ def test_deciding_needs_a_quorum_of_both_phases() -> None:
 
 
 def test_non_members_and_duplicates_do_not_count() -> None:
-    """A quorum is a set of acceptors: other servers and repeated names add nothing."""
     quorums = Quorums.majority("ABC")
 
     assert not quorums.have_promised(["A", "A", "X", "Y"])
@@ -48,13 +44,11 @@ def test_non_members_and_duplicates_do_not_count() -> None:
 
 @pytest.mark.parametrize("promise_size, accept_size", [(0, 3), (3, 0), (4, 1), (1, 4), (-1, 3)])
 def test_a_size_outside_the_cluster_is_refused(promise_size: int, accept_size: int) -> None:
-    """A quorum has at least one acceptor and at most all of them."""
     with pytest.raises(ValueError, match=r"^a quorum has between 1 and 3 of the 3 acceptors$"):
         Quorums(acceptors=frozenset("ABC"), promise_size=promise_size, accept_size=accept_size)
 
 
 def test_a_cluster_without_acceptors_is_refused() -> None:
-    """Nobody cannot decide."""
     with pytest.raises(ValueError, match=r"^a quorum has between 1 and 0 of the 0 acceptors$"):
         Quorums.majority("")
 
@@ -65,7 +59,6 @@ def test_a_cluster_without_acceptors_is_refused() -> None:
 def test_quorums_without_a_common_acceptor_are_refused(
     acceptors: str, promise_size: int, accept_size: int
 ) -> None:
-    """The sizes of the two quorums must together exceed the cluster; the error says so."""
     expected = (
         f"^{promise_size} promises and {accept_size} acceptances of {len(acceptors)} acceptors "
         "may have no acceptor in common: their sum must exceed the acceptors$"
@@ -81,7 +74,6 @@ def test_quorums_without_a_common_acceptor_are_refused(
 def test_quorums_with_one_common_acceptor_are_allowed(
     acceptors: str, promise_size: int, accept_size: int
 ) -> None:
-    """One acceptor in common is enough."""
     quorums = Quorums(
         acceptors=frozenset(acceptors), promise_size=promise_size, accept_size=accept_size
     )

@@ -1,4 +1,12 @@
-"""What the tests of the defects have in common: a simulated cluster that remembers its mail."""
+"""
+A simulated cluster for the regression tests of the original's defects.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+Strategies are the mixins from which ``compose`` builds a replica class. ``replay`` catches a peer
+up link by link, and ``brevity`` sends acceptances only to the proposer. ``trusting()`` lists the
+servers that consider their own master lease valid. ``hurry`` fires a timer early, and a bid is an
+attempt to become master.
+"""
 
 from dataclasses import replace
 from typing import Any, TypeVar
@@ -26,19 +34,20 @@ MASTERLESS = strategy_names(master=False)
 WITH_MASTER = strategy_names(master=True)
 SNAPSHOT_CATCH_UP = strategy_names(master=False, without=("replay",))
 SNAPSHOT_CATCH_UP_WITH_MASTER = strategy_names(master=True, without=("replay", "brevity"))
-"""With these, who missed a link catches up with all that the links amount to."""
+"""With these strategies, a server that missed a link catches up from a snapshot."""
 THREE_SERVERS = ("A", "B", "C")
 
 
 class RecordingCluster(SimulatedCluster):
     """
-    A founded cluster that starts at link 1, with a postman's shorthand for its manual mode.
+    A simulated cluster that records each message with the virtual time when it was sent.
 
-    State of its own: all that was *posted*, each with the true time.
+    By default it is already bootstrapped (``founded``) and begins at link 1. No server runs before
+    :meth:`start`. With ``manual=True``, the simulated network holds each message until the test
+    delivers it.
     """
 
     def __init__(self, servers: tuple[PeerID, ...] = THREE_SERVERS, **arguments: Any) -> None:
-        """Take the arguments of :class:`SimulatedCluster`; nobody runs before :meth:`start`."""
         self.sent_envelopes: list[tuple[float, Envelope]] = []
         super().__init__(servers, **{"founded": True, "strategies": MASTERLESS, **arguments})
 
@@ -61,30 +70,29 @@ class RecordingCluster(SimulatedCluster):
         self.manual.deliver(self.manual.find(sender, receiver, kind.__name__))
 
     def drop_all(self) -> None:
-        """Lose all that is held."""
         for envelope in list(self.manual.held):
             self.manual.drop(envelope)
 
     def deliver_among(self, *uids: PeerID) -> None:
-        """Deliver all that is held and goes from one of *uids* to another, and what follows."""
+        """Deliver held messages between *uids*, and the replies to them, until none is left."""
         while held := [e for e in self.manual.held if e.sender in uids and e.receiver in uids]:
             self.manual.deliver(held[0])
 
     def deliver_for(self, seconds: float, *uids: PeerID) -> None:
-        """Deliver what is held among *uids*, every centisecond of the next *seconds*."""
+        """Run for *seconds*, and deliver the held messages between *uids* every 10 ms."""
         for _ in range(round(seconds * 100)):
             self.deliver_among(*uids)
             self.run_for(0.01)
 
     def end_manual_delivery(self) -> None:
-        """Lose what is held, and let the network carry what is sent from now on."""
+        """Drop the held messages, and deliver future messages automatically."""
         self.drop_all()
         self.is_manual = False
 
     def deliver_forged(
         self, route: str, message: Any, *, instance: int, chain: str = FOUNDED_CHAIN
     ) -> None:
-        """Hand *message* to its receiver as if it had come that *route* on the network."""
+        """Deliver *message* as if it had been sent on *route*."""
         sender, receiver = route.split("->")
         self._deliver(
             Envelope(
@@ -102,7 +110,7 @@ class RecordingCluster(SimulatedCluster):
         return self.submit(uid, ("SET", value))
 
     def submit_write_at(self, at: float, uid: PeerID, value: str) -> None:
-        """Have a new client ask *uid* to set *value* at the true time *at*."""
+        """Schedule :meth:`submit_write` for the virtual time *at*."""
 
         def submit() -> None:
             self.submit_write(uid, value)
@@ -110,13 +118,13 @@ class RecordingCluster(SimulatedCluster):
         self.time.call_at(at, submit)
 
     def write(self, uid: PeerID, value: str) -> ClientCall:
-        """Have a new client set *value* through *uid*, and run until it is told that it is."""
+        """Set *value* through *uid* as a new client, and run until the reply arrives."""
         call = self.submit_write(uid, value)
         self.wait_for(call)
         return call
 
     def read(self, uid: PeerID) -> Result:
-        """Have a new client read through *uid*, and return what it is told."""
+        """Read the value through *uid* as a new client."""
         call = self.submit(uid, ("GET",))
         self.wait_for(call)
         assert isinstance(call.outcome, Chosen)
@@ -135,7 +143,7 @@ class RecordingCluster(SimulatedCluster):
         assert answered, f"without an answer: {self.unanswered}"
 
     def written_values(self, uid: PeerID) -> list[str]:
-        """Return what the clients' links on the disk of *uid* set, in order."""
+        """Return the values of all SET commands on the disk of *uid*, in order."""
         return [
             update.command[1]
             for decided in self.servers[uid].disk.history
@@ -145,7 +153,7 @@ class RecordingCluster(SimulatedCluster):
         ]
 
     def values_in_link(self, uid: PeerID, link: int) -> list[str]:
-        """Return what *link*, on the disk of *uid*, sets, in order."""
+        """Return the values that *link* sets, according to the disk of *uid*."""
         return [
             update.command[1]
             for decided in self.servers[uid].disk.history
@@ -159,13 +167,13 @@ class RecordingCluster(SimulatedCluster):
         return None if state is None else state.snapshot.value
 
     def link_in_progress(self, uid: PeerID) -> int:
-        """Return the link at which *uid* is, by its disk."""
+        """Return the number of the first undecided link, according to the disk of *uid*."""
         state = self.servers[uid].disk.state
         assert state is not None
         return state.instance
 
     def promised(self, uid: PeerID) -> ProposalID:
-        """Return what *uid* has promised, by its disk."""
+        """Return the promise that *uid* has saved."""
         state = self.servers[uid].disk.state
         assert state is not None
         return state.acceptor.promised_id
@@ -175,14 +183,14 @@ class RecordingCluster(SimulatedCluster):
         return [e for e in self.trace.events if e.kind == kind and uid in (None, e.server)]
 
     def times_fired(self, uid: PeerID, timer: Timer, *, since: float) -> int:
-        """Return how often *timer* of *uid* fired from the true time *since* on."""
+        """Return how often *timer* of *uid* has fired from the virtual time *since* on."""
         return sum(
             e.fields["timer"] == timer.value and e.seconds >= since
             for e in self.events("timer fired", uid)
         )
 
     def refusals(self, uid: PeerID) -> list[str]:
-        """Return why *uid* refused messages, in its own words."""
+        """Return the reasons that *uid* logged for refusing messages."""
         return [str(e.fields["text"]) for e in self.events("refused", uid)]
 
     def preset_master(self, uid: PeerID) -> None:
@@ -199,7 +207,7 @@ class RecordingCluster(SimulatedCluster):
         self.invariants.take_as_chosen(1, election)
 
     def acquire_lease(self, uid: PeerID) -> int:
-        """Have *uid*, whom the chain names, win a bid of its present life; return the next link."""
+        """Let the preset master *uid* win a lease, and return the number of the next link."""
         self.hurry(uid, Timer.ELECTION)
         self.deliver_for(0.2, *self.uids)
         assert self.trusting() == [uid]
@@ -208,7 +216,7 @@ class RecordingCluster(SimulatedCluster):
         return links.pop()
 
     def wait_for_master(self) -> SimulatedServer:
-        """Run until a server trusts its lease, and return it."""
+        """Run until a server holds the master lease, and return that server."""
         assert self.run_until(lambda: len(self.trusting()) == 1, limit_seconds=30)
         return self.servers[self.trusting()[0]]
 

@@ -1,4 +1,9 @@
-"""Defect 1: accepting a number above the promise left the saved promise where it was."""
+"""
+Defect 1 of the original: accepting a higher proposal did not raise the saved promise.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based. With
+``manual=True``, the simulated network holds each message until the test delivers it.
+"""
 
 from tests.defects.support import RecordingCluster, chosen_link
 
@@ -7,10 +12,10 @@ from composable_paxos import Accept, Acceptor, AcceptorState, Prepare, Promise, 
 
 def test_an_acceptance_is_a_promise_that_outlives_a_restart() -> None:
     """
-    Whoever accepted n accepts nothing below n, before and after a restart.
+    The original saved the acceptance of proposal (2, C) beside the older promise of (2, B).
 
-    The ancestor saved the acceptance of 2.C beside the older promise of 2.B. After a restart the
-    late Accept of 2.B replaced a value that was chosen, and a second value was chosen.
+    After a restart, the late Accept of (2, B) replaced a chosen value, and a second value was
+    chosen.
     """
     cluster = RecordingCluster(manual=True)
     cluster.start()
@@ -38,7 +43,6 @@ def test_an_acceptance_is_a_promise_that_outlives_a_restart() -> None:
 
 
 def test_a_saved_acceptance_is_also_a_promise() -> None:
-    """The state after an Accept above the promise holds the Accept's number as the promise."""
     acceptor = Acceptor("A", AcceptorState(promised_id=ProposalID(2, "B")))
 
     acceptor.receive_accept(Accept(proposal_id=ProposalID(5, "C"), value="z"))

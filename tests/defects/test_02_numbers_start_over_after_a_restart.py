@@ -1,4 +1,9 @@
-"""Defect 2: a restarted proposer counted from one again, and reused its numbers."""
+"""
+Defect 2 of the original: a restarted proposer reused its proposal numbers for other values.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+Here, number 1 is reserved for the master, which skips phase 1 with it.
+"""
 
 from collections import defaultdict
 
@@ -9,11 +14,6 @@ from multipaxos.composition import compose
 
 
 def test_a_restarted_proposer_uses_a_higher_proposal_number() -> None:
-    """
-    A number is used in one round only, whatever happens between.
-
-    In the ancestor two values travelled under one number: one before the restart, one after.
-    """
     cluster = RecordingCluster(manual=True)
     cluster.start()
     cluster.submit_write("A", "x")
@@ -22,7 +22,8 @@ def test_a_restarted_proposer_uses_a_higher_proposal_number() -> None:
 
     call = cluster.submit_write("A", "y")
 
-    before, after = cluster.sent(Prepare, by="A")[0], cluster.sent(Prepare, by="A")[-1]
+    before = cluster.sent(Prepare, by="A")[0]
+    after = cluster.sent(Prepare, by="A")[-1]
     assert before.proposal_id == ProposalID(2, "A")
     assert after.proposal_id == ProposalID(3, "A")
     cluster.deliver("A->B", Prepare)
@@ -36,10 +37,9 @@ def test_a_restarted_proposer_uses_a_higher_proposal_number() -> None:
 
 def test_a_restarted_master_does_not_reuse_its_reserved_proposal_number() -> None:
     """
-    The master's own number stands for one value in a link only, also across its restart.
+    A master may use number 1 only after winning an election since its last start.
 
-    It is used behind a bid of the present life only; so after the restart the master goes through
-    phase 1, with a higher number, and finds x.
+    After the restart it therefore runs phase 1 with a higher number, and finds x.
     """
     cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
     cluster.preset_master("A")

@@ -1,4 +1,8 @@
-"""Defect 3: milliseconds were passed where seconds were asked for."""
+"""
+Defect 3 of the original: milliseconds were passed where seconds were expected.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+"""
 
 from dataclasses import fields
 from pathlib import Path
@@ -14,7 +18,7 @@ from multipaxos.loop.timers import BootTimeClock
 
 
 def test_a_lost_accept_is_repeated_after_a_second() -> None:
-    """The ancestor meant to repeat it each second, and repeated it after 1000."""
+    """The original meant to retransmit every second, but did so after 1000 seconds."""
     cluster = RecordingCluster(manual=True)
     cluster.start()
     cluster.submit_write("A", "x")
@@ -34,7 +38,6 @@ def test_a_lost_accept_is_repeated_after_a_second() -> None:
 
 
 def test_the_real_clock_takes_seconds() -> None:
-    """What the driver asks of the clock in seconds, the clock asks of the reactor in seconds."""
     reactor = Clock()
     fired: list[float] = []
     clock = BootTimeClock(reactor, seconds=reactor.seconds)
@@ -49,14 +52,12 @@ def test_the_real_clock_takes_seconds() -> None:
 
 
 def test_every_time_setting_names_its_unit() -> None:
-    """A setting that is a time says so: ``_seconds``. None counts in anything else."""
     times = [field.name for field in fields(Settings) if field.type is float]
 
     assert [name for name in times if "_seconds" not in name] == ["clock_rate_error"]
 
 
 def test_a_time_that_can_only_be_milliseconds_is_refused(tmp_path: Path) -> None:
-    """Whoever writes 10000 for a lease of ten seconds is told which key is wrong, and how."""
     path = tmp_path / "cluster.toml"
     path.write_text(
         'cluster = "main"\n'

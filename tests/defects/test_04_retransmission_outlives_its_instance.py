@@ -1,4 +1,9 @@
-"""Defect 4: a retransmission went on after its instance was over."""
+"""
+Defect 4 of the original: retransmission continued after its Paxos instance was decided.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+Strategies are the mixins from which ``compose`` builds a replica class.
+"""
 
 import pytest
 from tests.defects.support import MASTERLESS, WITH_MASTER, RecordingCluster
@@ -10,11 +15,7 @@ from multipaxos.composition import compose
 
 @pytest.mark.parametrize("strategies", [MASTERLESS, WITH_MASTER], ids=["plain", "master"])
 def test_no_retransmission_outlives_its_link(strategies: tuple[str, ...]) -> None:
-    """
-    Once a link is decided, nothing of it is sent again, ever.
-
-    In the ancestor an old value came back 1000 s later, without anybody's request.
-    """
+    """In the original, an old value came back 1000 s later, although no client had requested it."""
     cluster = RecordingCluster(replica_class=compose(strategies))
     cluster.start()
     cluster.run_for(5)
@@ -40,7 +41,6 @@ def test_no_retransmission_outlives_its_link(strategies: tuple[str, ...]) -> Non
 
 
 def test_an_accept_for_a_decided_link_changes_nothing() -> None:
-    """A datagram that was 1000 s under way is of its own link, and that link is decided."""
     cluster = RecordingCluster()
     cluster.start()
     cluster.write("A", "old")

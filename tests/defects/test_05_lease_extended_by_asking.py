@@ -1,4 +1,10 @@
-"""Defect 5: a master extended its own lease when it asked for the renewal."""
+"""
+Defect 5 of the original: a master extended its lease as soon as it requested the renewal.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+``trusting()`` lists the servers that consider their own master lease valid. A master does so for
+``held_lease_seconds``.
+"""
 
 import pytest
 from tests.defects.support import WITH_MASTER, RecordingCluster
@@ -10,11 +16,7 @@ from multipaxos.composition import compose
 
 @pytest.mark.parametrize("seed", range(3))
 def test_asking_for_a_renewal_extends_no_lease(seed: int) -> None:
-    """
-    A master cut off from the others stops trusting its lease before they elect another.
-
-    The ancestor counted anew from the request, answered or not: two masters for 9 s.
-    """
+    """The original restarted its lease timer even without a reply, and had two masters for 9 s."""
     cluster = RecordingCluster(seed=seed, replica_class=compose(WITH_MASTER))
     cluster.start()
     old_master = cluster.wait_for_master()

@@ -1,4 +1,10 @@
-"""Defect 6: the promise that mastership implies was in memory only."""
+"""
+Defect 6 of the original: the promise that lets a master skip phase 1 was not saved.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based. With
+``manual=True``, the simulated network holds each message until the test delivers it. ``Nothing`` is
+a no-op link.
+"""
 
 import pytest
 from tests.defects.support import WITH_MASTER, RecordingCluster
@@ -10,11 +16,9 @@ from multipaxos.composition import compose
 
 def test_restarts_under_a_master_leave_one_value_in_a_link() -> None:
     """
-    A master that skips phase 1 cannot overrule what was chosen meanwhile, restarts or not.
+    In the original, a restarted quorum forgot the promise, and two values were chosen.
 
-    In the ancestor a quorum that restarted knew nothing of the promise which the master relied
-    upon: both its value and a rival's were chosen in one instance. Here the master's number lies
-    below all others, so nothing rests on a promise that nobody wrote down.
+    Here the master's proposal number is below all others, so safety needs no unsaved promise.
     """
     cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
     cluster.preset_master("A")
@@ -47,7 +51,6 @@ def test_restarts_under_a_master_leave_one_value_in_a_link() -> None:
 
 @pytest.mark.parametrize("restarted", [False, True], ids=["running", "restarted"])
 def test_only_the_saved_master_may_use_proposal_number_one(restarted: bool) -> None:
-    """Whom the chain names as master is durable: nobody else may use number 1, restarts or not."""
     cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
     cluster.preset_master("A")
     cluster.start()

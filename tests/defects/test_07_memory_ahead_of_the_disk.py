@@ -1,4 +1,10 @@
-"""Defect 7: memory changed before the disk was written, and a full disk left it ahead."""
+"""
+Defect 7 of the original: after a failed save, a server continued with its unsaved state.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based. With
+``manual=True``, the simulated network holds each message until the test delivers it. ``birth`` is a
+server's incarnation id. ``Register`` is the state machine.
+"""
 
 import resource
 from collections.abc import Iterator
@@ -17,12 +23,7 @@ from multipaxos.runtime.storage import JsonStorage, SqliteStorage
 
 
 def test_a_server_that_cannot_save_sends_nothing_and_halts() -> None:
-    """
-    What is not on the disk is told to nobody, and one vote is never taken for two.
-
-    The ancestor went on with what it had in memory: a promise and an acceptance that its file did
-    not know decided links.
-    """
+    """In the original, promises and acceptances that were never saved helped to decide links."""
     cluster = RecordingCluster(manual=True)
     cluster.start()
     cluster.crash("C")
@@ -46,7 +47,7 @@ def test_a_server_that_cannot_save_sends_nothing_and_halts() -> None:
 
 
 def test_a_proposer_that_cannot_save_sends_no_prepare() -> None:
-    """Its own vote counts only once it is saved; the requests of its clients stay unanswered."""
+    """A proposer's own vote counts only once it is saved."""
     cluster = RecordingCluster(manual=True)
     cluster.start()
     cluster.drop_all()
@@ -64,8 +65,6 @@ def test_a_proposer_that_cannot_save_sends_no_prepare() -> None:
 def test_a_storage_refuses_all_saves_after_a_failed_one(
     kind: type[SqliteStorage | JsonStorage], tmp_path: Path
 ) -> None:
-    """The real storages tell that a save failed, take no more of them, and keep the one before."""
-
     def open_storage() -> SqliteStorage | JsonStorage:
         return kind(
             tmp_path, cluster="main", uid="A", machine=Register(), sessions_max=9, history_max=10

@@ -1,4 +1,10 @@
-"""Defect 8: a missing state file was created anew in silence, and its server voted at once."""
+"""
+Defect 8 of the original: a server silently recreated a missing state file, and voted at once.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+Here, such a server asks its peers for their positions (``WhereAreYou``). It votes only from the
+link ``votes_from`` on, after the chain has admitted its new incarnation id (``birth``).
+"""
 
 from pathlib import Path
 
@@ -15,12 +21,7 @@ from multipaxos.runtime.storage import JsonStorage, SqliteStorage
 
 
 def test_a_wiped_server_does_not_help_to_choose_a_second_value() -> None:
-    """
-    Without its file a server has forgotten its votes: it asks, waits, and votes on nothing.
-
-    In the ancestor it counted as a fresh acceptor at once. With one of the two that had chosen x
-    away, the other two chose y in the same instance.
-    """
+    """In the original, a wiped server forgot its vote for x, and helped to choose y as well."""
     cluster = RecordingCluster(manual=True)
     cluster.start()
     cluster.submit_write("A", "x")
@@ -52,7 +53,6 @@ def test_a_wiped_server_does_not_help_to_choose_a_second_value() -> None:
 
 
 def test_a_wiped_server_votes_on_no_link_that_it_may_have_voted_on() -> None:
-    """It votes again behind the link that names it in its new life."""
     cluster = RecordingCluster()
     cluster.start()
     for value in ("1", "2", "3"):
@@ -89,8 +89,6 @@ def test_a_wiped_server_votes_on_no_link_that_it_may_have_voted_on() -> None:
 def test_the_real_storages_tell_a_missing_file_from_a_damaged_one(
     kind: type[SqliteStorage | JsonStorage], tmp_path: Path
 ) -> None:
-    """A missing file is reported as such, to the protocol; a damaged one stops the start."""
-
     def open_storage() -> SqliteStorage | JsonStorage:
         return kind(
             tmp_path, cluster="main", uid="A", machine=Register(), sessions_max=9, history_max=10

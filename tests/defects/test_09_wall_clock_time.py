@@ -1,4 +1,10 @@
-"""Defect 9: leases and timers ran on wall-clock time, which jumps."""
+"""
+Defect 9 of the original: leases and timers used the wall clock, which can jump.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+Here, they use the time since boot. A simulated server's ``gate`` defers its timers while it is
+paused.
+"""
 
 import time
 
@@ -16,15 +22,14 @@ from multipaxos.system.clock import boot_seconds
 
 
 class IdleReactor(ReactorBase):
-    """One of Twisted's own reactors, as real ones are built, which waits for nothing."""
+    """A real Twisted reactor that never waits for I/O."""
 
     @override
     def installWaker(self) -> None:
-        """Need no waking."""
+        """Do nothing, as this reactor never sleeps."""
 
 
 def test_a_jump_of_the_reactors_time_fires_nothing_early() -> None:
-    """If somebody sets the wall clock an hour ahead, a lease does not end an hour early."""
     reactor = Clock()
     boot = [500.0]
     fired: list[float] = []
@@ -42,7 +47,7 @@ def test_a_jump_of_the_reactors_time_fires_nothing_early() -> None:
 
 
 def test_a_real_reactor_counts_boot_time() -> None:
-    """If somebody sets the wall clock back, the timers of a server fire all the same, in time."""
+    """Timers must fire on time even if the wall clock is set back."""
     boot = [500.0]
     fired: list[float] = []
     reactor = IdleReactor()
@@ -62,25 +67,18 @@ def test_a_real_reactor_counts_boot_time() -> None:
 
 @pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="this clock needs Linux")
 def test_boot_time_is_no_wall_clock() -> None:
-    """A server's seconds are the operating system's since it booted, not those since 1970."""
     clock_id = time.CLOCK_BOOTTIME
 
-    earliest, measured, latest = (
-        time.clock_gettime(clock_id),
-        boot_seconds(),
-        time.clock_gettime(clock_id),
-    )
+    earliest = time.clock_gettime(clock_id)
+    measured = boot_seconds()
+    latest = time.clock_gettime(clock_id)
 
     assert earliest <= measured <= latest
     assert abs(measured - time.time()) > 3600
 
 
 def test_a_follower_waits_out_the_whole_lease_after_its_clock_was_reset() -> None:
-    """
-    A machine that reboots has a clock that begins at zero: no saved time means anything then.
-
-    A server that comes back respects the lease for its whole length, by the clock it has now.
-    """
+    """A reboot resets the clock to zero, so a saved time would be meaningless."""
     cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
     cluster.preset_master("A")
     cluster.start()

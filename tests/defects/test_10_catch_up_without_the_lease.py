@@ -1,4 +1,11 @@
-"""Defect 10: a catch-up did not carry the lease."""
+"""
+Defect 10 of the original: a server that caught up did not learn of the master's lease.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based. A
+lagging server sends ``Sync``, and gets a snapshot in a ``CatchUp``. ``trusting()`` lists the
+servers that consider their own master lease valid. With ``manual=True``, the simulated network
+holds each message until the test delivers it.
+"""
 
 import pytest
 from tests.defects.support import SNAPSHOT_CATCH_UP_WITH_MASTER, RecordingCluster
@@ -11,15 +18,11 @@ from multipaxos.composition import compose
 TWO_SECOND_LEASES = Settings(
     lease_seconds=2.0, renewal_head_start_seconds=1.0, election_seconds_max=0.3
 )
-"""The times below are told for these leases."""
+"""The delays in the tests below assume these settings."""
 
 
 def test_followers_wait_out_a_lease_that_they_learned_by_catch_up() -> None:
-    """
-    Two servers that know of the master's renewal from a catch-up only elect no other meanwhile.
-
-    In the ancestor they would, as soon as the lease before that one was over: two masters.
-    """
+    """In the original, followers elected a second master as soon as the previous lease expired."""
     cluster = RecordingCluster(
         manual=True,
         replica_class=compose(SNAPSHOT_CATCH_UP_WITH_MASTER),
@@ -58,9 +61,9 @@ def test_followers_wait_out_a_lease_that_they_learned_by_catch_up() -> None:
 @pytest.mark.parametrize("restarted", [False, True], ids=["running", "restarted"])
 def test_nobody_becomes_master_by_catch_up(restarted: bool) -> None:
     """
-    A server that finds its own election in a catch-up holds no lease: it may be long over.
+    A server that finds its own election in a snapshot cannot know whether the lease has expired.
 
-    It bids anew, and trusts the lease that this bid wins, from the time of this bid.
+    It must win a new election, and time the lease from the start of that election.
     """
     cluster = RecordingCluster(
         manual=True,

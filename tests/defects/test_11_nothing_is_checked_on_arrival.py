@@ -1,8 +1,13 @@
 """
-Defect 11: a sender was known by its port, and nothing it said was doubted.
+Defect 11 of the original: a sender was identified by its port, and no message was validated.
 
-What holds until messages are authenticated: every envelope names cluster and chain, sender and
-address must fit, and numbers must be plausible.
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+Here, even without authentication, each envelope names its cluster and chain, the sender must match
+the address, and numbers must be in range.
+
+``Founding`` is link 0, which lists the initial members with their incarnation ids (births), and the
+replicated settings (``Rules``). ``Nothing`` is a no-op link. ``Sync`` asks a peer for missed links,
+and ``CatchUp`` carries a snapshot.
 """
 
 from collections.abc import Callable, Sequence
@@ -55,7 +60,6 @@ def messenger(
 
 
 def test_a_message_from_a_known_sender_and_address_is_delivered() -> None:
-    """The checks let through what belongs here."""
     delivered: list[Envelope] = []
 
     messenger("B", delivered.extend).receive([(encode_envelope(SYNC_ENVELOPE), ADDRESS["A"])])
@@ -93,7 +97,6 @@ def test_a_message_from_a_known_sender_and_address_is_delivered() -> None:
 def test_a_message_with_the_wrong_cluster_receiver_or_sender_is_refused(
     envelope: Envelope, address: tuple[str, int], refusal: DropReason
 ) -> None:
-    """Cluster, receiver, sender, address and speaker must fit; the refusal is told and counted."""
     delivered: list[Envelope] = []
     reasons: list[str] = []
     receiver = messenger("B", delivered.extend, reasons)
@@ -117,7 +120,7 @@ def test_a_message_with_the_wrong_cluster_receiver_or_sender_is_refused(
     ],
 )
 def test_a_message_with_an_out_of_range_number_is_malformed(written: bytes, forged: bytes) -> None:
-    """No datagram can push a server to numbers above which none are left."""
+    """A datagram must not be able to exhaust a server's link numbers or proposal numbers."""
     prepare = replace(SYNC_ENVELOPE, message=Prepare(proposal_id=ProposalID(2, "A")))
     datagram = encode_envelope(prepare)
     delivered: list[Envelope] = []
@@ -132,11 +135,7 @@ def test_a_message_with_an_out_of_range_number_is_malformed(written: bytes, forg
 
 @pytest.mark.parametrize("forger", [("127.0.0.1", 49152), ADDRESS["C"]], ids=["stray", "spoofed"])
 def test_a_forged_catch_up_moves_no_server(forger: tuple[str, int]) -> None:
-    """
-    A catch-up to instance 999999999999 is refused, whoever seems to send it.
-
-    In the ancestor one such datagram moved two servers there.
-    """
+    """In the original, one such datagram moved two servers to instance 999999999999."""
     cluster = RecordingCluster()
     cluster.start()
     cluster.write("A", "x")
@@ -167,7 +166,6 @@ def test_a_forged_catch_up_moves_no_server(forger: tuple[str, int]) -> None:
 
 
 def test_a_message_of_another_chain_is_refused() -> None:
-    """A server of another chain, of the same cluster's name, is told so; its votes do not count."""
     cluster = RecordingCluster(manual=True)
     cluster.start()
     before = cluster.servers["B"].disk.state
@@ -197,7 +195,6 @@ def test_a_message_of_another_chain_is_refused() -> None:
     ids=["chain", "machine"],
 )
 def test_a_catch_up_with_another_first_link_is_refused(founding: Founding) -> None:
-    """A chain has one link 0: who knows it takes no other one, and does not stop for it either."""
     cluster = RecordingCluster(manual=True)
     cluster.start()
     before = cluster.servers["B"].disk.state

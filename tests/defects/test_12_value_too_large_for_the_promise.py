@@ -1,4 +1,10 @@
-"""Defect 12: a value that fitted an accept, but not the larger promise, stopped the cluster."""
+"""
+Defect 12 of the original: a value that fit an Accept, but not a Promise, stalled the cluster.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+``Founding`` is link 0, which lists the initial members. An ``Update`` is a client's request,
+``bid`` identifies an election, and ``from_a`` wraps a message in an envelope from server A.
+"""
 
 from typing import Any
 
@@ -50,7 +56,7 @@ BOOTSTRAP_LINK = Founding(chain_id=LONG_NAME, machine_kind=LONG_NAME, founders=(
 
 
 def value_of_size(size: int, text: str) -> str:
-    """Return a value of *text* only (and one x, where need be) that takes *size* bytes as JSON."""
+    """Return *text*, repeated and padded with x, so that it takes *size* bytes as JSON."""
     content_bytes = size - value_bytes("")
     count, rest = divmod(content_bytes, value_bytes(text) - value_bytes(""))
     return text * count + "x" * rest
@@ -104,11 +110,11 @@ def largest_envelope(message: Any) -> Envelope:
 
 @pytest.mark.parametrize("text", CHARACTERS.values(), ids=CHARACTERS.keys())
 def test_the_largest_allowed_value_fits_every_message_type(text: str) -> None:
-    """The largest value fits the promise and the catch-up, with all names at their longest."""
     value = value_of_size(LARGEST_VALUE_BYTES, text)
 
     sizes = {
-        type(m).__name__: len(encode_envelope(largest_envelope(m))) for m in largest_messages(value)
+        type(message).__name__: len(encode_envelope(largest_envelope(message)))
+        for message in largest_messages(value)
     }
 
     assert value_bytes(value) == LARGEST_VALUE_BYTES
@@ -118,7 +124,6 @@ def test_the_largest_allowed_value_fits_every_message_type(text: str) -> None:
 
 @pytest.mark.parametrize("text", CHARACTERS.values(), ids=CHARACTERS.keys())
 def test_a_larger_value_is_refused_before_it_is_proposed(text: str) -> None:
-    """A client is told at once, in words, that its value is too large; nobody votes on it."""
     fits = text.encode() * (LARGEST_VALUE_BYTES // len(text.encode()))
     too_large = fits + text.encode()
 
@@ -134,11 +139,7 @@ def test_a_larger_value_is_refused_before_it_is_proposed(text: str) -> None:
 
 @pytest.mark.parametrize("size", [DATAGRAM_BYTES_MAX, DATAGRAM_BYTES_MAX + 1, 5 * 2**20])
 def test_no_message_is_truncated(size: int) -> None:
-    """
-    What is sent arrives whole, as a datagram or, if it fits none, as a frame in a stream.
-
-    The ancestor's socket cut what it received at 8192 bytes.
-    """
+    """The original truncated what it received at 8192 bytes."""
     server = MessengerHarness()
     empty = len(
         encode_envelope(from_a(CatchUp(founding=BOOTSTRAP_LINK, snapshot=Snapshot(value=""))))
@@ -158,7 +159,7 @@ def test_no_message_is_truncated(size: int) -> None:
 
 
 class SerializingCluster(RecordingCluster):
-    """A cluster whose messages travel as datagrams: written, and read again."""
+    """A cluster that encodes and decodes each message that it sends."""
 
     @override
     def send(self, envelope: Envelope) -> None:
@@ -167,10 +168,10 @@ class SerializingCluster(RecordingCluster):
 
 def test_the_largest_value_survives_its_proposer() -> None:
     """
-    The worst case of the ancestor: accepted by one, reported in a promise, caught up by the last.
+    In the original's worst case, the value travels in an Accept, a Promise and a CatchUp.
 
-    All of the chain's sessions are in use meanwhile, so that the catch-up is full of them. How
-    large it gets with as many as there can be, the tests above say.
+    All client sessions are in use, to fill the snapshot. Another test in this file checks the size
+    with the default number of sessions.
     """
     sessions_max = 40
     settings = Settings(sessions_max=sessions_max)

@@ -1,4 +1,11 @@
-"""Defect 13: clients' values vanished, without a word: no queue, no reply, no request id."""
+"""
+Defect 13 of the original: writes vanished, as it had no queue, replies or request ids.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+Strategies are the mixins from which ``compose`` builds a replica class. ``weather=ROUGH`` selects
+an unreliable network. ``trusting()`` lists the servers that consider their own master lease valid.
+A lagging server sends ``Sync``, and gets a snapshot in a ``CatchUp``.
+"""
 
 import pytest
 from tests.defects.support import (
@@ -25,12 +32,7 @@ WITH_AND_WITHOUT_MASTER = pytest.mark.parametrize(
 def test_a_write_is_queued_while_another_is_pending(
     strategies: tuple[str, ...],
 ) -> None:
-    """
-    Each is chosen once, and each client is told in which link.
-
-    Without a master in a link of its own, in the order in which they came; a master may let those
-    that wait share one.
-    """
+    """Without a master, each write gets its own link, in order. A master may batch writes."""
     cluster = RecordingCluster(replica_class=compose(strategies))
     cluster.start()
     values = [f"value {number}" for number in range(10)]
@@ -53,11 +55,7 @@ def test_a_write_is_queued_while_another_is_pending(
 @pytest.mark.parametrize("seed", range(10))
 @WITH_AND_WITHOUT_MASTER
 def test_no_concurrent_write_is_lost(strategies: tuple[str, ...], seed: int) -> None:
-    """
-    Three values at once, at three servers: one wins a link, the others get later ones.
-
-    Of the ancestor's, 198 of 300 vanished without a word.
-    """
+    """The original silently lost 198 of 300 concurrent writes."""
     cluster = RecordingCluster(seed=seed, replica_class=compose(strategies), weather=ROUGH)
     cluster.start()
 
@@ -69,20 +67,16 @@ def test_no_concurrent_write_is_lost(strategies: tuple[str, ...], seed: int) -> 
         lambda: min(map(cluster.link_in_progress, cluster.uids)) > last, limit_seconds=30
     )
     assert len({cluster.value_on_disk(uid) for uid in cluster.uids}) == 1
-    assert all(
-        [
-            cluster.values_in_link(uid, chosen_link(call)).count(call.command[1])
-            for uid in cluster.uids
-        ]
-        == [1, 1, 1]
-        for call in calls
-    )
+    for call in calls:
+        link = chosen_link(call)
+        value = call.command[1]
+        counts = [cluster.values_in_link(uid, link).count(value) for uid in cluster.uids]
+        assert counts == [1, 1, 1]
     if strategies is MASTERLESS:
         assert len({chosen_link(call) for call in calls}) == len(calls)
 
 
 def test_a_value_that_lost_its_link_goes_into_the_next() -> None:
-    """The proposer that finds another's value in its way carries that to its end, then its own."""
     cluster = RecordingCluster(manual=True)
     cluster.start()
     first = cluster.submit_write("A", "x")
@@ -104,7 +98,6 @@ def test_a_value_that_lost_its_link_goes_into_the_next() -> None:
 
 
 def test_a_value_survives_a_catch_up() -> None:
-    """A server that finds the chain far ahead proposes what waits there, not what it knew."""
     cluster = RecordingCluster(
         replica_class=compose(SNAPSHOT_CATCH_UP),
     )
@@ -127,7 +120,6 @@ def test_a_value_survives_a_catch_up() -> None:
 
 
 def test_a_client_is_answered_by_a_catch_up_too() -> None:
-    """If others got its value chosen meanwhile, the server says so, and proposes it no more."""
     cluster = RecordingCluster(manual=True, replica_class=compose(SNAPSHOT_CATCH_UP))
     cluster.start()
     call = cluster.submit_write("C", "z")
@@ -149,7 +141,6 @@ def test_a_client_is_answered_by_a_catch_up_too() -> None:
 
 
 def test_a_write_sent_to_a_follower_is_forwarded_to_the_master() -> None:
-    """Who must not propose hands it to the master, again until it is chosen."""
     cluster = RecordingCluster(replica_class=compose(WITH_MASTER))
     cluster.start()
     master = cluster.wait_for_master()
@@ -172,7 +163,6 @@ def test_a_write_sent_to_a_follower_is_forwarded_to_the_master() -> None:
 
 
 def test_a_retry_through_another_server_is_applied_once() -> None:
-    """A request keeps its id wherever the client asks again, and gets the same answer."""
     cluster = RecordingCluster()
     cluster.start()
     call = cluster.submit_write("A", "x")
@@ -195,11 +185,7 @@ def test_a_retry_through_another_server_is_applied_once() -> None:
 
 
 def test_a_request_that_waited_through_session_evictions_is_applied_once() -> None:
-    """
-    Who waited while more clients wrote than the chain remembers still gets the value written.
-
-    Its server has seen every link since, so it knows that the request is not in the chain.
-    """
+    """The server has seen every link since the request came, so it knows that none contains it."""
     settings = Settings(sessions_max=4, queue_max=3)
     cluster = RecordingCluster(replica_class=compose(WITH_MASTER), settings=settings)
     cluster.start()
@@ -220,7 +206,6 @@ def test_a_request_that_waited_through_session_evictions_is_applied_once() -> No
 
 
 def test_a_superseded_request_is_no_longer_forwarded() -> None:
-    """Once a later request of the client is in the chain, no server offers the earlier one."""
     cluster = RecordingCluster(replica_class=compose(WITH_MASTER))
     cluster.start()
     master = cluster.wait_for_master()

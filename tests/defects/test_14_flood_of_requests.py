@@ -1,4 +1,9 @@
-"""Defect 14: each client packet restarted the round, so that a flood was a livelock."""
+"""
+Defect 14 of the original: each client request restarted the round, so a flood caused livelock.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+Strategies are the mixins from which ``compose`` builds a replica class.
+"""
 
 import pytest
 from tests.defects.support import MASTERLESS, WITH_MASTER, RecordingCluster
@@ -12,7 +17,6 @@ REQUESTS = 2000
 
 
 def test_a_request_that_comes_during_a_round_does_not_disturb_it() -> None:
-    """However many come: there is one Prepare, and then its Accept."""
     cluster = RecordingCluster(manual=True)
     cluster.start()
     cluster.submit_write("A", "first")
@@ -34,16 +38,16 @@ def test_a_request_that_comes_during_a_round_does_not_disturb_it() -> None:
 @pytest.mark.parametrize("strategies", [MASTERLESS, WITH_MASTER], ids=["plain", "master"])
 def test_links_are_decided_all_through_a_flood(strategies: tuple[str, ...]) -> None:
     """
-    Requests that come faster than a round trip hinder no round.
+    Requests arrive faster than a round trip, and are refused at once if the queue is full.
 
-    Who finds the queue full is refused at once, in words. Everybody gets an answer: nearly all
-    others' values are chosen, and whose request waited behind more clients than the chain remembers
-    is told that its outcome is not known.
+    A few outcomes may be unknown: those of requests that waited behind more clients than the
+    session table holds.
     """
     cluster = RecordingCluster(replica_class=compose(strategies), traced=False)
     cluster.start()
     cluster.run_for(1)
-    start, before = cluster.time.now, cluster.link_in_progress("A")
+    start = cluster.time.now
+    before = cluster.link_in_progress("A")
     for number in range(REQUESTS):
         cluster.submit_write_at(start + FLOOD_SECONDS * number / REQUESTS, "A", f"{number}")
 

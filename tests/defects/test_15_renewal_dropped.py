@@ -1,4 +1,10 @@
-"""Defect 15: a renewal was dropped while a client's value was pending."""
+"""
+Defect 15 of the original: a master dropped its lease renewal while a write was pending.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+``weather`` is the simulator's network model. ``trusting()`` lists the servers that consider their
+own master lease valid. A master does so for ``held_lease_seconds``.
+"""
 
 from functools import partial
 from itertools import pairwise
@@ -14,11 +20,6 @@ SLOW_NETWORK = NetworkModel(delay_seconds_min=0.02, delay_seconds_max=0.04)
 
 @pytest.mark.slow
 def test_a_busy_master_renews_its_lease() -> None:
-    """
-    With clients' values always waiting, the lease is renewed in time, over and over.
-
-    The ancestor's master lost its mastership whenever it had work to do at the wrong moment.
-    """
     cluster = RecordingCluster(replica_class=compose(WITH_MASTER), weather=SLOW_NETWORK)
     cluster.start()
     master = cluster.wait_for_master()

@@ -1,4 +1,10 @@
-"""Defect 16: switching ``--master`` with a value in flight wedged the chain."""
+"""
+Defect 16 of the original: switching ``--master`` with a value in flight stalled the chain.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+Strategies are the mixins from which ``compose`` builds a replica class. ``trusting()`` lists the
+servers that consider their own master lease valid.
+"""
 
 import pytest
 from tests.defects.support import MASTERLESS, WITH_MASTER, RecordingCluster, chosen_link
@@ -13,11 +19,7 @@ MODES = {"on": (MASTERLESS, WITH_MASTER), "off": (WITH_MASTER, MASTERLESS)}
 def test_a_value_in_flight_survives_switching_master_mode(
     before: tuple[str, ...], after: tuple[str, ...]
 ) -> None:
-    """
-    What was accepted under one mode is read, and carried to its end, under the other.
-
-    Links say what kind they are; the mode says only who proposes.
-    """
+    """Each link carries its type, so both modes can read it. The mode only decides who proposes."""
     cluster = RecordingCluster(manual=True, replica_class=compose(before))
     cluster.preset_master("A")
     cluster.start()
@@ -46,7 +48,7 @@ def test_a_value_in_flight_survives_switching_master_mode(
 
 @pytest.mark.parametrize("first", ["A", "B", "C"])
 def test_servers_of_both_modes_serve_one_chain(first: str) -> None:
-    """They may be switched one by one; those without the strategy respect the leases as well."""
+    """Servers may be switched one by one, so masterless servers must respect leases too."""
     cluster = RecordingCluster()
     cluster.switch_strategies(WITH_MASTER)
     cluster.start(first)

@@ -1,4 +1,10 @@
-"""Defect 17: a value accepted but not learned before a full restart stayed stuck, then was lost."""
+"""
+Defect 17 of the original: a value accepted but not learned before a full restart got stuck.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+Here, an acceptor finishes the round itself after ``takeover_seconds``. Strategies are the mixins
+from which ``compose`` builds a replica class.
+"""
 
 import pytest
 from tests.defects.support import MASTERLESS, WITH_MASTER, RecordingCluster, chosen_link
@@ -11,11 +17,7 @@ from multipaxos.composition import compose
 def test_an_accepted_value_is_decided_without_a_new_request(
     accepted_by_a_quorum: bool,
 ) -> None:
-    """
-    After a full restart, whoever holds an acceptance finds out about it, by itself and soon.
-
-    In the ancestor the next request found the value in its way: one of the two was lost.
-    """
+    """In the original, the next request collided with the stuck value, and one of them was lost."""
     cluster = RecordingCluster(manual=True)
     cluster.start()
     cluster.submit_write("A", "x")
@@ -37,7 +39,6 @@ def test_an_accepted_value_is_decided_without_a_new_request(
 
 
 def test_a_request_right_after_the_restart_displaces_nothing() -> None:
-    """The value that may be chosen comes first, the request's own value next."""
     cluster = RecordingCluster(manual=True)
     cluster.start()
     cluster.submit_write("A", "x")
@@ -55,7 +56,6 @@ def test_a_request_right_after_the_restart_displaces_nothing() -> None:
 
 
 def test_followers_decide_the_accepted_value_of_a_dead_master() -> None:
-    """A master's value is finished by the others if that master stays away."""
     cluster = RecordingCluster(manual=True, replica_class=compose(WITH_MASTER))
     cluster.preset_master("A")
     cluster.start()

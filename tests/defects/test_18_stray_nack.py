@@ -1,4 +1,9 @@
-"""Defect 18: a stray nack at an idle server made it prepare for ever."""
+"""
+Defect 18 of the original: a stray Nack made an idle server send Prepares forever.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+``LOWEST`` is the proposal id that stands for "none yet".
+"""
 
 import pytest
 from tests.defects.support import RecordingCluster
@@ -11,7 +16,6 @@ from multipaxos.chain.effects import Timer
     "proposal_id", [ProposalID(2, "B"), LOWEST], ids=["an old round", "no round"]
 )
 def test_an_idle_server_does_nothing_on_a_nack(proposal_id: ProposalID) -> None:
-    """A nack concerns the round that it names; who has none under way begins none."""
     cluster = RecordingCluster(manual=True)
     cluster.start()
 
@@ -28,7 +32,6 @@ def test_an_idle_server_does_nothing_on_a_nack(proposal_id: ProposalID) -> None:
 
 
 def test_a_nack_for_a_decided_link_starts_no_round() -> None:
-    """Refusals that arrive after the link is decided are of no concern."""
     cluster = RecordingCluster()
     cluster.start()
     cluster.write("B", "x")

@@ -1,4 +1,9 @@
-"""Defect 19: one nack of three ended a round that had its quorum, and old nacks counted."""
+"""
+Defect 19 of the original: one Nack among three acceptors ended a round, and old Nacks counted.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based. With
+``manual=True``, the simulated network holds each message until the test delivers it.
+"""
 
 from tests.defects.support import RecordingCluster, chosen_link
 
@@ -6,7 +11,6 @@ from composable_paxos import Accept, Accepted, Nack, Prepare, Promise, ProposalI
 
 
 def test_one_nack_of_three_does_not_end_a_round() -> None:
-    """As long as a quorum can still promise and accept, the round goes on and succeeds."""
     cluster = RecordingCluster(manual=True)
     cluster.start()
     call = cluster.submit_write("A", "x")
@@ -27,7 +31,6 @@ def test_one_nack_of_three_does_not_end_a_round() -> None:
 
 
 def test_a_nack_of_an_earlier_round_does_not_count() -> None:
-    """A late or doubled refusal of the last round says nothing about this one."""
     cluster = RecordingCluster(manual=True)
     cluster.start()
     call = cluster.submit_write("A", "x")

@@ -1,4 +1,9 @@
-"""Defect 20: a server might sync with itself, and one that was behind got no answer."""
+"""
+Defect 20 of the original: a server could sync with itself, and a lagging proposer got no reply.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based. A
+server periodically sends ``Sync`` to a peer, which replies with any missed links in ``Decided``.
+"""
 
 import pytest
 from tests.defects.support import RecordingCluster, chosen_link
@@ -10,7 +15,6 @@ from multipaxos.chain.messages import Decided, Sync
 
 @pytest.mark.parametrize("servers", [("A",), ("A", "B"), ("A", "B", "C", "D", "E")])
 def test_a_server_syncs_with_every_peer_but_not_with_itself(servers: tuple[PeerID, ...]) -> None:
-    """Each sync goes to another server; over time, to every other one."""
     cluster = RecordingCluster(servers)
     cluster.start()
 
@@ -27,11 +31,7 @@ def test_a_server_syncs_with_every_peer_but_not_with_itself(servers: tuple[PeerI
 
 
 def test_a_lagging_server_is_caught_up_when_it_proposes() -> None:
-    """
-    Its request for a closed link is answered with what it lacks, at once.
-
-    In the ancestor the others were silent, until a sync happened to come along.
-    """
+    """In the original, the peers ignored the proposal, and the server waited for its next sync."""
     cluster = RecordingCluster(manual=True)
     cluster.start()
     cluster.drop_all()
@@ -50,7 +50,6 @@ def test_a_lagging_server_is_caught_up_when_it_proposes() -> None:
 
 
 def test_a_lagging_server_catches_up_when_it_sees_a_later_link() -> None:
-    """It need not wait for its own next sync either."""
     cluster = RecordingCluster(manual=True)
     cluster.start()
     cluster.drop_all()
@@ -62,5 +61,5 @@ def test_a_lagging_server_catches_up_when_it_sees_a_later_link() -> None:
     cluster.run_for(0.05)
 
     assert call.answered
-    # Link 2 was decided while C still asked: it will learn of that by the next greeting.
+    # Link 2 may be decided while C is catching up. C then learns it at the next sync.
     assert cluster.value_on_disk("C") in ("x", "y")

@@ -1,4 +1,9 @@
-"""Defect 21: one failed send ended a server's timers for good."""
+"""
+Defect 21 of the original: one failed send stopped a server's timers permanently.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based. An
+``Update`` is a client's request.
+"""
 
 from typing import Any
 
@@ -23,7 +28,7 @@ def closed_messenger(uid: PeerID) -> PeerMessenger:
 
 
 class UnpluggedCluster(RecordingCluster):
-    """A cluster whose servers send by their real messengers, without sockets, while unplugged."""
+    """A cluster in which every send fails, in a real messenger, while ``unplugged`` is true."""
 
     def __init__(self, **arguments: Any) -> None:
         self.messengers = {uid: closed_messenger(uid) for uid in CONFIG.servers}
@@ -39,11 +44,7 @@ class UnpluggedCluster(RecordingCluster):
 
 
 def test_timers_outlive_failed_sends() -> None:
-    """
-    While no send succeeds, a server goes on trying; once they do, it is as if nothing had been.
-
-    In the ancestor the first error in a timer's call was that timer's last.
-    """
+    """In the original, a timer never fired again once its callback had raised an error."""
     cluster = UnpluggedCluster()
     cluster.start()
     call = cluster.submit_write("A", "x")
@@ -60,7 +61,6 @@ def test_timers_outlive_failed_sends() -> None:
 
 
 def test_a_message_that_cannot_be_encoded_is_counted_not_raised() -> None:
-    """Whatever is wrong with one message, the ones after it are sent."""
     messenger = closed_messenger("A")
     unencodable = Update(request_id=RequestID("c", 1), command=("SET", "\ud800"), since=1)
     envelope = Envelope(

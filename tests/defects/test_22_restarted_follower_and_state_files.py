@@ -1,8 +1,12 @@
 """
-Defect 22: restarts.
+Defect 22 of the original: three problems with restarts.
 
-A restarted follower prepared against a live master that it did not know; an empty state file
-stopped the start; two processes could share one file.
+A restarted follower did not know the live master, and competed with it. An empty state file
+prevented the start. Two processes could share one state file.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+Strategies are the mixins from which ``compose`` builds a replica class. ``trusting()`` lists the
+servers that consider their own master lease valid. ``birth`` is a server's incarnation id.
 """
 
 import resource
@@ -33,7 +37,6 @@ def open_storage(kind: type[AnyStorage], directory: Path) -> AnyStorage:
 
 @pytest.mark.parametrize("restarted_as", [WITH_MASTER, MASTERLESS], ids=["master", "plain"])
 def test_a_restarted_follower_knows_the_master(restarted_as: tuple[str, ...]) -> None:
-    """It reads the master off its disk, disturbs no lease, and hands its clients' updates on."""
     cluster = RecordingCluster(replica_class=compose(WITH_MASTER))
     cluster.start()
     master = cluster.wait_for_master()
@@ -60,7 +63,6 @@ def test_a_restarted_follower_knows_the_master(restarted_as: tuple[str, ...]) ->
 def test_a_crash_while_the_file_is_made_does_not_stop_the_next_start(
     kind: type[AnyStorage], tmp_path: Path
 ) -> None:
-    """The first state appears under its name at once and whole; what is half made is ignored."""
     storage = open_storage(kind, tmp_path)
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, hard))
@@ -88,7 +90,6 @@ def test_a_crash_while_the_file_is_made_does_not_stop_the_next_start(
 def test_an_empty_file_counts_as_damaged_not_as_missing(
     kind: type[AnyStorage], tmp_path: Path
 ) -> None:
-    """What others emptied is refused with a sentence that says what to do, and that way works."""
     storage = open_storage(kind, tmp_path)
     storage.path.touch()
 
@@ -104,7 +105,6 @@ def test_an_empty_file_counts_as_damaged_not_as_missing(
 
 @STORAGES
 def test_one_process_at_a_time_holds_a_state_file(kind: type[AnyStorage], tmp_path: Path) -> None:
-    """A second one is told by which process, and takes over only when that one has let go."""
     first = open_storage(kind, tmp_path)
     first.save(Save(state=STATE))
     second = open_storage(kind, tmp_path)

@@ -1,4 +1,11 @@
-"""Defect 23: three fixed names, no history, no reads, and a None compared with numbers."""
+"""
+Defect 23 of the original: fixed server names, no history, no reads, None compared with numbers.
+
+"The original" is the example program of "Understanding Paxos", on which this project is based.
+Strategies are the mixins from which ``compose`` builds a replica class. With ``founded=False``, the
+servers must first agree on link 0, the ``Founding``. ``Nothing`` is a no-op link. ``birth`` is a
+server's incarnation id.
+"""
 
 from pathlib import Path
 
@@ -36,7 +43,6 @@ NAMES = ("north-1", "Z", "a_b", "7", "db-3", "eu", "us-west", "_", "the-ninth")
 @pytest.mark.parametrize("size", range(1, 10))
 @pytest.mark.parametrize("strategies", [MASTERLESS, WITH_MASTER], ids=["plain", "master"])
 def test_one_to_nine_servers_of_any_names_agree(strategies: tuple[str, ...], size: int) -> None:
-    """They found a chain, decide with a bare majority, and serve whoever comes back."""
     servers: tuple[PeerID, ...] = NAMES[:size]
     cluster = RecordingCluster(servers, replica_class=compose(strategies), founded=False)
     cluster.start()
@@ -54,7 +60,6 @@ def test_one_to_nine_servers_of_any_names_agree(strategies: tuple[str, ...], siz
 
 
 def test_servers_come_from_a_config_file(tmp_path: Path) -> None:
-    """Their number, names, machines and ports are the file's."""
     path = tmp_path / "cluster.toml"
     tables = [
         f'[servers.{name}]\npeer = "10.0.0.{n}:7101"\nclient = "10.0.0.{n}:7001"'
@@ -73,7 +78,6 @@ def test_servers_come_from_a_config_file(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("strategies", [MASTERLESS, WITH_MASTER], ids=["plain", "master"])
 def test_any_server_answers_reads(strategies: tuple[str, ...]) -> None:
-    """A read returns the newest value that anybody was told of, whichever server is asked."""
     cluster = RecordingCluster(replica_class=compose(strategies))
     cluster.start()
     cluster.run_for(3)
@@ -87,7 +91,6 @@ def test_any_server_answers_reads(strategies: tuple[str, ...]) -> None:
 
 
 def test_a_read_before_any_write_finds_nothing() -> None:
-    """The register begins empty; to read it is no error."""
     cluster = RecordingCluster()
     cluster.start()
 
@@ -98,7 +101,6 @@ def test_a_read_before_any_write_finds_nothing() -> None:
 
 
 def test_each_server_keeps_the_history() -> None:
-    """Every decided link is kept, in order, with its number, beside the state that it led to."""
     cluster = RecordingCluster(replica_class=compose(WITH_MASTER), founded=False)
     cluster.start()
     cluster.run_for(5)
@@ -120,8 +122,6 @@ def test_each_server_keeps_the_history() -> None:
 def test_the_history_is_on_the_disk(
     kind: type[SqliteStorage | JsonStorage], tmp_path: Path
 ) -> None:
-    """The newest links are there after a restart, as many as were asked to be kept."""
-
     def open_storage() -> SqliteStorage | JsonStorage:
         return kind(
             tmp_path, cluster="main", uid="A", machine=Register(), sessions_max=9, history_max=3
@@ -142,12 +142,10 @@ def test_the_history_is_on_the_disk(
 
 
 def test_nothing_accepted_is_below_every_acceptance() -> None:
-    """
-    "Nothing" is a number, the lowest: it compares with all others, in whatever order they come.
-
-    The ancestor compared None with numbers, and left its round with an error.
-    """
-    nothing, low, high = LOWEST, ProposalID(1, "A"), ProposalID(2, "C")
+    """The original used None for "nothing accepted", and failed when comparing it with a number."""
+    nothing = LOWEST
+    low = ProposalID(1, "A")
+    high = ProposalID(2, "C")
     for reports in ((nothing, low, high), (high, nothing, low), (low, high, nothing)):
         proposer = PaxosInstance("A", Quorums.majority("ABCDE"), AcceptorState(), lowest_number=2)
         proposer.propose_value("mine")
@@ -168,7 +166,6 @@ def test_nothing_accepted_is_below_every_acceptance() -> None:
 
 
 def test_none_cannot_be_proposed() -> None:
-    """None stands for "no value": who proposes it is told so."""
     proposer = PaxosInstance("A", Quorums.majority("ABC"), AcceptorState())
 
     with pytest.raises(ValueError, match="cannot be proposed"):

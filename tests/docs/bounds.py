@@ -1,4 +1,9 @@
-"""What is bounded, in words, and which constant of the code bounds it."""
+"""
+The text of the manual's page on limits, with placeholders for the constants in the code.
+
+``generated.py`` fills in the values. ``test_generated.py`` checks that each ``*_MAX`` constant is
+either mentioned here or listed as internal. The lab is the browser tool for studying Paxos runs.
+"""
 
 import importlib
 import re
@@ -56,19 +61,19 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "The memory that one command of a write uses while it runs: "
-            "<machines.keyspace.cost.COMMAND_MEMORY_BYTES_MAX> bytes. A write's [estimated processor "
-            "time](quota.md#costly-commands) is also limited."
+            "<machines.keyspace.cost.COMMAND_MEMORY_BYTES_MAX> bytes. A write's [estimated "
+            "processor time](quota.md#costly-commands) is also limited."
         ),
         (
-            "A key: <machines.declaring.command_parser.KEY_CHARACTERS_MAX> bytes. A pattern for `KEYS` or "
-            "`SCAN`: <machines.texts.patterns.PATTERN_CHARACTERS_MAX> bytes."
+            "A key: <machines.declaring.command_parser.KEY_CHARACTERS_MAX> bytes. A pattern for "
+            "`KEYS` or `SCAN`: <machines.texts.patterns.PATTERN_CHARACTERS_MAX> bytes."
         ),
         (
             "An element of a list, or a value in a hash or a stream: the same limit as for any "
-            "value, but never more than <machines.collections.data_types.LARGE_ELEMENT_BYTES_MAX> bytes. With "
-            "its control characters escaped as in JSON, the element must also fit in "
-            "<machines.collections.data_types.LARGE_ELEMENT_JSON_BYTES_MAX> bytes. Only the quota limits the "
-            "number of elements in a [collection](explanation/collections.md)."
+            "value, but never more than <machines.collections.data_types.LARGE_ELEMENT_BYTES_MAX> "
+            "bytes. With its control characters escaped as in JSON, the element must also fit in "
+            "<machines.collections.data_types.LARGE_ELEMENT_JSON_BYTES_MAX> bytes. Only the quota "
+            "limits the number of elements in a [collection](explanation/collections.md)."
         ),
         (
             "The name of a field in a hash, or a member of a set: "
@@ -76,8 +81,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "An entry of a stream, with all its fields and values: "
-            "<machines.collections.data_types.ELEMENT_BYTES_MAX> bytes. As an exception, a single value "
-            "may exceed that size if the rest of the entry fits in "
+            "<machines.collections.data_types.ELEMENT_BYTES_MAX> bytes. As an exception, a single "
+            "value may exceed that size if the rest of the entry fits in "
             "<machines.collections.streams.OTHER_FIELDS_BYTES_MAX> bytes."
         ),
         "An integer for `INCR`: <machines.keyspace.entries.INTEGER_MAX>.",
@@ -89,8 +94,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "A result that the servers remember in case the client retries: "
             "<machines.requests.RESULT_CHARACTERS_MAX> bytes. For a script, or a command that "
-            "removes data such as `LPOP`, the limit is <machines.requests.POPPED_RESULT_BYTES_MAX> bytes "
-            "of JSON. If the result was longer, a client that retries is told only that its "
+            "removes data such as `LPOP`, the limit is <machines.requests.POPPED_RESULT_BYTES_MAX> "
+            "bytes of JSON. If the result was longer, a client that retries is told only that its "
             "request was applied."
         ),
         (
@@ -99,14 +104,14 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<machines.guard.STATE_DEPTH_MAX> levels in the state."
         ),
         (
-            "A compressed input file of a `multipaxos` command: <text_file.DECOMPRESSED_CHARACTERS_MAX> bytes "
-            "after decompression."
+            "A compressed input file of a `multipaxos` command: "
+            "<text_file.DECOMPRESSED_CHARACTERS_MAX> bytes after decompression."
         ),
         (
             "The objects with [unknown fields](reference/clients.md#unknown-fields) that a typed "
             "dict remembers: all that are still in use. It frees the others after reading about "
-            "<client.codecs.origin_registry.SWEEP_BYTES_MIN> more bytes of such values, or more if many are "
-            "in use."
+            "<client.codecs.origin_registry.SWEEP_BYTES_MIN> more bytes of such values, or more if "
+            "many are in use."
         ),
     ],
     "Client and metrics ports": [
@@ -163,15 +168,15 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "A connection's name: <front_end.commands.redis_commands.NAME_BYTES_MAX> bytes. A "
-            "client's id: <chain.message_fields.CLIENT_LENGTH_MAX> bytes. The `name` that you pass to "
-            "`connect` becomes part of that id, and may be <client.servers.NAME_LENGTH_MAX> bytes "
-            "long."
+            "client's id: <chain.message_fields.CLIENT_LENGTH_MAX> bytes. The `name` that you pass "
+            "to `connect` becomes part of that id, and may be <client.servers.NAME_LENGTH_MAX> "
+            "bytes long."
         ),
         (
             "The distinct patterns that one user subscribes to at one server: "
             "<front_end.port.channels.PATTERNS_MAX> patterns of "
-            "<front_end.commands.subscriptions.PATTERN_CHARACTERS_MAX> bytes each. The parts of these "
-            "patterns that follow the first `*` may total "
+            "<front_end.commands.subscriptions.PATTERN_CHARACTERS_MAX> bytes each. The parts of "
+            "these patterns that follow the first `*` may total "
             "<front_end.port.channels.SEARCHED_CHARACTERS_MAX> bytes. A channel's name may be as "
             "long as a key."
         ),
@@ -182,14 +187,14 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "The channels whose subscribers a server reports to the other servers, for the counts "
-            "in the replies to `PUBLISH` and `PUBSUB`: <runtime.serving.cluster_subscribers.NAMES_MAX> "
-            "channels, whose names may total <runtime.serving.cluster_subscribers.CHARACTERS_MAX> bytes. A "
-            "server with more channels reports those that have had subscribers for the longest "
-            "time."
+            "in the replies to `PUBLISH` and `PUBSUB`: "
+            "<runtime.serving.cluster_subscribers.NAMES_MAX> channels, whose names may total "
+            "<runtime.serving.cluster_subscribers.CHARACTERS_MAX> bytes. A server with more "
+            "channels reports those that have had subscribers for the longest time."
         ),
         (
-            "A reply to `multipaxos history`: <runtime.serving.introspection.HISTORY_COUNT_MAX> links, "
-            "and <runtime.node.status.HISTORY_BYTES_MAX> bytes."
+            "A reply to `multipaxos history`: <runtime.serving.introspection.HISTORY_COUNT_MAX> "
+            "links, and <runtime.node.status.HISTORY_BYTES_MAX> bytes."
         ),
     ],
     "Scripts": [
@@ -205,8 +210,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "A script's processor time: <front_end.commands.script_protocol.SECONDS_MAX> s. Each "
             "Redis command that the script calls extends this limit, up to "
-            "<front_end.commands.script_protocol.SECONDS_WITH_COMMANDS_MAX> s in total. A script may "
-            "call <front_end.commands.script_protocol.COMMANDS_MAX> commands."
+            "<front_end.commands.script_protocol.SECONDS_WITH_COMMANDS_MAX> s in total. A script "
+            "may call <front_end.commands.script_protocol.COMMANDS_MAX> commands."
         ),
         "A script's wall-clock time: <front_end.commands.script_protocol.WAIT_SECONDS_MAX> s.",
         (
@@ -254,8 +259,9 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "A run: <instruments.lab.script_runner.EVENTS_MAX> events, and "
-            "<instruments.lab.script_runner.RUN_SECONDS_MAX> s to compute them. The lab checks a run for "
-            "linearizability only if it has at most <instruments.lab.final_checks.CALLS_MAX> requests."
+            "<instruments.lab.script_runner.RUN_SECONDS_MAX> s to compute them. The lab checks a "
+            "run for linearizability only if it has at most "
+            "<instruments.lab.final_checks.CALLS_MAX> requests."
         ),
         "A trace that the lab opens: <instruments.lab.trace_files.EVENTS_MAX> events.",
         (
@@ -265,7 +271,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         "A URL that shares a run: <instruments/lab/static/share-link.js:SHARE_LINK_MAX> bytes.",
     ],
 }
-"""What a user can meet, by the headings of the page on limits."""
+"""The limits that a user can hit, by heading."""
 
 INTERNAL = frozenset(
     {
@@ -476,11 +482,11 @@ INTERNAL = frozenset(
         "WRITTEN_KEYS_MAX",
     }
 )
-"""Bounds that only a reader of the code meets; there each says what it is for."""
+"""The limits that the manual leaves out. Each is explained where it is defined."""
 
 
 def constant_value(name: str) -> float:
-    """Return the constant *name* of a module below ``multipaxos``, or of a script of the lab."""
+    """Return the value of ``module.NAME`` or ``path.js:NAME``, both relative to ``multipaxos``."""
     script, _, declared = name.partition(":")
     if declared:
         source = read(f"src/multipaxos/{script}")

@@ -1,4 +1,4 @@
-"""The commands that the documents show: held against their definition, and run."""
+"""Validates and runs the shell commands that the manual shows, for the documentation tests."""
 
 import os
 import re
@@ -26,16 +26,16 @@ SUBCOMMANDS = {
 """All commands of ``multipaxos``, by name."""
 
 WRAPPER_SCRIPTS = {"server.py": "server", "client.py": "client"}
-"""The ancestor's two commands, at the root of a checkout."""
+"""Scripts in the repository's root, and the subcommand that each runs."""
 
 KILL = re.compile(r"kill -(?P<signal>9|INT) (?P<process>\d+)( +#.*)?")
-"""How a reader ends one server from another terminal, by the process id that it printed."""
+"""Matches a command that stops a server by its process id."""
 
 REDIS_CLI = re.compile(r"redis-cli -p (?P<port>\d+) (?P<rest>.+)")
-"""How a reader asks the server at a port with the client of Redis."""
+"""Matches a command that sends a request with ``redis-cli``."""
 
 REMOVE = re.compile(r"rm (?P<pattern>state/\w+\.\*)")
-"""How a reader loses a server's state."""
+"""Matches a command that deletes a server's state files."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,7 +79,7 @@ def multipaxos_arguments(command: str) -> list[str] | None:
 
 
 def check_command(command: str) -> None:
-    """Hold *command* against the definition of the command line: AssertionError if it is wrong."""
+    """Assert that *command* is valid for our command line parser, without running it."""
     if command == "echo $?" or KILL.fullmatch(command) or REMOVE.fullmatch(command):
         return
     if shlex.split(command)[0] == "redis-cli":
@@ -98,7 +98,7 @@ def check_command(command: str) -> None:
 
 
 def check_shell(command: str) -> None:  # noqa: C901 - a case for each program
-    """Hold *command*, typed at the root of a checkout, against what there is."""
+    """Assert that the files, make targets and options that *command* names exist."""
     match shlex.split(command, comments=True):
         case ["make", target, *variables]:
             makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
@@ -110,7 +110,7 @@ def check_shell(command: str) -> None:  # noqa: C901 - a case for each program
             "openssl" | "scp" | "ssh" | "export" | "(for" | "mv" | "cp" | "rm" | "sleep",
             *_,
         ]:
-            pass  # tests/tls and tools/hosts run what is said of certificates and of a set-up.
+            pass  # tests/tls and tools/hosts run the instructions for certificates and deployment.
         case ["kubectl", *_] | [".venv/bin/pip", "download", *_]:
             pass  # tests/cli looks for the files that they name.
         case [str(pip), "install", str(requirement)] if Path(pip).name == "pip":
@@ -133,7 +133,7 @@ def check_shell(command: str) -> None:  # noqa: C901 - a case for each program
 
 
 def check_requirement(requirement: str) -> None:
-    """Hold a folder, a git URL or a wheel that pip is to install against our distributions."""
+    """Assert that a pip *requirement* (folder, git URL or wheel) names one of our distributions."""
     projects = {
         path.parent: tomllib.loads(path.read_text(encoding="utf-8"))["project"]
         for path in (ROOT / "pyproject.toml", *ROOT.glob("packaging/*/pyproject.toml"))
@@ -156,7 +156,7 @@ def check_requirement(requirement: str) -> None:
 
 
 def check_pytest(arguments: list[str]) -> None:
-    """Hold *arguments* against the tests there are, and the options that they add."""
+    """Assert that the paths and options among pytest's *arguments* exist."""
     options = iter(arguments)
     for option in options:
         if option in ("-m", "-k"):
@@ -172,9 +172,10 @@ def check_pytest(arguments: list[str]) -> None:
 
 def run_in_process(block: Block, directory: Path) -> str:
     """
-    Run the commands of *block*, none of which needs a server, and return the session.
+    Run the commands of *block*, none of which needs a server, and return the transcript.
 
-    They run inside this process, which has imported what they need; but for the reader's own files.
+    They run in this process to save import time. Only the files that the document tells the reader
+    to create are imported again.
     """
     for name, text in files_defined_before(block).items():
         (directory / name).write_text(text, encoding="utf-8")
@@ -214,6 +215,6 @@ def run(
 
 
 def environment(directory: Path) -> dict[str, str]:
-    """Return the environment in which state is kept below *directory* unless --data says else."""
+    """Return an environment in which the default state directory is below *directory*."""
     inherited = {name: value for name, value in os.environ.items() if name != "FORCE_COLOR"}
     return {**inherited, "XDG_STATE_HOME": str(directory / "state-home"), "COLUMNS": "80"}

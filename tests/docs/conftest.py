@@ -1,10 +1,9 @@
-"""Options of these tests."""
+"""The pytest option that updates the generated parts of the documentation."""
 
 import pytest
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Let a person rewrite what the documents show, to read the difference before committing it."""
     parser.addoption(
         "--rewrite-docs",
         action="store_true",

@@ -1,4 +1,4 @@
-"""The documents and their code blocks, as the tests need them."""
+"""Finds, parses and rewrites the project's Markdown documents, for the documentation tests."""
 
 import re
 from dataclasses import dataclass
@@ -6,7 +6,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 LOCAL_LAB_URL = "http://127.0.0.1:7800"
-"""Where links to the story's pictures and to runs lead; test_lab.py checks them."""
+"""The address of the lab, our browser tool for studying Paxos. test_lab.py checks links to it."""
 
 _FENCE = re.compile(r"(?P<ticks>```+)(?P<info>.*)")
 
@@ -26,7 +26,7 @@ class Block:
 
     @property
     def location(self) -> str:
-        """Where the block stands, for messages and test names."""
+        """The document and line number, for messages and test ids."""
         return f"{self.document}:{self.line}"
 
 
@@ -39,7 +39,6 @@ def documents() -> list[str]:
 
 
 def read(document: str) -> str:
-    """Return the text of *document*."""
     return (ROOT / document).read_text(encoding="utf-8")
 
 
@@ -49,7 +48,7 @@ def blocks_in(document: str) -> list[Block]:
 
 
 def files_defined_before(block: Block) -> dict[str, str]:
-    """Return what a reader who has come to *block* has written into files, by their names."""
+    """Return the files that the document tells the reader to create before *block*, by name."""
     texts = [
         earlier.text
         for earlier in blocks_in(block.document)
@@ -64,7 +63,7 @@ def all_blocks() -> list[Block]:
 
 
 def prose_lines(document: str) -> list[tuple[int, str]]:
-    """Return the numbered lines of *document* that are in no block, the fences left out too."""
+    """Return the numbered lines of *document* that are outside its code blocks and their fences."""
     lines = list(enumerate(read(document).splitlines(), start=1))
     for block in blocks_in(document):
         end = block.line + len(block.text.splitlines()) + 1
@@ -73,16 +72,17 @@ def prose_lines(document: str) -> list[tuple[int, str]]:
 
 
 def rewrite(block: Block, text: str) -> None:
-    """Put *text* in place of what *block* shows, in its document."""
+    """Replace the contents of *block* with *text* in its document."""
     path = ROOT / block.document
     lines = path.read_text(encoding="utf-8").splitlines(keepends=True)
-    first, last = block.line, block.line + len(block.text.splitlines())
+    first = block.line
+    last = block.line + len(block.text.splitlines())
     assert "".join(lines[first:last]) == block.text, f"{block.location} has moved: run this again"
     path.write_text("".join([*lines[:first], text, *lines[last:]]), encoding="utf-8")
 
 
 def section(document: str, heading: str) -> str:
-    """Return what stands below *heading* in *document*, up to the next one of its rank or above."""
+    """Return the text below *heading*, up to the next heading of the same or a higher level."""
     level = len(heading) - len(heading.lstrip("#"))
     _, found, rest = read(document).partition(f"\n{heading}\n")
     assert found, f"{document} has no heading {heading!r}"
@@ -96,7 +96,8 @@ def _parse_blocks(document: str, text: str) -> list[Block]:
     for number, line in enumerate(text.splitlines(), start=1):
         fence = _FENCE.fullmatch(line.strip())
         if open_fence is None and fence:
-            open_fence, body_lines = (number, fence["ticks"], fence["info"].strip()), []
+            open_fence = (number, fence["ticks"], fence["info"].strip())
+            body_lines = []
         elif open_fence is not None and line.strip() == open_fence[1]:
             content = "\n".join(body_lines) + "\n"
             blocks.append(

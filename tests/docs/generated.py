@@ -1,4 +1,13 @@
-"""What the program writes about itself into the documents, between two comments each."""
+"""
+Generates the manual's reference sections from the code.
+
+Each section is enclosed by ``<!-- generated: NAME -->`` and ``<!-- end -->``, where NAME is a
+function in ``GENERATORS``. ``test_generated.py`` compares or rewrites the sections.
+
+Strategies are the mixins that make up a replica, and hooks are the methods that they override.
+``Express`` is the fast-path strategy. ``Dictionary.forms`` declares the syntax of the Redis
+commands.
+"""
 
 import ast
 import inspect
@@ -60,7 +69,7 @@ _SECTION = re.compile(r"<!-- generated: (?P<name>\w+) -->\n(?P<text>.*?)<!-- end
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GeneratedSection:
-    """The generated part *name* of *document*, and its *text* as it stands there."""
+    """The generated section *name* of *document*, with its current *text*."""
 
     document: str
     name: str
@@ -68,7 +77,6 @@ class GeneratedSection:
 
 
 def generated_sections(document: str) -> list[GeneratedSection]:
-    """Return the generated parts of *document*."""
     return [
         GeneratedSection(document=document, name=match["name"], text=match["text"])
         for match in _SECTION.finditer(read(document))
@@ -76,7 +84,7 @@ def generated_sections(document: str) -> list[GeneratedSection]:
 
 
 def rewrite_section(section: GeneratedSection, text: str) -> None:
-    """Put *text* in place of what *section* holds."""
+    """Replace the contents of *section* with *text* in its document."""
     path = ROOT / section.document
     before, begin, rest = path.read_text(encoding="utf-8").partition(_BEGIN.format(section.name))
     assert rest.startswith(section.text), f"{section.document} has changed: run this again"
@@ -112,7 +120,7 @@ def _first_line(documented: object) -> str:
 
 
 def _attribute_docstrings(cls: type) -> Mapping[str, str]:
-    """Return the strings that stand below the attributes of a class, by the attribute's name."""
+    """Return the docstrings of the attributes of *cls*, by attribute name."""
     (tree,) = ast.parse(textwrap.dedent(inspect.getsource(cls))).body
     assert isinstance(tree, ast.ClassDef)
     docstrings = {}
@@ -150,11 +158,10 @@ def _option_help(name: str) -> Mapping[str, str]:
     command = SUBCOMMANDS[name]
     context = click.Context(command, info_name=name)
     options = [param for param in command.params if isinstance(param, click.Option)]
+    records = (option.get_help_record(context) for option in options)
     return {
         usage: _RANGE.sub(r" From \1 to \2.", _DEFAULT.sub(r" Default: \1.", help_text))
-        for usage, help_text in filter(
-            None, (option.get_help_record(context) for option in options)
-        )
+        for usage, help_text in filter(None, records)
     }
 
 
@@ -201,21 +208,23 @@ def _describe_command(name: str) -> str:
     pieces = command.collect_usage_pieces(context)
     usage = " ".join([name, *(piece for piece in pieces if piece != "[OPTIONS]")])
     specific_options = {
-        u: help_text
-        for u, help_text in _option_help(name).items()
-        if _shared_options().get(u) != help_text
+        option: help_text
+        for option, help_text in _option_help(name).items()
+        if _shared_options().get(option) != help_text
     }
     described = {} if name in _TOOLS else specific_options
     named = [usage.split()[0] for usage in _option_help(name) if usage not in described]
     help_text = " ".join((command.help or "").strip().partition("\n\n")[0].split())
-    return "".join(
-        (
-            f"### {name}\n\n{f'`{usage}`: ' if usage != name else ''}{help_text}",
-            f" Options: {_option_names(_collapse_groups(named))}" if named else "",
-            "\n" if not named else ", and:\n" if described else ".\n",
-            _definition_list(described) if described else "\n",
-        )
-    )
+    text = f"### {name}\n\n"
+    if usage != name:
+        text += f"`{usage}`: "
+    text += help_text
+    if named:
+        text += f" Options: {_option_names(_collapse_groups(named))}"
+        text += ", and:" if described else "."
+    if described:
+        return f"{text}\n{_definition_list(described)}"
+    return f"{text}\n\n"
 
 
 def _definition_list(described: Mapping[str, str]) -> str:
@@ -228,7 +237,7 @@ def commands() -> str:
 
 
 def tools() -> str:
-    """Describe the other commands."""
+    """Describe the commands for study and testing."""
     return "\n" + "".join(map(_describe_command, _TOOLS))
 
 
@@ -251,13 +260,9 @@ def shared_options() -> str:
 # ------------------------------------------------------------------------------- what a server does
 
 
+_COLLECTION_MODULES = (lists, hashes, sets, sorted_sets, sorted_set_ranges, blocking_pops)
 _COLLECTION_COMMANDS = [
-    *chain(
-        *(
-            one.COMMANDS
-            for one in (lists, hashes, sets, sorted_sets, sorted_set_ranges, blocking_pops)
-        )
-    ),
+    *chain.from_iterable(module.COMMANDS for module in _COLLECTION_MODULES),
     "SORT",
     "SORT_RO",
     *STREAM_COMMANDS,
@@ -290,9 +295,10 @@ def collections() -> str:
 
 
 def _syntax_table(commands: Iterable[str], *, by_kind: bool = False) -> str:
-    """Return a table in which those with the same arguments share a row."""
+    """Return a table in which commands with the same arguments share a row."""
     by_arguments = defaultdict(list)
     for name in commands:
+        # The first letter stands for the data type. List commands begin with L or R.
         kind = name[0].replace("R", "L") if by_kind else ""
         by_arguments[kind, Dictionary.forms[name].usage.partition(" ")[2]].append(name)
     return _table(
@@ -321,7 +327,7 @@ def settings() -> str:
 
 
 def unexplored() -> str:
-    """List the default strategies that the explorer leaves out."""
+    """List the default strategies that the model checker leaves out."""
 
     def left_out(*, master: bool, has_bug: bool = False) -> str:
         explored = explored_strategies(master=master, has_bug=has_bug)
@@ -389,7 +395,7 @@ def hooks() -> str:
     extended = {
         name
         for mixin in STRATEGIES.values()
-        if mixin is not Express  # It takes whole events, and extends nothing.
+        if mixin is not Express  # It handles whole events, and extends no hook.
         for name, value in vars(mixin).items()
         if getattr(value, "__override__", False)
     } | {"may_propose", "receive_from_ahead"}  # Only users' strategies extend these.
@@ -401,15 +407,16 @@ def hooks() -> str:
     assert set(_MAIN_HOOKS) <= set(names)
     receiving = [name for name in names if re.match(r"receive_(?!from_)", name)]
     others = [name for name in names if name not in (*_MAIN_HOOKS, *receiving)]
+    summaries = {name: _first_line(getattr(SpeedHooks, name)) for name in _MAIN_HOOKS}
     return (
-        f"{_definition_list({name: _first_line(getattr(SpeedHooks, name)) for name in _MAIN_HOOKS})}"
+        f"{_definition_list(summaries)}"
         f"The other hooks are {_code_list(others)}, and the `receive_` methods for "
         "[messages](wire-format.md#messages), such as `receive_prepare`.\n\n"
     )
 
 
 def metrics() -> str:
-    """List the metrics by type, as they describe themselves."""
+    """List the metrics by type, with their help texts."""
     server = MonitoredServer()
     server.peer_silence_seconds = {"B": 1.0}
     server.sample_peer_clock("B")
@@ -438,7 +445,7 @@ def metrics() -> str:
 
 
 def alarms() -> str:
-    """List the alarms for Prometheus."""
+    """List the Prometheus alerting rules."""
     (group,) = yaml.safe_load(read("packaging/monitoring/alarms.yml"))["groups"]
     return _table(
         ("alarm", "after", "meaning", "what to do"),
@@ -455,7 +462,7 @@ def alarms() -> str:
 
 
 def bounds() -> str:
-    """List what is bounded, with the values in the code."""
+    """List the limits, with their values from the code."""
     return "\n" + "".join(
         f"### {heading}\n" + _list(PLACEHOLDER.sub(_format_bound, line) for line in lines)
         for heading, lines in BOUNDS.items()
@@ -472,11 +479,11 @@ def _format_bound(placeholder: re.Match[str]) -> str:
     return _format_number(value) + (placeholder["bytes"] or "")
 
 
-# ------------------------------------------------------------------------------- how it is attacked
+# ------------------------------------------------------------------------------------ testing tools
 
 
 def bugs() -> str:
-    """List the bugs, by topic."""
+    """List the bugs that can be injected on purpose, by topic."""
     rows = []
     for topic, members in bugs_by_topic().items():
         rows.append((f"**{topic}**", "", ""))
@@ -492,20 +499,20 @@ def bugs() -> str:
 
 
 def script_settings() -> str:
-    """List the settings of a script."""
+    """List the settings of the simulator's scenario scripts."""
     return _commands_of_scripts(are_settings=True)
 
 
 def script_commands() -> str:
-    """List the commands of a script."""
+    """List the commands of the simulator's scenario scripts."""
     return _commands_of_scripts(are_settings=False)
 
 
 def _commands_of_scripts(*, are_settings: bool) -> str:
     help_text = {
-        n: _first_line(handler)
-        for n, handler in COMMANDS.items()
-        if (n in SETTINGS) is are_settings
+        name: _first_line(handler)
+        for name, handler in COMMANDS.items()
+        if (name in SETTINGS) is are_settings
     }
     return _list(
         line if line.startswith(f"`{name}") else f"`{name}`: {line[0].lower()}{line[1:]}"
@@ -514,8 +521,8 @@ def _commands_of_scripts(*, are_settings: bool) -> str:
 
 
 GENERATORS: Mapping[str, Callable[[], str]] = {
-    write.__name__: write
-    for write in (
+    generator.__name__: generator
+    for generator in (
         alarms,
         bounds,
         bugs,
@@ -535,4 +542,4 @@ GENERATORS: Mapping[str, Callable[[], str]] = {
         unexplored,
     )
 }
-"""What writes each part, by the part's name."""
+"""The function that generates each section, by the section's name."""

@@ -1,4 +1,9 @@
-"""The table of the strategies that override each hook, and of what the fast path bypasses."""
+"""
+Generates the manual's table of which strategies override each hook.
+
+Strategies are the mixins that make up a replica, and hooks are the methods of its base class. The
+table also shows which overrides are bypassed by ``express``, the fast-path strategy.
+"""
 
 import sys
 from types import CodeType, FrameType, FunctionType

@@ -1,4 +1,4 @@
-"""The tables of the documents."""
+"""Parses Markdown tables, for the documentation tests."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,8 @@
-"""The API reference shows each method as a caller gets it."""
+"""
+The generated API reference shows each method's real signature and docstring.
+
+Recipes are the client's coordination classes, such as locks and queues.
+"""
 
 import inspect
 import re
@@ -34,7 +38,7 @@ def test_each_method_has_its_own_parameters_and_docstring(page: str) -> None:
 
 
 def test_the_options_of_a_recipe_are_spelled_out(page: str) -> None:
-    """The source declares them once, for all recipes."""
+    """The source declares the options only once, for all recipes."""
     queue = page.partition("class Queue(")[2].partition("```")[0]
 
     assert "session: Store | Session," in queue

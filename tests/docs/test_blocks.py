@@ -1,4 +1,10 @@
-"""Every code block of the documents is executed, or held against what it shows."""
+"""
+Every code block in the documentation is executed, or checked against the code.
+
+A block's kind is the info string of its fence, and selects a check in ``CHECKS``. "Live" blocks
+need real servers. ``multipaxos attack`` is our Maelstrom-style tester, "hall" is the manual's
+example application, and strategies are the mixins that make up a replica.
+"""
 
 import contextlib
 import io
@@ -44,70 +50,65 @@ from multipaxos.runtime.storage.backup_file import BackupReader
 
 
 def check_python(_block: Block, _directory: Path) -> None:
-    """Leave it to those who run all Python of a document, and know what was printed before."""
+    """Do nothing. Other tests run all of a document's Python in order, and compare the output."""
 
 
 def check_live_python(block: Block, _directory: Path) -> None:
-    """Compile it; tests/live runs it, and compares what it prints."""
+    """Compile the block. tests/live runs it, and compares the output."""
     compile(block.text, block.location, "exec")
 
 
 def check_toml(block: Block, directory: Path) -> None:
-    """Load it as a configuration, without the password that is to be beside it."""
+    """Load the block as a configuration, without reading its password file."""
     path = directory / "cluster.toml"
     path.write_text(block.text, encoding="utf-8")
     assert load_config(path, reads_password=False).servers
 
 
 def check_users(block: Block, _directory: Path) -> None:
-    """Load it as a users' file."""
     assert parse_users(block.text)
 
 
 def check_pyproject(block: Block, _directory: Path) -> None:
-    """Find the distribution of each of its dependencies in the folder that it names."""
+    """Check that each dependency names the subdirectory that contains its distribution."""
     for requirement in tomllib.loads(block.text)["project"]["dependencies"]:
         project = ROOT / requirement.partition("#subdirectory=")[2] / "pyproject.toml"
-        assert (
-            tomllib.loads(project.read_text("utf-8"))["project"]["name"] == requirement.split()[0]
-        )
+        metadata = tomllib.loads(project.read_text("utf-8"))["project"]
+        assert metadata["name"] == requirement.split()[0]
 
 
 def check_datagram(block: Block, _directory: Path) -> None:
-    """Decode it, and encode that again: the same fields with the same values."""
+    """Check that the message survives a round trip through the codec."""
     datagram = codec.encode_envelope(codec.decode_envelope(block.text.encode()))
     assert json.loads(datagram) == json.loads(block.text)
 
 
 def check_snapshot(block: Block, _directory: Path) -> None:
-    """Find it in the example of a catch-up, which another test decodes."""
+    """Compare the block with the snapshot in the catch-up example, which another test decodes."""
     assert json.loads(message_examples()["catch_up"])["snapshot"] == json.loads(block.text)
 
 
 def check_votes_and_snapshot(block: Block, _directory: Path) -> None:
-    """Decode it as a durable state, and encode that again."""
+    """Check that the durable state survives a round trip through the codec."""
     state = codec.decode_state(expand_placeholders(block.text).encode())
     assert json.loads(codec.encode_state(state)) == json.loads(expand_placeholders(block.text))
 
 
 def check_backup(block: Block, _directory: Path) -> None:
-    """Read it as a whole backup."""
     assert list(BackupReader(io.BytesIO(block.text.encode())).entries())
 
 
 def check_trace(block: Block, _directory: Path) -> None:
-    """Read the lines as a trace."""
     assert list(trace.check_trace(map(trace.parse_line, block.text.splitlines())))
 
 
 def check_prometheus(block: Block, _directory: Path) -> None:
-    """See that Prometheus would load the alarms, and that they would know the servers' job."""
+    """Check that the alerting rules exist, and that they match the servers' job name."""
     settings = yaml.safe_load(block.text)
     alarms = ROOT / "packaging/monitoring" / settings["rule_files"][0]
     servers, proxies = (job["job_name"] for job in settings["scrape_configs"])
-    assert 'up{job=~".*multipaxos.*", job!~".*(proxy|valkey).*"}' in alarms.read_text(
-        encoding="utf-8"
-    )
+    alerting_rules = alarms.read_text(encoding="utf-8")
+    assert 'up{job=~".*multipaxos.*", job!~".*(proxy|valkey).*"}' in alerting_rules
     assert ("multipaxos" in servers, "proxy" in servers) == (True, False)
     assert ("multipaxos" in proxies, "proxy" in proxies) == (True, True)
 
@@ -119,7 +120,7 @@ def check_patroni(block: Block, _directory: Path) -> None:
 
 
 def check_compose(block: Block, _directory: Path) -> None:
-    """Find a service for each voter, with its name and a volume for its directory."""
+    """Check that each voter has a service, with its host name and a volume for its directory."""
     services = yaml.safe_load(block.text)["services"]
     variables = services["app-0"]["environment"]
     for voter in variables[ENVIRONMENT_VARIABLES["peers"]].split(", "):
@@ -130,23 +131,21 @@ def check_compose(block: Block, _directory: Path) -> None:
 
 
 def check_stateful_set(block: Block, _directory: Path) -> None:
-    """Find the pods' names on the list of voters, and the directory on their volume."""
+    """Check that the pods are listed as voters, and that the directory is on their volume."""
     service, budget, pods = yaml.safe_load_all(block.text)
     (container,) = pods["spec"]["template"]["spec"]["containers"]
     variables = {variable["name"]: variable.get("value") for variable in container["env"]}
     name, domain = pods["metadata"]["name"], service["metadata"]["name"]
-    assert variables[ENVIRONMENT_VARIABLES["peers"]] == ", ".join(
-        f"{name}-{n}.{domain}" for n in range(3)
-    )
-    assert variables[ENVIRONMENT_VARIABLES["directory"]].startswith(
-        container["volumeMounts"][0]["mountPath"]
-    )
+    peers = ", ".join(f"{name}-{number}.{domain}" for number in range(3))
+    assert variables[ENVIRONMENT_VARIABLES["peers"]] == peers
+    mount_path = container["volumeMounts"][0]["mountPath"]
+    assert variables[ENVIRONMENT_VARIABLES["directory"]].startswith(mount_path)
     assert variables[ENVIRONMENT_VARIABLES["me"]] == f"$(POD_NAME).{domain}"
     assert budget["spec"]["selector"] == pods["spec"]["selector"]
 
 
 def check_one_off_pod(block: Block, _directory: Path) -> None:
-    """Find the StatefulSet's image, list and secret in it; tools/containers runs it."""
+    """Check for the StatefulSet's image, peers and secret. tools/containers runs the pod."""
     (pods,) = (
         other_block
         for other_block in blocks_in("docs/deploy.md")
@@ -158,14 +157,14 @@ def check_one_off_pod(block: Block, _directory: Path) -> None:
 
 
 def check_service(block: Block, _directory: Path) -> None:
-    """Find its command in the Django guide; tools/hosts runs it."""
+    """Check that the systemd unit's command is in the Django guide. tools/hosts runs the unit."""
     (command,) = re.findall(r"ExecStart=/opt/hall/.venv/bin/(.*)", block.text)
     assert any(command in other_block.text for other_block in blocks_in("docs/django.md"))
     assert "KillMode=process" in block.text.splitlines()
 
 
 def check_procedure(block: Block, _directory: Path) -> None:
-    """Check the syntax, and our commands in it; tools/containers or tools/hosts types it all."""
+    """Check the shell syntax and our commands. tools/containers or tools/hosts runs the block."""
     if bash := shutil.which("bash"):
         pasted = re.sub(r"(?m)^\$ ", "", block.text)
         subprocess.run([bash, "-n", "-c", pasted], check=True)
@@ -174,7 +173,7 @@ def check_procedure(block: Block, _directory: Path) -> None:
 
 
 def checked_by_another_test(_block: Block, _directory: Path) -> None:
-    """Leave it to test_generated_blocks_match_the_code, which can rewrite it."""
+    """Do nothing. See test_generated_blocks_match_the_code, or the test that ``CHECKS`` names."""
 
 
 def check_layers(block: Block, _directory: Path) -> None:
@@ -189,23 +188,23 @@ def check_layers(block: Block, _directory: Path) -> None:
 
 
 def check_scenario(block: Block, _directory: Path) -> None:
-    """Find it, word for word, in a golden scenario file."""
+    """Check that the block appears verbatim in a golden scenario file."""
     scenarios = (ROOT / "src/multipaxos/instruments/scenarios").glob("*.txt")
     assert any(block.text in path.read_text(encoding="utf-8") for path in scenarios)
 
 
 def check_live_console(block: Block, _directory: Path) -> None:
-    """Hold each command against the command line's definition; tests/live runs them."""
+    """Check that the commands parse. tests/live runs them."""
     check_command_lines(block)
 
 
 def check_serverless_console(block: Block, _directory: Path) -> None:
-    """Hold each command against the command line's definition; another test runs them."""
+    """Check that the commands parse. Another test runs them."""
     check_command_lines(block)
 
 
 def check_attack_transcript(block: Block, _directory: Path) -> None:
-    """Hold init against what the attack sends, and each reply against the request before it."""
+    """Check that the init message is the real one, and that each reply matches its request."""
     lines = [json.loads(line[2:]) for line in block.text.splitlines()]
     assert lines[0] == init_line("n1", lines[0]["body"]["node_ids"])
     for before, line in itertools.pairwise(lines):
@@ -217,20 +216,19 @@ def check_attack_transcript(block: Block, _directory: Path) -> None:
 
 
 def check_unit(block: Block, _directory: Path) -> None:
-    """Hold an override of a unit's command against the command line; tools/hosts installs it."""
+    """Check that the command in a systemd override parses. tools/hosts installs the override."""
     section, cleared, command = block.text.splitlines()
     assert (section, cleared) == ("[Service]", "ExecStart=")
     check_command(command.removeprefix("ExecStart=/opt/multipaxos/.venv/bin/").replace("%i", "A"))
 
 
 def check_shell_block(block: Block, _directory: Path) -> None:
-    """Hold what is typed into a shell against what the checkout offers."""
+    """Check that the files, make targets and options in the commands exist."""
     for line in block.text.replace(" && \\\n", "\n").replace("\\\n", " ").splitlines():
         check_shell(line.removeprefix("$ "))
 
 
 def check_command_lines(block: Block) -> None:
-    """Hold each command against the command line's definition."""
     commands = [line for line in block.text.splitlines() if line.startswith("$ ")]
     assert commands, "a console block has lines that begin with $"
     for line in commands:
@@ -272,7 +270,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "text scenario": check_scenario,
     "console": check_serverless_console,
     "console live": check_live_console,
-    "console course": check_serverless_console,  # tests/attack runs it, after the starter is written.
+    "console course": check_serverless_console,  # tests/attack runs it.
     "console hall": checked_by_another_test,  # tests/live/test_objects.py runs it.
     "console join": checked_by_another_test,  # tests/live/test_join_guide.py runs it.
     "console compose": check_procedure,
@@ -280,14 +278,13 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "console systemd": check_procedure,
     "console shell": check_shell_block,
 }
-"""Whatever is not in here must not be in a document."""
+"""The check for each kind of block. Documents may contain no other kinds."""
 
 
 @pytest.mark.parametrize(
     "block", [pytest.param(block, id=block.location) for block in all_blocks()]
 )
 def test_each_block_passes_the_check_for_its_kind(block: Block, tmp_path: Path) -> None:
-    """Nothing in the documents is only claimed: each kind of block has its check."""
     assert block.kind in CHECKS, (
         f"{block.location}: no test knows blocks of the kind {block.kind!r}"
     )
@@ -331,7 +328,6 @@ BLOCK_GENERATORS = {
     ],
 )
 def test_generated_blocks_match_the_code(block: Block, request: pytest.FixtureRequest) -> None:
-    """A picture of a run is drawn again, a stack of strategies printed again."""
     assert_or_rewrite(block, BLOCK_GENERATORS[block.kind](), request)
 
 
@@ -342,31 +338,25 @@ def test_generated_blocks_match_the_code(block: Block, request: pytest.FixtureRe
 def test_a_session_prints_what_is_shown(
     block: Block, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
-    """
-    The commands of a block run one after the other, and need no servers.
-
-    How fast the machine is, and how much memory it takes, is another time another number.
-    """
     printed = run_in_process(block, tmp_path)
-    if not re.fullmatch(
-        session_pattern(strip_measurements(block.text)), strip_measurements(printed)
-    ):
+    pattern = session_pattern(strip_measurements(block.text))
+    if not re.fullmatch(pattern, strip_measurements(printed)):
         assert_or_rewrite(block, printed, request)
 
 
 def session_pattern(documented: str) -> re.Pattern[str]:
-    """Return what matches a session that is *documented*, where a line ``...`` stands for any lines."""
+    """Return a pattern for a *documented* transcript, in which a line ``...`` matches any lines."""
     parts = re.split(r"^\.\.\.\n", documented, flags=re.MULTILINE)
     return re.compile("(?:.*\n)*".join(map(re.escape, parts)))
 
 
 def strip_measurements(text: str) -> str:
-    """Return *text* without what was measured."""
+    """Return *text* without the figures for speed and memory, which vary between runs."""
     return re.sub(r"^( +(?:speed|memory) +).*$", r"\1", text, flags=re.MULTILINE)
 
 
 def assert_or_rewrite(block: Block, text: str, request: pytest.FixtureRequest) -> None:
-    """Compare *block* with *text*; or, if a person wants that, put *text* there."""
+    """Assert that *block* contains *text*, or rewrite the block under ``--rewrite-docs``."""
     if block.text != text and request.config.getoption("--rewrite-docs", default=False):
         rewrite(block, text)
         pytest.skip(f"{block.location} was rewritten: run this again")
@@ -375,9 +365,9 @@ def assert_or_rewrite(block: Block, text: str, request: pytest.FixtureRequest) -
 
 def test_no_block_is_hidden_from_the_checks() -> None:
     """
-    Code stands in fences: a block by indentation, or in tildes, would escape the checks.
+    An indented block, or a block fenced with tildes, would escape the checks.
 
-    A sum that is broken before its sign would become a list.
+    A line must not start with a plus sign either: Markdown would turn a wrapped sum into a list.
     """
     for document in documents():
         fenced = {
@@ -404,12 +394,7 @@ def test_python_runs_and_prints_what_is_shown(
     monkeypatch: pytest.MonkeyPatch,
     request: pytest.FixtureRequest,
 ) -> None:
-    """
-    A document's Python runs from top to bottom, in one namespace.
-
-    What a block prints stands in the output block right behind it; a block that prints nothing has
-    none.
-    """
+    """A document's blocks share one namespace. Any output must be shown in the next block."""
     monkeypatch.chdir(tmp_path)
     name = f"document_{document.replace('/', '_').removesuffix('.md')}"
     module = types.ModuleType(name)
@@ -452,7 +437,6 @@ def _execute(block: Block, module: types.ModuleType) -> str:
 
 
 def test_python_in_documents_is_formatted_as_the_code_is(tmp_path: Path) -> None:
-    """What a reader copies out of a document passes the formatter's check."""
     ruff = shutil.which("ruff", path=str(Path(sys.executable).parent))
     assert ruff, "the test extras install ruff"
     for block in all_blocks():

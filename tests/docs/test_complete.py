@@ -1,4 +1,10 @@
-"""The tables of the documents are complete, and what they say of the code is so."""
+"""
+The manual's handwritten tables, hyperlinks and paths are complete and match the code.
+
+Strategies are the mixins that make up a replica. ``Dictionary`` and ``Register`` are state
+machines, whose ``forms`` declare the syntax of their commands. A trace is the event log of a run, a
+scenario is a script for the simulator, and the lab is the browser tool that shows both.
+"""
 
 import dataclasses
 import json
@@ -33,7 +39,7 @@ from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 from multipaxos.runtime import codec
 from multipaxos.runtime.codec import wire
 from multipaxos.runtime.monitoring.metrics import OUTCOME_LABELS
-from multipaxos.runtime.peers.receiving import DropReason as DatagramRefusal
+from multipaxos.runtime.peers.receiving import DropReason
 from multipaxos.trace import KINDS, VERSION
 from multipaxos.trace.schema import DISK_FAULTS, ENGINES, REFUSAL_FIELDS, STATUSES
 
@@ -47,7 +53,7 @@ WRAPPER_COMMANDS = [["python", wrapper] for wrapper in WRAPPER_SCRIPTS]
 
 
 def code_spans(text: str) -> list[str]:
-    """Return what stands in backticks."""
+    """Return the strings between backticks."""
     return re.findall(r"`([^`]+)`", text)
 
 
@@ -55,7 +61,7 @@ def code_spans(text: str) -> list[str]:
 
 
 def accepted_keys(table: str = "") -> set[str]:
-    """Return the keys in *table* and below it, as the parser lists them for an unknown one."""
+    """Return the keys in and below *table*, from the parser's error message for an unknown key."""
     server = 'servers.UID.peer = "a:1"\nservers.UID.client = "a:2"'
     document = tomllib.loads(f'cluster = "main"\n{server}\n{table}unknown = 1')
     with pytest.raises(ConfigError, match="the keys are ") as refused:
@@ -66,7 +72,6 @@ def accepted_keys(table: str = "") -> set[str]:
 
 
 def test_documented_configuration_keys_match_the_parser() -> None:
-    """The manual lists each with its default. The settings have a table of their own."""
     text = read("docs/reference/configuration.md").partition("## Addresses")[0]
     defaults = dict(re.findall(r"(?m)^\| `([\w.]+)` \| (.+?) \|", text))
 
@@ -79,9 +84,8 @@ def test_documented_configuration_keys_match_the_parser() -> None:
 
 
 def test_every_field_of_the_status_is_described(tmp_path: Path) -> None:
-    """What ``status --json`` prints can be looked up."""
-    with running(tmp_path, None) as site:
-        printed = json.loads(site.server.status())
+    with running(tmp_path, None) as deployment:
+        printed = json.loads(deployment.server.status())
     table = table_rows(section(COMMANDS_PAGE, "## Fields of a status"), ("field", "meaning"))
     described = {word for names, _ in table for word in code_spans(names)}
 
@@ -89,7 +93,6 @@ def test_every_field_of_the_status_is_described(tmp_path: Path) -> None:
 
 
 def test_every_request_of_clients_is_described() -> None:
-    """Each command of the port stands in the reference as it says itself that it is written."""
     described = [
         request.strip("`") for request, _ in table_rows(read(REDIS_PAGE), ("request", "reply"))
     ]
@@ -101,7 +104,6 @@ def test_every_request_of_clients_is_described() -> None:
 
 
 def test_documented_differences_from_redis_still_hold() -> None:
-    """Each difference that the reference explains is there still."""
     config = CommandConfig(machine=Dictionary(), value_bytes_max=100)
     differences = table_rows(read(REDIS_PAGE), ("request", "reply begins with", "why"))
     assert len(differences) > 5
@@ -114,7 +116,7 @@ def test_documented_differences_from_redis_still_hold() -> None:
 
 
 def test_every_command_without_a_key_is_described() -> None:
-    """As it was written in the first release; those with a key stem from the program itself."""
+    """The keyless commands are those of version 1. The table of keyed commands is generated."""
     (listed,) = re.findall(r"- (.*) work without a key", read(REDIS_PAGE))
     described = code_spans(listed)
 
@@ -125,21 +127,19 @@ def test_every_command_without_a_key_is_described() -> None:
 
 
 def test_the_values_of_labels_are_described() -> None:
-    """Where they are not those of another page."""
     values = {
         label.strip("`"): code_spans(text)
         for label, text in table_rows(read(METRICS_PAGE), ("label", "values"))
     }
 
     assert values["outcome"] == list(OUTCOME_LABELS.values())
-    assert values["reason"] == [reason.value for reason in DatagramRefusal]
+    assert values["reason"] == [reason.value for reason in DropReason]
 
 
 # ------------------------------------------------------------------------ messages, links and state
 
 
 def test_every_shared_message_has_a_valid_example() -> None:
-    """Decoding and encoding it again gives the same fields with the same values."""
     documented = set()
     for text in message_examples().values():
         envelope = codec.decode_envelope(text.encode())
@@ -150,7 +150,6 @@ def test_every_shared_message_has_a_valid_example() -> None:
 
 
 def test_every_link_has_a_valid_example() -> None:
-    """Decoding and encoding it again gives the same fields with the same values."""
     documented = set()
     for text in link_examples().values():
         link = codec.decode_link(text.encode())
@@ -163,7 +162,6 @@ def test_every_link_has_a_valid_example() -> None:
 
 
 def test_every_field_of_the_durable_state_is_described() -> None:
-    """What survives a crash is listed whole."""
     text = section(MEMORY_PAGE, "## What must survive")
     described = [name.strip("`") for name, _ in table_rows(text, ("field", "meaning"))]
 
@@ -174,7 +172,7 @@ def test_every_field_of_the_durable_state_is_described() -> None:
 
 
 def test_documented_methods_for_strategies_exist() -> None:
-    """Strategies of users' own rely on it."""
+    """Strategies that users write rely on these methods."""
     (sentence,) = re.findall(r"Strategies can also use ([^.]*)\.", read(STRATEGIES_PAGE))
     documented = code_spans(sentence)
 
@@ -187,7 +185,6 @@ def test_documented_methods_for_strategies_exist() -> None:
 
 
 def test_the_trace_reference_matches_the_schema() -> None:
-    """Each kind has its fields, neither more nor fewer; a refusal's data stand with its reason."""
     reason_fields = {name for names in documented_reasons().values() for name in names}
     kinds = {kind: {name.strip("?") for name in fields} for kind, fields in KINDS.items()}
 
@@ -199,13 +196,11 @@ def test_the_trace_reference_matches_the_schema() -> None:
     assert {reason: (name,) for reason, name in REFUSAL_FIELDS.items()} == {
         reason: names for reason, names in documented_reasons().items() if names
     }
-    assert {f"{name}?" for name in reason_fields} == {
-        n for n in KINDS["refused"] if n.endswith("?")
-    }
+    optional_fields = {name for name in KINDS["refused"] if name.endswith("?")}
+    assert {f"{name}?" for name in reason_fields} == optional_fields
 
 
 def test_the_trace_reference_lists_its_version_and_enum_values() -> None:
-    """What a field may hold is listed where the field is explained."""
     text = read(TRACE_PAGE)
 
     assert f"**version {VERSION}** of the schema" in text
@@ -217,7 +212,6 @@ def test_the_trace_reference_lists_its_version_and_enum_values() -> None:
 
 
 def test_every_invariant_that_the_code_names_is_described() -> None:
-    """A name in an assertion or in a checker leads to the page on invariants."""
     text = read(INVARIANTS_PAGE)
     numbered = [
         f"{number} {name}"
@@ -238,7 +232,7 @@ def test_every_invariant_that_the_code_names_is_described() -> None:
 
 
 def test_every_defect_of_the_original_implementation_is_tested() -> None:
-    """Each of them has a file of tests that is named after it."""
+    """The original is the example of "Understanding Paxos", on which this project is based."""
     tested = {int(path.name[5:7]) for path in (ROOT / "tests/defects").glob("test_*.py")}
 
     assert tested == set(range(1, 24))
@@ -246,7 +240,6 @@ def test_every_defect_of_the_original_implementation_is_tested() -> None:
 
 
 def test_every_scenario_has_a_topic() -> None:
-    """The table of topics covers each scenario's number once."""
     listed = [
         number
         for numbers, _ in table_rows(read("docs/scenarios.md"), ("numbers", "topic"))
@@ -259,7 +252,6 @@ def test_every_scenario_has_a_topic() -> None:
 
 
 def test_the_reading_order_leaves_nothing_out() -> None:
-    """It names each package, and each module of the algorithm not named after a strategy."""
     page = read("docs/reading-the-code.md")
     by_strategy = {f"{name.replace('-', '_')}.py" for name in NOT_PLAIN + OPT_IN + MASTER_ONLY}
     product = ROOT / "src/multipaxos"
@@ -284,7 +276,7 @@ def anchors(document: str) -> set[str]:
 
 
 def test_the_manual_s_first_page_lists_every_page() -> None:
-    """Whoever looks for a topic finds it there, and so does the site's menu."""
+    """The site's menu is built from this list."""
     listed = set(re.findall(r"^\| \[[^]]+\]\(([^)]+)\)", read("docs/README.md"), re.MULTILINE))
     pages = {str(path.relative_to(ROOT / "docs")) for path in (ROOT / "docs").rglob("*.md")}
 
@@ -307,7 +299,6 @@ def test_the_manual_s_first_page_lists_every_page() -> None:
     ],
 )
 def test_no_hyperlink_is_broken(document: str) -> None:
-    """A link to a file or to a heading finds it, in the repository and on the site."""
     for target in re.findall(r"\]\(([^)\s]+)\)", read(document)):
         if target.startswith(("https://", f"{LOCAL_LAB_URL}/")):
             continue
@@ -321,13 +312,11 @@ def test_no_hyperlink_is_broken(document: str) -> None:
 
 @pytest.mark.parametrize("document", documents())
 def test_paths_that_are_named_exist(document: str) -> None:
-    """What a document calls by its path is there."""
     for path in re.findall(r"`((?:src|tests|docs|packaging|tools)/[\w./-]+)`", read(document)):
         assert (ROOT / path).exists(), path
 
 
 def test_files_that_are_named_without_a_path_exist() -> None:
-    """The pages that guide a reader through the source name no module that is gone."""
     modules = [path.as_posix() for path in (ROOT / "src").rglob("*.py")]
     for document in ("docs/reading-the-code.md", INVARIANTS_PAGE, STRATEGIES_PAGE):
         for name in re.findall(r"`([\w/]+\.py)`", read(document)):
@@ -335,7 +324,6 @@ def test_files_that_are_named_without_a_path_exist() -> None:
 
 
 def test_the_lowest_proposal_id_is_formatted_as_documented() -> None:
-    """Nothing promised, nothing accepted: ``0.``."""
     assert str(LOWEST) == "0."
     membership = Membership(cluster="main", uid="A", servers=("A",))
     value = compose(strategy_names(master=False))(
@@ -346,7 +334,6 @@ def test_the_lowest_proposal_id_is_formatted_as_documented() -> None:
 
 @pytest.mark.parametrize("document", documents())
 def test_commands_in_the_prose_are_valid(document: str) -> None:
-    """A command that is named in passing, or in a table, can be typed as it stands."""
     for _, line in prose_lines(document):
         for span in code_spans(line):
             code = span.removeprefix(".venv/bin/").partition(" | ")[0]

@@ -1,4 +1,4 @@
-"""The examples in the docstrings hold; those that need a cluster run where there is one."""
+"""Runs the doctests of all modules, except those that need a cluster and are run elsewhere."""
 
 import doctest
 import pkgutil
@@ -18,7 +18,7 @@ SKIPPED_MODULES = (
     "multipaxos.system.windows",
     "multipaxos.__main__",
 )
-"""Examples that need a cluster, what needs an extra or Windows, and what runs on import."""
+"""Modules that need a cluster, an optional dependency or Windows, or that run on import."""
 
 
 def module_names() -> list[str]:
@@ -34,5 +34,4 @@ def module_names() -> list[str]:
 
 @pytest.mark.parametrize("name", module_names())
 def test_doctests_pass(name: str) -> None:
-    """Each is run as it stands."""
     assert doctest.testmod(import_module(name)).failed == 0

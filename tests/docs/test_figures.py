@@ -1,4 +1,8 @@
-"""The intervals and counts that the manual promises in its prose are those of the code."""
+"""
+The intervals, limits and line counts in the manual's prose match the code.
+
+The instruments are the tools for testing and study, and the lab is their browser interface.
+"""
 
 import re
 
@@ -19,7 +23,7 @@ WARNING_SECONDS = CHECKS_PER_REMINDER * (CHECK_INTERVAL_SECONDS + PROBES * PROBE
 
 
 @pytest.mark.parametrize(
-    "page, words",
+    "page, phrase",
     [
         ("patroni", f"is repeated every {WARNING_SECONDS:g} s"),
         ("patroni", f"start again every {RESTART_SECONDS:g} s"),
@@ -30,9 +34,9 @@ WARNING_SECONDS = CHECKS_PER_REMINDER * (CHECK_INTERVAL_SECONDS + PROBES * PROBE
         ("reference/embedding", f"says so there every {REMINDER_SECONDS:g} s"),
     ],
 )
-def test_a_documented_number_matches_the_code(page: str, words: str) -> None:
-    """The tests of these behaviours change the constants or import them, so any value passes."""
-    assert words in " ".join(read(f"docs/{page}.md").split())
+def test_a_documented_number_matches_the_code(page: str, phrase: str) -> None:
+    """Other tests patch or import these constants, so they would pass with any value."""
+    assert phrase in " ".join(read(f"docs/{page}.md").split())
 
 
 def count_lines(*folders: str) -> int:
@@ -43,7 +47,6 @@ def count_lines(*folders: str) -> int:
 
 
 def test_the_documents_say_how_large_each_part_is() -> None:
-    """Their rounded numbers of lines are within a tenth of the truth."""
     lab = count_lines("src/multipaxos/instruments/lab")
     instruments = count_lines("src/multipaxos/instruments")
     protocol = count_lines(*(f"src/multipaxos/{name}" for name in ("chain", "strategies", "speed")))

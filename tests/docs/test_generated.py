@@ -1,4 +1,8 @@
-"""What the program knows of itself stands in the documents as it says it."""
+"""
+The manual's generated sections are up to date, and cover every option and limit.
+
+After an intended change, ``pytest tests/docs --rewrite-docs`` regenerates them.
+"""
 
 import re
 import sys
@@ -10,32 +14,31 @@ from tests.docs.commands import SUBCOMMANDS
 from tests.docs.documents import ROOT, documents
 from tests.docs.generated import GENERATORS, GeneratedSection, generated_sections, rewrite_section
 
-SECTIONS = [part for document in documents() for part in generated_sections(document)]
+SECTIONS = [section for document in documents() for section in generated_sections(document)]
 
 
-@pytest.mark.parametrize("part", [pytest.param(part, id=part.name) for part in SECTIONS])
+@pytest.mark.parametrize(
+    "section", [pytest.param(section, id=section.name) for section in SECTIONS]
+)
 def test_a_generated_section_is_up_to_date(
-    part: GeneratedSection, request: pytest.FixtureRequest
+    section: GeneratedSection, request: pytest.FixtureRequest
 ) -> None:
-    """After a wanted change of the program, ``pytest tests/docs --rewrite-docs`` renews it."""
-    if part.name == "metrics" and sys.platform != "linux":
+    if section.name == "metrics" and sys.platform != "linux":
         pytest.skip("the metrics of a process need Linux")
-    text = GENERATORS[part.name]()
+    text = GENERATORS[section.name]()
 
-    if part.text != text and request.config.getoption("--rewrite-docs", default=False):
-        rewrite_section(part, text)
-        pytest.skip(f"{part.name} in {part.document} was rewritten: run this again")
-    assert part.text == text, "after a wanted change: pytest tests/docs --rewrite-docs"
+    if section.text != text and request.config.getoption("--rewrite-docs", default=False):
+        rewrite_section(section, text)
+        pytest.skip(f"{section.name} in {section.document} was rewritten: run this again")
+    assert section.text == text, "after a wanted change: pytest tests/docs --rewrite-docs"
 
 
 def test_every_generated_section_appears_exactly_once() -> None:
-    """None is missing, and none stands in two documents."""
-    assert sorted(part.name for part in SECTIONS) == sorted(GENERATORS)
+    assert sorted(section.name for section in SECTIONS) == sorted(GENERATORS)
 
 
 @pytest.mark.parametrize("name", sorted(SUBCOMMANDS))
 def test_every_option_has_help_text(name: str) -> None:
-    """In ``--help``, and so in the reference."""
     context = click.Context(SUBCOMMANDS[name])
     for option in SUBCOMMANDS[name].params:
         if isinstance(option, click.Option):
@@ -44,7 +47,7 @@ def test_every_option_has_help_text(name: str) -> None:
 
 
 def test_every_bound_is_listed_or_known_to_be_internal() -> None:
-    """A new constant that bounds something is put into one of the two lists."""
+    """A new ``*_MAX`` constant must be added to ``BOUNDS`` or ``INTERNAL`` in bounds.py."""
     constants = set()
     layers = "chain client configuration front_end loop machines runtime speed strategies system"
     for layer in layers.split():
