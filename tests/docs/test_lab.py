@@ -1,4 +1,9 @@
-"""What is written of the lab is complete: a simulation's arguments, the panel, a run's fields."""
+"""
+The manual's description of the lab is complete, and its URLs into the lab work.
+
+The lab is a web page that replays runs of a simulated cluster. Its story is an illustrated
+tutorial, whose frames the manual calls pictures.
+"""
 
 import dataclasses
 import re
@@ -10,8 +15,7 @@ from tests.docs.tables import table_rows
 
 from multipaxos.instruments.cli.options import DEFAULT_LAB_PORT
 from multipaxos.instruments.diagram.index import TRIGGER_KINDS
-from multipaxos.instruments.lab import Simulation
-from multipaxos.instruments.lab import run_json as run_form
+from multipaxos.instruments.lab import Simulation, run_json
 from multipaxos.instruments.lab.gallery import scenarios
 from multipaxos.instruments.lab.run_json import RunJson, script_run_to_json
 from multipaxos.instruments.lab.script_runner import run_script
@@ -34,20 +38,18 @@ SIGNIFICANT_EVENT_KINDS = {
 
 @pytest.fixture(scope="module")
 def run() -> RunJson:
-    """Return a run with everything in it, a broken invariant too."""
+    """Return a run in which every field is filled: an injected bug violates an invariant."""
     script = Simulation(bug="own-value", faults="cruel", rate=4.0, seed=42).script
     return script_run_to_json(run_script(f"{script}show\n"))
 
 
 def documented_fields() -> dict[str, str]:
-    """Return what the form's module says of each field."""
-    return dict(
-        re.findall(r"^- ``(\w+)``: (.+?)(?=\n- |\Z)", run_form.__doc__, re.MULTILINE | re.DOTALL)
-    )
+    """Return each field's description in the docstring of the module run_json."""
+    field_entry = re.compile(r"^- ``(\w+)``: (.+?)(?=\n- |\Z)", re.MULTILINE | re.DOTALL)
+    return dict(field_entry.findall(run_json.__doc__))
 
 
 def test_every_argument_of_a_simulation_is_described_with_its_default() -> None:
-    """In their order."""
     described = [
         (name.strip("`"), default.strip("`"))
         for name, default, _ in table_rows(read(PAGE), ("argument", "default", "meaning"))
@@ -59,7 +61,6 @@ def test_every_argument_of_a_simulation_is_described_with_its_default() -> None:
 
 
 def test_every_field_of_a_run_is_described(run: RunJson) -> None:
-    """Neither more nor fewer."""
     assert documented_fields().keys() == run.keys()
 
 
@@ -67,7 +68,6 @@ def test_every_field_of_a_run_is_described(run: RunJson) -> None:
     "field", ["messages", "marks", "decisions", "proposals", "violations", "invariants"]
 )
 def test_every_nested_field_of_a_run_is_documented(run: RunJson, field: str) -> None:
-    """So that a program can read them."""
     described = documented_fields()[field]
 
     assert run[field], "a run without any shows nothing"
@@ -75,7 +75,6 @@ def test_every_nested_field_of_a_run_is_documented(run: RunJson, field: str) -> 
 
 
 def test_every_option_of_the_share_panel_is_documented() -> None:
-    """What the panel offers, by the words on its buttons."""
     view = read("src/multipaxos/instruments/lab/static/share-view.js")
     offered = set(re.findall(r'\["[\w-]+", "([^"]+)"[,\]]', view))
     listed = ", ".join(choice for choice, _ in table_rows(read(PAGE), ("to share", "what you get")))
@@ -84,7 +83,6 @@ def test_every_option_of_the_share_panel_is_documented() -> None:
 
 
 def test_links_into_the_lab_lead_to_the_picture_or_run_that_they_name() -> None:
-    """At the lab's default port."""
     frame_urls = {f"picture {name}": f"/story#{name}" for name in build_navigation(chapters())}
     runs = {
         (f"run {scenario.number}", f"/lab#scenario={scenario.name}") for scenario in scenarios()
@@ -102,7 +100,6 @@ def test_links_into_the_lab_lead_to_the_picture_or_run_that_they_name() -> None:
 
 
 def test_every_answer_to_a_learner_links_to_a_picture_or_a_run() -> None:
-    """So that the reader can see it happen."""
     _, *answers = read("docs/questions.md").split("\n### ")
 
     assert len(answers) >= 20
@@ -110,7 +107,7 @@ def test_every_answer_to_a_learner_links_to_a_picture_or_a_run() -> None:
 
 
 def test_a_url_opens_its_run_after_a_complete_significant_step() -> None:
-    """A change of the protocol moves the steps. Halfway through one, a server's card is wrong."""
+    """Protocol changes shift event indexes, and in mid-step the lab shows a wrong server state."""
     links = re.findall(r"#scenario=(\w+)(?:&at=(\d+))?", read("docs/questions.md"))
     scripts = {scenario.name: scenario.script for scenario in scenarios()}
     events = {name: script_run_to_json(run_script(scripts[name]))["events"] for name in dict(links)}

@@ -1,4 +1,9 @@
-"""The path of one write, with which the guide to the code begins."""
+"""
+docs/reading-the-code.md lists the functions that one write really calls.
+
+A Stage is a simulated cluster driven by script commands. NOT_PLAIN names the server's optional
+mixins, without which it runs textbook Paxos.
+"""
 
 import cProfile
 import inspect
@@ -15,12 +20,11 @@ from multipaxos.instruments.simulation.stage import Stage
 
 
 def test_a_write_calls_each_function_and_they_have_about_500_lines() -> None:
-    """On plain servers without a master."""
     stage = Stage()
     stage.perform(f"without {' '.join(NOT_PLAIN)}")
     stage.begin()
     for server in stage.cluster.live():
-        # A real server has one, and therefore applies a link before it learns it.
+        # A real server has an apply thread, and therefore applies a link before it learns it.
         server.replica.background = SimulatedApplyThread(server, lambda _: 0.0)
 
     with cProfile.Profile() as profile:

@@ -1,4 +1,4 @@
-"""The runbook's blocks, pasted into a shell whose programs only note that they were called."""
+"""Runs the shell blocks of the operator's guides against stub programs that count their calls."""
 
 import os
 import re
@@ -15,9 +15,9 @@ echo call >>calls
 """
 BLOCKS = [
     *blocks_in("docs/disasters.md"),
-    *(each for each in blocks_in("docs/running.md") if "members" in each.text),
-    *(each for each in blocks_in("docs/kubernetes.md") if "restore" in each.text),
-    *(each for each in blocks_in("docs/operate.md") if re.search("restore|recover", each.text)),
+    *(block for block in blocks_in("docs/running.md") if "members" in block.text),
+    *(block for block in blocks_in("docs/kubernetes.md") if "restore" in block.text),
+    *(block for block in blocks_in("docs/operate.md") if re.search("restore|recover", block.text)),
 ]
 
 

@@ -1,4 +1,4 @@
-"""A call that the manual's prose shows can be made as it is shown."""
+"""Every Python call in the manual's prose matches a signature of the public API."""
 
 import ast
 import inspect
@@ -45,12 +45,13 @@ def invalid_calls(text: str) -> Iterator[str]:
             yield code  # Only the generated reference has signatures with "*" or annotations.
             continue
         if isinstance(call, ast.Call) and isinstance(call.func, ast.Name | ast.Attribute):
-            positional = [each for each in call.args if ast.unparse(each) != "..."]
-            keywords = {each.arg: None for each in call.keywords if each.arg}
+            positional = [argument for argument in call.args if ast.unparse(argument) != "..."]
+            keywords = {keyword.arg: None for keyword in call.keywords if keyword.arg}
             candidates = signatures().get(owner + name, signatures()[name])
-            # In a signature, such an argument would seem to be allowed by position.
+            # This reads like a signature, and suggests that a keyword-only argument is positional.
             is_signature = not owner and "=None" in code
-            if is_signature or not any(_accepts(each, positional, keywords) for each in candidates):
+            fits = (_accepts(candidate, positional, keywords) for candidate in candidates)
+            if is_signature or not any(fits):
                 yield code
 
 
@@ -67,7 +68,6 @@ def _accepts(
 @pytest.mark.slow
 @pytest.mark.parametrize("document", documents())
 def test_each_call_in_the_prose_fits_a_real_signature(document: str) -> None:
-    """Signatures themselves stand only in the generated reference."""
     text = " ".join(line for _, line in prose_lines(document))
 
     assert [*invalid_calls(text)] == []
@@ -77,5 +77,5 @@ def test_each_call_in_the_prose_fits_a_real_signature(document: str) -> None:
     "code", ["lock.acquire(5)", 'store.get(key="k")', "take(timeout_seconds=None)", "connect(a, *)"]
 )
 def test_a_wrong_call_is_found(code: str) -> None:
-    """Each of these raises TypeError, or invites a call that does."""
+    """Each of these calls raises TypeError, or suggests a call that does."""
     assert [*invalid_calls(f"`{code}` and `lock.acquire(timeout_seconds=5)`")] == [code]

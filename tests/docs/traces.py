@@ -1,4 +1,4 @@
-"""The tables of the trace's reference, to be held against the schema."""
+"""Parses the manual's tables of trace events (a server's event log), to check them in tests."""
 
 import re
 from functools import cache
@@ -13,20 +13,21 @@ _QUOTED = re.compile(r"`([^`]+)`")
 
 @cache
 def documented_kinds() -> dict[str, tuple[str, ...]]:
-    """Return the kinds of events that the reference has, with the fields of each."""
+    """Return the field names of each documented kind of event."""
     header = ("kind", "fields", "when")
     protocol_rows = table_rows(section(TRACE_PAGE, "### The protocol"), header)
-    return {
-        kind: (*_QUOTED.findall(fields), *(("instance", "text") if row in protocol_rows else ()))
-        for row in table_rows(read(TRACE_PAGE), header)
-        for kinds, fields, _ in [row]
-        for kind in _QUOTED.findall(kinds)
-    }
+    fields_by_kind = {}
+    for row in table_rows(read(TRACE_PAGE), header):
+        kinds, fields, _ = row
+        common_fields = ("instance", "text") if row in protocol_rows else ()
+        for kind in _QUOTED.findall(kinds):
+            fields_by_kind[kind] = (*_QUOTED.findall(fields), *common_fields)
+    return fields_by_kind
 
 
 @cache
 def documented_reasons() -> dict[str, tuple[str, ...]]:
-    """Return the reasons of refusals that the reference has, with the data of each."""
+    """Return the extra field names of each documented reason for refusing a message."""
     return {
         reason.strip("`"): tuple(_QUOTED.findall(data))
         for reason, data, _ in table_rows(read(TRACE_PAGE), ("reason", "data", "meaning"))

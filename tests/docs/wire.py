@@ -1,4 +1,8 @@
-"""The examples of the wire format, with their shared parts filled in."""
+"""
+Extracts complete JSON examples from the manual's page on the wire format between servers.
+
+A link of the kind "nothing" is a no-op, and the "founding" link bootstraps a chain.
+"""
 
 import json
 import re
@@ -33,7 +37,7 @@ def expand_placeholders(text: str) -> str:
         "FOUNDING": link_examples()["founding"],
         "SNAPSHOT": _block("json snapshot"),
     }
-    return re.sub("|".join(examples), lambda found: examples[found[0]], text)
+    return re.sub("|".join(examples), lambda match: examples[match[0]], text)
 
 
 def _examples(tag: str) -> dict[str, str]:

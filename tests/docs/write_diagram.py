@@ -1,11 +1,11 @@
-"""Pictures of runs: diagrams of simulated clusters whose messages are delivered by hand."""
+"""Draws the manual's sequence diagram of one write, from a simulated, bootstrapped cluster."""
 
 from multipaxos.instruments.diagram import text_diagram
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
 
 def diagram_of_a_write() -> str:
-    """Return the picture of one update through A, every message delivered by hand."""
+    """Return the diagram of one write through A, with its messages delivered in a fixed order."""
     cluster = SimulatedCluster(manual=True, founded=True)
     cluster.start()
     _deliver_all(cluster)
@@ -35,7 +35,7 @@ def _draw_update(cluster: SimulatedCluster, *deliveries: str) -> str:
         route, kind = delivery.split()
         sender, receiver = route.split("->")
         cluster.manual.deliver(cluster.manual.find(sender, receiver, kind))
-    # What is still on its way is left out: an arrow that ends nowhere would need a word.
+    # Omit the messages in flight: an arrow that ends nowhere would need an explanation.
     delivered = {event.fields["id"] for event in cluster.trace.events if event.kind == "delivered"}
     events = [
         event

@@ -1,4 +1,4 @@
-"""The code blocks of the example's README, and of the store's."""
+"""Extracts code blocks from example/README.md and example/store/README.md."""
 
 import re
 from textwrap import dedent
@@ -11,7 +11,10 @@ STORE_GUIDE = (example_folder() / "store/README.md").read_text(encoding="utf-8")
 
 def blocks(language: str, chapter: str = "", guide: str = GUIDE) -> list[str]:
     """Return the blocks of this *language* in a *chapter*, or in the whole guide."""
-    text = guide.split(f"\n## {chapter}\n")[1].split("\n## ", maxsplit=1)[0] if chapter else guide
+    text = guide
+    if chapter:
+        after_heading = guide.split(f"\n## {chapter}\n")[1]
+        text = after_heading.split("\n## ", maxsplit=1)[0]
     return [dedent(block) for block in re.findall(rf"```{language}\n(.*?) *```", text, re.DOTALL)]
 
 

@@ -1,4 +1,8 @@
-"""Loads the example's protocol from its source, as it is or with a mistake planted in it."""
+"""
+Loads the example from its source, unchanged, with an injected bug, or with an added mixin.
+
+The example is the small multi-Paxos server in example/, written for learners.
+"""
 
 import sys
 from functools import cache
@@ -37,7 +41,7 @@ def load_example(edit: Edit | None = None, extra: str = "", *, with_store: bool 
         assert sum(source.count(edit.old) for source in sources.values()) == 1, edit.old
         sources = {name: source.replace(*edit) for name, source in sources.items()}
     names: dict[str, Any] = {}
-    # The messenger would install Twisted's global reactor in the tests' process.
+    # messenger.py would install Twisted's global reactor in the tests' process.
     for library in ("msgspec", "twisted.internet.error", "twisted.internet.protocol"):
         import_module(library)
     with patch.dict(sys.modules, {"twisted.internet.reactor": ModuleType("reactor")}):
@@ -51,7 +55,7 @@ def load_example(edit: Edit | None = None, extra: str = "", *, with_store: bool 
 
 
 def load_with_mixin(source: str, name: str) -> Any:
-    """Return the example with the class *name* of *source* first in line."""
+    """Return the example with the class *name* of *source* as its servers' outermost mixin."""
     return load_example(
         extra=f"{source}\nimport server\n"
         f"class Server({name}, server.Server): pass\n"

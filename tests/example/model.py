@@ -1,8 +1,12 @@
 """
-The example's servers as a model for the explorer: every order of events, within small bounds.
+The example's servers as input for the model checker, which tries every order of events.
+
+The example is the small multi-Paxos server in example/, written for learners. Its timer "drive"
+starts or retries a round, and "bid" asks for mastership. A Sync reports a server's position in the
+chain, and a CatchUp brings a lagging server up to date.
 
 A message that was sent can be delivered at any time, again, or never. A timer that is set can fire
-at any time, so nothing that is shown here depends on clocks.
+at any time, so no result depends on clocks.
 """
 
 from collections import defaultdict, deque
@@ -32,9 +36,10 @@ class Bounds:
     """
     What may happen in a run.
 
-    *values* go to a server in order, each at any time. *timers* names those that may fire at each
-    server. Proposals stay within the first *links_max* instances, and within *proposal_number_max*. Each server in
-    *crashes* may restart once. With a *master*, link 0 names it.
+    Each character of a server's *values* is proposed there, in order and at any time. *timers*
+    names the timers that may fire at each server. Proposals stay within the first *links_max*
+    instances, and within *proposal_number_max*. Each server in *crashes* may restart once. *master*
+    is the initial master, if any.
     """
 
     values: Mapping[PeerID, str]
@@ -77,7 +82,7 @@ class GlobalState(NamedTuple):
 
 
 class RecordingHost:
-    """A Host that records what its *server* does, and what the bounds still allow it."""
+    """A fake network, disk and clock for one *server*, with its remaining proposals and crash."""
 
     random = Random(0)
 
@@ -97,27 +102,24 @@ class RecordingHost:
             self.sent.append(SentMessage(sender, receiver, instance, message))
 
     def save(self, state: Any) -> None:
-        """Keep *state*."""
         self.disk = state
 
     def now(self) -> float:
-        """Stand still, so that a master never stops trusting its lease."""
+        """Return a constant time, so that a master never stops trusting its lease."""
         return 0
 
     def set_timer(self, name: str, _seconds: float, action: Callable[[], None]) -> None:
-        """Note that *action* may happen."""
         self.timers[name] = action
 
     def cancel_timer(self, name: str) -> None:
-        """Note that the timer *name* cannot fire."""
         self.timers.pop(name, None)
 
     def log(self, text: str, *, is_routine: bool = False) -> None:
-        """Show nothing."""
+        """Discard the line."""
 
 
 def state_key(value: Any) -> Hashable:
-    """Return a hashable form of all in *value* that can affect what happens next."""
+    """Return a hashable form of everything in *value* that can affect what happens next."""
     if isinstance(value, dict):
         ignored: tuple[str, ...] = ("host", "backoff_window")
         if value.get("asked_to_accept"):
@@ -135,7 +137,7 @@ def state_key(value: Any) -> Hashable:
 
 
 class ExampleModel(Model[GlobalState, Action]):
-    """Numbers local states and messages as it meets them, and computes each local step once."""
+    """Numbers local states and messages on discovery, and computes each local step once."""
 
     def __init__(self, example: Any, bounds: Bounds) -> None:
         self.example = example
@@ -167,7 +169,9 @@ class ExampleModel(Model[GlobalState, Action]):
         servers, network = state
         for index, uid in enumerate(UIDS):
             transitions = self._transitions(servers[index], network & self.inbox_masks[uid])
-            left, right, message_count = servers[:index], servers[index + 1 :], len(self.messages)
+            left = servers[:index]
+            right = servers[index + 1 :]
+            message_count = len(self.messages)
             obsolete_elsewhere = sum(
                 [self._obsolete(other_id, message_count) for other_id in left + right]
             )
@@ -192,7 +196,7 @@ class ExampleModel(Model[GlobalState, Action]):
         )
 
     def _compute_obsolete(self, state_id: int, message_count: int) -> int:
-        """Return the bits of the *message_count* messages that can never again affect this server."""
+        """Return the bits of the messages so far that can never again affect this server."""
         server = self.hosts[state_id].server
         position, paxos = server.state.instance, server.paxos
         obsolete = 0
@@ -224,7 +228,10 @@ class ExampleModel(Model[GlobalState, Action]):
         host = self.hosts[state_id]
         uid = host.server.uid
         events = [name for name in host.timers if name in self.bounds.timers.get(uid, "")]
-        events += ["propose"] * bool(host.values) + ["crash"] * host.may_crash
+        if host.values:
+            events.append("propose")
+        if host.may_crash:
+            events.append("crash")
         transitions: dict[tuple[int, int] | None, Action] = {
             self._step(state_id, event): f"{uid}: {event}" for event in events
         }
@@ -235,11 +242,13 @@ class ExampleModel(Model[GlobalState, Action]):
 
     def _deliveries(self, state_id: int, bit: int, inbox: int) -> Iterator[tuple[int, int] | None]:
         """
-        Deliver a message; if it is only counted, deliver others of its kind until they add up.
+        Deliver a message. If it is a vote without effect, deliver more until they form a quorum.
 
-        No run is lost: a count affects nothing until it is a majority, so it can be made then.
+        This omits no behavior: votes have no effect before they form a quorum, so they may as well
+        all arrive at that moment.
         """
-        step, kind = self._step(state_id, bit), type(self.messages[bit].message)
+        step = self._step(state_id, bit)
+        kind = type(self.messages[bit].message)
         if step is None or step == (state_id, 0):
             return
         next_state_id, sent = step

@@ -1,8 +1,13 @@
 """
-Directed runs of the example. Each asserts what should happen, and is run as a test.
+Hand-written runs of the example in a simulated cluster. test_protocol.py runs each as a test.
 
-The numbers are those of the ancestor's defects in tests/defects. Defects 7 to 9, 11, 12, 21 and 22
-concern the messenger, and are in tests/live/test_example.py. Defect 23 lists the example's limits.
+The example is the small multi-Paxos server in example/, written for learners. A Sync is its
+periodic position report. A bid is a proposal to become or remain master. Proposal number 1 is
+reserved for the master.
+
+"Defect N" is a bug of the original implementation that this project derives from: see
+tests/defects. Defects 7 to 9, 11, 12, 21 and 22 concern the network layer, and are in
+tests/live/test_example.py. Defect 23 lists the example's limits.
 """
 
 from collections.abc import Callable
@@ -36,12 +41,12 @@ def start_with_master(example: Any) -> ExampleCluster:
 
 
 def drop_only(cluster: ExampleCluster, *kinds: type) -> None:
-    """From now on, lose all messages of these *kinds*, and no others."""
+    """From now on, drop all messages of these *kinds*, and no others."""
     cluster.should_drop = lambda sent: isinstance(sent.message, kinds)
 
 
 def isolate(cluster: ExampleCluster, uid: str) -> None:
-    """From now on, lose all messages between *uid* and the others, and no more."""
+    """From now on, drop only the messages between *uid* and the other servers."""
     cluster.should_drop = lambda sent: (sent.sender == uid) != (sent.receiver == uid)
 
 
@@ -63,7 +68,7 @@ def sent_messages(cluster: ExampleCluster, kind: type, sender: str = "") -> list
 
 
 def chosen_values(cluster: ExampleCluster) -> list[str]:
-    """Return the values of the links, without renewals."""
+    """Return the values of the chosen links, except for lease renewals."""
     return [v.content.value for v in cluster.checker.chain[1:] if not v.content.is_renewal]
 
 
@@ -89,7 +94,7 @@ def an_acceptance_is_a_promise_after_a_restart(example: Any) -> None:
 
 @scenario
 def proposal_numbers_keep_rising_after_a_restart(example: Any) -> None:
-    """Defect 2: even if the proposer's own acceptor never heard its Prepare."""
+    """Defect 2. The proposer's own acceptor never receives the Prepare."""
     cluster = start_without_master(example, "A")
     drop_only(cluster, Prepare)
     cluster.propose("A", "x")
@@ -145,7 +150,7 @@ def a_restarted_master_does_not_use_number_one_again(example: Any) -> None:
 
 @scenario
 def a_renewal_from_before_a_crash_starts_no_lease(example: Any) -> None:
-    """A's renewal is chosen, and B waits it out. A restarts, bids again, and learns the old bid."""
+    """A's renewal is chosen without its knowledge. A restarts, bids, and learns the old bid."""
     cluster = start_with_master(example)
     cluster.should_drop = lambda packet: packet.receiver == "A"
     cluster.run(4)
@@ -246,7 +251,7 @@ def a_flood_is_served_up_to_the_limit_of_the_queue(example: Any) -> None:
 
 @scenario
 def a_master_stays_master_whether_busy_or_idle(example: Any) -> None:
-    """Defect 15. Its renewals stay off the console."""
+    """Defect 15. Lease renewals are not printed."""
     cluster = start_with_master(example)
     cluster.sent.clear()
 
@@ -318,10 +323,8 @@ def one_nack_ends_a_round_if_the_third_server_is_down(example: Any) -> None:
 @scenario
 def a_server_never_syncs_with_itself(example: Any) -> None:
     """Defect 20. A cluster of one works too."""
-    three, one = (
-        start_without_master(example),
-        ExampleCluster(example, example.Server, "A", 0, None).start(),
-    )
+    three = start_without_master(example)
+    one = ExampleCluster(example, example.Server, "A", 0, None).start()
 
     one.propose("A", "x")
     for cluster in (three, one):
@@ -333,7 +336,7 @@ def a_server_never_syncs_with_itself(example: Any) -> None:
 
 @scenario
 def backoff_ends_a_duel(example: Any) -> None:
-    """Every Accept is slow, so that a rival that retries at once always overtakes it."""
+    """Every Accept is slow, so a proposer that retries at once always preempts the other."""
     cluster = start_without_master(example)
     cluster.delay = lambda packet: 0.05 if isinstance(packet.message, Accept) else 0.001
 

@@ -1,4 +1,10 @@
-"""The example's README and files are what they claim. tests/live runs the README's sessions."""
+"""
+Tests of the example's README, and of ``multipaxos example``, which writes or checks a copy.
+
+The example is the small multi-Paxos server in example/, written for learners. With ``--check``, the
+command simulates a learner's modified copy under random faults. tests/live runs the README's shell
+sessions.
+"""
 
 import ast
 import re
@@ -21,7 +27,6 @@ SOURCES = [example_folder() / name for name in FILES if name.endswith(".py")]
 
 
 def test_the_folder_holds_the_listed_files_only() -> None:
-    """A copy lacks nothing."""
     file_names = {path.name for path in example_folder().iterdir() if path.suffix in (".py", ".md")}
 
     assert file_names == set(FILES)
@@ -38,7 +43,6 @@ def test_missing_packages_are_named_in_the_error(program: str) -> None:
 
 
 def test_the_example_imports_only_composable_paxos_twisted_and_msgspec() -> None:
-    """It owes nothing to the service."""
     imported = set()
     for node in (n for path in SOURCES for n in ast.walk(ast.parse(path.read_bytes()))):
         if isinstance(node, ast.Import):
@@ -52,7 +56,6 @@ def test_the_example_imports_only_composable_paxos_twisted_and_msgspec() -> None
 
 @pytest.mark.parametrize("quote", blocks("python", "Why it is safe"))
 def test_quoted_lines_are_in_the_source(quote: str) -> None:
-    """The argument is about the code as it is."""
     paths = [*SOURCES, ROOT / "src/composable_paxos/paxos.py"]
     source = " ".join(word for path in paths for word in path.read_text("utf-8").split())
 
@@ -60,7 +63,6 @@ def test_quoted_lines_are_in_the_source(quote: str) -> None:
 
 
 def test_named_paths_exist() -> None:
-    """The way to the service leads somewhere."""
     paths = re.findall(r"`((?:src|docs|tests)/[\w./-]+)`", GUIDE + STORE_GUIDE)
 
     assert paths
@@ -68,7 +70,7 @@ def test_named_paths_exist() -> None:
 
 
 def test_the_mixins_print_21(capsys: pytest.CaptureFixture[str]) -> None:
-    """As the comment in that block says."""
+    """A comment in that block of the README promises this output."""
     (block,) = blocks("python", "Read it")
 
     exec(block, {})  # noqa: S102
@@ -81,14 +83,13 @@ def test_the_mixins_print_21(capsys: pytest.CaptureFixture[str]) -> None:
     [("take_turns.py", "TakeTurns"), ("greeting.py", "Greeting"), ("answering.py", "Answering")],
 )
 def test_a_solution_survives_random_runs(file_name: str, mixin: str) -> None:
-    """With and without a master."""
     runs = generate_runs(load_with_mixin(solution(file_name), mixin), range(500, 508))
 
     assert [run.error for run in runs if run.error] == []
 
 
 def test_the_first_mixin_precedes_the_master_strategy_in_the_mro() -> None:
-    """MasterStrategy does not pass every call on."""
+    """MasterStrategy does not always call super(), so a later mixin would miss calls."""
     example = load_example(
         Edit("class Server(", "class Mine(SyncStrategy): pass\nclass Server(Mine, "),
     )
@@ -111,7 +112,7 @@ def check_copy(copy: Path, seconds_max: float = 300) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize(
-    "edit, code, said",
+    "edit, code, expected_output",
     [
         (Edit("", ""), 0, "4 random runs"),
         (Edit("Hello(self", "Hello(slef"), 1, 'greeting.py", line 15, in start'),
@@ -122,17 +123,18 @@ def check_copy(copy: Path, seconds_max: float = 300) -> tuple[int, str]:
         (Edit("self.host.save(state)", "raise KeyboardInterrupt"), 130, 'replicated_value.py", '),
     ],
 )
-def test_one_command_checks_a_copy(tmp_path: Path, edit: Edit, code: int, said: str) -> None:
-    """With the reader's own files, as server.py combines them."""
+def test_one_command_checks_a_copy(
+    tmp_path: Path, edit: Edit, code: int, expected_output: str
+) -> None:
     CliRunner().invoke(main, ["example", str(tmp_path)])
     (tmp_path / "greeting.py").write_text(solution("greeting.py"))
     first = Edit("class Server(", "from greeting import Greeting\nclass Server(Greeting, ")
     for path in tmp_path.glob("*.py"):
         path.write_text(path.read_text("utf-8").replace(*first).replace(*edit), "utf-8")
 
-    result = check_copy(tmp_path)
+    exit_code, output = check_copy(tmp_path)
 
-    assert (result[0], said in result[1]) == (code, True), result[1]
+    assert (exit_code, expected_output in output) == (code, True), output
 
 
 @pytest.mark.parametrize(
@@ -143,7 +145,6 @@ def test_one_command_checks_a_copy(tmp_path: Path, edit: Edit, code: int, said: 
     ],
 )
 def test_a_method_that_never_returns_fails_the_check(tmp_path: Path, endless: str) -> None:
-    """With its line, whether it computes or waits, and even if it catches everything."""
     CliRunner().invoke(main, ["example", str(tmp_path)])
     with (tmp_path / "server.py").open("a") as file:
         file.write(f"def spin(self):\n    {endless}\nServer.start = MasterServer.start = spin\n")
@@ -156,14 +157,13 @@ def test_a_method_that_never_returns_fails_the_check(tmp_path: Path, endless: st
 
 
 def test_a_folder_without_the_example_is_not_checked(tmp_path: Path) -> None:
-    """With a sentence."""
     refused = CliRunner().invoke(main, ["example", "--check", str(tmp_path)])
 
     assert (refused.exit_code, "is no copy of the example" in refused.output) == (2, True)
 
 
 def test_a_copy_that_shadows_composable_paxos_is_not_checked(tmp_path: Path) -> None:
-    """Its servers would import them, while the check would pass the installed ones."""
+    """The copy's servers would import the local module, but the check the installed package."""
     CliRunner().invoke(main, ["example", str(tmp_path)])
     (tmp_path / "composable_paxos.py").touch()
 
@@ -173,7 +173,6 @@ def test_a_copy_that_shadows_composable_paxos_is_not_checked(tmp_path: Path) -> 
 
 
 def test_a_copy_never_overwrites_a_change(tmp_path: Path) -> None:
-    """The second copy into one directory is refused."""
     copy = tmp_path / "my paxos"
     assert CliRunner().invoke(main, ["example", str(copy)]).exit_code == 0
     assert {path.name for path in copy.iterdir()} == {*FILES, "store"}
@@ -186,7 +185,6 @@ def test_a_copy_never_overwrites_a_change(tmp_path: Path) -> None:
 
 
 def test_a_copy_into_a_file_is_refused(tmp_path: Path) -> None:
-    """With a sentence."""
     (tmp_path / "file").touch()
 
     refused = CliRunner().invoke(main, ["example", str(tmp_path / "file")])
@@ -196,7 +194,6 @@ def test_a_copy_into_a_file_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_wheel_writes_a_copy_too(tmp_path: Path) -> None:
-    """The example travels inside the package."""
     build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(tmp_path)]
     subprocess.run(build, cwd=ROOT, check=True, capture_output=True)
     with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as wheel:

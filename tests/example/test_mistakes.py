@@ -1,4 +1,11 @@
-"""One mistake for each rule of the example, and what ``example --check`` says of it."""
+"""
+Mutation tests: ``multipaxos example --check`` finds each bug that is injected into the example.
+
+The example is the small multi-Paxos server in example/, written for learners. The check simulates
+it under random faults, and names the rule that it breaks, such as "save-first" (see spec/rules.py).
+In the example's source, *wish* is a proposer's own value, a bid is a proposal to become master, and
+proposal number 1 is reserved for the master.
+"""
 
 import re
 from collections.abc import Callable
@@ -136,8 +143,8 @@ MISTAKES = {
 """
 Each edit, and the rule that it breaks.
 
-Two break none. They take away a shortcut: a server that is behind then waits for its next sync.
-One crashes the server, which sends None.
+Two edits break no rule. They only remove an optimization, so that a lagging server waits for its
+next periodic sync. One edit crashes the server by sending None; its entry quotes that error.
 """
 FIRST_SEEDS = {
     "a deposed master goes on": 319,
@@ -145,12 +152,11 @@ FIRST_SEEDS = {
     "a catch-up drops a value": 240,
     "number 1 is used again": 125,
 }
-"""These show late, so their test saves time by skipping earlier runs."""
+"""Only late seeds reveal these bugs, so the tests skip the earlier seeds."""
 
 
 @pytest.mark.parametrize("name", [name for name, (_, rule) in MISTAKES.items() if rule])
 def test_the_check_names_the_rule_that_a_mistake_breaks(name: str) -> None:
-    """Within the runs that the command plays."""
     edit, rule = MISTAKES[name]
 
     runs = generate_runs(load_example(edit), range(FIRST_SEEDS.get(name, 0), RUNS))
@@ -159,18 +165,18 @@ def test_the_check_names_the_rule_that_a_mistake_breaks(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "name, request_",
+    "name, message_type",
     [("a restart reuses numbers", "Prepare"), ("number 1 is used again", "Accept")],
 )
-def test_the_diagram_shows_both_uses_of_a_proposal_number(name: str, request_: str) -> None:
-    """Although nothing that was sent under it the first time has arrived."""
+def test_the_diagram_shows_both_uses_of_a_proposal_number(name: str, message_type: str) -> None:
+    """The first use must be drawn even though none of its messages was delivered."""
     runs = generate_runs(load_example(MISTAKES[name][0]), range(FIRST_SEEDS.get(name, 0), RUNS))
     run = shortest_failure(islice((run for run in runs if run.error), 1))
     assert run is not None
 
     *earlier, last = run.rows()
 
-    reuse = re.match(rf"sends (link \d+: )?{request_} \S+", last.text)
+    reuse = re.match(rf"sends (link \d+: )?{message_type} \S+", last.text)
     assert reuse is not None
     assert [row.uid for row in earlier if row.text.startswith(reuse[0])] == [last.uid]
 
@@ -212,5 +218,4 @@ ALSO_FOUND_BY = {
 
 @pytest.mark.parametrize("name", ALSO_FOUND_BY)
 def test_the_model_checker_and_the_scenarios_catch_injected_bugs(name: str) -> None:
-    """They also notice the two shortcuts."""
     ALSO_FOUND_BY[name](load_example(MISTAKES[name][0]))

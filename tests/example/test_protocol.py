@@ -1,4 +1,9 @@
-"""The example's protocol under random faults, in every order of events, and in directed runs."""
+"""
+Tests the example under random faults, with the model checker, and in hand-written scenarios.
+
+The example is the small multi-Paxos server in example/, written for learners. A result's *missing*
+lists the expected situations that no run reached.
+"""
 
 import pytest
 from tests.example.loading import load_example
@@ -10,7 +15,6 @@ from multipaxos.instruments.exploration.engine import explore
 
 
 def test_random_runs_violate_no_invariant() -> None:
-    """One value for each link, never two masters, no value lost, and progress after the faults."""
     fault_free_run, *faulty_runs = generate_runs(load_example(), range(500, 560))
 
     assert [run.error for run in (fault_free_run, *faulty_runs) if run.error] == []
@@ -22,7 +26,6 @@ def test_random_runs_violate_no_invariant() -> None:
 
 @pytest.mark.parametrize("name", EXPLORATIONS)
 def test_every_order_of_events_is_safe(name: str) -> None:
-    """The search is complete, and reaches states in which all servers know the last link."""
     result = explore(ExampleModel(load_example(), EXPLORATIONS[name]))
 
     assert (result.violation, result.complete, result.missing) == (None, True, ())
@@ -30,5 +33,4 @@ def test_every_order_of_events_is_safe(name: str) -> None:
 
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_each_scenario_passes(name: str) -> None:
-    """The example has none of its ancestor's defects."""
     SCENARIOS[name](load_example())

@@ -1,4 +1,10 @@
-"""The three steps from the example to a store. tests/live runs the sessions of their guide."""
+"""
+Tests of example/store, a tutorial that builds a key-value store on a small multi-Paxos server.
+
+Step 1 adds commands, step 2 deduplicates retries by request ids such as "ann/1" (client and
+sequence number), and step 3 makes reads linearizable. UNTOLD stands for a result that was not
+recorded. tests/live runs the tutorial's shell sessions.
+"""
 
 import subprocess
 import sys
@@ -27,17 +33,19 @@ VERBS = {"get": "GET", "set": "SET", "add": "INCRBY", "delete": "DEL"}
 
 
 class StoreCluster(ExampleCluster):
-    """Three simulated servers of the last step, perhaps with an *edit*."""
+    """Three simulated servers of step 3, optionally with an *edit* to their source."""
 
     def __init__(self, seed: int = 0, edit: Edit | None = None, *, master: bool = False) -> None:
         example = load_example(edit, with_store=True)
-        bases = example.Reads, example.MasterServer if master else example.Server
+        server_class = example.MasterServer if master else example.Server
+        bases = (example.Reads, server_class)
         super().__init__(example, type("StoreServer", bases, {}), "ABC", seed, None)
         self.start()
 
     def send_command(self, uid: str, address: str, *arguments: str) -> None:
-        """Hand *uid* a command from *address*, if it is running."""
-        if (host := self.hosts[uid]).server:
+        """Deliver a command from *address* to the server *uid*, if it is running."""
+        host = self.hosts[uid]
+        if host.server:
             host.handle_event(host.server.receive, address, 0, self.example.Command(*arguments))
 
     def answers(self, uid: str, address: str) -> list[Any]:
@@ -48,7 +56,8 @@ class StoreCluster(ExampleCluster):
 
     def execute(self, *arguments: str) -> str:
         """Send A a command, and return its answer."""
-        self.send_command("A", address := f"client at {self.now}", *arguments)
+        address = f"client at {self.now}"
+        self.send_command("A", address, *arguments)
         self.run(0.1)
         (answer,) = self.answers("A", address)
         return f"{answer.status}: {answer.text}"
@@ -60,21 +69,27 @@ def client(
     """Send commands, each until it is answered, and late duplicates. Yield to let time pass."""
     sent = []
     for number in range(1, 1000):
-        verb, key = random.choice([*VERBS, "get", "add", "add"]), random.choice("xxxy")
+        verb = random.choice([*VERBS, "get", "add", "add"])
+        key = random.choice("xxxy")
         value = {"set": str(random.randrange(10**6)), "add": "1"}.get(verb, "")
-        request_id, index = f"{name}/{number}", len(history)
+        request_id = f"{name}/{number}"
+        index = len(history)
         sent.append((verb, key, value, request_id if verb != "get" else ""))
         command = tuple(filter(None, (VERBS[verb], key, value)))
         call = Operation(name=request_id, command=command, called_at=store.now)
         history.append(replace(call, status=Status.UNKNOWN))
         replies: list[str] = []
         while not replies:
-            store.send_command(uid := random.choice("ABC"), request_id, *sent[-1])
+            uid = random.choice("ABC")
+            store.send_command(uid, request_id, *sent[-1])
             for _ in range(random.randint(1, 10)):
                 yield
             replies = [a.text for a in store.answers(uid, request_id) if a.status == "ok"]
-        result: Any = int(replies[0]) if verb == "add" else replies[0] or None
-        result = result if verb in ("get", "add") else UNTOLD
+        result: Any = UNTOLD
+        if verb == "add":
+            result = int(replies[0])
+        elif verb == "get":
+            result = replies[0] or None
         history[index] = replace(call, result=result, returned_at=store.now)
         if random.random() < 0.2:
             store.send_command(random.choice("ABC"), "a closed port", *random.choice(sent))
@@ -82,10 +97,12 @@ def client(
 
 
 def history_under_faults(seed: int, edit: Edit | None = None) -> list[Operation]:
-    """Return what four clients see amid crashes, cuts, and lost, late and repeated messages."""
-    store, random, isolated = StoreCluster(seed, edit, master=seed % 4 == 3), Random(seed), ""
-    store.should_drop = lambda s: (
-        random.random() < 0.05 or (s.sender == isolated) != (s.receiver == isolated)
+    """Return four clients' history under crashes, partitions and an unreliable network."""
+    store = StoreCluster(seed, edit, master=seed % 4 == 3)
+    random = Random(seed)
+    isolated = ""
+    store.should_drop = lambda sent: (
+        random.random() < 0.05 or (sent.sender == isolated) != (sent.receiver == isolated)
     )
     store.delay = lambda _: random.random() * random.choice([0.01] * 9 + [0.5])
     history: list[Operation] = []
@@ -106,7 +123,6 @@ def history_under_faults(seed: int, edit: Edit | None = None) -> list[Operation]
 
 
 def test_the_last_step_is_linearizable_under_faults() -> None:
-    """With and without a master; and not because nothing is answered."""
     histories = [history_under_faults(seed) for seed in SEEDS]
 
     for history in histories:
@@ -123,14 +139,13 @@ def test_the_last_step_is_linearizable_under_faults() -> None:
     ids=["without step 2", "without step 3"],
 )
 def test_the_same_check_fails_without_a_step(edit: Edit) -> None:
-    """Each of the two is needed."""
     with pytest.raises(InvariantViolation, match="Linearizable"):  # noqa: PT012
         for seed in SEEDS:
             check_linearizable(history_under_faults(seed, edit), Dictionary())
 
 
 def test_equal_commands_at_two_servers_are_both_applied() -> None:
-    """Even in step 1, where no id tells them apart."""
+    """The edit reduces the store to step 1, where commands have no ids."""
     store = StoreCluster(edit=Edit("class Reads(", "Reads = Retries.__base__\nclass Unused("))
 
     for uid in "AB":
@@ -141,7 +156,6 @@ def test_equal_commands_at_two_servers_are_both_applied() -> None:
 
 
 def test_a_write_with_a_wrong_id_changes_nothing() -> None:
-    """The answer says what is wrong."""
     store = StoreCluster()
     store.execute("set", "k", "kept", "ann/2")
 
@@ -152,7 +166,7 @@ def test_a_write_with_a_wrong_id_changes_nothing() -> None:
 
 
 def test_a_refused_write_stays_refused() -> None:
-    """Its late duplicate could succeed by now."""
+    """A late duplicate of the write could otherwise succeed."""
     store = StoreCluster()
     store.execute("set", "k", "text", "bob/1")
     refusal = store.execute("add", "k", "1", "ann/1")
@@ -165,7 +179,7 @@ def test_a_refused_write_stays_refused() -> None:
 
 @pytest.mark.parametrize("letter", ["x", '"', "\x1b", "\N{GRINNING FACE}"])
 def test_the_fullest_store_fits_a_datagram_and_can_be_emptied(letter: str) -> None:
-    """With the most clients, each with the longest name, number and answer."""
+    """The worst case has the most clients, each with the longest name, number and answer."""
     store = StoreCluster()
     names = [f"{number:016}" for number in range(store.example.CLIENTS_MAX)]
     for number, length in enumerate([250] * 16 + [20] * 13 + [1] * 20):
@@ -174,7 +188,8 @@ def test_the_fullest_store_fits_a_datagram_and_can_be_emptied(letter: str) -> No
     for name in names:
         assert "would not fit" in store.execute("set", "more", letter * 9, f"{name}/999999998")
 
-    high, link = ProposalID(10**9, "A"), store.hosts["A"].disk.last_link
+    high = ProposalID(10**9, "A")
+    link = store.hosts["A"].disk.last_link
     promise = Promise(acceptor="A", proposal_id=high, accepted_id=high, accepted_value=link)
     assert len(store.example.encode(10**9, promise)) <= 8192
     assert "room for no clients but" in store.execute("delete", "0", "", "new/1")
@@ -183,7 +198,6 @@ def test_the_fullest_store_fits_a_datagram_and_can_be_emptied(letter: str) -> No
 
 
 def test_a_follower_names_the_master_in_its_refusal() -> None:
-    """Before the election, it says that there may be none."""
     store = StoreCluster(master=True)
     assert "no master is elected" in store.execute("set", "k", "x", "ann/1")
     store.run(2)
@@ -198,7 +212,7 @@ def test_a_follower_names_the_master_in_its_refusal() -> None:
 
 @pytest.mark.parametrize("name", ["client", "step1_commands", "step2_retries", "step3_reads"])
 def test_a_file_that_is_run_by_its_path_says_how_to_run_it(name: str) -> None:
-    """It could not import the example's modules."""
+    """Run that way, the file cannot import the example's modules."""
     command = [sys.executable, str(example_folder() / "store" / f"{name}.py"), "A"]
 
     process = subprocess.run(command, capture_output=True, text=True, check=False)

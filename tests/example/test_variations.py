@@ -1,4 +1,10 @@
-"""``example --check`` on what readers write: mixins that are wrong, and others that are right."""
+"""
+``multipaxos example --check`` rejects learners' wrong mixins, and accepts their correct changes.
+
+The example is the small multi-Paxos server in example/, written for learners. The check simulates
+it under random faults, and names the rule that it breaks, such as "highest-wins" (see
+spec/rules.py). ``paxos.wish`` is a proposer's own value.
+"""
 
 from pathlib import Path
 from typing import Any
@@ -83,7 +89,6 @@ WRONG_MIXINS = {
 
 @pytest.mark.parametrize("name", WRONG_MIXINS)
 def test_a_wrong_mixin_breaks_its_rule(name: str) -> None:
-    """The first failure names it."""
     rule, body = WRONG_MIXINS[name]
 
     first = next(run for run in generate_runs(example_with_mixin(body), range(RUNS)) if run.error)
@@ -155,12 +160,11 @@ CORRECT_EDITS = {
 
 @pytest.mark.parametrize("name", [*CORRECT_MIXINS, *CORRECT_EDITS])
 def test_a_correct_variation_passes_the_check(name: str) -> None:
-    """The check knows the rules, not the example's own choices."""
-    example = (
-        example_with_mixin(CORRECT_MIXINS[name])
-        if name in CORRECT_MIXINS
-        else load_example(CORRECT_EDITS[name])
-    )
+    """The check must enforce the rules of Paxos, not the example's design choices."""
+    if name in CORRECT_MIXINS:
+        example = example_with_mixin(CORRECT_MIXINS[name])
+    else:
+        example = load_example(CORRECT_EDITS[name])
 
     runs = generate_runs(example, [40, *range(500, 508)])
 
@@ -168,7 +172,6 @@ def test_a_correct_variation_passes_the_check(name: str) -> None:
 
 
 def test_a_failure_is_shrunk_and_drawn_as_in_the_guide() -> None:
-    """No move of it can be left out."""
     run = shortest_failure(
         generate_runs(load_with_mixin(solution("stubborn.py"), "Stubborn"), [50])
     )

@@ -1,4 +1,4 @@
-"""What the tests of the explorer share."""
+"""Speeds up garbage collection in the model checker's tests."""
 
 import gc
 from collections.abc import Iterator
@@ -9,12 +9,12 @@ from multipaxos.instruments.exploration.chain.server import ChainServer
 
 
 @pytest.fixture(autouse=True)
-def _collecting_afterwards(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def _defer_garbage_collection(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """
-    Free a search's objects when the test ends: until then, the search keeps them all.
+    Defer garbage collection to the end of the test, because a search keeps all its objects alive.
 
-    Most belong to its servers. Emptying a server frees them in one pass, where the collector
-    needs several.
+    Most objects belong to the model's servers. Clearing a server frees them in one pass, where the
+    collector needs several.
     """
     servers: list[ChainServer] = []
     original_post_init = ChainServer.__post_init__

@@ -1,4 +1,8 @@
-"""What `multipaxos explore --bug` finds: each bug is searched once for all tests that look."""
+"""
+Runs the model checker once for each injectable bug, and caches the result for all tests.
+
+A bug is either in single-decree Paxos (the roles model) or in a whole server (the chain model).
+"""
 
 from functools import cache
 from typing import Any
@@ -11,12 +15,12 @@ from multipaxos.instruments.exploration.roles.case import role_case
 
 
 def case_for_bug(name: str) -> ExplorationCase:
-    """Return the case of the bug with *name*, within the bounds that it needs."""
+    """Return the model and bounds that reveal the bug *name*."""
     bug = BUGS[name]
     return role_case({}, bug) if bug.model is Model.ROLES else chain_case({}, bug)
 
 
 @cache
 def find_counterexample(name: str) -> Exploration[Any, Any]:
-    """Return the search that ends with the disaster of the bug with *name*."""
+    """Return the result of the search for a violation caused by the bug *name*."""
     return explore(case_for_bug(name).model)

@@ -1,8 +1,8 @@
 """
-Lamport's specifications of Paxos, as models: Paxos (messages) and Voting (votes).
+Lamport's TLA+ specifications ``Paxos`` and ``Voting``, ported to our model checker.
 
-After the TLA+ modules ``Paxos`` and ``Voting`` (Lamport, "Paxos", the TLA+ examples). Steps that
-change nothing are left out: they lead to no other state.
+Tests compare the numbers of states with TLC's. The source is "Paxos" in the TLA+ examples.
+Stuttering steps are omitted, because they lead to no new state.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -22,7 +22,7 @@ NO_BALLOT = -1
 
 
 class StepCache:
-    """Steps that depend on the bits of *mask* alone, worked out once for each pattern of these."""
+    """Caches steps that depend only on the bits in *mask*, for each pattern of those bits."""
 
     def __init__(self, mask: int, steps: Callable[[int], Iterator[Delta]]) -> None:
         self.mask = mask
@@ -30,7 +30,7 @@ class StepCache:
         self.deltas_by_bits: dict[int, list[Delta]] = {}
 
     def compute_deltas(self, bits: int) -> list[Delta]:
-        """Return the steps for a pattern that is new."""
+        """Compute and cache the steps for a new pattern."""
         deltas = self.deltas_by_bits[bits] = list(self.steps(bits))
         return deltas
 
@@ -96,7 +96,9 @@ class LamportPaxos(Model[int, str]):
         for cache in self.step_caches:
             bits = state & cache.mask
             deltas = cache.deltas_by_bits.get(bits)
-            for name, delta in cache.compute_deltas(bits) if deltas is None else deltas:
+            if deltas is None:
+                deltas = cache.compute_deltas(bits)
+            for name, delta in deltas:
                 successors.append((name, state ^ delta))
         return successors
 
@@ -109,11 +111,10 @@ class LamportPaxos(Model[int, str]):
                 for ballot, value, quorum in product(self.ballots, self.values, self.quorums)
                 if all(bits & self.bit["2b", ballot, a, value] for a in quorum)
             }
-            self.verdicts[bits] = (
-                InvariantViolation("I1 Agreement", None, f"{sorted(chosen)} are chosen")
-                if len(chosen) > 1
-                else None
-            )
+            violation = None
+            if len(chosen) > 1:
+                violation = InvariantViolation("I1 Agreement", None, f"{sorted(chosen)} are chosen")
+            self.verdicts[bits] = violation
         return self.verdicts[bits]
 
     # -- the steps of the specification ------------------------------------------------------------
@@ -136,7 +137,7 @@ class LamportPaxos(Model[int, str]):
                 yield f"Phase1b({a}) {ballot}", after(ballot, vote, ("1b", ballot, a, vote))
             for value in self.values:
                 has_2a = bits & self.bit["2a", ballot, value]
-                # Who voted for it before would only say so again.
+                # Repeating a vote would not change the state.
                 if has_2a and ballot >= max_bal and vote != (ballot, value):
                     delta = after(ballot, (ballot, value), ("2b", ballot, a, value))
                     yield f"Phase2b({a}) {ballot} {value}", delta

@@ -1,11 +1,12 @@
 """
-The single-decree Paxos of Stateright's examples (``examples/paxos.rs``), as a model.
+Stateright's single-decree Paxos (``examples/paxos.rs``), ported to test our model checker.
 
-Three servers; each client puts a value and, once that is acknowledged, gets it from the next
-server. The network keeps a multiset of messages, in any order, and delivers each once. A delivery
-that the receiver ignores does not happen: the message stays. What the clients saw is part of the
-state: for each operation also how many of each other client's operations were complete when it
-began, which is what its linearizability is judged by.
+There are three servers. Each client puts a value and, once that is acknowledged, gets it from the
+next server. The network is an unordered multiset of messages, and delivers each once. A message
+that its receiver would ignore stays in the network.
+
+The clients' history is part of the state. For the linearizability check, each operation records how
+many operations of each other client were complete when it began.
 """
 
 from collections.abc import Iterator
@@ -127,7 +128,7 @@ class StaterightPaxos(Model[System, Envelope]):
     def _server_step(
         self, me: int, state: Server, source: int, message: Message, sends: Sends
     ) -> Server | None:
-        """Return the server's new state; None if *message* does not touch it."""
+        """Return the server's new state, or None if *message* does not change it."""
         if state.is_decided:
             if message[0] == "Get":
                 sends.append((source, ("GetOk", message[1], state.accepted[1][2])))
@@ -231,7 +232,7 @@ def _is_value_chosen(state: System) -> bool:
 
 
 def _is_linearizable(history: tuple[ClientHistory, ...]) -> bool:
-    """Tell whether some order of the operations, those in flight included or not, explains all."""
+    """Return whether some order explains all results. Operations in flight may be omitted."""
 
     def extend(done: tuple[int, ...], value: str) -> bool:
         if all(count >= len(t.complete) for count, t in zip(done, history, strict=True)):

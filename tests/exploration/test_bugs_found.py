@@ -1,4 +1,11 @@
-"""Exploration finds the bugs by their shortest disasters, and never the correct protocol."""
+"""
+The model checker finds each injectable bug, and finds no violation without the bug.
+
+A bug is either in single-decree Paxos (the roles model) or in a whole server (the chain model). A
+Disaster describes a bug's shortest counterexample: the invariant that it *breaks*, its *steps*, and
+the number of *states* searched. Strategies are the mixins that make up a server; NOT_EXPLORED lists
+those that the model checker omits by default.
+"""
 
 from functools import cache
 
@@ -32,7 +39,6 @@ CHAIN_BUGS = [
 
 @pytest.mark.parametrize("bug, disaster", ROLE_BUGS)
 def test_the_shortest_counterexample_of_a_role_bug_is_found(bug: Bug, disaster: Disaster) -> None:
-    """Steps and states are those that are told."""
     result = find_counterexample(bug.name)
     assert result.violation is not None
     if result.violation.name != disaster.breaks:
@@ -52,7 +58,7 @@ def test_the_shortest_counterexample_of_a_role_bug_is_found(bug: Bug, disaster: 
 
 @pytest.mark.parametrize("bounds", [{"servers": 4}, {"servers": 5}, {"rounds": 2}], ids=str)
 def test_the_correct_roles_pass_within_each_bugs_bounds(bounds: dict[str, int]) -> None:
-    """The other bounds in which a bug is found are searched completely: test_roles.py."""
+    """test_roles.py searches the bounds of the remaining bugs exhaustively."""
     result = explore(RolesModel(RoleBounds(crashes=0, **bounds)), states_max=10_000)
 
     assert result.violation is None
@@ -60,7 +66,6 @@ def test_the_correct_roles_pass_within_each_bugs_bounds(bounds: dict[str, int]) 
 
 @pytest.mark.parametrize("bug, disaster", CHAIN_BUGS)
 def test_the_shortest_counterexample_of_a_chain_bug_is_found(bug: Bug, disaster: Disaster) -> None:
-    """Steps and states are those that are told; the right servers pass through many states."""
     result = find_counterexample(bug.name)
 
     assert result.violation is not None
@@ -89,5 +94,5 @@ def test_a_session_counterexample_is_replayed_to_its_end(bug: str) -> None:
 def violation_without_bug(
     strategies: tuple[str, ...], bounds: ChainBounds
 ) -> InvariantViolation | None:
-    """Return what servers without a bug break in their first states: several bugs share bounds."""
+    """Return any violation by correct servers in a short search. Several bugs share bounds."""
     return explore(ChainModel(bounds, compose(strategies)), states_max=1_000).violation

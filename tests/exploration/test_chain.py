@@ -1,4 +1,18 @@
-"""The chain model: the real servers keep every invariant, and each reduction is sound."""
+"""
+Model checking of whole servers: all invariants hold, and the state-space reductions are sound.
+
+The bounds limit a run: *firings* counts timeouts, and *elected* starts it with a master. *swaps*
+counts conditional writes, and *losses* disk losses. A result's *missing* lists the expected
+situations that no run reached.
+
+Strategies are the mixins that make up a server; NOT_EXPLORED lists those that the model checker
+omits by default. Among them, "brevity" is a distinguished learner, "fixed-order" lets servers lead
+in turn, "thrifty" contacts only a quorum, and "comparison" compares state digests.
+
+A Sync reports a server's position, and the founding is the link that bootstraps a chain. The timer
+FOREIGN_LEASE is a follower's wait for the master's lease; the invariant OneReader allows only one
+lease holder at a time.
+"""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -36,7 +50,7 @@ Bounds = Mapping[str, int]
 
 
 def chain_model(*without: str, **bounds: Any) -> ChainModel:
-    """Return the model of the right servers, some strategies left out."""
+    """Return the model of correct servers that lack the strategies *without*."""
     master = bool(bounds.pop("master", 1))
     names = strategy_names(master=master, without=(*NOT_EXPLORED, *without))
     replica_class = compose(names)
@@ -54,9 +68,10 @@ class ExploredModel:
 @pytest.fixture(scope="module")
 def explored() -> ExploredModel:
     """
-    Return what became of two servers and two links, where two timers fire at any moment.
+    Explore two servers and two links, with two timeouts at any moment.
 
-    The servers know each process by all that it held when it was met, to be compared later.
+    PORTABLE_KEYS records the full contents of each process state on discovery, so that tests can
+    detect later mutation.
     """
     model = chain_model(links=2, firings=2)
     for server in model.servers:
@@ -65,7 +80,6 @@ def explored() -> ExploredModel:
 
 
 def test_two_links_with_a_master_are_safe(explored: ExploredModel) -> None:
-    """An election, a second one or a renewal, and all that may cross them."""
     result = explored.result
 
     assert result.complete
@@ -92,7 +106,6 @@ def test_two_links_with_a_master_are_safe(explored: ExploredModel) -> None:
 def test_the_correct_chain_is_safe(
     bounds: Bounds, states: int, transitions: int, depth: int
 ) -> None:
-    """Every order of events is explored, nothing breaks, and what should happen does."""
     result = explore(chain_model(**bounds))
 
     assert result.complete
@@ -125,7 +138,7 @@ def test_the_correct_chain_is_safe(
 def test_a_subset_of_the_strategies_is_safe(
     without: tuple[str, ...], bounds: Bounds, states: int, transitions: int, depth: int
 ) -> None:
-    """Where strategies that multiply the states are left out, others can be explored further."""
+    """Omitting strategies that multiply the states makes larger bounds feasible."""
     result = explore(chain_model(*without, **bounds))
 
     assert result.complete
@@ -175,7 +188,6 @@ def test_a_subset_of_the_strategies_is_safe(
 def test_an_added_strategy_is_safe(
     extra: str, bounds: Bounds, states: int, transitions: int, depth: int
 ) -> None:
-    """Those that are there on request, in every order of events."""
     result = explore(chain_case(bounds, extra=(extra,)).model)
 
     assert result.complete
@@ -193,7 +205,6 @@ def test_an_added_strategy_is_safe(
     ],
 )
 def test_links_learned_from_a_peer_are_safe(bounds: Bounds) -> None:
-    """Also where servers tell each other links, and keep what comes early, nothing breaks."""
     limits = {"master": False, **bounds}
     strategies = strategy_names(master=bool(limits["master"]), without=("comparison",))
     model = ChainModel(ChainBounds(**limits), compose(strategies))  # type: ignore[arg-type]
@@ -208,7 +219,6 @@ def test_links_learned_from_a_peer_are_safe(bounds: Bounds) -> None:
 def test_flexible_quorums_are_checked_with_their_own_sizes(
     promise_size: int, accept_size: int
 ) -> None:
-    """Where one of two decides, nobody is told that its choice was none."""
     names = strategy_names(master=False, without=NOT_EXPLORED)
     flexible = with_quorums(compose(names), promise_size=promise_size, accept_size=accept_size)
 
@@ -221,7 +231,7 @@ def test_flexible_quorums_are_checked_with_their_own_sizes(
 def default_case_model(
     title: str, mixin: type[BaseReplicatedValue] = BaseReplicatedValue
 ) -> ChainModel:
-    """Return a part of what is explored by default, with *mixin* around the right servers."""
+    """Return the model of the default case *title*, with *mixin* added to the servers."""
     bounds: dict[str, Any] = dict(DEFAULT_CASES[title])
     master = bool(bounds.pop("master", 0))
     replica_class = compose(strategy_names(master=master, without=NOT_EXPLORED))
@@ -230,7 +240,6 @@ def default_case_model(
 
 
 def test_a_chain_that_evicts_sessions_is_safe() -> None:
-    """Whoever asks again after it was forgotten is told so, and nothing is done twice."""
     result = explore(default_case_model("clients that the chain forgets"))
 
     assert result.complete
@@ -242,7 +251,7 @@ def test_a_chain_that_evicts_sessions_is_safe() -> None:
 def test_reapplying_a_request_of_an_evicted_session_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The default bounds are wide enough for a client to be forgotten, and to ask again."""
+    """The default bounds must allow a client to retry after its session was evicted."""
     monkeypatch.setattr(ledger, "FORGOTTEN", None)
 
     result = explore(default_case_model("clients that the chain forgets"))
@@ -252,22 +261,20 @@ def test_reapplying_a_request_of_an_evicted_session_is_found(
 
 
 class EndsForeignLeaseEarly(BaseReplicatedValue):
-    """Takes off the lease what has passed since its holder asked for it."""
+    """A follower that waits slightly less than the master's whole lease."""
 
     @override
     def set_timer(self, timer: Timer, seconds: float) -> None:
-        """Set *timer*, for another's lease a little earlier."""
         super().set_timer(timer, seconds - 0.05 * (timer is Timer.FOREIGN_LEASE))
 
 
 class TimesForeignLeaseFromPrepare(BaseReplicatedValue):
-    """Counts another's lease from the first word of its bid, not from its success."""
+    """A follower that times the master's lease from its Prepare, not from its election."""
 
     is_timer_started = False
 
     @override
     def receive_prepare(self, message: Prepare) -> None:
-        """Begin to count."""
         super().receive_prepare(message)
         if message.proposal_id.uid != self.uid and not self.is_timer_started:
             self.set_timer(Timer.FOREIGN_LEASE, self.settings.lease_seconds)
@@ -275,7 +282,6 @@ class TimesForeignLeaseFromPrepare(BaseReplicatedValue):
 
     @override
     def set_timer(self, timer: Timer, seconds: float) -> None:
-        """Set *timer*, unless it counts already."""
         if timer is not Timer.FOREIGN_LEASE or not self.is_timer_started:
             super().set_timer(timer, seconds)
 
@@ -284,7 +290,6 @@ class TimesForeignLeaseFromPrepare(BaseReplicatedValue):
 def test_a_follower_that_ends_the_masters_lease_early_is_found(
     mixin: type[BaseReplicatedValue],
 ) -> None:
-    """It ends too early if it is too short, or begins before its holder counts."""
     result = explore(default_case_model("a rival of the master, and a write", mixin))
 
     assert result.violation is not None
@@ -292,7 +297,6 @@ def test_a_follower_that_ends_the_masters_lease_early_is_found(
 
 
 def test_only_one_of_two_conditional_writes_succeeds() -> None:
-    """Whatever happens, whoever asks again, and whoever comes first."""
     model = chain_model(master=0, swaps=2, retries=1)
     assert explore(model).violation is None
 
@@ -305,7 +309,6 @@ def test_only_one_of_two_conditional_writes_succeeds() -> None:
 
 
 def test_states_share_nothing_mutable(explored: ExploredModel) -> None:
-    """After thousands of events on copies, each process still is what it was when it was met."""
     for server in explored.model.servers:
         keys = [process.key() for process in server.processes]
 
@@ -314,7 +317,6 @@ def test_states_share_nothing_mutable(explored: ExploredModel) -> None:
 
 
 def test_a_copy_is_equal_but_independent(explored: ExploredModel) -> None:
-    """What happens to a copy does not happen to the original."""
     process = explored.model.servers[0].processes[0]
     before = PORTABLE_KEYS.key(process.replica)
 
@@ -328,25 +330,22 @@ def test_a_copy_is_equal_but_independent(explored: ExploredModel) -> None:
 
 @dataclass(frozen=True)
 class DateHolder:
-    """A message of somebody's own strategy may hold one."""
+    """A value that a message of a user's strategy might contain."""
 
     day: date
 
 
 def test_a_message_may_hold_any_comparable_value() -> None:
-    """Own strategies may send more than the kinds that servers keep."""
     key_builder = KeyBuilder()
 
-    assert key_builder.key(DateHolder(date(2026, 1, 2))) == key_builder.key(
-        DateHolder(date(2026, 1, 2))
-    )
-    assert key_builder.key(DateHolder(date(2026, 1, 2))) != key_builder.key(
-        DateHolder(date(2026, 1, 3))
-    )
+    key = key_builder.key(DateHolder(date(2026, 1, 2)))
+
+    assert key == key_builder.key(DateHolder(date(2026, 1, 2)))
+    assert key != key_builder.key(DateHolder(date(2026, 1, 3)))
 
 
 def test_an_object_of_unknown_type_cannot_be_cloned_or_compared() -> None:
-    """Rather than share what may change, the model refuses."""
+    """Sharing an object that may be mutable would corrupt the search."""
     with pytest.raises(TypeError, match="cannot copy objects of type object"):
         clone(object())
     with pytest.raises(TypeError, match="cannot compare objects of type object"):
@@ -354,20 +353,19 @@ def test_an_object_of_unknown_type_cannot_be_cloned_or_compared() -> None:
 
 
 def events_without_effect(model: ChainModel) -> Iterator[tuple[EventRunner, int, Event]]:
-    """Yield what the model leaves out: with the stage, and the number of the process."""
+    """Yield each event that the model skips, with its runner and its process state's number."""
     for server in model.servers:
         for number, process in enumerate(server.processes):
             if process.pending_reads:
                 continue
-            local = server.local_states[
-                server.local_state_number(number, (1 << len(server.messages)) - 1)
-            ]
+            all_messages = (1 << len(server.messages)) - 1
+            local = server.local_states[server.local_state_number(number, all_messages)]
             deliverable = {
                 id(message)
                 for index, message in enumerate(server.messages)
                 if local.inbox >> index & 1
             }
-            # Each message reaches every third process: hundreds of them, at each link.
+            # Sample every third process state, which still leaves hundreds for each link.
             for index, envelope in enumerate(server.messages):
                 if id(envelope) not in deliverable and (number + index) % 3 == 0:
                     yield server.runner, number, Receive(envelope)
@@ -379,7 +377,7 @@ def events_without_effect(model: ChainModel) -> Iterator[tuple[EventRunner, int,
 
 
 def sync_envelope(model: ChainModel, runner: EventRunner, peer: str) -> Envelope:
-    """Return a Sync of *peer* about the last link."""
+    """Return a Sync from *peer* about the last link."""
     return Envelope(
         cluster=runner.membership.cluster,
         chain_id=runner.founding.chain_id,
@@ -391,7 +389,7 @@ def sync_envelope(model: ChainModel, runner: EventRunner, peer: str) -> Envelope
 
 
 def test_the_reductions_do_not_change_the_result(explored: ExploredModel) -> None:
-    """Old votes, further greetings and their timers change nothing: at most, help is sent."""
+    """The skipped events (stale votes, Syncs, their timers) at most trigger catch-up messages."""
     tried = 0
     keys = [list(server.process_numbers) for server in explored.model.servers]
     for runner, number, event in events_without_effect(explored.model):
@@ -414,7 +412,7 @@ def test_the_reductions_do_not_change_the_result(explored: ExploredModel) -> Non
 
 
 def crashes_in_mid_event(model: ChainModel) -> Iterator[tuple[ProcessState, Restart]]:
-    """Yield those of the first server of *model*, each with the process that it befalls."""
+    """Yield the first server's crashes during an event, each with the state before the event."""
     server = model.servers[0]
     for local in server.local_states:
         for outcome in local.outcomes or ():
@@ -423,7 +421,6 @@ def crashes_in_mid_event(model: ChainModel) -> Iterator[tuple[ProcessState, Rest
 
 
 def test_a_crash_may_come_between_an_early_send_and_its_save() -> None:
-    """What need not wait for the save was sent by the life that ends; its disk knows nothing."""
     model = chain_model(writes=0, crashes=1, firings=1, elected=1)
     result = explore(model)
     assert result.complete
@@ -438,17 +435,14 @@ def test_a_crash_may_come_between_an_early_send_and_its_save() -> None:
         completed = model.servers[0].runner.run_event(process, crash.during)
         crashed = model.servers[0].runner.run_event(process, crash)
 
-        assert (crashed.process.restarts, crashed.process.disk) == (
-            process.restarts + 1,
-            process.disk,
-        )
+        assert crashed.process.restarts == process.restarts + 1
+        assert crashed.process.disk == process.disk
         sent_before_crash = crashed.outboxes[0][1]
         saving = next(outbox for _, outbox in completed.outboxes if outbox.save is not None)
         assert sent_before_crash == saving.before_save
 
 
 def test_impossible_bounds_are_refused() -> None:
-    """A sentence says which bound, and what it may be."""
     with pytest.raises(BoundsError, match="servers must be from 1 to 5 here, not 6"):
         ChainBounds(servers=6)
     with pytest.raises(BoundsError, match="proposers must be from 0 to 2 here, not 3"):
@@ -462,7 +456,7 @@ def test_impossible_bounds_are_refused() -> None:
 
 
 def test_a_master_may_crash_while_it_sends_a_late_read_through_the_chain() -> None:
-    """The read's link leaves before the save, so that crash is a step of its own."""
+    """The read's link is sent before the save, so a crash in between is a separate step."""
     bounds = {"master": 1, "elected": 1, "writes": 0, "reads": 1, "crashes": 1, "firings": 0}
 
     result = explore(chain_case(bounds).model)

@@ -1,4 +1,10 @@
-"""The parts of the chain model: time without numbers, the clients' past, and the told story."""
+"""
+Parts of the model checker for whole servers: lease timers, client history and trace replay.
+
+The model has no clock. It only tracks which lease timers must expire before which others. The
+invariant OneReader allows only one lease holder at a time. ``case_for_bug`` returns the model with
+the named bug injected.
+"""
 
 import pytest
 from tests.exploration.counterexamples import case_for_bug, find_counterexample
@@ -27,7 +33,6 @@ FOLLOWER_TIMER = Timer.FOREIGN_LEASE
 
 
 def test_a_followers_lease_timer_outlasts_master_timers_started_earlier() -> None:
-    """When respect ends, every lease timer that was running when it began has run out."""
     timers = LeaseTimerModel(2, rate_error=0.01)
     master_started = timers.next_state(
         0, timers.update_number(0, [TimerChange(MASTER_TIMER, TimerAction.SET, 0.98)])
@@ -45,7 +50,6 @@ def test_a_followers_lease_timer_outlasts_master_timers_started_earlier() -> Non
 
 
 def test_a_followers_lease_timer_may_end_before_master_timers_started_later() -> None:
-    """An lease timer that is turned later, or anew, is outlived by nobody's earlier respect."""
     timers = LeaseTimerModel(2, rate_error=0.01)
     master_started = timers.next_state(
         0, timers.update_number(0, [TimerChange(MASTER_TIMER, TimerAction.SET, 0.98)])
@@ -66,15 +70,15 @@ def test_a_followers_lease_timer_may_end_before_master_timers_started_later() ->
 
 
 @pytest.mark.parametrize(
-    "held_seconds, left", [(0.98, 0), (0.99, timer_bit(0, MASTER_TIMER)), (1.0, 1)]
+    "master_seconds, still_running", [(0.98, 0), (0.99, timer_bit(0, MASTER_TIMER)), (1.0, 1)]
 )
 def test_a_masters_timer_without_a_drift_margin_outlasts_the_followers(
-    held_seconds: float, left: int
+    master_seconds: float, still_running: int
 ) -> None:
-    """A clock that is slow by the most lets a lease timer run longer than a fast one's second."""
+    """The master's clock may be slow by *rate_error*, and the follower's fast by as much."""
     timers = LeaseTimerModel(2, rate_error=0.01)
     master_started = timers.next_state(
-        0, timers.update_number(0, [TimerChange(MASTER_TIMER, TimerAction.SET, held_seconds)])
+        0, timers.update_number(0, [TimerChange(MASTER_TIMER, TimerAction.SET, master_seconds)])
     )
     follower_started = timers.next_state(
         master_started, timers.update_number(1, [TimerChange(FOLLOWER_TIMER, TimerAction.SET, 1.0)])
@@ -84,11 +88,10 @@ def test_a_masters_timer_without_a_drift_margin_outlasts_the_followers(
         follower_started, timers.update_number(1, [TimerChange(FOLLOWER_TIMER, TimerAction.FIRED)])
     )
 
-    assert timers.running(ended) == left
+    assert timers.running(ended) == still_running
 
 
 def test_cancelling_a_followers_lease_timer_ends_no_master_timer() -> None:
-    """Only a timer that fires has waited."""
     timers = LeaseTimerModel(2, rate_error=0.01)
     master_started = timers.next_state(
         0, timers.update_number(0, [TimerChange(MASTER_TIMER, TimerAction.SET, 0.98)])
@@ -106,7 +109,6 @@ def test_cancelling_a_followers_lease_timer_ends_no_master_timer() -> None:
 
 
 def test_a_read_that_follows_a_write_must_see_it() -> None:
-    """The order of calls and returns is kept, though nobody knows their times."""
     bounds = ChainBounds(writes=1, reads=1)
     write, read = (request_id for _, request_id, _ in bounds.requests)
     written = RunHistory(calls=initial_calls(bounds)).with_call(0, 1)
@@ -127,7 +129,6 @@ def test_a_read_that_follows_a_write_must_see_it() -> None:
 
 
 def test_a_client_retries_only_at_another_server() -> None:
-    """A request goes to its first server, and then, while retries last, to another."""
     bounds = ChainBounds(writes=1, retries=1)
     history = RunHistory(calls=initial_calls(bounds))
 
@@ -143,8 +144,8 @@ def test_a_client_retries_only_at_another_server() -> None:
 
 
 def test_a_counterexample_is_replayed_as_a_trace() -> None:
-    """The trace of a path keeps to the schema; the two leases overlap in it."""
-    case, result = case_for_bug("lease-from-learning"), find_counterexample("lease-from-learning")
+    case = case_for_bug("lease-from-learning")
+    result = find_counterexample("lease-from-learning")
 
     events = list(case.build_trace(result))
 
@@ -152,7 +153,7 @@ def test_a_counterexample_is_replayed_as_a_trace() -> None:
     assert result.violation is not None
     assert result.violation.name == "I10 OneReader"
     leases = [event for event in events if event.kind == "lease began"]
-    # The bug extends each lease at once, and the trace has the true end as well as that one.
+    # The bug extends each lease at once, so the trace has both the original and the extension.
     assert [event.server for event in leases] == ["A", "A", "B", "B"]
     until, began = leases[1].fields["until"], leases[2].seconds
     assert isinstance(until, float)
@@ -161,8 +162,8 @@ def test_a_counterexample_is_replayed_as_a_trace() -> None:
 
 
 def test_a_replay_begins_with_the_election() -> None:
-    """Where a master is elected before the run, the trace tells how."""
-    case, result = case_for_bug("read-past-a-link"), find_counterexample("read-past-a-link")
+    case = case_for_bug("read-past-a-link")
+    result = find_counterexample("read-past-a-link")
 
     events = list(case.build_trace(result))
 
@@ -176,6 +177,5 @@ def test_a_replay_begins_with_the_election() -> None:
 
 
 def test_three_servers_come_with_a_warning() -> None:
-    """Whoever asks for much is told before it begins."""
     assert chain_case({}).warning == ""
     assert "minutes" in chain_case({"servers": 3}).warning

@@ -1,4 +1,14 @@
-"""Members that come and go in the explored chain: every order of events within small bounds."""
+"""
+Model checking of membership changes: every order of events within small bounds.
+
+The bounds limit a run: *firings* counts timeouts, and *elected* starts it with a master. *joins*
+and *leaves* count added and removed members, and *losses* disk losses. A result's *missing* lists
+the expected situations that no run reached.
+
+Strategies are the mixins that make up a server; NOT_EXPLORED lists those that the model checker
+omits by default. "brevity" is the distinguished learner. The invariant OneReader allows only one
+lease holder at a time.
+"""
 
 from typing import Any
 
@@ -32,7 +42,6 @@ from multipaxos.instruments.exploration.roles.bounds import BoundsError
 def test_changes_of_the_members_are_safe(
     bounds: dict[str, int], states: int, transitions: int, depth: int
 ) -> None:
-    """Whoever counts, and whatever comes late, no link has two values, and nobody votes twice."""
     strategies = strategy_names(master=False, without=NOT_EXPLORED)
     limits = ChainBounds(**{"servers": 3, "firings": 0, **bounds})  # type: ignore[arg-type]
 
@@ -62,7 +71,7 @@ def master_removal_model(**bounds: Any) -> ChainModel:
 def test_removing_the_master_is_safe(
     bounds: dict[str, int], counts: tuple[int, int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It gives up its lease before it proposes its removal, or two servers would hold one."""
+    """The master must give up its lease before it proposes its removal, or leases overlap."""
     result = explore(master_removal_model(servers=2, links=3, **bounds))
     monkeypatch.setattr(STRATEGIES["master"], "_deposes_us", lambda *_: False)
     if_it_kept_its_lease = explore(master_removal_model(servers=2, links=3, **bounds))
@@ -76,7 +85,6 @@ def test_removing_the_master_is_safe(
 
 
 def test_the_search_ends_though_a_sole_master_needs_no_message_to_renew_its_lease() -> None:
-    """The bound on links also holds for what a server decides alone."""
     strategies = strategy_names(master=True, without=NOT_EXPLORED)
     model = ChainModel(ChainBounds(servers=1, master=True, reads=1), compose(strategies))
 
@@ -93,7 +101,7 @@ def test_the_search_ends_though_a_sole_master_needs_no_message_to_renew_its_leas
 def test_three_servers_agree_on_the_removal_of_their_master(
     bounds: dict[str, int], states: int, transitions: int, depth: int
 ) -> None:
-    """The search ends with that link, before a successor is elected."""
+    """The search ends with the removal, before a successor is elected."""
     result = explore(master_removal_model(servers=3, links=2, **bounds))
 
     assert result.complete
@@ -106,7 +114,6 @@ def test_three_servers_agree_on_the_removal_of_their_master(
     "name", ["memory-not-waited-out", "change-counts-early", "votes-before-named"]
 )
 def test_a_replay_shows_lost_disks_and_non_members(name: str) -> None:
-    """The path is played again as a trace, for a diagram and the lab."""
     events = case_for_bug(name).build_trace(find_counterexample(name))
 
     assert events[0].fields["about"]["bug"] == name
@@ -114,7 +121,6 @@ def test_a_replay_shows_lost_disks_and_non_members(name: str) -> None:
 
 
 def test_bounds_that_leave_no_member_are_refused() -> None:
-    """The last one cannot leave, and somebody is there from the start."""
     with pytest.raises(BoundsError, match="the last member cannot leave"):
         ChainBounds(servers=1, leaves=1)
     with pytest.raises(BoundsError, match="joins must be from 0 to 1 here, not 2"):

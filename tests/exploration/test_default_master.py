@@ -1,4 +1,13 @@
-"""The master that real servers run, with its fast path, in every order of events."""
+"""
+Model checking of a master with the strategies (server mixins) that are on by default.
+
+Express is the fast path for a stable master, Heartbeats renews leases without a link, and "brevity"
+is the distinguished learner.
+
+The bounds limit a run: *firings* counts timeouts, and *elected* starts it with a master. *swaps*
+counts conditional writes, and *slow* the servers that apply links in the background. A result's
+*missing* lists the expected situations that no run reached.
+"""
 
 from collections.abc import Mapping
 from typing import Any
@@ -31,7 +40,6 @@ FAST_PATH_METHODS = ("_propose", "_vote", "_count_follower_vote")
 def test_the_default_master_is_safe(
     bounds: Mapping[str, int], state: str, states: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each step of the fast path is taken in some run."""
     taken: set[str] = set()
     for name in FAST_PATH_METHODS:
         step = getattr(Express, name)
@@ -50,7 +58,7 @@ def test_the_default_master_is_safe(
 
 
 def test_a_local_read_is_safe_during_a_lease_renewal() -> None:
-    """The lease may run out between the read and the look at the clock."""
+    """The lease may expire between the read and the check of the clock."""
     bounds = ELECTED_BOUNDS | {"swaps": 0, "reads": 1, "firings": 1, "proposers": 1}
 
     with patch.object(
@@ -63,7 +71,6 @@ def test_a_local_read_is_safe_during_a_lease_renewal() -> None:
 
 
 def test_a_heartbeat_lease_renewal_is_safe_with_a_competing_proposer() -> None:
-    """The request and its grant may come at any time, also after the rival's round has begun."""
     case = chain_case(
         ELECTED_BOUNDS | {"swaps": 0, "firings": 2}, extra=("heartbeats",), without=OPTIMIZATIONS
     )
@@ -77,9 +84,9 @@ def test_a_heartbeat_lease_renewal_is_safe_with_a_competing_proposer() -> None:
 
 
 def test_a_lease_regained_while_a_slow_link_is_applied_is_safe() -> None:
-    """The link may end at any time between the request, its grant, and a read."""
     bounds = ELECTED_BOUNDS | {"slow": 1, "reads": 1, "firings": 1, "proposers": 1}
-    case, regained = chain_case(bounds, extra=("heartbeats",), without=OPTIMIZATIONS), set()
+    case = chain_case(bounds, extra=("heartbeats",), without=OPTIMIZATIONS)
+    regained = set()
     receive = Heartbeats.receive_lease_renewed
 
     def record_call(master: Heartbeats, *arguments: Any) -> None:
@@ -96,7 +103,7 @@ def test_a_lease_regained_while_a_slow_link_is_applied_is_safe() -> None:
 
 
 def test_a_follower_that_counts_the_masters_vote_is_safe() -> None:
-    """Its client writes, and may have the answer before the master knows of the decision."""
+    """The follower's client may get its reply before the master learns of the decision."""
     case = chain_case(ELECTED_BOUNDS | {"swaps": 0, "writes": 1}, extra=("heartbeats",))
 
     with patch.object(Express, "_count_masters_vote", autospec=True) as counted:
@@ -108,7 +115,6 @@ def test_a_follower_that_counts_the_masters_vote_is_safe() -> None:
 
 
 def test_adding_pipelining_and_heartbeats_explores_all_default_strategies() -> None:
-    """Those explorations are among the ones of added strategies."""
     model = chain_case(ELECTED_BOUNDS, extra=("pipelining", "heartbeats")).model
 
     explored = strategy_names_in(model.servers[0].runner.replica_class)  # type: ignore[attr-defined]
@@ -117,7 +123,7 @@ def test_adding_pipelining_and_heartbeats_explores_all_default_strategies() -> N
 
 
 def test_a_bug_in_the_fast_path_is_found() -> None:
-    """Here a follower sends its vote without saving it."""
+    """The patch makes a follower send its vote without saving it."""
     with patch.object(Express, "_save_vote", lambda _: None):
         result = explore(chain_case(ELECTED_BOUNDS).model)
 

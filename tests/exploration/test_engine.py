@@ -1,4 +1,9 @@
-"""The explorer itself, on models small enough to count by hand."""
+"""
+The model checker's breadth-first search, on models small enough to count by hand.
+
+A model's *sometimes* properties should each hold in some state; a result's *missing* lists those
+that never did. The names of the invariants are arbitrary here.
+"""
 
 import multiprocessing
 import os
@@ -17,10 +22,10 @@ from multipaxos.instruments.simulation.campaigns.workers import WorkerLostError
 
 class Grid(Model[int, str]):
     """
-    A walk right or up over *side* by *side* fields, from one corner; *forbidden* breaks the rules.
+    A walk right or up from a corner of a square grid. Reaching the cell *forbidden* is a violation.
 
-    There are side squared states and 2 side (side - 1) transitions, and the longest of the shortest
-    paths has 2 side - 1 states.
+    There are ``side**2`` states and ``2 * side * (side - 1)`` transitions. The depth is ``2 * side
+    - 1``.
     """
 
     def __init__(
@@ -32,11 +37,9 @@ class Grid(Model[int, str]):
         self.sometimes = {"far": self.is_last_cell, "beyond": self.is_outside}
 
     def is_last_cell(self, state: int) -> bool:
-        """Tell whether it is the last field."""
         return state == self.side**2 - 1
 
     def is_outside(self, state: int) -> bool:
-        """Tell whether it is a field that there is not."""
         return state >= self.side**2
 
     @override
@@ -59,15 +62,13 @@ class Grid(Model[int, str]):
 
     @override
     def dead_end(self, state: int) -> InvariantViolation | None:
-        return (
-            InvariantViolation("I12 Progress", None, f"stuck at {state}")
-            if self.forbids_dead_ends
-            else None
-        )
+        if self.forbids_dead_ends:
+            return InvariantViolation("I12 Progress", None, f"stuck at {state}")
+        return None
 
 
 class InterruptedGrid(Grid):
-    """A grid whose walker is interrupted at field 7."""
+    """A grid that simulates Ctrl+C at cell 7."""
 
     @override
     def violation(self, state: int) -> InvariantViolation | None:
@@ -78,7 +79,6 @@ class InterruptedGrid(Grid):
 
 @pytest.mark.parametrize("jobs", [1, 2, 3])
 def test_all_states_and_transitions_are_counted_once(jobs: int) -> None:
-    """The counts are exact, and the same however many processes share the work."""
     result = explore(Grid(), jobs=jobs)
 
     assert (result.states, result.transitions, result.depth) == (25, 40, 9)
@@ -90,7 +90,7 @@ def test_all_states_and_transitions_are_counted_once(jobs: int) -> None:
 
 @pytest.mark.parametrize("jobs", [1, 2])
 def test_the_path_to_a_violation_is_a_shortest_one(jobs: int) -> None:
-    """Field 13 is two rows up and three columns right: five steps, and no run needs fewer."""
+    """Cell 13 is two rows up and three columns to the right."""
     model = Grid(forbidden=13)
 
     result = explore(model, jobs=jobs)
@@ -108,7 +108,6 @@ def test_the_path_to_a_violation_is_a_shortest_one(jobs: int) -> None:
 
 @pytest.mark.parametrize("jobs", [1, 2])
 def test_a_dead_end_is_checked(jobs: int) -> None:
-    """The last field of the grid is the only one where a walk must end."""
     result = explore(Grid(side=3, forbids_dead_ends=True), jobs=jobs)
 
     assert result.violation is not None
@@ -118,7 +117,6 @@ def test_a_dead_end_is_checked(jobs: int) -> None:
 
 @pytest.mark.parametrize("jobs", [1, 2])
 def test_the_initial_state_is_checked(jobs: int) -> None:
-    """Then the path has no step."""
     result = explore(Grid(forbidden=0), jobs=jobs)
 
     assert result.violation is not None
@@ -134,7 +132,6 @@ def test_unreached_sometimes_properties_are_listed(jobs: int) -> None:
 
 @pytest.mark.parametrize("jobs", [1, 2])
 def test_a_search_stops_at_the_number_of_states_given(jobs: int) -> None:
-    """It is not complete then, and says so."""
     result = explore(Grid(side=100), jobs=jobs, states_max=300)
 
     assert not result.complete
@@ -143,7 +140,6 @@ def test_a_search_stops_at_the_number_of_states_given(jobs: int) -> None:
 
 
 def test_an_interruption_returns_what_was_covered() -> None:
-    """Ctrl+C loses nothing: the counts so far come back."""
     result = explore(InterruptedGrid(side=3))
 
     assert result.interrupted
@@ -152,7 +148,6 @@ def test_an_interruption_returns_what_was_covered() -> None:
 
 
 def test_progress_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A long search tells how far it is, with numbers that only grow."""
     reports: list[Progress] = []
     monkeypatch.setattr(engine, "PROGRESS_SECONDS", 0)
 
@@ -164,14 +159,13 @@ def test_progress_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_state_takes_few_bytes() -> None:
-    """The set, the way back, and the state itself stay far below 300 bytes, and are counted."""
     result = explore(Grid(side=150))
 
     assert 28 < result.bytes_per_state < 150
 
 
 class WorkerKillingGrid(Grid):
-    """A grid with a field on which the process that looks at it dies."""
+    """A grid that kills the worker process that checks cell 12."""
 
     @override
     def violation(self, state: int) -> InvariantViolation | None:
@@ -181,6 +175,6 @@ class WorkerKillingGrid(Grid):
 
 
 def test_a_dead_worker_gives_a_clear_error() -> None:
-    """The operating system may kill one for want of memory: the others do not wait for ever."""
+    """The OOM killer may end a worker, and the other processes must not wait forever."""
     with pytest.raises(WorkerLostError, match=r"a process of the search ended after [0-9]+ states"):
         explore(WorkerKillingGrid(), jobs=2)

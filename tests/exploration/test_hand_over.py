@@ -1,11 +1,15 @@
-"""A hand-over, in every order of events."""
+"""
+Model checking of a hand-over: the transfer of mastership at an operator's request.
+
+The bounds limit a run: *firings* counts timeouts, and *elected* starts it with a master. A result's
+*missing* lists the expected situations that no run reached.
+"""
 
 from multipaxos.instruments.exploration.chain.case import chain_case
 from multipaxos.instruments.exploration.engine import explore
 
 
 def test_a_hand_over_never_leaves_two_masters() -> None:
-    """Leases may run out at any moment, and in some run the successor is master."""
     bounds = {"master": 1, "elected": 1, "handovers": 1, "links": 3, "writes": 0, "firings": 0}
 
     result = explore(chain_case(bounds).model)

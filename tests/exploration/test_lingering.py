@@ -1,4 +1,11 @@
-"""A write that lingers at an explored master, whose timer may fire at any moment or never."""
+"""
+Model checking of a master that delays a write, in order to batch it with the next write.
+
+PatientBids is a test state machine whose BID commands all allow this delay. Strategies are the
+mixins that make up a server; NOT_EXPLORED lists those that the model checker omits by default. The
+bounds limit a run: *firings* counts timeouts, and *elected* starts it with a master. A result's
+*missing* lists the expected situations that no run reached.
+"""
 
 from multipaxos.composition import NOT_EXPLORED, compose, strategy_names
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
@@ -7,7 +14,6 @@ from multipaxos.instruments.exploration.engine import explore
 
 
 def test_delaying_a_write_for_batching_is_safe_in_every_order_of_events() -> None:
-    """The write may come from either server, and leases may run out while it waits."""
     strategies = strategy_names(master=True, without=NOT_EXPLORED)
     machine_name = "tests.simulation.machines:PatientBids"
     bounds = ChainBounds(state=machine_name, master=True, elected=1, writes=1, firings=1)

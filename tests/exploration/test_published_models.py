@@ -1,4 +1,8 @@
-"""The published models: the explorer counts what others have counted."""
+"""
+Our model checker finds as many states as TLC and Stateright do in their Paxos models.
+
+A result's *missing* lists the expected situations that no run reached.
+"""
 
 import pytest
 from tests.exploration.lamport import LamportPaxos, LamportVoting
@@ -18,7 +22,6 @@ def test_lamports_paxos_with_two_ballots(jobs: int) -> None:
 
 
 def test_lamports_paxos_with_three_ballots() -> None:
-    """The same with ballots 0 to 2: 185,369 distinct states, at depth 25; under 300 bytes each."""
     result = explore(LamportPaxos(ballots=3))
 
     assert (result.states, result.depth) == (185_369, 25)
@@ -28,7 +31,6 @@ def test_lamports_paxos_with_three_ballots() -> None:
 
 
 def test_lamports_voting() -> None:
-    """3 acceptors, 2 values, ballots 0 to 2: 6,752 distinct states."""
     result = explore(LamportVoting(ballots=3))
 
     assert result.states == 6_752
@@ -38,7 +40,6 @@ def test_lamports_voting() -> None:
 
 @pytest.mark.parametrize("clients, states", [(1, 265), (2, 16_668)])
 def test_staterights_single_decree_paxos(clients: int, states: int) -> None:
-    """Its example with 3 servers: 265 states with one client, 16,668 with two, all linearizable."""
     result = explore(StaterightPaxos(clients=clients))
 
     assert result.states == states

@@ -1,4 +1,9 @@
-"""The paths that are found, as traces: complete, in order, and true to the schema."""
+"""
+The model checker's counterexamples for single-decree Paxos are converted into valid traces.
+
+A trace is a log of events, and the roles are proposer, acceptor and learner. Each injectable bug
+lists the invariants that it *breaks*, and its *shortest* counterexamples.
+"""
 
 from collections import Counter
 
@@ -22,12 +27,8 @@ SMALL_ROLE_BUGS = [
 
 @pytest.mark.parametrize("bug", SMALL_ROLE_BUGS, ids=lambda bug: bug.name)
 def test_a_replay_follows_a_bug_to_the_second_chosen_value(bug: Bug) -> None:
-    """
-    A command shows two chosen values, and says which rules broke on the way to them.
-
-    The trace fits the schema, counts steps as time, and delivers nothing that was not sent.
-    """
-    case, result = case_for_bug(bug.name), find_counterexample(bug.name)
+    case = case_for_bug(bug.name)
+    result = find_counterexample(bug.name)
 
     assert result.violation is not None
     explored = [example.breaks for example in bug.shortest]
@@ -46,7 +47,6 @@ def test_a_replay_follows_a_bug_to_the_second_chosen_value(bug: Bug) -> None:
 
 
 def test_a_second_delivery_is_a_duplicate() -> None:
-    """A message that arrives again is told to have been doubled, under the same id."""
     model = RolesModel()
     replay = RoleReplay(model, {})
     replay.replay([Propose("A", "x")])
@@ -61,7 +61,6 @@ def test_a_second_delivery_is_a_duplicate() -> None:
 
 
 def test_a_save_is_traced_before_the_message_that_reveals_it() -> None:
-    """As in every engine: saved, then what the protocol says, then what leaves."""
     replay = RoleReplay(RolesModel(), {})
 
     replay.replay([Propose("A", "x")])

@@ -1,4 +1,10 @@
-"""The real roles, explored: the correct ones never break a rule, the broken ones always do."""
+"""
+Model checking of single-decree Paxos (proposer, acceptor, learner), with and without injected bugs.
+
+Two reductions shrink the search: *separate_learners* checks learners apart from the other roles,
+and *value_symmetry* treats values as interchangeable. A result's *missing* lists the expected
+situations that no run reached.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -24,18 +30,16 @@ ROLE_BUGS = [bug for bug in BUGS.values() if bug.model is Model.ROLES]
 
 
 class FlexibleQuorums(Quorums):
-    """All must promise, and one may accept."""
+    """Phase 1 needs all acceptors, and phase 2 needs any one."""
 
     @classmethod
     def of(cls, acceptors: Sequence[PeerID]) -> "FlexibleQuorums":
-        """Take all of *acceptors* for phase 1, any one for phase 2."""
         return cls(acceptors=frozenset(acceptors), promise_size=len(acceptors), accept_size=1)
 
 
 def model_with_bug(
     bug: Bug, bounds: RoleBounds, *, reduced: bool, checked: Sequence[str]
 ) -> RolesModel:
-    """Return the model of *bug* within *bounds*."""
     return RolesModel(
         bounds,
         roles=bug.roles or PaxosInstance,
@@ -61,7 +65,6 @@ def model_with_bug(
 def test_no_order_of_events_breaks_the_roles(
     bounds: RoleBounds, counts: tuple[int, int, int]
 ) -> None:
-    """Two proposers and one crash, searched completely; and what there is to see happens."""
     result = explore(RolesModel(bounds))
 
     assert result.violation is None
@@ -72,7 +75,7 @@ def test_no_order_of_events_breaks_the_roles(
 
 
 def test_parallel_search_gives_the_same_counts() -> None:
-    """Two processes that number local states and messages on their own agree on every count."""
+    """Each worker numbers local states and messages independently."""
     bounds = RoleBounds(proposers=1, rounds=2)
 
     result = explore(RolesModel(bounds), jobs=2)
@@ -83,7 +86,6 @@ def test_parallel_search_gives_the_same_counts() -> None:
 
 
 def test_parallel_search_finds_an_equally_short_counterexample() -> None:
-    """The path that two processes find together is as short, and leads where it says."""
     bug = BUGS["forgotten-promise"]
 
     result = explore(role_case({}, bug).model, jobs=2)
@@ -94,18 +96,17 @@ def test_parallel_search_finds_an_equally_short_counterexample() -> None:
 
 
 def test_flexible_quorums_that_intersect_are_safe() -> None:
-    """With 3 promises and 1 acceptance of 3 every two quorums meet: nothing breaks."""
     result = explore(RolesModel(RoleBounds(crashes=0), quorums_of=FlexibleQuorums.of))
 
     assert result.complete
     assert result.violation is None
 
 
-# -- the broken ones -------------------------------------------------------------------------------
+# -- injected bugs ---------------------------------------------------------------------------------
 
 
 def test_skipping_phase_one_is_safe_if_the_number_has_one_owner() -> None:
-    """One proposer alone may skip phase 1 once: nothing can have been accepted below it."""
+    """Nothing can have been accepted below the first number of the only proposer."""
     bug = BUGS["no-phase-one"]
     bounds = RoleBounds(proposers=1, crashes=0)
     invariants = [name for name in INVARIANT_NAMES if name != VALUE_IS_SAFE]
@@ -117,7 +118,6 @@ def test_skipping_phase_one_is_safe_if_the_number_has_one_owner() -> None:
 
 
 def test_quorums_without_a_common_acceptor_are_named() -> None:
-    """I6 says which quorums miss each other, before anything has happened."""
     bug = BUGS["half-is-enough"]
 
     result = explore(
@@ -135,7 +135,6 @@ def test_quorums_without_a_common_acceptor_are_named() -> None:
 
 @pytest.mark.parametrize("bug", [None, *ROLE_BUGS], ids=lambda bug: bug.name if bug else "correct")
 def test_reduced_and_unreduced_searches_agree(bug: Bug | None) -> None:
-    """With learners in place, and values in any order, the verdict is the same at small bounds."""
     correct = replace(BUGS["own-value"], roles=None)
     bounds = RoleBounds(servers=2, crashes=1)
 
@@ -156,7 +155,6 @@ def test_reduced_and_unreduced_searches_agree(bug: Bug | None) -> None:
 
 
 def test_three_servers_are_safe_without_the_learner_reduction() -> None:
-    """One proposer, one crash, and each order in which three learners hear of acceptances."""
     bounds = RoleBounds(proposers=1)
 
     result = explore(RolesModel(bounds, separate_learners=False, value_symmetry=False))
@@ -165,11 +163,10 @@ def test_three_servers_are_safe_without_the_learner_reduction() -> None:
     assert result.violation is None
 
 
-# -- states of their own ---------------------------------------------------------------------------
+# -- cloning and bounds ----------------------------------------------------------------------------
 
 
 def test_a_copy_shares_nothing_mutable() -> None:
-    """Two explored states that shared a set would hide what happens in either of them."""
     original = PaxosInstance("A", Quorums.majority("ABC"), AcceptorState())
     before = paxos_instance_key(original)
 
@@ -182,7 +179,7 @@ def test_a_copy_shares_nothing_mutable() -> None:
 
 
 @pytest.mark.parametrize(
-    "bounds, sentence",
+    "bounds, error",
     [
         ({"servers": 0}, "servers must be from 1 to 7 here, not 0"),
         ({"servers": 3, "proposers": 4}, "proposers must be from 1 to 3 here, not 4"),
@@ -192,8 +189,7 @@ def test_a_copy_shares_nothing_mutable() -> None:
     ],
 )
 def test_impossible_bounds_are_refused_with_a_clear_error(
-    bounds: dict[str, int], sentence: str
+    bounds: dict[str, int], error: str
 ) -> None:
-    """Nothing is explored that makes no sense."""
-    with pytest.raises(BoundsError, match=sentence):
+    with pytest.raises(BoundsError, match=error):
         RoleBounds(**bounds)

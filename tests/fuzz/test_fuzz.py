@@ -1,4 +1,10 @@
-"""A short run of the fuzzer, without Atheris or Redis; and that it finds what it looks for."""
+"""
+Tests of tools/fuzz, which fuzzes the servers' Redis port. They need neither Atheris nor Redis.
+
+A session is one fuzz input: a route (where the client connects), a user, and commands, each with a
+send mode such as "alone" or "pipeline". The fixture *internal_errors* collects the exceptions that
+servers caught, and fails a test that leaves any in it.
+"""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -24,13 +30,12 @@ _numbers = count()
 
 @pytest.fixture
 def servers() -> Iterator[Servers]:
-    """Yield the fuzzer's servers."""
     with closing(Servers()) as servers:
         yield servers
 
 
 def finding_kind(session: Session, servers: Servers) -> str:
-    """Return the kind of the finding in *session*, or nothing."""
+    """Return the kind of failure that *session* reveals, or an empty string."""
     finding = run_session(session, servers, None, Counter())
     return "" if finding is None else finding.kind
 
@@ -42,12 +47,9 @@ def make_session(lines: str, user: str = "default") -> Session:
 
 
 def test_a_seeded_run_finds_nothing(servers: Servers) -> None:
-    """It takes every way and every route, as each user. A session survives its file."""
-    mutator, session, unused = (
-        Mutator(Random(0)),
-        Session.parse(b""),
-        {*SEND_MODES, *ROUTES, *USERS},
-    )
+    mutator = Mutator(Random(0))
+    session = Session.parse(b"")
+    unused = {*SEND_MODES, *ROUTES, *USERS}
 
     for number in range(10 * SESSION_COUNT):
         session = mutator.mutate(session)
@@ -61,7 +63,6 @@ def test_a_seeded_run_finds_nothing(servers: Servers) -> None:
 
 
 def bug(*_: object, **__: object) -> Any:
-    """Fail."""
     raise LookupError
 
 
@@ -71,12 +72,12 @@ def never_reply(submitter: Any, _: object) -> None:
 
 
 def store_diverging_value(keyspace: Any, key: str) -> None:
-    """Store something else at each server."""
+    """Store a different value at each server."""
     keyspace.put(key, str(next(_numbers)))
 
 
 @pytest.mark.parametrize(
-    "place, planted, kind",
+    "target, replacement, kind",
     [
         ((COMMANDS["INCR"], "function"), bug, "LookupError in bug"),
         (("multipaxos.chain.ledger.digest_after",), bug, "LookupError in bug"),
@@ -97,19 +98,19 @@ def store_diverging_value(keyspace: Any, key: str) -> None:
     ids=["contained", "fatal", "divergence", "malformed", "incomplete", "dropped", "hanging"],
 )
 def test_an_injected_bug_is_found(
-    place: tuple[Any, ...],
-    planted: Any,
+    target: tuple[Any, ...],
+    replacement: Any,
     kind: str,
     servers: Servers,
     monkeypatch: pytest.MonkeyPatch,
     internal_errors: list[Exception],
 ) -> None:
-    """The servers are then replaced, so that the next session finds them whole."""
+    """After a finding, the fuzzer must replace its servers, so that the next session passes."""
     session = make_session("INCR a;WATCH a")
     assert not finding_kind(session, servers)
 
     with monkeypatch.context() as patch:
-        patch.setattr(*place, planted)
+        patch.setattr(*target, replacement)
         assert finding_kind(session, servers).startswith(kind)
 
     assert not finding_kind(session, servers)
@@ -120,17 +121,14 @@ def test_an_injected_bug_is_found(
 def test_an_acl_violation_is_found(
     line: str, verb: str, servers: Servers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Here no right is checked."""
     monkeypatch.setattr("multipaxos.front_end.rights.Rights.refusal", lambda *_: None)
 
-    assert (
-        finding_kind(make_session(line, USER), servers)
-        == f"a user has {verb} a key without the right"
-    )
+    kind = finding_kind(make_session(line, USER), servers)
+
+    assert kind == f"a user has {verb} a key without the right"
 
 
 def test_a_leaked_subscription_is_found(servers: Servers, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The next session would count it."""
     monkeypatch.setattr(
         "multipaxos.runtime.serving.cluster_subscribers.ClusterSubscribers.names", lambda *_: ["a"]
     )
@@ -141,7 +139,6 @@ def test_a_leaked_subscription_is_found(servers: Servers, monkeypatch: pytest.Mo
 
 
 def test_a_finding_is_shrunk_to_the_steps_that_it_needs() -> None:
-    """They are sent alone, to the master."""
     needed = make_session("SELECT 1;WATCH a").steps
     piped = tuple(step._replace(mode="pipeline") for step in needed)
     session = Mutator(Random(0)).new()
@@ -156,7 +153,6 @@ def test_a_finding_is_shrunk_to_the_steps_that_it_needs() -> None:
 
 
 def test_the_manual_states_each_difference_that_the_fuzzer_accepts() -> None:
-    """In the words that the fuzzer quotes."""
     names = "reference/redis", "reference/scripts", "reference/waiting", "limits"
     pages = (read(f"docs/{name}.md") for name in names)
     manual = " ".join(" ".join(pages).split())

@@ -1,4 +1,14 @@
-"""An exception is planted in each declared command in turn, and met by every way in."""
+"""
+An exception in any state machine command fails only that request, and stops no server.
+
+The exception is injected into each command in turn, and sent through each request path: a pipeline,
+a transaction, a script and so on. The fixture *internal_errors* collects the exceptions that
+servers caught, and fails a test that leaves any in it.
+
+``pack`` combines commands into one request, ``dated`` adds the time of day to a command, and
+``tally`` returns a state with its size. A Charter holds the members and the replicated settings
+(Rules).
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -74,7 +84,7 @@ def with_bug(declaration: Declaration) -> Callable[..., Any]:
 
 
 def generate_valid_command(name: str) -> tuple[RawCommand, Command]:
-    """Return a valid command of this *name*; if it can wait, one that finds something."""
+    """Return a valid command of this *name* that does not block."""
 
     def prepare(raw_command: RawCommand) -> Command:
         return MACHINE.dated(
@@ -84,7 +94,8 @@ def generate_valid_command(name: str) -> tuple[RawCommand, Command]:
     generator = RedisCommandGenerator(Random(name), COMMANDS)
     state, _ = MACHINE.apply_all(MACHINE.initial(), map(prepare, SETUP))
     while True:
-        command = prepare(raw_command := generator.command(name))
+        raw_command = generator.command(name)
+        command = prepare(raw_command)
         result = MACHINE.apply(state, command)[1]
         if not (isinstance(result, Failure) or (name in BLOCKING_COMMANDS and result is None)):
             return raw_command, command
@@ -95,13 +106,12 @@ EXAMPLES = {name: generate_valid_command(name) for name in MACHINE_COMMANDS}
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "way, is_proxied",
-    [(way, False) for way in REQUEST_PATHS] + [(way, True) for way in PROXIED_PATHS],
+    "path, is_proxied",
+    [(path, False) for path in REQUEST_PATHS] + [(path, True) for path in PROXIED_PATHS],
 )
 def test_a_bug_in_a_command_fails_its_request_and_changes_nothing(
-    way: str, is_proxied: bool, internal_errors: list[Exception]
+    path: str, is_proxied: bool, internal_errors: list[Exception]
 ) -> None:
-    """All three servers go on, with the state that they had and equal digests."""
     store = SimulatedStore(has_master=True)
     if is_proxied:
         store.use_proxy()
@@ -111,13 +121,14 @@ def test_a_bug_in_a_command_fails_its_request_and_changes_nothing(
     before = replicas[0].snapshot.value
 
     for name in MACHINE_COMMANDS:
-        # Where all commands are one request, the write before the bug must be taken back too.
-        is_one_request = way not in NON_ATOMIC_PATHS and name != "SETNX"
+        raw_command, _ = EXAMPLES[name]
+        commands = [raw_command]
+        if path not in NON_ATOMIC_PATHS and name != "SETNX":
+            # In an atomic request, the write before the bug must be rolled back too.
+            commands.insert(0, UNRELATED_WRITE)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(COMMANDS[name], "function", with_bug(COMMANDS[name]))
-            *_, reply = REQUEST_PATHS[way](
-                store, [*[UNRELATED_WRITE] * is_one_request, EXAMPLES[name][0]]
-            )
+            *_, reply = REQUEST_PATHS[path](store, commands)
             store.cluster.run(0.02)
 
         assert INTERNAL_ERROR_TEXT in reply, name
@@ -137,9 +148,8 @@ def _apply_in_link(*commands: Command, version: int = NEWEST_VERSION) -> tuple[S
         for number, command in enumerate(commands)
     ]
     effect = apply_link(before, 1, Updates(updates=tuple(updates)), machine=MACHINE, sessions_max=9)
-    return effect.snapshot, [
-        outcome.result for _, outcome in effect.outcomes if isinstance(outcome, Chosen)
-    ]
+    results = [outcome.result for _, outcome in effect.outcomes if isinstance(outcome, Chosen)]
+    return effect.snapshot, results
 
 
 def _failing_function(error: type[Exception]) -> Callable[..., Any]:
@@ -154,7 +164,7 @@ def _failing_function(error: type[Exception]) -> Callable[..., Any]:
 def test_a_link_is_applied_although_a_parser_fails(
     name: str, monkeypatch: pytest.MonkeyPatch, internal_errors: list[Exception]
 ) -> None:
-    """Another release may have proposed the command. Those that share its pipeline succeed."""
+    """A server of another release may have proposed the command."""
     declaration, command = COMMANDS[name], EXAMPLES[name][1]
     monkeypatch.setattr(declaration, "fast_path_length", 0)
     for method in ("parse", "split"):
@@ -172,9 +182,10 @@ def test_a_link_is_applied_although_a_parser_fails(
 def test_only_one_of_the_reads_that_share_a_request_fails(
     monkeypatch: pytest.MonkeyPatch, internal_errors: list[Exception]
 ) -> None:
-    """They may come from different clients."""
+    """The reads may come from different clients."""
     monkeypatch.setattr(COMMANDS["GET"], "function", _failing_function(InjectedError))
-    reads, state = [("EXISTS", "a"), ("GET", "a")], MACHINE.initial()
+    reads = [("EXISTS", "a"), ("GET", "a")]
+    state = MACHINE.initial()
 
     assert MACHINE.apply(state, pack(reads, reads=True))[1] == (0, INTERNAL_ERROR)
     assert MACHINE.apply_all(state, reads)[1] == (0, INTERNAL_ERROR)
@@ -195,7 +206,7 @@ def test_a_transaction_with_a_bug_leaves_the_state_unchanged(
 def test_a_bug_in_a_custom_machine_is_not_an_internal_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It is left to the guard of such machines, even if the machine extends one of ours."""
+    """Users' state machines have their own error handling, even if they extend a built-in class."""
 
     class Own(Dictionary):
         """A user's machine."""
@@ -208,7 +219,7 @@ def test_a_bug_in_a_custom_machine_is_not_an_internal_error(
 
 
 def test_reraise_bugs_propagates_the_exception(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The simulator and the fuzzer must not overlook it."""
+    """The simulator and the fuzzer must not overlook an exception."""
     monkeypatch.setattr(COMMANDS["INCR"], "function", _failing_function(InjectedError))
 
     with pytest.raises(InjectedError), reraise_bugs():
@@ -218,8 +229,8 @@ def test_reraise_bugs_propagates_the_exception(monkeypatch: pytest.MonkeyPatch) 
 def test_a_bug_in_a_commands_delay_or_notification_hook_stops_no_server(
     monkeypatch: pytest.MonkeyPatch, internal_errors: list[Exception]
 ) -> None:
-    """The master asks whether it can wait, and a server with watchers what it announces."""
-    state, command = MACHINE.initial(), ("ACQUIRE", "a", "q", "q/x:1", "mine", "5000")
+    state = MACHINE.initial()
+    command = ("ACQUIRE", "a", "q", "q/x:1", "mine", "5000")
     after, _ = MACHINE.apply(state, command)
     changes = MACHINE.changes(state, after, command)
     for field in ("may_delay", "notifications"):
@@ -235,7 +246,7 @@ def test_a_bug_in_a_commands_delay_or_notification_hook_stops_no_server(
 def test_a_nondeterministic_failure_is_raised_instead_of_becoming_a_result(
     error: type[Exception], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Another server may have applied the command, so this one must halt."""
+    """Another server may have applied the command, so this server must halt."""
     monkeypatch.setattr(COMMANDS["INCR"], "function", _failing_function(error))
 
     with pytest.raises(error):
@@ -245,9 +256,10 @@ def test_a_nondeterministic_failure_is_raised_instead_of_becoming_a_result(
 def test_a_scripts_writes_survive_a_bug_in_the_fast_path_of_their_replay(
     monkeypatch: pytest.MonkeyPatch, internal_errors: list[Exception]
 ) -> None:
-    """Its proposer has not taken that shortcut, and has told the client that they are done."""
+    """The proposer did not use the fast path, and has already acknowledged the writes."""
     writes = [("RPUSH", "l", *"abc" * 500), ("RPUSH", "l", "d"), ("RPUSH", "l", "e")]
-    effects, flush = pack_script_effects(("reply",), writes), Tree.flush
+    effects = pack_script_effects(("reply",), writes)
+    flush = Tree.flush
     expected, _ = _apply_in_link(effects)
 
     def flush_unless_shared(tree: Any, *arguments: Any) -> Any:
@@ -262,11 +274,11 @@ def test_a_scripts_writes_survive_a_bug_in_the_fast_path_of_their_replay(
 
 
 @pytest.mark.parametrize("version", [7, NEWEST_VERSION])
-@pytest.mark.parametrize("word", ["\N{LATIN SMALL LETTER DOTLESS I}nf", "-İNF"])
-def test_only_ascii_letters_spell_infinity(word: str, version: int) -> None:
-    """Such a link stopped every server of release 0.6.0, at each start."""
+@pytest.mark.parametrize("argument", ["\N{LATIN SMALL LETTER DOTLESS I}nf", "-İNF"])
+def test_only_ascii_letters_spell_infinity(argument: str, version: int) -> None:
+    """Such a link crashed every server of release 0.6.0, at each start."""
     _, (_, sort, add) = _apply_in_link(
-        ("RPUSH", "l", word), ("SORT", "l"), ("ZADD", "z", word, "m"), version=version
+        ("RPUSH", "l", argument), ("SORT", "l"), ("ZADD", "z", argument, "m"), version=version
     )
 
     assert sort == Failure("ERR One or more scores can't be converted into double")

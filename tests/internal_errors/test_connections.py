@@ -1,4 +1,10 @@
-"""A bug outside the state machine costs one request or one connection, at a server or a proxy."""
+"""
+A bug outside the state machine fails one request or one connection, at a server or a proxy.
+
+The Redis-compatible servers run in virtual time. ``ask`` sends a command and returns its reply, and
+``ask_all`` does so for a pipeline. The fixture *internal_errors* collects the exceptions that
+servers caught, and fails a test that leaves any in it.
+"""
 
 import json
 from collections.abc import Callable, Iterator
@@ -25,17 +31,16 @@ Connect = Callable[..., Client]
 
 
 class InjectedError(ValueError):
-    """Stands for a bug. It is a ValueError, which must not pass for the client's mistake."""
+    """Simulates a bug. As a ValueError, it could be mistaken for invalid client input."""
 
 
 def raise_injected_error(*_: object, **__: object) -> NoReturn:
-    """Fail."""
     raise InjectedError("planted")
 
 
 @pytest.fixture
 def cluster(tmp_path: Path, internal_errors: list[Exception]) -> Iterator[Cluster]:
-    """Yield three servers, none of which may halt. Afterwards, a bug must have been met."""
+    """Yield three servers. Afterwards, check that they caught the bug and still serve."""
     with Cluster(tmp_path) as cluster:
         yield cluster
         assert cluster.ask("INCR still-serving") == 1
@@ -55,7 +60,6 @@ def connect(request: pytest.FixtureRequest, cluster: Cluster) -> Connect:
 
 
 def test_a_bug_in_a_front_end_command_fails_only_that_command(connect: Connect) -> None:
-    """It is planted in each in turn. The connection goes on."""
     client = connect()
 
     for name, rows in COMMAND_TABLE.items():
@@ -83,7 +87,6 @@ def test_a_bug_in_a_parser_discards_the_transaction(
 
 
 def test_a_script_cannot_catch_a_bug(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing of it is written, wherever the bug is."""
     client = connect()
     script = "redis.call('set', 'a', 1) return redis.pcall('spop', 'missing', ARGV[1])"
 
@@ -98,7 +101,7 @@ def test_a_script_cannot_catch_a_bug(connect: Connect, monkeypatch: pytest.Monke
 def test_a_bug_in_an_introspection_reply_fails_only_that_command(
     command: str, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A proxy asks a server, and does not take the error for a broken connection."""
+    """A proxy forwards the command, and must not mistake the error for a broken connection."""
     client = connect()
     monkeypatch.setattr(resp.Encoding, "verbatim", raise_injected_error)
 
@@ -107,7 +110,7 @@ def test_a_bug_in_an_introspection_reply_fails_only_that_command(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "command, place",
+    "command, target",
     [
         ("INCR a", "multipaxos.front_end.commands.request_reader.RequestReader.next_request"),
         ("INCR a", f"{PORT_PACKAGE}.submitter.encode_replies"),
@@ -117,14 +120,15 @@ def test_a_bug_in_an_introspection_reply_fails_only_that_command(
     ],
 )
 def test_any_other_bug_ends_only_its_connection(
-    command: str, place: str, cluster: Cluster, connect: Connect
+    command: str, target: str, cluster: Cluster, connect: Connect
 ) -> None:
-    """The client is told, and gets no reply that it could take for that of another request."""
-    client, other = connect(), connect()
+    """Any further reply could be matched to the wrong request."""
+    client = connect()
+    other = connect()
     cluster.run()
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(place, raise_injected_error)
+        patch.setattr(target, raise_injected_error)
         client.send(tuple(command.split()), ("PING",))
         cluster.run_until(lambda: not client.transport.is_open())
         client.connection.connectionLost()
@@ -137,7 +141,7 @@ def test_any_other_bug_ends_only_its_connection(
 def test_no_error_is_written_into_the_middle_of_a_reply(
     cluster: Cluster, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The client would take it for a part of the value."""
+    """The client would read the error as part of the value."""
 
     def truncated_chunks(*_: object) -> Iterator[bytes]:
         yield from (b"*2\r\n", b"", b"")
@@ -159,7 +163,7 @@ def test_no_error_is_written_into_the_middle_of_a_reply(
 def test_a_bug_in_a_wait_fails_the_waiter(
     owner: type, name: str, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would otherwise wait for ever."""
+    """The client would otherwise block forever."""
     monkeypatch.setattr(owner, name, raise_injected_error)
 
     assert connect().ask_all(("BLPOP", "l", "0"), ("PING",)) == [REFUSED, "PONG"]
@@ -168,7 +172,6 @@ def test_a_bug_in_a_wait_fails_the_waiter(
 def test_a_bug_in_putting_an_element_back_stops_no_server(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The client has left, so only the operator can be told."""
     monkeypatch.setattr(
         "multipaxos.front_end.requests.pops.push_back_command", raise_injected_error
     )
@@ -183,7 +186,7 @@ def test_a_bug_in_putting_an_element_back_stops_no_server(
 def test_subscribers_are_disconnected_if_a_bug_loses_a_message(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They must not believe that they have all messages."""
+    """Subscribers must not believe that they have received all messages."""
     subscriber = cluster.connect("A", "SUBSCRIBE news")
     cluster.run()
     monkeypatch.setattr(f"{PORT_PACKAGE}.channels.MessageBatch", raise_injected_error)
@@ -196,7 +199,7 @@ def test_subscribers_are_disconnected_if_a_bug_loses_a_message(
 def test_a_proxy_does_not_retry_a_write_whose_reply_hit_a_bug(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It was applied."""
+    """The write has already been applied."""
     proxy = ProxyHarness(cluster)
     cluster.run(0.5)
     with monkeypatch.context() as patch:
@@ -206,17 +209,14 @@ def test_a_proxy_does_not_retry_a_write_whose_reply_hit_a_bug(
         )
         replies = proxy.connect().ask_all(("INCR", "a"), ("INCR", "a"))
 
-    assert [reply.startswith(f"-UNKNOWN {INTERNAL_ERROR_TEXT}") for reply in replies] == [
-        True,
-        True,
-    ]
+    error_prefix = f"-UNKNOWN {INTERNAL_ERROR_TEXT}"
+    assert [reply.startswith(error_prefix) for reply in replies] == [True, True]
     assert proxy.ask("GET a") == "2"
 
 
 def test_a_bug_is_logged_once_counted_and_raises_an_alarm(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """There is a traceback, a count and an alarm. A client that retries does not flood the log."""
     monkeypatch.setattr(COMMANDS["GET"], "function", raise_injected_error)
 
     assert [cluster.ask("GET a") for _ in range(5)] == [REFUSED] * 5
@@ -233,13 +233,13 @@ def test_a_bug_is_logged_once_counted_and_raises_an_alarm(
 
 
 def test_the_alarm_ends_by_itself(internal_errors: list[Exception]) -> None:
-    """No restart is needed."""
     now = [0.0]
     errors = InternalErrors("A", lambda: now[0])
     errors.start()
     report_unexpected_error(InjectedError())
     errors.stop()
-    was_raised, now[0] = errors.are_recent, ALARM_SECONDS
+    was_raised = errors.are_recent
+    now[0] = ALARM_SECONDS
 
     assert (was_raised, errors.are_recent) == (True, False)
     internal_errors.clear()
@@ -247,7 +247,6 @@ def test_the_alarm_ends_by_itself(internal_errors: list[Exception]) -> None:
 
 @pytest.mark.parametrize("error", [MemoryError(), OSError(12, "Cannot allocate memory")])
 def test_an_out_of_memory_error_is_reraised(error: Exception) -> None:
-    """The server halts, and says what it needs."""
     with pytest.raises(type(error)):
         report_unexpected_error(error)
 
@@ -255,7 +254,7 @@ def test_an_out_of_memory_error_is_reraised(error: Exception) -> None:
 def test_a_bug_in_what_all_clients_share_halts_the_server(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The requests of other clients were lost with it, so one connection must not contain it."""
+    """Other clients' requests are lost too, so closing one connection is not enough."""
     halts: list[str] = []
     with Cluster(tmp_path) as cluster:
         server: Any = cluster.servers["A"]

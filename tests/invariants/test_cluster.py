@@ -1,4 +1,15 @@
-"""The checkers themselves, shown what must never happen, one invariant at a time."""
+"""
+The simulator's invariant checkers detect violations in hand-written saves, messages and replies.
+
+An error begins with the invariant's number: I1 agreement, I2 one value per proposal id, I3 promises
+are kept, I4 proposed values are safe, I5 no acceptance above the promise, I6 quorums intersect, I7
+only chosen values are learned (resolved), I8 save before sending, I9 exactly-once execution, I10
+one lease holder.
+
+A proposal id such as "2.A" is a number and its proposer. The Founding link bootstraps a chain, and
+*birth* is a server's incarnation id. An Update is a client's request, first sent during link
+*since*. A Session caches a client's last result. *bid* identifies a candidacy for master.
+"""
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
@@ -48,20 +59,23 @@ def write_link(value: str, *, request: str = "r") -> Updates:
     return Updates(updates=(update,))
 
 
-X, Y = write_link("x", request="rx"), write_link("y", request="ry")
-TWO_A, TWO_B, THREE_C = ProposalID(2, "A"), ProposalID(2, "B"), ProposalID(3, "C")
+X = write_link("x", request="rx")
+Y = write_link("y", request="ry")
+TWO_A = ProposalID(2, "A")
+TWO_B = ProposalID(2, "B")
+THREE_C = ProposalID(3, "C")
 
 
 @dataclass
 class Disk:
-    """What a server has on its disk, in which life of the file."""
+    """A server's durable state. *life* counts how often the disk was wiped."""
 
     state: DurableState | None
     life: int = 0
 
 
 class CheckedCluster:
-    """Invariants over the disks of *servers* at link 1 of a chain, and what was *chosen*."""
+    """Invariant checkers over the fake disks of *servers*, which start at link 1."""
 
     def __init__(
         self,
@@ -69,7 +83,6 @@ class CheckedCluster:
         quorums: Quorums | None = None,
         machine: StateMachine | None = None,
     ) -> None:
-        """Begin after the founding."""
         self.disks = {uid: Disk(AT_LINK_1) for uid in servers}
         self.chosen: list[ChosenLink] = []
         self.invariants = Invariants(
@@ -81,7 +94,7 @@ class CheckedCluster:
     def save(
         self, uid: str, acceptor: AcceptorState | None = None, **changes: object
     ) -> ServerCheck:
-        """Let *uid* save a state that differs from the one on its disk by this."""
+        """Let *uid* save its state with these changes, and return its checker."""
         state = self.disks[uid].state
         assert state is not None
         decided = changes.pop("decided", ())
@@ -105,7 +118,7 @@ class CheckedCluster:
             self.checks[proposal_id.uid].delivered(make_envelope(uid, message))
 
     def wipe_disk(self, uid: str) -> None:
-        """Let *uid* lose its file, and start without."""
+        """Erase the disk of *uid*, and restart it."""
         self.disks[uid] = Disk(None, self.disks[uid].life + 1)
         self.invariants.disks = self.disks
         self.checks[uid] = self.invariants.observer(uid)
@@ -125,7 +138,6 @@ def accepted(proposal_id: ProposalID, value: Updates) -> AcceptorState:
 def make_envelope(
     sender: str, message: Prepare | Promise | Accept | Accepted, *, instance: int = 1
 ) -> Envelope:
-    """Return an envelope from *sender*."""
     return Envelope(
         cluster="c",
         chain_id="c",
@@ -137,7 +149,6 @@ def make_envelope(
 
 
 def test_a_value_is_chosen_at_the_instant_a_quorum_has_saved_it() -> None:
-    """Two acceptances of one number, not one, and not two of different numbers."""
     cluster = CheckedCluster()
     cluster.save("A", accepted(TWO_A, X))
     cluster.save("B", accepted(TWO_B, Y))
@@ -151,7 +162,6 @@ def test_a_value_is_chosen_at_the_instant_a_quorum_has_saved_it() -> None:
 
 
 def test_two_values_chosen_for_one_link_are_a_violation() -> None:
-    """I1, with both choices in the message."""
     cluster = CheckedCluster()
     cluster.save("A", accepted(TWO_A, X))
     cluster.save("B", accepted(TWO_A, X))
@@ -165,7 +175,6 @@ def test_two_values_chosen_for_one_link_are_a_violation() -> None:
 
 
 def test_two_values_under_one_number_are_a_violation() -> None:
-    """I2, whether they were accepted or only asked for."""
     cluster = CheckedCluster()
     check = cluster.save("A", accepted(TWO_A, X))
 
@@ -174,7 +183,6 @@ def test_two_values_under_one_number_are_a_violation() -> None:
 
 
 def test_a_promise_that_goes_down_is_a_violation() -> None:
-    """I3, by the disk."""
     cluster = CheckedCluster()
     cluster.save("A", promised(THREE_C))
 
@@ -185,7 +193,6 @@ def test_a_promise_that_goes_down_is_a_violation() -> None:
 
 
 def test_an_acceptance_below_the_promise_is_a_violation() -> None:
-    """I3, by the vote."""
     cluster = CheckedCluster()
     cluster.save("A", promised(THREE_C))
     below = AcceptorState(promised_id=THREE_C, accepted_id=TWO_A, accepted_value=X)
@@ -197,7 +204,6 @@ def test_an_acceptance_below_the_promise_is_a_violation() -> None:
 
 
 def test_voting_again_on_a_link_after_a_disk_loss_is_a_violation() -> None:
-    """I3, across a loss of memory; sitting the link out is none."""
     cluster = CheckedCluster()
     cluster.save("A", promised(TWO_A))
     cluster.wipe_disk("A")
@@ -208,7 +214,7 @@ def test_voting_again_on_a_link_after_a_disk_loss_is_a_violation() -> None:
 
 
 def test_an_unsafe_value_is_a_violation() -> None:
-    """I4: no quorum that promised 3.C leaves y free, since x may be chosen below."""
+    """The only quorum that promised 3.C includes A, which has accepted x under 2.A."""
     cluster = CheckedCluster()
     cluster.save("A", accepted(TWO_A, X))
     cluster.save("A", AcceptorState(promised_id=THREE_C, accepted_id=TWO_A, accepted_value=X))
@@ -219,7 +225,6 @@ def test_an_unsafe_value_is_a_violation() -> None:
 
 
 def test_a_reported_value_is_safe_and_any_value_is_if_none_was_reported() -> None:
-    """I4: x, if the quorum reports it; anything, if another quorum reports nothing."""
     cluster = CheckedCluster()
     cluster.save("A", accepted(TWO_A, X))
     cluster.save("A", AcceptorState(promised_id=THREE_C, accepted_id=TWO_A, accepted_value=X))
@@ -235,7 +240,6 @@ def test_a_reported_value_is_safe_and_any_value_is_if_none_was_reported() -> Non
 
 
 def test_an_acceptance_above_the_promise_is_a_violation() -> None:
-    """I5: a state that no correct acceptor can reach."""
     cluster = CheckedCluster()
     above = promised(TWO_A)
     object.__setattr__(above, "accepted_id", THREE_C)
@@ -246,7 +250,6 @@ def test_an_acceptance_above_the_promise_is_a_violation() -> None:
 
 
 def test_a_link_resolved_before_it_is_chosen_is_a_violation() -> None:
-    """I7: one acceptance is no quorum."""
     cluster = CheckedCluster()
     cluster.save("A", accepted(TWO_A, X))
 
@@ -255,7 +258,6 @@ def test_a_link_resolved_before_it_is_chosen_is_a_violation() -> None:
 
 
 def test_an_answer_for_a_link_that_holds_something_else_is_a_violation() -> None:
-    """I7: an acknowledged write is in the chain."""
     cluster = CheckedCluster()
     cluster.save("A", accepted(TWO_A, X))
     cluster.save("B", accepted(TWO_A, X))
@@ -272,7 +274,7 @@ def test_an_answer_for_a_link_that_holds_something_else_is_a_violation() -> None
     cluster.invariants.check_return("A", ("SET", "x"), mine, earlier=None)
     with pytest.raises(InvariantViolation, match=r"I7 ResolvedMeansChosen at link 1: A says"):
         cluster.invariants.check_return("A", ("SET", "y"), other, earlier=None)
-    # B has not saved that link 1 is decided: a quorum has saved the votes that make it so.
+    # B has not saved the decision, but may answer, because a quorum has saved its votes.
     cluster.invariants.check_return("B", ("SET", "x"), mine, earlier=None)
     with pytest.raises(InvariantViolation, match=r"I9 AppliedOnce at link 1: request rx/1"):
         cluster.invariants.check_return(
@@ -281,12 +283,11 @@ def test_an_answer_for_a_link_that_holds_something_else_is_a_violation() -> None
 
 
 def snapshot_after_write(value: str, *, client: str) -> Snapshot:
-    """Return what link 1, which sets *value* for the request of *client*, amounts to."""
+    """Return the state after link 1, in which *client* sets *value*."""
     return Snapshot(value=value, sessions={client: Session(sequence=1, link=1, result=True)})
 
 
 def test_a_message_that_reveals_what_is_not_saved_is_a_violation() -> None:
-    """I8, for a promise, an acceptance, and a link that is not reached on the disk."""
     promise = Promise(acceptor="B", proposal_id=TWO_A, accepted_id=LOWEST, accepted_value=None)
     acceptance = Accepted(acceptor="B", proposal_id=TWO_A, value=X)
 
@@ -296,7 +297,6 @@ def test_a_message_that_reveals_what_is_not_saved_is_a_violation() -> None:
 
 
 def test_a_state_that_does_not_follow_from_the_links_is_a_violation() -> None:
-    """I9: the link was skipped, or applied in another place."""
     cluster = CheckedCluster()
     cluster.save("A", accepted(TWO_A, X))
     cluster.save("B", accepted(TWO_A, X))
@@ -311,7 +311,6 @@ def test_a_state_that_does_not_follow_from_the_links_is_a_violation() -> None:
 
 
 def test_another_link_than_the_chosen_one_is_a_violation() -> None:
-    """I1 at a learner, and I9 for a chain that goes back."""
     cluster = CheckedCluster()
     cluster.save("A", accepted(TWO_A, X))
     cluster.save("B", accepted(TWO_A, X))
@@ -325,7 +324,6 @@ def test_another_link_than_the_chosen_one_is_a_violation() -> None:
 
 
 def test_two_lease_holders_are_a_violation() -> None:
-    """I10: one is none, and one whose lease has ended since it was looked at is none."""
     leases = CheckedCluster().invariants.leases
     holds_lease = {"A": True, "C": True}
     leases.check_server("A", lambda: holds_lease["A"])
@@ -341,7 +339,6 @@ def test_two_lease_holders_are_a_violation() -> None:
 
 
 def test_quorums_that_need_not_intersect_are_a_violation() -> None:
-    """I6, of what the servers would take for enough: majorities meet, halves of four do not."""
     CheckedCluster("ABCD").invariants.quorums.check_intersection()
     flexible = Quorums(acceptors=frozenset("ABC"), promise_size=3, accept_size=1)
     CheckedCluster(quorums=flexible).invariants.quorums.check_intersection()
@@ -357,7 +354,6 @@ def test_quorums_that_need_not_intersect_are_a_violation() -> None:
 
 
 def test_one_server_with_other_quorums_is_enough_for_a_violation() -> None:
-    """I6 is a rule for each pair of servers, not for each by itself."""
     cluster = CheckedCluster()
     cluster.invariants.quorums.set_quorums("B", UncheckedQuorums("ABC", promise=1, accept=3))
 
@@ -368,19 +364,18 @@ def test_one_server_with_other_quorums_is_enough_for_a_violation() -> None:
 
 
 class UncheckedQuorums(Quorums):
-    """Quorums by size, without the check that they meet."""
+    """Quorums by size, without the check that they intersect."""
 
     def __init__(self, acceptors: Collection[str], *, promise: int, accept: int) -> None:
-        """Take what is given."""
         object.__setattr__(self, "acceptors", frozenset(acceptors))
         object.__setattr__(self, "promise_size", promise)
         object.__setattr__(self, "accept_size", accept)
 
 
 def test_two_quorums_in_use_without_a_common_server_are_a_violation() -> None:
-    """I6: whether the choice or the other request to accept comes first."""
     wrong = UncheckedQuorums("ABC", promise=1, accept=2)
-    chosen_first, accept_sent_first = CheckedCluster(quorums=wrong), CheckedCluster(quorums=wrong)
+    chosen_first = CheckedCluster(quorums=wrong)
+    accept_sent_first = CheckedCluster(quorums=wrong)
     for cluster in (chosen_first, accept_sent_first):
         cluster.promise("A", TWO_A)
         cluster.promise("C", THREE_C)
@@ -397,7 +392,6 @@ def test_two_quorums_in_use_without_a_common_server_are_a_violation() -> None:
 
 
 def test_a_promise_that_is_counted_twice_is_a_violation() -> None:
-    """I6: of five, the promises of two are no quorum, however often one of them arrived."""
     cluster = CheckedCluster("ABCDE")
     cluster.promise("A", TWO_A)
     cluster.promise("B", TWO_A)
@@ -410,7 +404,6 @@ def test_a_promise_that_is_counted_twice_is_a_violation() -> None:
 
 
 def test_a_link_is_chosen_by_the_quorums_in_use() -> None:
-    """With flexible quorums one acceptance may do."""
     flexible = Quorums(acceptors=frozenset("ABC"), promise_size=3, accept_size=1)
     cluster = CheckedCluster(quorums=flexible)
 
@@ -420,7 +413,6 @@ def test_a_link_is_chosen_by_the_quorums_in_use() -> None:
 
 
 def test_phase_1_skipped_is_a_violation() -> None:
-    """I4: nobody but the proposer has promised, so the others may accept something lower."""
     cluster = CheckedCluster()
     cluster.promise("A", TWO_A)
 
@@ -432,7 +424,6 @@ def test_phase_1_skipped_is_a_violation() -> None:
 
 
 def test_a_disk_that_lost_what_was_saved_is_a_violation_at_the_start() -> None:
-    """I3 and I9, before the process says anything."""
     cluster = CheckedCluster()
     cluster.save("A", promised(THREE_C))
     cluster.disks["A"].state = AT_LINK_1
@@ -442,7 +433,7 @@ def test_a_disk_that_lost_what_was_saved_is_a_violation_at_the_start() -> None:
 
 
 def test_an_unreported_save_is_counted_at_the_next_save() -> None:
-    """A process may die between its save and the news of it."""
+    """A process may die after a save, but before it reports the save to the checker."""
     cluster = CheckedCluster()
     state = replace(AT_LINK_1, acceptor=accepted(TWO_A, X))
     cluster.disks["A"].state = state
@@ -455,7 +446,7 @@ def test_an_unreported_save_is_counted_at_the_next_save() -> None:
 
 
 def test_two_proposers_that_use_the_masters_proposal_number_are_a_violation() -> None:
-    """I2: it belongs to the master that the links before name."""
+    """Number 1 is reserved for the master that the earlier links have elected."""
     cluster = CheckedCluster()
     cluster.save("A", accepted(ProposalID(1, "A"), X))
 
@@ -464,7 +455,7 @@ def test_two_proposers_that_use_the_masters_proposal_number_are_a_violation() ->
 
 
 def test_sending_an_unsaved_proposal_number_is_a_violation() -> None:
-    """I8, for a proposer: after a crash it would use the number again."""
+    """After a crash, the proposer would use the number again."""
     cluster = CheckedCluster()
 
     with pytest.raises(InvariantViolation, match=r"I8 .* A sends Prepare 2.A to B before it saved"):
@@ -485,7 +476,7 @@ def choose(cluster: CheckedCluster, number: int, value: object) -> None:
 
 
 def apply(cluster: CheckedCluster, number: int, value: object, snapshot: Snapshot) -> None:
-    """Let A and B resolve it."""
+    """Let A and B learn that link *number* is *value*, and save *snapshot*."""
     for uid in "AB":
         cluster.save(
             uid,
@@ -497,7 +488,7 @@ def apply(cluster: CheckedCluster, number: int, value: object, snapshot: Snapsho
 
 
 def test_the_oldest_session_is_evicted_when_the_table_is_full() -> None:
-    """With room for two, the third client's request pushes the first one's out, and no other."""
+    """CheckedCluster keeps two sessions."""
     cluster = CheckedCluster()
     sessions: dict[str, Session] = {}
     for number, client in enumerate(("c1", "c2", "c3"), start=1):
@@ -518,7 +509,6 @@ def test_the_oldest_session_is_evicted_when_the_table_is_full() -> None:
 
 
 def test_sessions_are_checked_at_earlier_links_too() -> None:
-    """A server that catches up to the middle of a long chain is held against that middle."""
     cluster = CheckedCluster()
     sessions: dict[str, Session] = {}
     at_100 = Snapshot()
@@ -544,7 +534,6 @@ def test_sessions_are_checked_at_earlier_links_too() -> None:
 
 
 def test_a_master_that_the_links_do_not_name_is_a_violation() -> None:
-    """I9, in words."""
     cluster = CheckedCluster()
     master = NewMaster(uid="A", lease_seconds=2.0, bid="b")
     choose(cluster, 1, master)
@@ -554,7 +543,6 @@ def test_a_master_that_the_links_do_not_name_is_a_violation() -> None:
 
 
 def test_a_read_of_what_the_link_does_not_hold_is_a_violation() -> None:
-    """I9 and I7: a read names the link as of which its value was the newest."""
     cluster = CheckedCluster()
     choose(cluster, 1, X)
     read, wrong, ahead = (
@@ -573,7 +561,7 @@ def test_a_read_of_what_the_link_does_not_hold_is_a_violation() -> None:
 
 
 def cluster_after_commands(*commands: Command) -> CheckedCluster:
-    """Return a watch over a dictionary's chain, of which each link holds one of *commands*."""
+    """Return a key-value cluster that has chosen one link for each of *commands*."""
     cluster = CheckedCluster(machine=Dictionary())
     for number, command in enumerate(commands, start=1):
         update = Update(request_id=RequestID("c", number), command=command, since=1)
@@ -582,7 +570,7 @@ def cluster_after_commands(*commands: Command) -> CheckedCluster:
 
 
 def choose_and_advance(cluster: CheckedCluster, number: int, update: Update) -> None:
-    """Let A and B accept *update* as link *number*, and go on to the next."""
+    """Let A and B accept *update* as link *number*, and advance to the next link."""
     choose(cluster, number, Updates(updates=(update,)))
     for uid in "AB":
         cluster.disks[uid].state = replace(AT_LINK_1, instance=number + 1)
@@ -602,7 +590,6 @@ def check_reply(
 
 
 def test_a_result_that_the_links_do_not_give_is_a_violation() -> None:
-    """I9: two increments come to 2, and what was done is no number."""
     increment = ("INCR", "n")
     cluster = cluster_after_commands(increment, increment, ("SET", "k", "x"))
     check_reply(cluster, 1, increment, 1)
@@ -618,7 +605,7 @@ def test_a_result_that_the_links_do_not_give_is_a_violation() -> None:
 
 
 def test_a_large_result_may_be_returned_once_and_then_reported_as_too_large() -> None:
-    """A session keeps no long text; who asks again is told that it was one."""
+    """Sessions do not cache large results, so a retry gets an error instead."""
     long = "x" * (RESULT_CHARACTERS_MAX + 1)
     get = ("SET", "k", "y", "GET")
     cluster = cluster_after_commands(("SET", "k", long), get)
@@ -630,7 +617,6 @@ def test_a_large_result_may_be_returned_once_and_then_reported_as_too_large() ->
 
 
 def test_a_request_in_two_links_is_applied_in_the_first() -> None:
-    """I9: whoever names the second one would have done it twice."""
     cluster = CheckedCluster(machine=Dictionary())
     update = Update(request_id=RequestID("c", 1), command=("INCR", "n"), since=1)
     for number in (1, 2):
@@ -642,7 +628,7 @@ def test_a_request_in_two_links_is_applied_in_the_first() -> None:
 
 
 def test_reapplying_a_request_after_its_session_was_evicted_is_a_violation() -> None:
-    """I9: with room for two clients, the third one's request hides that the first one's was."""
+    """CheckedCluster keeps two sessions, so the third client evicts the first."""
     cluster = CheckedCluster(machine=Dictionary())
     for number, client in enumerate(("c1", "c2", "c3"), start=1):
         update = Update(request_id=RequestID(client, 1), command=("INCR", "n"), since=number)
@@ -659,7 +645,6 @@ def test_reapplying_a_request_after_its_session_was_evicted_is_a_violation() -> 
 
 
 def test_only_the_differing_keys_of_a_large_state_are_shown() -> None:
-    """I9, for a dictionary: the other keys would hide it."""
     cluster = cluster_after_commands(("MSET", "a", "1", "b", "2", "c", "3"), ("INCR", "b"))
     wrong = Dictionary().apply(Dictionary().initial(), ("MSET", "a", "1", "b", "2", "c", "3"))[0]
 

@@ -1,4 +1,15 @@
-"""Traces of servers are judged by the same rules; a trace that was tampered with is caught."""
+"""
+``multipaxos conform`` checks servers' traces (event logs) against the protocol's invariants.
+
+Most tests tamper with the traces of a correct simulated run. ``judge`` runs the check; its Verdict
+says what was checked (*seen*) and what was not (*not_judged*). Invariants have a number and a name,
+such as "I1 Agreement". OneReader allows one lease holder, NothingEndsEarly forbids early expiry,
+and StepsAllowed demands that a run refines spec/rules.py.
+
+In a trace, a line of the kind "trace" is the header of a process run, with metadata in "about". A
+proposal id such as "2.A" is a number and its proposer. "0." means no proposal. To resolve a link is
+to learn its value, and the link Nothing is a no-op.
+"""
 
 import copy
 import json
@@ -39,23 +50,22 @@ TracesByServer = dict[str, list[TraceLine]]
 
 @pytest.fixture(scope="module")
 def original() -> TracesByServer:
-    """Return the files of a cluster that has done nothing wrong."""
+    """Return the traces of a correct run."""
     return split_by_server(run_sample_cluster().trace.events)
 
 
 @pytest.fixture
 def files(original: TracesByServer) -> TracesByServer:
-    """Return a copy of them, to be tampered with."""
+    """Return a copy of the correct traces, for a test to tamper with."""
     return copy.deepcopy(original)
 
 
 def check_traces(tmp_path: Path, files: TracesByServer) -> Verdict:
-    """Judge *files*."""
     return judge(write_traces(tmp_path, files))
 
 
 def violation_message(tmp_path: Path, files: TracesByServer) -> str:
-    """Judge *files*, which break a rule; return what is said."""
+    """Check *files*, which must violate an invariant, and return the error message."""
     verdict = check_traces(tmp_path, files)
     assert verdict.violation is not None
     assert verdict.evidence
@@ -63,7 +73,7 @@ def violation_message(tmp_path: Path, files: TracesByServer) -> str:
 
 
 def sent_message_matcher(name: str, **fields: Any) -> Any:
-    """Return a test for messages called *name* with these *fields*."""
+    """Return a predicate for lines that send a message of the type *name* with these *fields*."""
     wanted = {"type": name, **fields}
     return lambda line: (
         "message" in line and wanted.items() <= line["message"].items() and line["kind"] == "sent"
@@ -88,7 +98,6 @@ def flexible() -> list[TraceEvent]:
 
 
 def test_quorums_come_from_the_trace(tmp_path: Path, flexible: list[TraceEvent]) -> None:
-    """One acceptance is a choice where the servers say so, in the trace of an engine or theirs."""
     path = tmp_path / "engine.ndjson"
     write_trace(path, flexible)
 
@@ -101,7 +110,6 @@ def test_quorums_come_from_the_trace(tmp_path: Path, flexible: list[TraceEvent])
 
 
 def test_chosen_events_are_inferred_from_votes_and_quorum_sizes(flexible: list[TraceEvent]) -> None:
-    """The first acceptance chooses, also where only the votes tell."""
     recorded = [event for event in flexible if event.kind == "chosen"]
     other_events = [event for event in flexible if event.kind != "chosen"]
 
@@ -112,21 +120,19 @@ def test_chosen_events_are_inferred_from_votes_and_quorum_sizes(flexible: list[T
 
 
 @pytest.mark.parametrize(
-    "quorums, sentence",
+    "quorums, error",
     [([2, 1], "may have no acceptor in common"), ([9, 9], "between 1 and 3"), ("all", "two sizes")],
 )
 def test_impossible_quorums_are_refused(
-    tmp_path: Path, files: TracesByServer, quorums: object, sentence: str
+    tmp_path: Path, files: TracesByServer, quorums: object, error: str
 ) -> None:
-    """No verdict is based on them."""
     files["A"][0]["about"]["quorums"] = quorums
 
-    with pytest.raises(BadTracesError, match=sentence):
+    with pytest.raises(BadTracesError, match=error):
         check_traces(tmp_path, files)
 
 
 def test_a_cluster_that_did_nothing_wrong_conforms(tmp_path: Path, files: TracesByServer) -> None:
-    """All but I12 is judged, and what there was to judge is counted."""
     verdict = check_traces(tmp_path, files)
 
     assert verdict.violation is None, verdict.violation
@@ -140,7 +146,6 @@ def test_a_cluster_that_did_nothing_wrong_conforms(tmp_path: Path, files: Traces
 def test_the_merged_trace_has_the_same_chosen_events_as_the_simulation(
     tmp_path: Path, files: TracesByServer
 ) -> None:
-    """It is a trace like any other: every link, its number, value and acceptors, in order."""
     verdict = check_traces(tmp_path, files)
 
     merged = [event for event in verdict.merged if event.kind == "chosen"]
@@ -159,13 +164,13 @@ def test_the_merged_trace_has_the_same_chosen_events_as_the_simulation(
 
 
 def test_a_chosen_event_may_come_between_the_lines_of_one_save(tmp_path: Path) -> None:
-    """Servers save at the same time: a merged trace tells of one's vote before the other's."""
+    """Servers save concurrently, so their lines interleave in a merged trace."""
     cluster = SimulatedCluster(founded=True, strategies=strategy_names(master=False))
     cluster.start()
     cluster.pause("B")
     cluster.submit("A", ("SET", "x"))
     cluster.run_for(0.5)
-    # It takes all that waited at once: it accepts the link, and learns that it is decided.
+    # B handles its whole backlog in one batch: it accepts the link, and learns that it is decided.
     cluster.resume("B")
     cluster.run_for(0.5)
     events = [event for event in cluster.trace.events if event.kind != "chosen"]
@@ -181,7 +186,6 @@ def test_a_chosen_event_may_come_between_the_lines_of_one_save(tmp_path: Path) -
 
 
 def test_the_trace_of_a_simulation_conforms(tmp_path: Path) -> None:
-    """One file of an engine that sees all, with everything in it."""
     cluster = run_sample_cluster()
     path = tmp_path / "simulated.ndjson"
     write_trace(path, cluster.trace.events)
@@ -195,7 +199,6 @@ def test_the_trace_of_a_simulation_conforms(tmp_path: Path) -> None:
 
 
 def test_a_forged_resolved_value_violates_agreement(tmp_path: Path, files: TracesByServer) -> None:
-    """C closes a link with another value than the one that was chosen."""
     lines = files["C"]
     index = find_index(lines, lambda line: line["kind"] == "saved" and _decides_value(line, "v1"))
     lines[index]["decided"][0]["link"]["updates"][0]["command"][1] = "forged"
@@ -211,7 +214,6 @@ def _decides_value(line: TraceLine, value: str) -> bool:
 def test_a_forged_accept_value_violates_one_value_per_number(
     tmp_path: Path, files: TracesByServer
 ) -> None:
-    """A asks C to accept something else under the number under which it asked B."""
     lines = files["A"]
     index = find_index(
         lines, lambda line: sent_message_matcher("Accept")(line) and line["receiver"] == "C"
@@ -222,7 +224,6 @@ def test_a_forged_accept_value_violates_one_value_per_number(
 
 
 def test_a_lowered_promise_violates_promise_kept(tmp_path: Path, files: TracesByServer) -> None:
-    """B's disk goes back from a promise, as if it had forgotten it."""
     lines = files["B"]
     index = find_index(
         lines,
@@ -247,7 +248,7 @@ def test_a_lowered_promise_violates_promise_kept(tmp_path: Path, files: TracesBy
 def test_an_accept_before_its_promises_violates_value_is_safe(
     tmp_path: Path, files: TracesByServer
 ) -> None:
-    """The Accept stands where the Prepare left: nobody else can have promised yet."""
+    """The Accept is moved before the Prepare, when no other server can have promised yet."""
     lines = files["C"]
     accept = find_index(lines, sent_message_matcher("Accept", proposal_id="2.C"))
     link = lines[accept]["instance"]
@@ -266,7 +267,6 @@ def test_an_accept_before_its_promises_violates_value_is_safe(
 def test_an_acceptance_above_the_promise_is_a_violation(
     tmp_path: Path, files: TracesByServer
 ) -> None:
-    """What no correct acceptor can have on its disk."""
     lines = files["B"]
     index = find_index(lines, lambda line: line["kind"] == "saved" and line["accepted"] != "0.")
     lines[index]["accepted"] = "999999999.B"
@@ -277,7 +277,6 @@ def test_an_acceptance_above_the_promise_is_a_violation(
 def test_differing_member_lists_violate_quorum_intersection(
     tmp_path: Path, files: TracesByServer
 ) -> None:
-    """A server that was configured for a cluster of its own needs nobody."""
     for line in files["C"]:
         if line["kind"] == "trace":
             line["servers"] = ["C"]
@@ -291,7 +290,6 @@ def test_differing_member_lists_violate_quorum_intersection(
 def test_resolving_a_link_that_nobody_accepted_is_a_violation(
     tmp_path: Path, files: TracesByServer
 ) -> None:
-    """C closes one link more than there are."""
     lines = files["C"]
     index = [n for n, line in enumerate(lines) if line["kind"] == "saved"][-1]
     number = max(line["instance"] for uid in "ABC" for line in files[uid] if "instance" in line) + 1
@@ -308,7 +306,6 @@ def test_resolving_a_link_that_nobody_accepted_is_a_violation(
 
 
 def test_a_vote_sent_before_its_save_is_a_violation(tmp_path: Path, files: TracesByServer) -> None:
-    """B tells of its acceptance, and only then writes it down."""
     lines = files["B"]
     accepted = find_index(lines, sent_message_matcher("Accepted"))
     saved = max(n for n in range(accepted) if lines[n]["kind"] == "saved")
@@ -322,7 +319,6 @@ def test_a_vote_sent_before_its_save_is_a_violation(tmp_path: Path, files: Trace
 
 
 def test_a_link_applied_twice_is_a_violation(tmp_path: Path, files: TracesByServer) -> None:
-    """C's second save closes once more what the first has closed."""
     lines = files["C"]
     indexes = [n for n, line in enumerate(lines) if line["kind"] == "saved" and line["decided"]]
     lines[indexes[3]]["decided"].insert(0, lines[indexes[2]]["decided"][0])
@@ -333,7 +329,6 @@ def test_a_link_applied_twice_is_a_violation(tmp_path: Path, files: TracesByServ
 def test_a_catch_up_with_a_forged_value_is_a_violation(
     tmp_path: Path, files: TracesByServer
 ) -> None:
-    """What B took over after its restart is not what the links amount to."""
     lines = files["B"]
     index = find_index(lines, lambda line: line["kind"] == "caught up")
     lines[index]["value"] = "forged"
@@ -342,7 +337,6 @@ def test_a_catch_up_with_a_forged_value_is_a_violation(
 
 
 def test_overlapping_leases_are_a_violation(tmp_path: Path, files: TracesByServer) -> None:
-    """C trusts a lease while A trusts its own."""
     lease = next(line for line in files["A"] if line["kind"] == "lease began")
     lines = files["C"]
     index = find_index(lines, lambda line: line["time"] > lease["time"] + 0.1)
@@ -355,7 +349,7 @@ def test_overlapping_leases_are_a_violation(tmp_path: Path, files: TracesByServe
 
 
 def with_a_stale_read(files: TracesByServer) -> TracesByServer:
-    """Let a read tell the value and the link of an earlier one: the chain held it once."""
+    """Make a read return the value and the link number of an earlier read."""
     returns = [
         line for line in files["A"] if line["kind"] == "returned" and line["operation"] == "get"
     ]
@@ -366,7 +360,6 @@ def with_a_stale_read(files: TracesByServer) -> TracesByServer:
 def test_a_stale_read_violates_the_specifications_lease_rule(
     tmp_path: Path, files: TracesByServer
 ) -> None:
-    """The breach names it."""
     explanation = violation_message(tmp_path, with_a_stale_read(files))
 
     assert explanation.startswith(
@@ -377,7 +370,7 @@ def test_a_stale_read_violates_the_specifications_lease_rule(
 def test_a_stale_read_violates_linearizability_even_if_a_trace_is_missing(
     tmp_path: Path, files: TracesByServer
 ) -> None:
-    """That shows even if a trace is missing, so that the rules cannot be checked."""
+    """With a trace missing, the refinement check cannot catch the read first."""
     del files["C"]
 
     explanation = violation_message(tmp_path, with_a_stale_read(files))
@@ -391,7 +384,7 @@ def test_a_stale_read_violates_linearizability_even_if_a_trace_is_missing(
 
 
 class Ledger(Dictionary):
-    """A machine of somebody's own."""
+    """A user's state machine."""
 
     kind = "ledger"
 
@@ -408,7 +401,7 @@ COMMANDS = (
 
 
 def find_returned_line(files: TracesByServer, operation: str) -> TraceLine:
-    """Return the line that tells how an *operation* ended."""
+    """Return the first line that records the result of *operation*."""
     return next(
         line
         for lines in files.values()
@@ -419,7 +412,7 @@ def find_returned_line(files: TracesByServer, operation: str) -> TraceLine:
 
 @pytest.mark.parametrize("about", [{}, {"state": "dictionary"}])
 def test_a_dictionary_that_did_nothing_wrong_conforms(tmp_path: Path, about: TraceLine) -> None:
-    """Its kind is told by the headers, or else by the chain's first link."""
+    """The kind of state machine comes from the headers, or else from the chain's first link."""
     files = split_by_server(run_commands(Dictionary(), *COMMANDS).trace.events, about=about)
 
     verdict = check_traces(tmp_path, files)
@@ -433,24 +426,22 @@ def test_a_dictionary_that_did_nothing_wrong_conforms(tmp_path: Path, about: Tra
 
 
 def test_a_result_that_contradicts_the_chosen_links_is_a_violation(tmp_path: Path) -> None:
-    """Of a write: whoever asks again would be told something else."""
     files = split_by_server(run_commands(Dictionary(), *COMMANDS).trace.events)
     find_returned_line(files, "incr")["result"] = 3
 
-    assert "answers ann/2 with 3; by the chosen links it comes to 2" in violation_message(
-        tmp_path, files
-    )
+    explanation = violation_message(tmp_path, files)
+
+    assert "answers ann/2 with 3; by the chosen links it comes to 2" in explanation
 
 
 def test_a_catch_up_of_a_dictionary_is_compared_key_by_key(tmp_path: Path) -> None:
-    """What C took over after its restart differs in one key, and that is told."""
     files = split_by_server(run_commands(Dictionary(), *COMMANDS).trace.events)
     index = find_index(files["C"], lambda line: line["kind"] == "caught up")
     files["C"][index]["value"]["a"] = "7"
 
-    assert 'C caught up with a "7"; the chosen links give a "2"' in violation_message(
-        tmp_path, files
-    )
+    explanation = violation_message(tmp_path, files)
+
+    assert 'C caught up with a "7"; the chosen links give a "2"' in explanation
 
 
 def test_a_vote_after_a_catch_up_belongs_to_the_same_save(tmp_path: Path) -> None:
@@ -470,7 +461,7 @@ def test_a_vote_after_a_catch_up_belongs_to_the_same_save(tmp_path: Path) -> Non
 
 
 def test_a_custom_state_machine_must_be_named_explicitly(tmp_path: Path) -> None:
-    """No module is imported because a trace names it: whoever judges names the class."""
+    """A module must never be imported just because a trace names it."""
     files = split_by_server(
         run_commands(Ledger(), *COMMANDS).trace.events, about={"state": "ledger"}
     )
@@ -485,7 +476,7 @@ def test_a_custom_state_machine_must_be_named_explicitly(tmp_path: Path) -> None
 
 
 def test_linearizability_is_not_checked_from_an_unknown_state(tmp_path: Path) -> None:
-    """A register's older values can be guessed from the reads; not so a dictionary's."""
+    """A register's initial value can be inferred from the reads, but a dictionary's cannot."""
     events = run_commands(Dictionary(), *COMMANDS).trace.events
     files = split_by_server(events, about={"state": "dictionary"})
 
@@ -495,13 +486,12 @@ def test_linearizability_is_not_checked_from_an_unknown_state(tmp_path: Path) ->
     assert "I11 Linearizable" in verdict.not_judged
 
 
-# --------------------------------------------------------------------------- what is not known
+# --------------------------------------------------------------------------- incomplete traces
 
 
 def test_traces_from_several_hosts_are_ordered_only_causally(
     tmp_path: Path, files: TracesByServer
 ) -> None:
-    """Whatever their clocks show: I10 and I11 are not judged, all else is."""
     for number, lines in enumerate(files.values()):
         for line in lines:
             line["time"] = round(line["time"] + 1000.0 * (-1) ** number * number, 6)
@@ -522,7 +512,6 @@ def test_traces_from_several_hosts_are_ordered_only_causally(
 def test_a_missing_server_is_reported_and_its_votes_are_assumed(
     tmp_path: Path, files: TracesByServer
 ) -> None:
-    """What it voted cannot be seen; what is broken without it is broken all the same."""
     del files["B"]
     assert "There is no trace of B" in check_traces(tmp_path, files).remarks[0]
     assert check_traces(tmp_path, files).violation is None
@@ -534,7 +523,7 @@ def test_a_missing_server_is_reported_and_its_votes_are_assumed(
 
 
 def trim_start(files: TracesByServer, *, fraction: float) -> TracesByServer:
-    """Return what servers would have traced that began to do so after a *fraction* of the time."""
+    """Return the traces as if tracing had begun after a *fraction* of the run."""
     begin = fraction * max(line["time"] for lines in files.values() for line in lines)
     trimmed = {
         uid: [lines[0], *(line for line in lines[1:] if line["time"] >= begin)]
@@ -547,12 +536,11 @@ def trim_start(files: TracesByServer, *, fraction: float) -> TracesByServer:
     return trimmed
 
 
-@pytest.mark.parametrize("share", [0.3, 0.4, 0.5])
+@pytest.mark.parametrize("fraction", [0.3, 0.4, 0.5])
 def test_traces_that_begin_later_are_checked_from_there(
-    tmp_path: Path, files: TracesByServer, share: float
+    tmp_path: Path, files: TracesByServer, fraction: float
 ) -> None:
-    """Servers that were told to trace in the midst of their work."""
-    verdict = check_traces(tmp_path, trim_start(files, fraction=share))
+    verdict = check_traces(tmp_path, trim_start(files, fraction=fraction))
 
     assert verdict.violation is None, verdict.violation
     assert any("The traces begin at link" in remark for remark in verdict.remarks)
@@ -561,7 +549,6 @@ def test_traces_that_begin_later_are_checked_from_there(
 def test_a_save_that_was_not_traced_before_a_kill_is_allowed_for(
     tmp_path: Path, files: TracesByServer
 ) -> None:
-    """B was killed right after its save: the trace lacks it, and nobody was told."""
     lines = files["B"]
     restart = [n for n, line in enumerate(lines) if line["kind"] == "trace"][1]
     saves = [n for n in range(restart) if lines[n]["kind"] == "saved"]
@@ -582,7 +569,6 @@ def run_conform(*arguments: str | Path) -> tuple[int, str]:
 
 
 def test_the_command_prints_a_table(tmp_path: Path, files: TracesByServer) -> None:
-    """One line an invariant, within 80 columns."""
     code, output = run_conform(*write_traces(tmp_path, files))
 
     lines = output.splitlines()
@@ -596,7 +582,6 @@ def test_the_command_prints_a_table(tmp_path: Path, files: TracesByServer) -> No
 def test_the_command_reports_the_violated_invariant_and_its_line(
     tmp_path: Path, files: TracesByServer
 ) -> None:
-    """Exit code 1; the name, the explanation, and the lines of the files."""
     index = find_index(
         files["B"], lambda line: line["kind"] == "saved" and line["accepted"] != "0."
     )
@@ -612,7 +597,6 @@ def test_the_command_reports_the_violated_invariant_and_its_line(
 def test_the_command_writes_histories_and_the_merged_trace(
     tmp_path: Path, files: TracesByServer
 ) -> None:
-    """For other checkers and viewers."""
     paths = write_traces(tmp_path, files)
     merged, edn, porcupine = (tmp_path / name for name in ("m.ndjson", "h.edn", "h.txt"))
 
@@ -627,7 +611,6 @@ def test_the_command_writes_histories_and_the_merged_trace(
 
 @pytest.mark.parametrize("option", ["--merge", "--edn", "--porcupine"])
 def test_a_trace_is_never_overwritten(tmp_path: Path, files: TracesByServer, option: str) -> None:
-    """Nor is one file written twice: exit code 2, and all is as it was."""
     paths = write_traces(tmp_path, files)
     before = paths[0].read_text(encoding="ascii")
 
@@ -657,7 +640,7 @@ def test_a_truncated_last_line_is_skipped_and_reported(
 def test_traces_that_servers_still_write_are_checked_as_of_one_instant(
     tmp_path: Path, files: TracesByServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What one trace tells behind the end of another, which was read earlier, breaks no rule."""
+    """Otherwise a trace that is read later would refer to events that the others lack."""
     began_at = files["A"][0]["time"]
     now = {
         uid: [line for line in lines if line["time"] == began_at] for uid, lines in files.items()
@@ -722,25 +705,23 @@ def _edit_all(paths: list[Path], old: str, new: str) -> None:
         _edit(path, old, new)
 
 
-@pytest.mark.parametrize("spoil,said", BAD_INPUT.values(), ids=BAD_INPUT)
+@pytest.mark.parametrize("corrupt,error", BAD_INPUT.values(), ids=BAD_INPUT)
 def test_unusable_traces_give_a_clear_error(
-    tmp_path: Path, files: TracesByServer, spoil: Any, said: str
+    tmp_path: Path, files: TracesByServer, corrupt: Any, error: str
 ) -> None:
-    """Exit code 2, and no traceback."""
     paths = write_traces(tmp_path, files)
-    spoil(paths)
-    if said.startswith("cannot be read"):
+    corrupt(paths)
+    if error.startswith("cannot be read"):
         paths[0].unlink()
 
     code, output = run_conform(*paths)
 
     assert code == 2
-    assert said in output
+    assert error in output
     assert "Traceback" not in output
 
 
 def test_the_same_server_twice_is_refused(tmp_path: Path, files: TracesByServer) -> None:
-    """Whether it is the same file or a copy of it."""
     paths = write_traces(tmp_path, files)
     duplicate = tmp_path / "double.ndjson"
     duplicate.write_bytes(paths[0].read_bytes())
@@ -751,7 +732,7 @@ def test_the_same_server_twice_is_refused(tmp_path: Path, files: TracesByServer)
 
 
 def test_a_trace_with_an_invalid_last_line_is_refused(tmp_path: Path) -> None:
-    """What stands last is taken as complete only at the end: that is checked, too."""
+    """The last save is processed only at the end of the file, on a separate code path."""
     events = run_sample_cluster().trace.events
     last = max(index for index, event in enumerate(events) if event.kind == "saved")
     path = tmp_path / "cut.ndjson"
@@ -768,7 +749,6 @@ def test_a_trace_with_an_invalid_last_line_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("search_gives_up")
 def test_a_search_that_gives_up_is_undecided(tmp_path: Path, files: TracesByServer) -> None:
-    """I11 is unknown, with the reason; all else holds. The exit code says so, too."""
     paths = write_traces(tmp_path, files)
 
     code, output = run_conform(*paths)
@@ -784,7 +764,6 @@ def test_a_search_that_gives_up_is_undecided(tmp_path: Path, files: TracesByServ
 def test_votes_without_saves_are_not_checked(
     tmp_path: Path, files: TracesByServer, uids: str
 ) -> None:
-    """The checks rest on the saves, so without them nothing can be said to hold."""
     for uid in uids:
         files[uid] = [line for line in files[uid] if line["kind"] != "saved"]
 
@@ -795,7 +774,6 @@ def test_votes_without_saves_are_not_checked(
 
 
 def test_two_values_without_saves_break_agreement(tmp_path: Path, files: TracesByServer) -> None:
-    """Reported acceptances count, whatever their values look like."""
     files = {uid: lines[:1] for uid, lines in files.items()}
     for uids, number, value in (("AB", "2.A", "x"), ("BC", "3.C", "z")):
         vote = {"kind": "accepted", "instance": 1, "text": "", "proposal_id": number}
@@ -810,7 +788,6 @@ def test_two_values_without_saves_break_agreement(tmp_path: Path, files: TracesB
 def test_a_decision_that_no_save_shows_is_not_checked(
     tmp_path: Path, files: TracesByServer
 ) -> None:
-    """A server says that it resolved another value than the saved votes chose."""
     resolved = next(line for line in files["A"] if line["kind"] == "resolved")
     resolved["link"] = {"type": "Nothing"}
 
@@ -818,7 +795,6 @@ def test_a_decision_that_no_save_shows_is_not_checked(
 
 
 def test_traces_without_any_save_are_not_checked(tmp_path: Path, files: TracesByServer) -> None:
-    """Nothing in them could have broken a rule of the votes."""
     verdict = check_traces(tmp_path, {uid: lines[:1] for uid, lines in files.items()})
 
     assert verdict.not_judged["I1 Agreement"] == "the traces have no save"

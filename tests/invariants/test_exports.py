@@ -1,4 +1,9 @@
-"""Histories in the forms of Jepsen and of Porcupine: written, and read back by other means."""
+"""
+Client histories are exported for the linearizability checkers of Jepsen and Porcupine.
+
+Independent parsers in this file read the exports back. An operation's name, such as "a/1", is its
+client and sequence number. UNTOLD stands for a result that was not recorded.
+"""
 
 import json
 import math
@@ -27,16 +32,15 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
 
-REGISTER, DICTIONARY = Register(), Dictionary()
+REGISTER = Register()
+DICTIONARY = Dictionary()
 
 
 def call(name: str, *command: str, at: tuple[float, float], **rest: Any) -> Operation:
-    """Describe a call."""
     return Operation(name=name, command=command, called_at=at[0], returned_at=at[1], **rest)
 
 
 def test_a_register_history_is_exported_in_jepsens_format() -> None:
-    """Reads and writes, by number of process, in nanoseconds since the first call."""
     history = [
         call("a/1", "SET", 'x "1"', at=(5.0, 5.25), result=True),
         call("b/1", "GET", at=(5.1, 5.2), result=None),
@@ -54,7 +58,7 @@ def test_a_register_history_is_exported_in_jepsens_format() -> None:
 
 
 def test_a_client_becomes_a_new_process_after_an_unknown_outcome() -> None:
-    """In Jepsen's histories a process ends with :info; a refusal is a :fail."""
+    """In Jepsen's histories, a process ends with its first :info."""
     history = [
         call("a/1", "SET", "x", at=(0, 1), status=Status.UNKNOWN),
         call("a/2", "SET", "y", at=(2, 3), status=Status.REFUSED),
@@ -78,7 +82,7 @@ def test_a_client_becomes_a_new_process_after_an_unknown_outcome() -> None:
 
 
 def test_a_dictionary_history_is_exported_with_key_value_pairs_for_jepsen() -> None:
-    """As Jepsen's independent does; what its models do not know keeps its own name."""
+    """The pairs follow jepsen.independent. Commands that Jepsen's models lack keep their names."""
     history = [
         call("a/1", "INCRBY", "k", "2", at=(0, 1), result=2),
         call("a/2", "CAS", "k", "2", "5", at=(2, 3), result=True),
@@ -103,7 +107,6 @@ def test_a_dictionary_history_is_exported_with_key_value_pairs_for_jepsen() -> N
 
 
 def test_a_dictionary_history_is_exported_in_porcupines_format() -> None:
-    """Without times: the order of the lines is what counts."""
     history = [
         call("a/1", "SET", "k", "x", at=(0, 2), result=True),
         call("b/1", "APPEND", "k", "y", at=(1, 3), status=Status.UNKNOWN),
@@ -132,7 +135,6 @@ def test_a_dictionary_history_is_exported_in_porcupines_format() -> None:
     [("INCR", "k"), ("CAS", "k", "1", "2"), ("MSET", "k", "1"), ("DEL", "k", "l"), ("KEYS", "*")],
 )
 def test_calls_that_porcupine_cannot_express_are_refused(command: Command) -> None:
-    """With a sentence that names the call."""
     with pytest.raises(NotExpressibleError, match=f"of one key only, and a/1 is {command[0]}"):
         list(porcupine_lines([call("a/1", *command, at=(0, 1))], DICTIONARY))
 
@@ -149,7 +151,7 @@ EDN_TOKEN = re.compile(r'\s*("(?:[^"\\]|\\.)*"|\[|\]|[^\s\[\]]+)')
 
 
 def parse_edn_value(text: str) -> Any:
-    """Read a value of EDN: a text, a number, a truth value, nil, or a vector of them."""
+    """Parse an EDN value: a string, a number, a boolean, nil, or a vector of these."""
     nested: list[list[Any]] = [[]]
     for token in EDN_TOKEN.findall(text):
         if token == "[":
@@ -172,9 +174,10 @@ def parse_edn(lines: Iterable[str]) -> list[Operation]:
         assert match is not None, line
         process, kind, name, value, time, index, error = match.groups()
         assert int(index) == line_index
-        key, operand = (
-            parse_edn_value(value) if name in SINGLE_KEY_FUNCTIONS else ("", parse_edn_value(value))
-        )
+        key = ""
+        operand = parse_edn_value(value)
+        if name in SINGLE_KEY_FUNCTIONS:
+            key, operand = operand
         if kind == "invoke":
             assert int(process) not in open_calls, "a process has one call at a time"
             open_calls[int(process)] = {
@@ -226,11 +229,10 @@ def parse_porcupine(lines: Iterable[str]) -> list[Operation]:
         process, kind, name, key, value = match.groups()
         operand = None if value == "nil" else json.loads(value)
         if kind == "invoke":
+            arguments = (key,) if name == "get" else (key, operand)
             open_calls[process] = {
                 "name": f"{process}/{time}",
-                "command": (commands[name], key)
-                if name == "get"
-                else (commands[name], key, operand),
+                "command": (commands[name], *arguments),
                 "status": Status.UNKNOWN,
                 "called_at": time,
             }
@@ -252,8 +254,9 @@ SEVERAL_KEYS_COMMANDS = ("MGET", "MSET")
 
 @st.composite
 def calls(draw: st.DrawFn, names: tuple[str, ...]) -> Operation:
-    """Draw one call of a command of one of *names*."""
-    name, key = draw(st.sampled_from(names)), draw(st.sampled_from(("k", "l")))
+    """Generate a call of one of the commands *names*."""
+    name = draw(st.sampled_from(names))
+    key = draw(st.sampled_from(("k", "l")))
     arguments: tuple[str, ...] = ()
     result: Any = True
     match name:
@@ -293,7 +296,7 @@ SIMULTANEOUS_CALLS = [
     call("a/2", "GET", "l", at=(0, 1), result=None),
     call("a/3", "SET", "l", "x", at=(0, 0), result=True),
 ]
-"""One client's calls share an instant: nothing tells which of them came first."""
+"""One client's calls begin at the same instant, so their order is unknown."""
 
 ONE_AFTER_THE_OTHER = [
     call("a/1", "SET", "k", "x", at=(0, 1), result=True),
@@ -306,13 +309,13 @@ UNKNOWN_OUTCOME = [
     call("a/2", "GET", "k", at=(1, 1), result=None),
     call("a/3", "GET", "k", at=(2, 3), result="x"),
 ]
-"""A process whose call has an unknown outcome calls no more, and its client does."""
+"""The client continues after an unknown outcome, which a Jepsen process may not do."""
 
 REFUSED_WITHOUT_RETURN_TIME = [
     call("a/1", "SET", "k", "x", at=(0, math.inf), status=Status.REFUSED),
     call("a/2", "GET", "k", at=(1, 2), result="x"),
 ]
-"""What was refused did not happen, though nobody noted when the refusal came."""
+"""A refused call has no effect, even if the time of the refusal was not recorded."""
 
 RESULT_NOT_RECORDED = [
     call("a/1", "SET", "k", "x", at=(0, 1), result=True),
@@ -322,7 +325,7 @@ RESULT_NOT_RECORDED = [
     call("a/5", "APPEND", "k", "12", at=(8, 9)),
     call("a/6", "INCRBY", "k", "2", at=(10, 11), result=14),
 ]
-"""Who was only told that it was done was told neither nil nor the arguments."""
+"""A result that was not recorded must be exported neither as nil nor as the arguments."""
 
 
 @given(st.lists(calls((*ONE_KEY_COMMANDS, *SEVERAL_KEYS_COMMANDS)), min_size=1, max_size=6))
@@ -332,7 +335,6 @@ RESULT_NOT_RECORDED = [
 @example(REFUSED_WITHOUT_RETURN_TIME)
 @example(RESULT_NOT_RECORDED)
 def test_a_round_trip_through_jepsens_format_keeps_the_verdict(history: list[Operation]) -> None:
-    """What is read back is the same history, but for the names of the clients."""
     parsed = parse_edn(edn_lines(history, DICTIONARY))
 
     assert (find_violation(parsed, DICTIONARY) == ()) == (find_violation(history, DICTIONARY) == ())
@@ -343,7 +345,7 @@ def test_a_round_trip_through_jepsens_format_keeps_the_verdict(history: list[Ope
 
 
 def exported_fields(operation: Operation, since: float = 0.0) -> tuple[Any, ...]:
-    """Return all of *operation* that a history in Jepsen's form tells."""
+    """Return the parts of *operation* that Jepsen's format preserves."""
     name, status, returned_at = operation.command[0], operation.status, operation.returned_at
     if status is Status.OK and operation.result is UNTOLD and name in ("GET", "CAS"):
         status = Status.UNKNOWN
@@ -359,12 +361,14 @@ def exported_fields(operation: Operation, since: float = 0.0) -> tuple[Any, ...]
 
 
 class EmptyStringDictionary(Dictionary):
-    """A dictionary in Porcupine's terms: what is absent is the empty text."""
+    """A dictionary like Porcupine's model, in which a missing key reads as the empty string."""
 
     @override
     def apply(self, state: Any, command: Command) -> Any:
         after, result = super().apply(state, command)
-        return after, result or "" if command[0] == "GET" else result
+        if command[0] == "GET":
+            return after, result or ""
+        return after, result
 
 
 @given(st.lists(calls(("GET", "SET", "APPEND")), min_size=1, max_size=6))
@@ -373,7 +377,6 @@ class EmptyStringDictionary(Dictionary):
 @example(UNKNOWN_OUTCOME)
 @example(REFUSED_WITHOUT_RETURN_TIME)
 def test_a_round_trip_through_porcupines_format_keeps_the_verdict(history: list[Operation]) -> None:
-    """In its own terms: an absent value is the empty one, and nobody is told a length."""
     machine = EmptyStringDictionary()
     history = [in_porcupines_terms(operation) for operation in history]
     parsed = parse_porcupine(porcupine_lines(history, machine))
@@ -382,6 +385,6 @@ def test_a_round_trip_through_porcupines_format_keeps_the_verdict(history: list[
 
 
 def in_porcupines_terms(operation: Operation) -> Operation:
-    """Return *operation* with an absent result as the empty one, and no length."""
+    """Return *operation* with "" as the result of a missing key, and no result for a write."""
     is_get = operation.command[0] == "GET"
     return replace(operation, result=(operation.result or "") if is_get else UNTOLD)

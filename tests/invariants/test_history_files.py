@@ -1,4 +1,9 @@
-"""Histories from files: in a form of their own, and in EDN as Jepsen and Knossos write it."""
+"""
+The linearizability checker reads histories as JSON lines, and in the EDN of Jepsen and Knossos.
+
+An operation's name, such as "a/1", is its client and sequence number. UNTOLD stands for a result
+that was not recorded.
+"""
 
 import json
 import math
@@ -53,24 +58,25 @@ KNOSSOS = """
 
 
 def test_a_history_is_read_as_it_was_written() -> None:
-    """In the form of its own nothing is lost."""
     history, machine = read_history("\n".join(history_lines(HISTORY)) + "\n")
 
     assert history == HISTORY
     assert machine.kind == "dictionary"
 
 
-@pytest.mark.parametrize("value, is_good", [("3", True), ("4", True), ("8", False), ("nil", False)])
-def test_a_history_of_knossos_is_checked(value: str, is_good: bool) -> None:
-    """The order of the lines is time; whoever got no answer may have been heard, or not."""
+@pytest.mark.parametrize(
+    "value, is_linearizable", [("3", True), ("4", True), ("8", False), ("nil", False)]
+)
+def test_a_history_of_knossos_is_checked(value: str, is_linearizable: bool) -> None:
+    """The compare-and-set that timed out may or may not have taken effect."""
     history, machine = read_history(KNOSSOS % value)
 
     assert machine.kind == "register"
-    assert (find_violation(history, machine) == ()) is is_good
+    assert (find_violation(history, machine) == ()) is is_linearizable
 
 
 def test_a_history_in_one_vector_with_tags_and_keys_is_checked() -> None:
-    """As newer versions print it, and with the pairs of Jepsen's independent."""
+    """Newer versions of Jepsen print this form. The pairs are those of jepsen.independent."""
     text = """[#jepsen.history.Op{:time 1, :type :invoke, :process 0, :f :write, :value [1 2]}
               #jepsen.history.Op{:time 2, :type :ok, :process 0, :f :write, :value [1 2]}
               {:type :invoke, :process 0, :f :read, :value [1 nil]}
@@ -82,9 +88,11 @@ def test_a_history_in_one_vector_with_tags_and_keys_is_checked() -> None:
     assert find_violation(history, machine) == (history[1],)
 
 
-@pytest.mark.parametrize("value, is_good", [(3, True), (4, False)])
-def test_the_value_in_the_invocation_of_a_read_is_ignored(value: int, is_good: bool) -> None:
-    """As Knossos completes histories: only what the end says counts."""
+@pytest.mark.parametrize("value, is_linearizable", [(3, True), (4, False)])
+def test_the_value_in_the_invocation_of_a_read_is_ignored(
+    value: int, is_linearizable: bool
+) -> None:
+    """Knossos copies a read's result into its invocation."""
     text = f"""({{:process 0, :type :invoke, :f :write, :value 3}}
                {{:process 0, :type :ok, :f :write, :value 3}}
                {{:process 1, :type :invoke, :f :read, :value {value}}}
@@ -93,11 +101,11 @@ def test_the_value_in_the_invocation_of_a_read_is_ignored(value: int, is_good: b
 
     history, machine = read_history(text)
 
-    assert (find_violation(history, machine) == ()) is is_good
+    assert (find_violation(history, machine) == ()) is is_linearizable
 
 
 def test_clients_may_have_names_and_the_nemesis_is_ignored() -> None:
-    """Whatever never calls is no client; ``#_`` takes an event out."""
+    """A process that never invokes is not a client. In EDN, ``#_`` discards the next form."""
     text = """{:process :nemesis, :type :invoke, :f :cut}
               {:process :clock, :type :info, :f :skew}
               {:process :a, :type :invoke, :f :write, :value true}
@@ -113,9 +121,9 @@ def test_clients_may_have_names_and_the_nemesis_is_ignored() -> None:
 
 
 @pytest.mark.parametrize("key", ["nil", "[7 nil]"])
-@pytest.mark.parametrize("ending, is_good", [("fail", True), ("info", True), ("ok", False)])
-def test_a_lock_has_one_holder(key: str, ending: str, is_good: bool) -> None:
-    """What Knossos calls a mutex: while one holds it, no other acquires it."""
+@pytest.mark.parametrize("ending, is_linearizable", [("fail", True), ("info", True), ("ok", False)])
+def test_a_lock_has_one_holder(key: str, ending: str, is_linearizable: bool) -> None:
+    """The history follows Knossos' mutex model."""
     text = """{:process 1, :type :invoke, :f :release, :value KEY}
               {:process 1, :type :fail, :f :release, :value KEY, :error :not-held}
               {:process 1, :type :invoke, :f :acquire, :value KEY}
@@ -129,34 +137,33 @@ def test_a_lock_has_one_holder(key: str, ending: str, is_good: bool) -> None:
 
     history, machine = read_history(text.replace("KEY", key).replace("ENDING", ending))
 
-    assert (find_violation(history, machine) == ()) is is_good
+    assert (find_violation(history, machine) == ()) is is_linearizable
 
 
 class Transactions(Register):
-    """Several steps at once, as Knossos' multi-register takes them; here only reads of zeros."""
+    """Transactions as in Knossos' multi-register, reduced to reads that return zero."""
 
     forms: ClassVar = {"TXN": CommandForm(usage="TXN step ...", arguments_max=None)}
 
     @override
     def apply(self, state: str | None, command: Command) -> tuple[str | None, Result]:
-        """Return what was asked for, with zeros."""
         steps = [json.loads(argument) for argument in command[1:]]
         return state, tuple((name, key, 0) for name, key, _ in steps)
 
 
-@pytest.mark.parametrize("value, is_good", [(0, True), (1, False)])
-def test_transactions_are_checked_with_a_custom_state_machine(value: int, is_good: bool) -> None:
-    """It gets each step as JSON."""
+@pytest.mark.parametrize("value, is_linearizable", [(0, True), (1, False)])
+def test_transactions_are_checked_with_a_custom_state_machine(
+    value: int, is_linearizable: bool
+) -> None:
     text = f"""{{:process 0, :type :invoke, :f :txn, :value [[:read :x nil] [:read :y nil]]}}
                {{:process 0, :type :ok, :f :txn, :value [[:read :x 0] [:read :y {value}]]}}"""
 
     history, machine = read_history(text, Transactions())
 
-    assert (find_violation(history, machine) == ()) is is_good
+    assert (find_violation(history, machine) == ()) is is_linearizable
 
 
 def test_our_own_edn_is_read_back() -> None:
-    """A compare-and-set that met another value was told so."""
     calls = [
         Operation(name="a/1", command=("SET", 'x "1"'), result=True, called_at=0, returned_at=1),
         Operation(name="a/2", command=("CAS", "y", "z"), result=False, called_at=2, returned_at=3),
@@ -174,7 +181,7 @@ def test_our_own_edn_is_read_back() -> None:
 
 
 @pytest.mark.parametrize(
-    "text, sentence",
+    "text, error",
     [
         ("", "it is empty"),
         ("hello", "line 1 is not an operation"),
@@ -204,15 +211,13 @@ def test_our_own_edn_is_read_back() -> None:
         ('{"name": "a/1", "command": ["GET"]\n', "line 1 is not an operation"),
     ],
 )
-def test_an_invalid_history_gives_a_clear_error(text: str, sentence: str) -> None:
-    """It names the line."""
-    with pytest.raises(BadHistoryError, match=sentence.replace("{", r"\{").replace("]", r"\]")):
+def test_an_invalid_history_gives_a_clear_error(text: str, error: str) -> None:
+    with pytest.raises(BadHistoryError, match=error.replace("{", r"\{").replace("]", r"\]")):
         read_history(text)
 
 
 @given(st.text(alphabet='{}[]()"\\:; \n#ab1,', max_size=40))
 def test_arbitrary_text_is_read_or_refused(text: str) -> None:
-    """And no other error comes."""
     with suppress(BadHistoryError):
         read_history(text)
 
@@ -233,7 +238,6 @@ EVENTS = st.builds(
 
 @given(st.lists(EVENTS, min_size=1, max_size=4))
 def test_arbitrary_calls_are_checked_or_refused(events: list[str]) -> None:
-    """Values of any shape, with any function, at the beginning and at the end."""
     with suppress(BadHistoryError):
         history, machine = read_history("\n".join(events))
         find_violation(history, machine)
@@ -248,7 +252,6 @@ def test_arbitrary_calls_are_checked_or_refused(events: list[str]) -> None:
     ],
 )
 def test_an_edited_history_is_refused_with_the_cause(fields: str, cause: str) -> None:
-    """Also if its lines were made into one array."""
     line = f'{{"name": "a/1", "command": ["GET"], {fields}}}'
 
     with pytest.raises(BadHistoryError, match=cause):

@@ -1,4 +1,10 @@
-"""The judge of what clients saw, on histories whose verdict is known."""
+"""
+Tests of the linearizability checker, on histories whose verdict is known.
+
+UNTOLD stands for a result that was not recorded. An operation's *link* is the log position that its
+reply named, which the search uses as a hint. *known_at* is the latest time at which it can have
+taken effect. "I11" is the invariant's number in error messages.
+"""
 
 import math
 from collections.abc import Sequence
@@ -27,7 +33,8 @@ from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, State, StateMachine, apply_safely
 
-REGISTER, DICTIONARY = Register(), Dictionary()
+REGISTER = Register()
+DICTIONARY = Dictionary()
 
 
 def call(
@@ -38,7 +45,6 @@ def call(
     status: Status = Status.OK,
     link: int | None = None,
 ) -> Operation:
-    """Describe a call."""
     return Operation(
         name=name,
         command=command,
@@ -51,17 +57,17 @@ def call(
 
 
 def indeterminate_call(name: str, *command: str, at: float) -> Operation:
-    """Describe a call of which nobody knows whether it happened."""
+    """Return a call whose outcome is unknown."""
     return call(name, *command, at=(at, math.inf), status=Status.UNKNOWN)
 
 
 def write(name: str, value: str, called_at: float, returned_at: float = math.inf) -> Operation:
-    """Describe a write; without an end, nobody knows whether it happened."""
+    """Return a write to the register. Without *returned_at*, its outcome is unknown."""
     return call(name, "SET", value, at=(called_at, returned_at))
 
 
 def read(name: str, value: str | None, called_at: float, returned_at: float) -> Operation:
-    """Describe a read that returned *value*."""
+    """Return a read of the register with the result *value*."""
     return call(name, "GET", at=(called_at, returned_at), result=value)
 
 
@@ -74,28 +80,29 @@ def cas(
     *,
     succeeded: bool,
 ) -> Operation:
-    """Describe a compare-and-set."""
     values = (new,) if expected is None else (expected, new)
     return call(name, "CAS", *values, at=(called_at, returned_at), result=succeeded)
 
 
 def put(name: str, value: str, called_at: float, returned_at: float) -> Operation:
-    """Describe a write of key k."""
+    """Return a write of the key k."""
     return call(name, "SET", "k", value, at=(called_at, returned_at), result=True)
 
 
 def get(name: str, value: str | None, called_at: float, returned_at: float) -> Operation:
-    """Describe a read of key k."""
+    """Return a read of the key k."""
     return call(name, "GET", "k", at=(called_at, returned_at), result=value)
 
 
 def increment(name: str, total: object, called_at: float, returned_at: float) -> Operation:
-    """Describe the addition of one to key k that came to *total*."""
+    """Return an INCR of the key k with the result *total*."""
     return call(name, "INCR", "k", at=(called_at, returned_at), result=total)
 
 
-WRITE_X, WRITE_Y = write("w1", "x", 0, 1), write("w2", "y", 2, 3)
-PUT_X, PUT_Y = put("w1", "x", 0, 1), put("w2", "y", 2, 3)
+WRITE_X = write("w1", "x", 0, 1)
+WRITE_Y = write("w2", "y", 2, 3)
+PUT_X = put("w1", "x", 0, 1)
+PUT_Y = put("w2", "y", 2, 3)
 
 Histories = dict[str, tuple[StateMachine, list[Operation]]]
 
@@ -381,31 +388,27 @@ NOT_LINEARIZABLE: dict[str, tuple[StateMachine, list[Operation], str]] = {
 def test_a_history_that_one_order_explains_is_linearizable(
     machine: StateMachine, history: list[Operation]
 ) -> None:
-    """Whatever order explains it, and in whatever order it is told."""
     assert find_violation(history, machine) == ()
     assert find_violation(history[::-1], machine) == ()
     check_linearizable(history, machine)
 
 
-@pytest.mark.parametrize("machine,history,said", NOT_LINEARIZABLE.values(), ids=NOT_LINEARIZABLE)
+@pytest.mark.parametrize("machine,history,error", NOT_LINEARIZABLE.values(), ids=NOT_LINEARIZABLE)
 def test_a_history_that_no_order_explains_is_a_violation(
-    machine: StateMachine, history: list[Operation], said: str
+    machine: StateMachine, history: list[Operation], error: str
 ) -> None:
-    """I11, with the operations that do not fit, and why."""
     assert find_violation(history, machine) != ()
-    with pytest.raises(InvariantViolation, match=rf"I11 Linearizable: .*{said}"):
+    with pytest.raises(InvariantViolation, match=rf"I11 Linearizable: .*{error}"):
         check_linearizable(history, machine)
 
 
 def test_the_violation_names_the_offending_call() -> None:
-    """Of a stale read only that one is open when the search ends."""
     stale = read("r", "x", 4, 5)
 
     assert find_violation([WRITE_X, WRITE_Y, stale]) == (stale,)
 
 
 def test_the_violation_names_the_link_from_the_clients_reply() -> None:
-    """A teacher looks there first."""
     stale = call("c/3", "GET", result="x", at=(4, 5), link=7)
 
     with pytest.raises(InvariantViolation) as violated:
@@ -417,13 +420,12 @@ def test_the_violation_names_the_link_from_the_clients_reply() -> None:
 
 @pytest.mark.parametrize("links", [(1, 2, 3), (1, 3, 2), (3, 1, 2)])
 def test_link_numbers_do_not_change_the_verdict(links: tuple[int, int, int]) -> None:
-    """Whatever links are named: an order that explains all is found, and no other is taken."""
     good = [write("w1", "x", 0, 5), write("w2", "y", 0, 5), read("r", "x", 6, 7)]
     bad = [write("w1", "x", 0, 1), write("w2", "y", 2, 5), read("r", "x", 6, 7)]
 
-    for history, is_good in ((good, True), (bad, False)):
+    for history, is_linearizable in ((good, True), (bad, False)):
         with_links = [replace(o, link=link) for o, link in zip(history, links, strict=True)]
-        assert (find_violation(with_links) == ()) is is_good
+        assert (find_violation(with_links) == ()) is is_linearizable
 
 
 # ------------------------------------------------------------------------------------ brute force
@@ -436,7 +438,7 @@ INTERVALS = st.tuples(st.integers(0, 12), st.integers(0, 6))
 def command_and_result(
     name: str, *arguments: st.SearchStrategy[str], results: Sequence[object]
 ) -> st.SearchStrategy[tuple[Command, object]]:
-    """Draw a command and what its client may have been told."""
+    """Generate a command and one of its possible *results*."""
     command = st.tuples(st.just(name), *arguments)
     return st.tuples(command, st.sampled_from(results))
 
@@ -473,22 +475,19 @@ STATUSES = st.sampled_from((Status.OK, Status.OK, Status.UNKNOWN, Status.REFUSED
 def histories(
     commands: st.SearchStrategy[tuple[Command, object]],
 ) -> st.SearchStrategy[list[Operation]]:
-    """Draw at most five calls."""
+    """Generate a history of at most five calls."""
+
+    def to_history(samples):
+        history = []
+        for number, sample in enumerate(samples):
+            (command, result), (start, length), status, has_result = sample
+            recorded = result if has_result else UNTOLD
+            at = (start, start + length)
+            history.append(call(f"o{number}", *command, at=at, result=recorded, status=status))
+        return history
+
     calls = st.tuples(commands, INTERVALS, STATUSES, st.booleans())
-    return st.lists(calls, max_size=5).map(
-        lambda samples: [
-            call(
-                f"o{number}",
-                *command,
-                at=(start, start + length),
-                result=result if has_result else UNTOLD,
-                status=status,
-            )
-            for number, ((command, result), (start, length), status, has_result) in enumerate(
-                samples
-            )
-        ]
-    )
+    return st.lists(calls, max_size=5).map(to_history)
 
 
 @settings(max_examples=400)
@@ -501,22 +500,21 @@ def histories(
     )
 )
 def test_the_search_agrees_with_trying_every_order(
-    drawn: tuple[StateMachine, list[Operation]],
+    case: tuple[StateMachine, list[Operation]],
 ) -> None:
-    """On small histories of all commands the verdict is that of brute force."""
-    machine, history = drawn
+    machine, history = case
 
     assert (find_violation(history, machine) == ()) == any_order_explains(history, machine)
 
 
 def any_order_explains(history: list[Operation], machine: StateMachine) -> bool:
-    """Try each order of each choice of the operations that may have happened."""
+    """Try every order of every subset of the operations that may have taken effect."""
     happened = [o for o in history if o.status is not Status.REFUSED]
     return can_linearize_from(happened, machine, machine.initial())
 
 
 def can_linearize_from(remaining: list[Operation], machine: StateMachine, state: State) -> bool:
-    """Tell whether an order of those *remaining*, some of unknown outcome perhaps not, goes on here."""
+    """Return whether *remaining* is linearizable from *state*. Unknown outcomes may be omitted."""
     completed = [o for o in remaining if o.status is Status.OK]
     if not completed:
         return True
@@ -533,7 +531,6 @@ def can_linearize_from(remaining: list[Operation], machine: StateMachine, state:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_unknown_outcomes_get_the_verdict_of_brute_force(seed: int) -> None:
-    """Two calls that returned, and five of which nobody knows what became of them."""
     rng = Random(seed)
     verdicts = []
     for _ in range(50):
@@ -570,7 +567,7 @@ COMMANDS_WITH_RESULTS: tuple[tuple[Command, tuple[object, ...]], ...] = (
 
 
 def test_brute_force_finds_both_verdicts_often() -> None:
-    """The comparison above is not vacuous."""
+    """The comparison with brute force must not be vacuous."""
     rng = Random(2)
     verdicts = []
     for _ in range(200):
@@ -598,7 +595,7 @@ def generate_linearizable_history(
     has_multi_key_reads: bool = False,
     keys: str = "kl",
 ) -> list[Operation]:
-    """Draw a history of *count* calls on two keys from a dictionary that is linearizable."""
+    """Generate *count* calls on a dictionary. Each character of *keys* is a key."""
     state = DICTIONARY.initial()
     history = []
     for number in range(count):
@@ -628,24 +625,26 @@ def generate_linearizable_history(
 
 
 @pytest.mark.parametrize(
-    "clients,lost,whole",
+    "clients,timeout_fraction,has_multi_key_reads",
     [(3, 0.0, False), (10, 0.0, False), (3, 0.02, False), (3, 0.0, True), (3, 0.01, True)],
 )
 def test_a_long_history_is_checked_without_an_exponential_search(
     clients: int,
-    lost: float,
-    whole: bool,
+    timeout_fraction: float,
+    has_multi_key_reads: bool,
 ) -> None:
-    """Thousands of calls, with a few open at a time, and some whose outcome nobody knows."""
     history = generate_linearizable_history(
-        Random(1), 4000, clients=clients, timeout_fraction=lost, has_multi_key_reads=whole
+        Random(1),
+        4000,
+        clients=clients,
+        timeout_fraction=timeout_fraction,
+        has_multi_key_reads=has_multi_key_reads,
     )
 
     assert find_violation(history, DICTIONARY) == ()
 
 
 def test_one_wrong_read_in_a_long_history_is_found() -> None:
-    """The search ends there, and says so."""
     history = generate_linearizable_history(Random(1), 4000, clients=4, timeout_fraction=0.01)
     wrong = next(
         index
@@ -658,11 +657,7 @@ def test_one_wrong_read_in_a_long_history_is_found() -> None:
 
 
 def test_links_guide_the_search_through_many_concurrent_calls() -> None:
-    """
-    Forty calls are open at each moment, and the order of the returns explains nothing.
-
-    Trying the orders of forty calls one by one would not end; the links' order is tried first.
-    """
+    """Trying every order of forty concurrent calls would never finish."""
     rng = Random(7)
     history = []
     value = None
@@ -679,7 +674,6 @@ def test_links_guide_the_search_through_many_concurrent_calls() -> None:
 
 
 def test_links_guide_the_search_past_unanswered_calls() -> None:
-    """Twenty calls are open at each moment, and a fifth of all clients gave up."""
     rng = Random(11)
     history = []
     state = DICTIONARY.initial()
@@ -706,7 +700,7 @@ def test_links_guide_the_search_past_unanswered_calls() -> None:
 def test_an_overlong_search_gives_up_with_a_clear_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Thirty writers whom nobody answered, and a number of keys that no choice of them gives."""
+    """No subset of the thirty indeterminate writes yields 31 keys."""
     monkeypatch.setattr(search, "TRIES_MAX", 2_000)
     history = [indeterminate_call(f"u{n}/1", "SET", f"k{n}", "x", at=0) for n in range(30)]
     history.append(call("r/1", "DBSIZE", at=(1, 2), result=31))
@@ -720,7 +714,6 @@ def test_an_overlong_search_gives_up_with_a_clear_error(
 def test_a_wrong_key_is_found_though_the_search_gives_up_on_another(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """What is certain is told before what is not."""
     monkeypatch.setattr(search, "TRIES_MAX", 3)
     hard = [
         replace(o, name=f"h{o.name}")
@@ -735,7 +728,6 @@ def test_a_wrong_key_is_found_though_the_search_gives_up_on_another(
 
 @pytest.mark.parametrize("seed", range(3))
 def test_many_unknown_outcomes_on_one_key_are_checked(seed: int) -> None:
-    """Some sixty clients were told nothing, and ten are at work at once."""
     history = generate_linearizable_history(
         Random(seed), 1000, clients=10, timeout_fraction=0.065, keys="k"
     )
@@ -747,7 +739,6 @@ def test_many_unknown_outcomes_on_one_key_are_checked(seed: int) -> None:
 def test_a_write_that_the_quota_refused_did_not_happen(
     seen: str | None, is_linearizable: bool
 ) -> None:
-    """Alone or in a pipeline, whose other commands did."""
     refused = Failure("OOM the state would exceed its quota of 1 MiB")
     pipeline = pack([("SET", "k", "v"), ("INCR", "n")], reads=False)
     history = [
@@ -760,7 +751,7 @@ def test_a_write_that_the_quota_refused_did_not_happen(
 
 
 def test_an_append_keeps_its_size_limit_when_unobserved_values_are_merged() -> None:
-    """The text of a bounded APPEND is not its last word."""
+    """The last argument of this APPEND is a size limit, not the string to append."""
     machine = Dictionary()
     commands = [("SET", "k", "abcd"), ("APPEND", "k", "efgh", "3")]
     _, results = machine.apply_all(machine.initial(), commands)

@@ -1,4 +1,11 @@
-"""Runs of the service are sequences of the specification's steps, and a breach names its rule."""
+"""
+Simulated runs refine the specification (spec/rules.py), and a violation names the broken rule.
+
+``judge`` checks trace files (event logs), and STEPS_ALLOWED is the name of its refinement check.
+BUGS holds the injectable bugs. In a RunPlan, *focus* selects a fault profile, *variety* seeds the
+swarm configuration, *spares* are servers that join and leave, and *founded* skips the bootstrap.
+The charter is the cluster's configuration, and *birth* a server's incarnation id.
+"""
 
 import re
 from contextlib import suppress
@@ -28,7 +35,7 @@ PIPELINING_PLAN = RunPlan(seed=1, master=True, focus="windows", seconds=6, spare
 
 
 def first_violating_run(bug: str, rule: str) -> RandomRun:
-    """Return the first run with *bug* that ends with a breach of *rule*."""
+    """Return the first run with *bug* that violates *rule*."""
     plan = RunPlan(seed=0, master=BUGS[bug].master, bug=bug, **BUGS[bug].plan)  # type: ignore[arg-type]
     runs = (RandomRun(replace(plan, seed=seed)) for seed in range(30))
     return next(run for run in runs if f'against the rule "{rule}"' in str(run.violation()))
@@ -44,7 +51,6 @@ def first_violating_run(bug: str, rule: str) -> RandomRun:
     ],
 )
 def test_a_violation_names_the_specifications_rule(bug: str, rule: str) -> None:
-    """It is found within a few runs, before any invariant breaks."""
     assert first_violating_run(bug, rule).plan.seed < 10
 
 
@@ -53,7 +59,7 @@ def test_a_violation_names_the_specifications_rule(bug: str, rule: str) -> None:
     [("read-from-anybody", "own-office"), ("read-past-a-link", "wait-for-own-links")],
 )
 def test_checking_the_trace_finds_the_same_violation(tmp_path: Path, bug: str, rule: str) -> None:
-    """The trace is of the same run without an audit, which goes on for a second."""
+    """The run is repeated without its checkers, until one second after the violation."""
     failing_run = first_violating_run(bug, rule)
     run = RandomRun(replace(failing_run.plan, traced=True), audited=False)
     run.cluster.time.call_at(failing_run.cluster.time.now + 1, Mock(side_effect=InterruptedError))
@@ -65,7 +71,7 @@ def test_checking_the_trace_finds_the_same_violation(tmp_path: Path, bug: str, r
 
 
 def test_the_trace_of_a_run_with_faults_refines_the_specification(tmp_path: Path) -> None:
-    """It shows no births, and clocks that drift."""
+    """The check must cope with drifting clocks, and without incarnation ids."""
     run = RandomRun(replace(PIPELINING_PLAN, traced=True, seconds=2))
     run.play()
     write_trace(tmp_path / "run.ndjson", run.cluster.trace.events)
@@ -80,7 +86,7 @@ def test_the_trace_of_a_run_with_faults_refines_the_specification(tmp_path: Path
 def test_the_trace_of_heartbeat_lease_renewals_refines_the_specification(
     tmp_path: Path, servers: int
 ) -> None:
-    """The reads rest on these. A sole member renews without any message."""
+    """Local reads depend on these renewals. A sole member renews without any message."""
     plan = RunPlan(seed=2, master=True, servers=servers, faults="calm", seconds=5, rate=4)
     run = RandomRun(replace(plan, traced=True))
     run.play()
@@ -92,7 +98,7 @@ def test_the_trace_of_heartbeat_lease_renewals_refines_the_specification(
 
 
 def test_a_server_that_joins_a_chain_older_than_the_trace_breaks_no_rule(tmp_path: Path) -> None:
-    """Its first save is at link 0, which was decided before the traces began."""
+    """The server's first save is at link 0, which was decided before the traces began."""
     plan = RunPlan(seed=3104, servers=1, spares=1, founded=True, master=True, seconds=3, rate=2)
     run = RandomRun(replace(plan, focus="rest", variety=3104, traced=True))
     run.play()
@@ -102,7 +108,7 @@ def test_a_server_that_joins_a_chain_older_than_the_trace_breaks_no_rule(tmp_pat
 
 
 def test_a_save_that_a_kill_left_untraced_breaks_no_rule(tmp_path: Path) -> None:
-    """A dies with its own vote on its disk, and the others adopt that value after its restart."""
+    """A dies after saving its own vote, and the others adopt that value after its restart."""
     cluster = SimulatedCluster(seed=3)
     cluster.start()
     cluster.run_for(3.0)
@@ -122,7 +128,6 @@ def test_a_save_that_a_kill_left_untraced_breaks_no_rule(tmp_path: Path) -> None
 
 
 def test_the_manual_names_only_rules_that_exist() -> None:
-    """It quotes the reports of breaches."""
     named = {name for page in documents() for name in re.findall(r'the rule "(.+?)"', read(page))}
 
     assert named
@@ -130,9 +135,9 @@ def test_the_manual_names_only_rules_that_exist() -> None:
 
 
 def test_a_vote_carried_over_by_a_forced_recovery_needs_no_accept_request() -> None:
-    """Nobody has asked for it in the new chain."""
     cluster = SimulatedCluster(("A",), founded=True)
-    applied, number = cluster.invariants.applied, ProposalID(1, "B")
+    applied = cluster.invariants.applied
+    number = ProposalID(1, "B")
     applied.model.begin_at(1000, Snapshot(charter=cluster.charter))
     vote = AcceptorState(promised_id=number, accepted_id=number, accepted_value=Nothing())
     checker = ServiceRefinementChecker(applied, lambda: 0.0, rate_error=0.0)

@@ -1,4 +1,4 @@
-"""What the checkers let a session remember of a result."""
+"""Which results the invariant checkers allow in a session, the cache that answers retries."""
 
 from multipaxos.instruments.invariants.results import may_be_cached_as
 from multipaxos.machines.requests import RESULT_CHARACTERS_MAX
@@ -8,7 +8,6 @@ LARGE_RESULT = "x" * (RESULT_CHARACTERS_MAX + 1)
 
 
 def test_a_session_may_cache_only_the_small_results_of_a_large_pipeline() -> None:
-    """As the ledger does. They must be the right ones, and a short pipeline is kept whole."""
     assert may_be_cached_as((1, LARGE_RESULT), (1, RESULT_TOO_LARGE))
     assert may_be_cached_as((1, LARGE_RESULT), RESULT_TOO_LARGE)
     assert not may_be_cached_as((1, LARGE_RESULT), (2, RESULT_TOO_LARGE))

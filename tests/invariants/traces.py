@@ -1,4 +1,4 @@
-"""Traces as the servers of a real cluster write them, made by simulated ones."""
+"""Produces per-server trace files (event logs), as real servers write them, from simulated runs."""
 
 import json
 from collections.abc import Callable, Iterable
@@ -21,15 +21,11 @@ TraceLine = dict[str, Any]
 
 SNAPSHOT_CATCH_UP = strategy_names(master=True, without=("replay",))
 MASTERLESS_SNAPSHOT_CATCH_UP = strategy_names(master=False, without=("replay",))
-"""Who missed a link catches up with all that the links amount to, and the trace shows that."""
+"""Server mixins without log replay, so that a lagging server catches up from a snapshot."""
 
 
 def run_sample_cluster() -> SimulatedCluster:
-    """
-    Return a cluster that founded a chain, elected A, wrote, read, and lost C for a while.
-
-    B was killed and started again in between.
-    """
+    """Return a cluster that bootstrapped, elected A, served writes and reads, and restarted B."""
     cluster = SimulatedCluster(replica_class=compose(SNAPSHOT_CATCH_UP), seed=3)
     cluster.start()
     driver = cluster.servers["A"].driver
@@ -56,7 +52,7 @@ def run_sample_cluster() -> SimulatedCluster:
 
 
 def run_commands(machine: StateMachine, *commands: Command) -> SimulatedCluster:
-    """Return a cluster that founded a chain for *machine*, took *commands*, and brought C up."""
+    """Return a cluster that ran *commands* on *machine* while C was down, and then restarted C."""
     cluster = SimulatedCluster(machine=machine, strategies=MASTERLESS_SNAPSHOT_CATCH_UP, seed=3)
     cluster.start()
     cluster.run_for(3.0)
@@ -109,5 +105,5 @@ def write_traces(directory: Path, files: dict[str, list[TraceLine]]) -> list[Pat
 
 
 def find_index(lines: list[TraceLine], predicate: Callable[[TraceLine], bool]) -> int:
-    """Return where the first line that is *predicate* stands."""
+    """Return the index of the first line that satisfies *predicate*."""
     return next(index for index, line in enumerate(lines) if predicate(line))

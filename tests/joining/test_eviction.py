@@ -1,4 +1,8 @@
-"""One round of eviction, against a server in virtual time."""
+"""
+Cache eviction: a client deletes keys until a Redis database is below its size limit.
+
+The server runs in virtual time. ``ask`` sends it a command and returns the reply.
+"""
 
 import re
 
@@ -31,13 +35,12 @@ def evict(client, bytes_max, edit_info=str):
 
 
 @pytest.mark.parametrize(
-    "bytes_max, least", [(200_000, 1000), (199_999, 950), (50_000, 225), (1, 0)]
+    "bytes_max, keys_min", [(200_000, 1000), (199_999, 950), (50_000, 225), (1, 0)]
 )
-def test_eviction_stops_just_below_the_size_limit(client, bytes_max, least):
-    """Its keys have no timeout."""
+def test_eviction_stops_just_below_the_size_limit(client, bytes_max, keys_min):
     evict(client, bytes_max)
 
-    assert least <= client.ask("DBSIZE") <= bytes_max // 200
+    assert keys_min <= client.ask("DBSIZE") <= bytes_max // 200
 
 
 @pytest.mark.parametrize("limit, is_emptied", [(300_000, True), (500_000, False)])
@@ -53,7 +56,7 @@ def test_a_cache_far_above_its_limit_is_flushed_if_free_space_is_low(
 
 
 def test_nothing_is_evicted_if_the_server_cannot_tell_the_size(client):
-    """It runs an older release."""
+    """Servers of older releases do not report the size."""
     with pytest.raises(ConfigError, match="do not report the size"):
         evict(client, 1, lambda info: re.sub(r"database_\S+", "", info))
 

@@ -1,4 +1,10 @@
-"""When a replica lets a rollout go on."""
+"""
+``multipaxos ready``, the readiness probe that lets a rolling update continue.
+
+Each replica of an application calls ``join`` with the same peer list. The listed replicas (voters)
+run a server; the others are only clients. In the output, a server "hears" the peers that it
+receives messages from, "founded" means bootstrapped, and "no memory" means no saved state.
+"""
 
 import json
 from pathlib import Path
@@ -17,17 +23,18 @@ UNREACHABLE = ProbeResult({}, failure="Connection refused")
 
 
 class Deployment:
-    """The voters a, b and c, whose *answers* begin as those of a healthy cluster."""
+    """The voters a, b and c, whose *probe_results* are initially those of a healthy cluster."""
 
     def __init__(self, directory: Path):
-        self.directory, self.dns = directory, ResolvedAddresses(local=("10.0.0.1",))
+        self.directory = directory
+        self.dns = ResolvedAddresses(local=("10.0.0.1",))
         self.status = json.loads(Cluster().server.status())
         for member in self.status["members"]:
             member["uid"] = member["client"] = member["uid"].lower()
         self.probe_results = dict.fromkeys("abc", self.probe_result())
 
     def probe_result(self, connected_peers="abc", **overrides):
-        """Return the answer of a server whose status has these *changes*."""
+        """Return the probe result of a server whose status has these *overrides*."""
         return ProbeResult(self.status | overrides, [*connected_peers])
 
     def run_ready(self, **overrides):
@@ -46,7 +53,7 @@ class Deployment:
 
 
 @pytest.fixture
-def site(tmp_path, monkeypatch):
+def deployment(tmp_path, monkeypatch):
     """Return a healthy deployment."""
     deployment = Deployment(tmp_path)
     monkeypatch.setattr(identity, "resolve_entry", lambda _: deployment.dns)
@@ -58,84 +65,94 @@ def site(tmp_path, monkeypatch):
     return deployment
 
 
-def test_a_voter_is_ready_even_if_another_voter_is_down(site):
+def test_a_voter_is_ready_even_if_another_voter_is_down(deployment):
     """Otherwise no replica could restart during an outage of one voter."""
-    site.probe_results = dict.fromkeys("ab", site.probe_result("ab"))
+    deployment.probe_results = dict.fromkeys("ab", deployment.probe_result("ab"))
 
-    assert site.run_ready() == "0 Ready: a has caught up, and every voter that answers hears it."
+    assert (
+        deployment.run_ready() == "0 Ready: a has caught up, and every voter that answers hears it."
+    )
 
 
 @pytest.mark.parametrize("peers", ["a b c", "a"])
-def test_a_voter_is_not_ready_until_every_running_voter_sees_it(site, peers):
-    """The voter that hears it may be the next to stop. Voters that have left the list count."""
-    site.probe_results["c"] = site.probe_result("bc")
+def test_a_voter_is_not_ready_until_every_running_voter_sees_it(deployment, peers):
+    """The only voter that sees it may stop next. Voters that have left the peer list count too."""
+    deployment.probe_results["c"] = deployment.probe_result("bc")
 
-    assert site.run_ready(peers=peers) == "1 Not ready: a is not heard as an up-to-date voter by c."
-
-
-def test_a_voter_is_not_ready_if_it_cannot_reach_a_voter_that_others_reach(site):
-    """DNS may still give this replica that voter's old address."""
-    site.probe_results = {"a": site.probe_result("ab"), "b": site.probe_result("abc")}
-
-    assert site.run_ready() == "1 Not ready: a does not hear c."
+    assert (
+        deployment.run_ready(peers=peers)
+        == "1 Not ready: a is not heard as an up-to-date voter by c."
+    )
 
 
-def test_a_voter_must_have_its_vote_and_have_caught_up(site):
-    """The reason is the server's own."""
-    site.probe_results["a"] = site.probe_result(phase="joining")
-    assert site.run_ready() == "1 Not ready: a does not serve (joining)."
+def test_a_voter_is_not_ready_if_it_cannot_reach_a_voter_that_others_reach(deployment):
+    """DNS may still give this replica the other voter's old address."""
+    deployment.probe_results = {
+        "a": deployment.probe_result("ab"),
+        "b": deployment.probe_result("abc"),
+    }
 
-    site.probe_results["a"] = site.probe_result(alarms={"MultipaxosServerMissing": "is at link 3"})
-    assert site.run_ready() == "1 Not ready: a is at link 3."
-
-
-def test_a_voter_without_a_server_says_why(site):
-    """Also if it has left the list, but still votes."""
-    del site.probe_results["a"]
-    (site.directory / "replica").write_text("a")
-    assert site.run_ready(peers="b c").startswith("1 Not ready: this replica's server, a, does not")
-
-    site.dns = ResolvedAddresses()
-    assert site.run_ready() == "1 Not ready: its own name, a, does not resolve yet."
+    assert deployment.run_ready() == "1 Not ready: a does not hear c."
 
 
-def test_a_voter_without_a_directory_says_that_join_has_not_run(site):
+def test_a_voter_must_have_its_vote_and_have_caught_up(deployment):
+    deployment.probe_results["a"] = deployment.probe_result(phase="joining")
+    assert deployment.run_ready() == "1 Not ready: a does not serve (joining)."
+
+    deployment.probe_results["a"] = deployment.probe_result(
+        alarms={"MultipaxosServerMissing": "is at link 3"}
+    )
+    assert deployment.run_ready() == "1 Not ready: a is at link 3."
+
+
+def test_a_voter_without_a_server_says_why(deployment):
+    del deployment.probe_results["a"]
+    (deployment.directory / "replica").write_text("a")
+    assert deployment.run_ready(peers="b c").startswith(
+        "1 Not ready: this replica's server, a, does not"
+    )
+
+    deployment.dns = ResolvedAddresses()
+    assert deployment.run_ready() == "1 Not ready: its own name, a, does not resolve yet."
+
+
+def test_a_voter_without_a_directory_says_that_join_has_not_run(deployment):
     """The first probe often comes before the program's imports have ended."""
-    assert "has not called join yet" in site.run_ready(state_dir=str(site.directory / "new"))
+    assert "has not called join yet" in deployment.run_ready(
+        state_dir=str(deployment.directory / "new")
+    )
 
 
-def test_a_running_server_is_not_said_to_wait_for_its_name(site):
-    """Asking DNS once more would also outlast the probe's timeout."""
-    del site.probe_results["a"]
-    site.dns = ResolvedAddresses()
-    write_status(site.directory, ServerStatus(has_ended=False))
+def test_a_running_server_is_not_said_to_wait_for_its_name(deployment):
+    """Another DNS lookup would also exceed the probe's timeout."""
+    del deployment.probe_results["a"]
+    deployment.dns = ResolvedAddresses()
+    write_status(deployment.directory, ServerStatus(has_ended=False))
 
-    assert site.run_ready().endswith("a, does not answer: Connection refused.")
+    assert deployment.run_ready().endswith("a, does not answer: Connection refused.")
 
 
-def test_a_listed_replica_that_has_yet_to_be_added_is_ready(site):
-    """The operator adds it after the rollout."""
-    output = site.run_ready(peers="a b c d", me="d")
+def test_a_listed_replica_that_has_yet_to_be_added_is_ready(deployment):
+    """The operator adds the replica to the cluster after the rollout."""
+    output = deployment.run_ready(peers="a b c d", me="d")
 
     assert output == "0 Ready: this replica is not among the voters, a, b, c."
 
 
-def test_only_a_declared_client_or_a_stopped_replica_needs_no_cluster(site):
-    """A replica that may be a voter is not ready before the cluster is founded."""
-    site.probe_results = {
-        "a": site.probe_result("", members=None, phase="no memory: waiting for b, c")
+def test_only_a_declared_client_or_a_stopped_replica_needs_no_cluster(deployment):
+    deployment.probe_results = {
+        "a": deployment.probe_result("", members=None, phase="no memory: waiting for b, c")
     }
 
-    assert site.run_ready(me="d").startswith("0 Ready: this replica is only a client")
-    assert site.run_ready(stopped="1") == "0 Ready: MULTIPAXOS_STOPPED is set."
-    assert site.run_ready().startswith(
+    assert deployment.run_ready(me="d").startswith("0 Ready: this replica is only a client")
+    assert deployment.run_ready(stopped="1") == "0 Ready: MULTIPAXOS_STOPPED is set."
+    assert deployment.run_ready().startswith(
         "1 Not ready: no server of a founded cluster answers (a: no m"
     )
-    site.dns = ResolvedAddresses()
-    assert site.run_ready(me="").endswith("If it is only a client, set MULTIPAXOS_ME.")
+    deployment.dns = ResolvedAddresses()
+    assert deployment.run_ready(me="").endswith("If it is only a client, set MULTIPAXOS_ME.")
 
 
-def test_a_missing_variable_is_named(site):
-    """The program may pass its list as an argument."""
-    assert site.run_ready(peers="").startswith("2 Error: MULTIPAXOS_PEERS is not set")
-    assert site.run_ready(secret="short").startswith("2 Error: MULTIPAXOS_SECRET must have")
+def test_a_missing_variable_is_named(deployment):
+    assert deployment.run_ready(peers="").startswith("2 Error: MULTIPAXOS_PEERS is not set")
+    assert deployment.run_ready(secret="short").startswith("2 Error: MULTIPAXOS_SECRET must have")

@@ -1,4 +1,11 @@
-"""What a replica's server tells the program's log."""
+"""
+The warnings and advice that a replica's background server sends to the application's log.
+
+Each replica of an application calls ``join`` with the same peer list. The listed replicas (voters)
+run a server; the others are only clients. An Entry is an item of that list, and the charter is the
+cluster's actual membership. A retired server has exited because it no longer belongs to the
+cluster.
+"""
 
 import json
 import os
@@ -18,14 +25,14 @@ from multipaxos.runtime.ports import NotStartedError
 
 @pytest.fixture
 def locks(tmp_path: Path) -> Iterator[ByteLocks]:
-    """Yield the open locks of a directory."""
-    (opened := ByteLocks(tmp_path)).open()
+    """Yield the file locks of a state directory."""
+    opened = ByteLocks(tmp_path)
+    opened.open()
     yield opened
     os.close(opened.descriptor)
 
 
 def append_to_log(directory: Path, text: str) -> None:
-    """Add *text* to the server's log."""
     with (directory / LOG_FILE).open("a") as file:
         file.write(text)
 
@@ -38,7 +45,6 @@ def log_line(level: str, text: str) -> str:
 def test_each_warning_is_forwarded_once_as_a_complete_line(
     tmp_path: Path, locks: ByteLocks, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """So is whatever Python prints when it crashes."""
     second = log_line("warning", "100 %s full")
     append_to_log(tmp_path, log_line("info", "starts") + log_line("warning", "slow") + second[:20])
     forward_log(tmp_path, locks)
@@ -55,7 +61,6 @@ def test_the_log_has_a_bounded_size(
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """No warning is lost when it begins anew."""
     monkeypatch.setattr(log_forwarding, "LOG_BYTES_MAX", 300)
 
     for number in range(50):
@@ -71,7 +76,6 @@ def test_the_log_has_a_bounded_size(
     [("ABC", []), ("ABCD", ["add D"]), ("A", ["remove B", "remove C"]), ("ACD", ["replace B D"])],
 )
 def test_the_commands_make_the_members_equal_to_the_list(names: str, commands: list[str]) -> None:
-    """A voter that gives way to another is replaced."""
     charter = Cluster().server.replica.snapshot.charter
     assert charter is not None
 
@@ -83,7 +87,6 @@ def test_the_commands_make_the_members_equal_to_the_list(names: str, commands: l
 def test_the_log_names_the_command_that_finishes_an_upgrade(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The cluster stays at its version until then."""
     cluster = Cluster(version=9)
 
     ReplicaStatusReporter(
@@ -97,7 +100,7 @@ def test_the_log_names_the_command_that_finishes_an_upgrade(
 def test_bootstrapping_a_single_voter_on_a_non_loopback_address_warns(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Each replica behind one name could be doing the same."""
+    """Several replicas behind one DNS name could each be bootstrapping a cluster."""
     server = Cluster(uids="A", starts=False).build("A")
 
     ReplicaStatusReporter(tmp_path, Entry("A"), (Entry("A"),), ServerStatus()).on_started(server)
@@ -112,9 +115,8 @@ def test_a_server_does_not_start_with_the_list_of_another_cluster(tmp_path: Path
 
     def check(names: str) -> None:
         entries = [*map(Entry, names)]
-        ReplicaStatusReporter(tmp_path, Entry("A"), entries, ServerStatus()).check_before_start(
-            server
-        )
+        reporter = ReplicaStatusReporter(tmp_path, Entry("A"), entries, ServerStatus())
+        reporter.check_before_start(server)
 
     check("CX")
     assert not read_status(tmp_path).is_retired

@@ -1,4 +1,10 @@
-"""The arguments of ``join``, and the names and keys that follow from them."""
+"""
+The arguments of ``join``, and the server ids, keys and configuration derived from them.
+
+Each replica of an application calls ``join`` with the same peer list. The listed replicas (voters)
+run a server; the others are only clients. *me* names the replica's own entry in the list.
+``founding_grace_seconds`` is a wait before the cluster is bootstrapped.
+"""
 
 import ssl
 import sys
@@ -32,7 +38,7 @@ def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    "wrong, said",
+    "wrong, error",
     [
         ({"peers": None}, "the list of replicas is missing"),
         ({"peers": " , "}, "1 to 9 voters, not 0"),
@@ -68,10 +74,9 @@ def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         ({"timeout_seconds": 0}, "positive number"),
     ],
 )
-def test_a_wrong_argument_is_named_at_once(wrong: dict[str, Any], said: str) -> None:
-    """No error shows a secret, and no file is left behind."""
+def test_a_wrong_argument_is_named_at_once(wrong: dict[str, Any], error: str) -> None:
     for function in (join, join_async):
-        with pytest.raises(BadArgumentError, match=said) as caught:
+        with pytest.raises(BadArgumentError, match=error) as caught:
             function(**VALID_ARGUMENTS | wrong)
 
         assert OLD_SECRET not in str(caught.value)
@@ -98,7 +103,6 @@ def test_a_wrong_argument_is_named_at_once(wrong: dict[str, Any], said: str) -> 
 def test_a_variable_replaces_its_argument_but_must_not_differ(
     monkeypatch: pytest.MonkeyPatch, name: str, variable: str, same: str, other: str
 ) -> None:
-    """Spelling and order do not matter."""
     tuning = {"lease_seconds": 2, "lease_reads": False}
     arguments = VALID_ARGUMENTS | {"me": "app-0", "metrics": "[::]:9100", "settings": tuning}
     expected = read_settings(**arguments)
@@ -112,7 +116,6 @@ def test_a_variable_replaces_its_argument_but_must_not_differ(
 
 
 def test_a_lone_localhost_keeps_a_private_secret_of_its_own() -> None:
-    """Git ignores it, and another directory gets another."""
     first, again = (read_settings("localhost", None, None, None) for _ in range(2))
 
     assert first == again
@@ -123,7 +126,7 @@ def test_a_lone_localhost_keeps_a_private_secret_of_its_own() -> None:
 
 
 def test_the_names_of_servers_never_change() -> None:
-    """They are stored in clusters. Entries that differ in their domain or port differ in these."""
+    """Existing clusters have stored these names."""
     uids = {
         "app-0": "app-0",
         "App-0:7001": "app-0",
@@ -148,7 +151,7 @@ def write_server_files(secrets: str, local_host: str) -> Path:
 
 
 def test_the_keys_of_a_secret_never_change() -> None:
-    """Replicas of two releases must understand each other. Servers prefer the last key."""
+    """Replicas of different releases must interoperate. Servers prefer the last key."""
     directory = write_server_files(f"{NEW_SECRET},{OLD_SECRET}", "app-0")
     context = ssl.create_default_context(cafile=directory / "ca.pem")
     ca = x509.load_pem_x509_certificate((directory / "ca.pem").read_bytes())
@@ -176,12 +179,9 @@ def test_the_keys_of_a_secret_never_change() -> None:
 def test_replicas_trust_each_other_at_each_step_of_a_secret_rotation(
     server: str, client: str, is_trusted: bool
 ) -> None:
-    """In both directions."""
     for presenting, trusting in ((server, client), (client, server)):
-        certificate, ca = (
-            write_server_files(presenting, "app-0") / "replica.pem",
-            write_server_files(trusting, "app-1"),
-        )
+        certificate = write_server_files(presenting, "app-0") / "replica.pem"
+        ca = write_server_files(trusting, "app-1")
 
         reason = why_untrusted(certificate, certificate, ca=ca / "ca.pem", host="app-0")
 
@@ -189,7 +189,6 @@ def test_replicas_trust_each_other_at_each_step_of_a_secret_rotation(
 
 
 def test_the_configuration_is_secured_and_pins_the_machine_version() -> None:
-    """It names the state directory, and also an own server that has left the list."""
     settings = JoinSettings(
         entries=(Entry("app-0"),), me=None, secrets=(OLD_SECRET,), directory=Path.cwd()
     )
@@ -205,7 +204,6 @@ def test_the_configuration_is_secured_and_pins_the_machine_version() -> None:
 
 
 def test_settings_reach_the_configuration_and_change_the_fingerprint() -> None:
-    """They also override the short waits of a private cluster."""
     default = read_settings("localhost")
     tuned = read_settings("localhost", settings={"rejoin_seconds": 1e-05, "lease_reads": False})
     with_metrics = read_settings("localhost", metrics="localhost:9100")
@@ -219,7 +217,6 @@ def test_settings_reach_the_configuration_and_change_the_fingerprint() -> None:
 
 @pytest.mark.parametrize("me", ["app-1", "extra", None])
 def test_metrics_may_use_a_port_of_another_voter(me: str | None) -> None:
-    """Only a certain clash is refused."""
     arguments = VALID_ARGUMENTS | {
         "peers": "app-0:9000, app-1",
         "me": me,
@@ -230,7 +227,7 @@ def test_metrics_may_use_a_port_of_another_voter(me: str | None) -> None:
 
 
 def test_a_frozen_program_can_only_be_a_client(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its executable would run the program again, and not a server."""
+    """A PyInstaller executable would run the application again instead of a server."""
     monkeypatch.setattr(sys, "frozen", True, raising=False)
 
     with pytest.raises(BadArgumentError, match="a frozen program, as from PyInstaller"):
@@ -244,7 +241,7 @@ def test_a_frozen_program_can_only_be_a_client(monkeypatch: pytest.MonkeyPatch) 
 def test_transport_is_not_written_to_the_configuration(
     monkeypatch: pytest.MonkeyPatch, text: str
 ) -> None:
-    """The server gets it as an option."""
+    """The server gets the transport as an option instead."""
     monkeypatch.setenv("MULTIPAXOS_SETTINGS", text)
     settings = read_settings("localhost", settings={"transport": "tcp"})
 

@@ -1,4 +1,4 @@
-"""The scenarios, for the tests of the lab."""
+"""Fixtures for the tests of the web lab: the bundled scripts that drive a simulated cluster."""
 
 from pathlib import Path
 
@@ -11,7 +11,6 @@ SCENARIO_DIRECTORY = Path(__file__).parents[2] / "src/multipaxos/instruments/sce
 
 @pytest.fixture
 def scenario_paths() -> list[Path]:
-    """Return where the scenarios are."""
     return sorted(SCENARIO_DIRECTORY.glob("*.txt"))
 
 

@@ -1,4 +1,4 @@
-"""Runs to be explained."""
+"""A fixture for testing how the web lab explains a trace (a cluster's event log) to learners."""
 
 from collections.abc import Callable
 
@@ -12,11 +12,11 @@ ExplainedRun = tuple[list[TraceEvent], Explanation]
 
 
 @pytest.fixture
-def told() -> Callable[[str], ExplainedRun]:
-    """Return what plays a script and explains its trace."""
+def run_and_explain() -> Callable[[str], ExplainedRun]:
+    """Return a function that runs a script on a simulated cluster, and explains its trace."""
 
-    def run_and_explain(script: str) -> ExplainedRun:
+    def run(script: str) -> ExplainedRun:
         events = list(run_script(script).stage.events)
         return events, explain(events)
 
-    return run_and_explain
+    return run

@@ -1,4 +1,14 @@
-"""Where a bug is switched on, the event that breaks a rule says so, and shows the bug's lines."""
+"""
+The lab attributes an event that breaks a protocol rule to the injected bug, and shows its source.
+
+The lab is a web page that replays a trace (a cluster's event log) for learners. For each event, an
+Explanation has a sentence in *said*, and a pair (id of a protocol rule, paragraph) in *why*.
+``plain()`` converts to JSON data.
+
+The scripts drive a simulated cluster, one command per line. A proposal id such as "2.A" is a number
+and its proposer. A bug's *culprit* is its faulty code. The rule "bound-choice" says that a proposer
+must adopt the highest reported value.
+"""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -19,7 +29,7 @@ PREEMPTED_ACCEPT_SCRIPT = (
     "propose A x\ndeliver A->B Prepare, B->A Promise\npropose C y\ndeliver C->B Prepare, A->B "
     "Accept\n"
 )
-"""C's number overtakes A's at B before A's request to accept arrives there."""
+"""B promises C's higher number before A's Accept arrives."""
 
 TWO_REPORTED_VALUES_SCRIPT = """
 servers A B C D E
@@ -35,13 +45,13 @@ drop all
 advance 1s
 deliver B->A Prepare, B->C Prepare, C->B Promise, A->B Promise
 """
-"""B hears of x under 2.A and of y under 3.D: only y is safe."""
+"""The promises to B report x under 2.A and y under 3.D, so only y is safe."""
 STALE_READ_SCRIPT = """
 propose A x
 deliver A->B Prepare, B->A Promise, A->B Accept, B->A Accepted
 read C
 """
-"""C has not heard of x, whose client has been told that it is there."""
+"""C has not learned x, although the write has been acknowledged."""
 HALF_ACCEPTED_SCRIPT = """
 servers A B C D
 propose A x
@@ -73,7 +83,7 @@ CASES = [
     ("half-is-enough", HALF_ACCEPTED_SCRIPT, "chosen", "but a quorum is 3 of 4"),
 ]
 DIRECTLY_VISIBLE_BUGS = {"no-phase-one", "own-value", "any-value", "silent-promise"}
-"""Bugs that break their rule in an event which tells of it, and make no other explanation false."""
+"""Bugs that show in the event that breaks the rule, and make no other explanation false."""
 
 
 def script_without_expectations(name: str) -> str:
@@ -84,18 +94,20 @@ def script_without_expectations(name: str) -> str:
 
 @pytest.mark.parametrize("bug,scenario,kind,expected", CASES)
 def test_an_event_that_breaks_a_rule_is_attributed_to_the_bug(
-    bug: str, scenario: str, kind: str, expected: str, told: Callable[[str], ExplainedRun]
+    bug: str,
+    scenario: str,
+    kind: str,
+    expected: str,
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """Its rule is then the bug, with the lines that make the mistake."""
-    script = (
-        scenario
-        if "\n" in scenario
-        else script_without_expectations(scenario)
-        if scenario
-        else PREEMPTED_ACCEPT_SCRIPT
-    )
+    if "\n" in scenario:
+        script = scenario
+    elif scenario:
+        script = script_without_expectations(scenario)
+    else:
+        script = PREEMPTED_ACCEPT_SCRIPT
 
-    events, explanation = told(f"bug {bug}\n{script}")
+    events, explanation = run_and_explain(f"bug {bug}\n{script}")
 
     broken = [
         why
@@ -111,10 +123,12 @@ def test_an_event_that_breaks_a_rule_is_attributed_to_the_bug(
     assert rule["invariant"] == BUGS[bug].breaks[0]
 
 
-def test_a_broken_rule_is_explained_even_without_a_bug(told: Callable[[str], ExplainedRun]) -> None:
-    """A trace of somebody else's servers names no bug."""
+def test_a_broken_rule_is_explained_even_without_a_bug(
+    run_and_explain: Callable[[str], ExplainedRun],
+) -> None:
+    """A trace from another implementation names no bug."""
     script = script_without_expectations("04_value_survives_its_proposer")
-    events, _ = told(f"bug own-value\n{script}")
+    events, _ = run_and_explain(f"bug own-value\n{script}")
     header = events[0]
     about = {"seed": 0}
     header_without_bug = TraceEvent(
@@ -129,12 +143,11 @@ def test_a_broken_rule_is_explained_even_without_a_bug(told: Callable[[str], Exp
 
 
 def test_a_second_chosen_value_is_explained_as_a_violation(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """The second one names the first: which values, which numbers, which quorums."""
     script = script_without_expectations("04_value_survives_its_proposer")
 
-    events, explanation = told(f"bug own-value\n{script}")
+    events, explanation = run_and_explain(f"bug own-value\n{script}")
 
     broken = next(v for v in explanation.violations if v.name == "I1 Agreement").plain()
     assert broken["link"] == 1
@@ -145,10 +158,9 @@ def test_a_second_chosen_value_is_explained_as_a_violation(
 
 
 def test_a_server_is_highlighted_only_if_its_whole_name_appears(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """The A of 2.A, or of a longer name, lights nobody."""
-    events, _ = told("propose A x\n")
+    events, _ = run_and_explain("propose A x\n")
     violated = TraceEvent(
         seconds=0.0,
         server="",
@@ -168,10 +180,9 @@ def test_a_server_is_highlighted_only_if_its_whole_name_appears(
 
 
 def test_explaining_a_rule_warns_of_an_enabled_bug_that_breaks_it(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """Where an event looks as if the rule had been kept, its explanation names the bug as well."""
-    _, explanation = told("bug promise-left-behind\npropose A x\ndeliver all\n")
+    _, explanation = run_and_explain("bug promise-left-behind\npropose A x\ndeliver all\n")
 
     accepted = [why[1] for why in explanation.why if why is not None and why[0] == "accept"]
     assert accepted
@@ -180,19 +191,17 @@ def test_explaining_a_rule_warns_of_an_enabled_bug_that_breaks_it(
 
 
 def test_every_bug_is_known_to_the_explanations() -> None:
-    """Each either breaks its rule where that can be told, or says which rules it suspends."""
     assert {*LAB_BUGS} - RULES_BROKEN_BY_BUG.keys() == DIRECTLY_VISIBLE_BUGS
     assert RULES_BROKEN_BY_BUG.keys() <= BUGS.keys()
     assert {rule for rules in RULES_BROKEN_BY_BUG.values() for rule in rules} <= RULES.keys()
 
 
-def test_a_proposal_s_explanation_names_a_vote_that_a_promise_omitted(
-    told: Callable[[str], ExplainedRun],
+def test_a_proposals_explanation_names_a_vote_that_a_promise_omitted(
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """Its promises report nothing, though one of these servers has accepted something."""
     script = script_without_expectations("04_value_survives_its_proposer")
 
-    _, explanation = told(f"bug silent-promise\n{script}")
+    _, explanation = run_and_explain(f"bug silent-promise\n{script}")
 
     proposal = next(
         candidate for candidate in explanation.proposals if candidate.proposal_id == "3.C"
@@ -200,15 +209,15 @@ def test_a_proposal_s_explanation_names_a_vote_that_a_promise_omitted(
     assert 'In fact B has accepted 2.A with "x".' in proposal.text
 
 
-def test_a_proposal_against_the_rules_is_marked(told: Callable[[str], ExplainedRun]) -> None:
-    """So that the game does not tell that it had to be made."""
+def test_a_proposal_against_the_rules_is_marked(
+    run_and_explain: Callable[[str], ExplainedRun],
+) -> None:
+    """Otherwise the lab's game would claim that the rules required the proposal."""
     script = script_without_expectations("04_value_survives_its_proposer")
 
-    _, explanation = told(f"bug own-value\n{script}")
+    _, explanation = run_and_explain(f"bug own-value\n{script}")
 
-    assert (
-        next(
-            candidate for candidate in explanation.proposals if candidate.proposal_id == "3.C"
-        ).choice
-        == "broken"
+    proposal = next(
+        candidate for candidate in explanation.proposals if candidate.proposal_id == "3.C"
     )
+    assert proposal.choice == "broken"

@@ -1,4 +1,14 @@
-"""There are words for every kind of event that the schema knows, and for every message."""
+"""
+The lab can explain every kind of trace event, message and timer.
+
+The lab is a web page that replays a trace (a cluster's event log) for learners. For each event, an
+Explanation has a sentence in *said*, and a pair (id of a protocol rule, paragraph) in *why*.
+``plain()`` converts to JSON data.
+
+The samples only need to fit the trace's schema. In it, a Founding bootstraps a chain, a Charter
+holds the members and shared settings, *birth* is an incarnation id, and a "wires" event lists the
+blocked network paths. A proposal id such as "2.A" is a number and its proposer.
+"""
 
 import pytest
 
@@ -113,7 +123,7 @@ HEADER = event("trace", servers=["A", "B", "C"], clock="virtual")
 
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if kind != "trace"])
 def test_every_kind_has_a_sentence_and_a_reason(kind: str) -> None:
-    """A new kind needs new words; the fallback, which only names the kind, is for no known one."""
+    """The fallback sentence, which only names the kind, is reserved for unknown kinds."""
     explanation = explain([HEADER, event(kind)])
 
     assert explanation.said[1] != f"A: {kind}."
@@ -123,7 +133,6 @@ def test_every_kind_has_a_sentence_and_a_reason(kind: str) -> None:
 @pytest.mark.parametrize("kind", ["sent", "delivered", "dropped", "duplicated"])
 @pytest.mark.parametrize("name", sorted(MESSAGES))
 def test_every_message_has_a_sentence_and_a_reason(kind: str, name: str) -> None:
-    """Whatever befalls it."""
     message = {"type": name, **MESSAGES[name]}
 
     explanation = explain([HEADER, event(kind, message=message, sender="A", receiver="B", id=7)])
@@ -134,12 +143,12 @@ def test_every_message_has_a_sentence_and_a_reason(kind: str, name: str) -> None
 
 
 def test_these_tests_cover_every_message() -> None:
-    """The table above has all shared messages; those of one strategy need no words of their own."""
+    """Messages that belong to a single server mixin need no explanation of their own."""
     assert {message.__name__ for message in SHARED_MESSAGES} <= MESSAGES.keys()
 
 
 def test_every_message_explainer_is_named_after_an_existing_message() -> None:
-    """It is found by its name, so a misspelt or renamed one would never be asked."""
+    """Explainers are looked up by name, so a misspelled explainer would never be called."""
     name_parts = (name.rpartition("_") for name in EXPLAINERS)
     explained_messages = {
         message for message, _, suffix in name_parts if suffix in ("sent", "arrived")
@@ -150,7 +159,6 @@ def test_every_message_explainer_is_named_after_an_existing_message() -> None:
 
 @pytest.mark.parametrize("timer", list(Timer))
 def test_every_timer_has_a_reason(timer: Timer) -> None:
-    """When it is set, when it is stopped, and when it fires."""
     events = [
         HEADER,
         event("timer set", timer=timer.value, after=0.001),
@@ -164,7 +172,7 @@ def test_every_timer_has_a_reason(timer: Timer) -> None:
 
 
 def test_an_unknown_kind_or_timer_is_only_named() -> None:
-    """What a later version may have is no reason to fail."""
+    """A trace may come from a later release."""
     unknown_event = TraceEvent(seconds=1.0, server="A", kind="later", fields={})
 
     explanation = explain([HEADER, unknown_event, event("timer fired", timer="later")])
@@ -187,7 +195,6 @@ def test_an_unknown_kind_or_timer_is_only_named() -> None:
     ],
 )
 def test_partitions_are_described_in_any_trace(blocked: list[list[str]], sentence: str) -> None:
-    """A server needs no wire to itself, and its name keeps its first letter."""
     event = TraceEvent(seconds=0.0, server="", kind="wires", fields={"blocked": blocked})
 
     assert explain([event]).said == (sentence,)

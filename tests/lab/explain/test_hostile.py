@@ -1,4 +1,13 @@
-"""A trace may hold anything: what is shown of it is text, and not too much."""
+"""
+The lab explains even a malicious trace in short, printable strings, and in linear time.
+
+The lab is a web page that replays a trace (a cluster's event log) for learners. For each event, an
+Explanation has a sentence in *said*, and a pair (id of a protocol rule, paragraph) in *why*.
+``plain()`` converts to JSON data.
+
+The scripts drive a simulated cluster, one command per line. A "wires" event lists the blocked
+network paths. A proposal id such as "2.A" is a number and its proposer.
+"""
 
 import gc
 from collections.abc import Callable
@@ -28,7 +37,7 @@ def header(*servers: str) -> TraceEvent:
 
 
 def displayed_strings(explanation: Explanation) -> list[str]:
-    """Return everything that is shown as words."""
+    """Return all strings that the lab displays."""
     as_json = explanation.plain()
     return [
         *as_json["said"],
@@ -42,7 +51,7 @@ def displayed_strings(explanation: Explanation) -> list[str]:
 
 
 def with_names_replaced(event: TraceEvent, names: dict[str, str]) -> TraceEvent:
-    """Return *event* with other names and values wherever they stand."""
+    """Return *event* with every name or value in *names* replaced."""
 
     def rename(value: object) -> object:
         if isinstance(value, str):
@@ -67,10 +76,9 @@ def with_names_replaced(event: TraceEvent, names: dict[str, str]) -> TraceEvent:
 
 
 def test_long_names_and_values_are_truncated_and_printable(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """A thousand characters, line breaks and escapes end in a few that can be shown."""
-    events, _ = told(
+    events, _ = run_and_explain(
         "master\npropose A x\nread B\nfire A election\ndeliver all\npropose C y\ncrash A\nwipe "
         "A\nrestart A\npause B\npartition A | B C\ndeliver all\nresume B\nadvance 5s\n"
     )
@@ -90,10 +98,10 @@ def test_long_names_and_values_are_truncated_and_printable(
 
 
 def test_a_value_cannot_forge_the_marker_of_a_broken_rule(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """The mark for that is escaped where it stands in a trace."""
-    events, _ = told("propose A x\ndeliver all\n")
+    """The explainer uses U+E000 internally to mark a broken rule."""
+    events, _ = run_and_explain("propose A x\ndeliver all\n")
 
     explanation = explain([with_names_replaced(event, {"x": "\ue000"}) for event in events])
 
@@ -101,7 +109,6 @@ def test_a_value_cannot_forge_the_marker_of_a_broken_rule(
 
 
 def test_a_server_that_is_cut_off_from_itself_is_no_partition() -> None:
-    """A trace may say so; its own messages travel on no wire."""
     partition_event = TraceEvent(
         seconds=1.0, server="", kind="wires", fields={"blocked": [["A", "A"]]}
     )
@@ -123,7 +130,7 @@ def accepted_event(number: int, server: str, value: object = "x") -> TraceEvent:
 
 
 def prepare_event(number: int) -> TraceEvent:
-    """Return a request under proposal *number*."""
+    """Return the sending of a Prepare with the proposal *number*."""
     return TraceEvent(
         seconds=1.0,
         server="A",
@@ -184,9 +191,9 @@ EVENT_FACTORIES: dict[str, Callable[[int], TraceEvent]] = {
 
 def count_function_calls(action: Callable[[], object]) -> int:
     """
-    Return how many functions *action* calls: its work, whatever else the machine does.
+    Return how many calls *action* makes, as a measure of cost that is independent of load.
 
-    What other tests left behind is not collected meanwhile, for that calls functions too.
+    Garbage collection is off meanwhile, because finalizers from other tests would add calls.
     """
     profile = Profile()
     gc.disable()
@@ -197,24 +204,25 @@ def count_function_calls(action: Callable[[], object]) -> int:
     return sum(entry.callcount for entry in profile.getstats())
 
 
-@pytest.mark.parametrize("flood", EVENT_FACTORIES)
-def test_cost_is_linear_in_the_number_of_events_of_one_kind(flood: str) -> None:
-    """Four times as many of them are about four times the work."""
-    many = [header("A", "B", "C"), *(EVENT_FACTORIES[flood](n) for n in range(1_000))]
+@pytest.mark.parametrize("factory_name", EVENT_FACTORIES)
+def test_cost_is_linear_in_the_number_of_events_of_one_kind(factory_name: str) -> None:
+    many = [header("A", "B", "C"), *(EVENT_FACTORIES[factory_name](n) for n in range(1_000))]
     few = many[:251]
-    explain(few)  # The rules' own code is looked up once.
+    explain(few)  # Warm the cache of the rules' source code.
 
-    assert count_function_calls(lambda: explain(many)) < 5 * count_function_calls(
-        lambda: explain(few)
-    )
+    calls_for_many = count_function_calls(lambda: explain(many))
+    calls_for_few = count_function_calls(lambda: explain(few))
+
+    assert calls_for_many < 5 * calls_for_few
 
 
-def test_cost_is_linear_in_the_length_of_a_run(told: Callable[[str], ExplainedRun]) -> None:
-    """Each event of it costs the same."""
-    events, _ = told("seed 3\nfaults calm 4s\nclients 3 20 4s\nadvance 5s\n")
+def test_cost_is_linear_in_the_length_of_a_run(
+    run_and_explain: Callable[[str], ExplainedRun],
+) -> None:
+    events, _ = run_and_explain("seed 3\nfaults calm 4s\nclients 3 20 4s\nadvance 5s\n")
     few = events[: len(events) // 4]
 
     assert len(events) > 3_000
-    assert count_function_calls(lambda: explain(events)) < 6 * count_function_calls(
-        lambda: explain(few)
-    )
+    calls_for_all = count_function_calls(lambda: explain(events))
+    calls_for_few = count_function_calls(lambda: explain(few))
+    assert calls_for_all < 6 * calls_for_few

@@ -1,4 +1,15 @@
-"""The quorum lens: what a proposer knew, which quorum it must meet, and who is in both."""
+"""
+How the lab explains the overlap between a proposal's quorum and earlier acceptances.
+
+The lab is a web page that replays a trace (a cluster's event log) for learners. The scripts drive a
+simulated cluster, one command per line. A proposal id such as "2.A" is a number and its proposer.
+Number 1 is reserved for the master.
+
+A proposal's *choice* is "free", or "bound" if it must adopt a reported value. *meets* is the
+highest lower proposal that any server accepted, *witness* lists the acceptors common to both, and
+*place* is an event index. *why* holds a pair (rule id, paragraph) for each event. ``plain()``
+converts to JSON data.
+"""
 
 from collections.abc import Callable
 
@@ -8,9 +19,10 @@ from multipaxos.trace import TraceEvent
 ExplainedRun = tuple[list[TraceEvent], Explanation]
 
 
-def test_a_first_proposal_overlaps_no_earlier_one(told: Callable[[str], ExplainedRun]) -> None:
-    """The first round of a link has nothing below it."""
-    events, explanation = told("propose A x\ndeliver A->B Prepare, B->A Promise\n")
+def test_a_first_proposal_overlaps_no_earlier_one(
+    run_and_explain: Callable[[str], ExplainedRun],
+) -> None:
+    events, explanation = run_and_explain("propose A x\ndeliver A->B Prepare, B->A Promise\n")
 
     (first,) = explanation.proposals
 
@@ -23,10 +35,9 @@ def test_a_first_proposal_overlaps_no_earlier_one(told: Callable[[str], Explaine
 
 
 def test_a_promise_that_comes_after_the_request_does_not_count(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """The proposer chose without it."""
-    _, explanation = told(
+    _, explanation = run_and_explain(
         "propose A x\ndeliver A->B Prepare, A->C Prepare, B->A Promise, C->A Promise\n"
     )
 
@@ -34,10 +45,9 @@ def test_a_promise_that_comes_after_the_request_does_not_count(
 
 
 def test_a_reported_minority_vote_constrains_the_proposer(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """C asks A, which alone has accepted x: it is bound, although x was not chosen."""
-    _, explanation = told(
+    _, explanation = run_and_explain(
         "propose A x\ndeliver A->B Prepare, B->A Promise\npropose C z\ndeliver C->A Prepare, A->C "
         "Promise\n"
     )
@@ -54,10 +64,9 @@ def test_a_reported_minority_vote_constrains_the_proposer(
 
 
 def test_a_minority_vote_outside_the_quorum_leaves_the_proposer_free(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """C asks B, which has accepted nothing: it is free, although A holds x."""
-    _, explanation = told(
+    _, explanation = run_and_explain(
         "propose A x\ndeliver A->B Prepare, B->A Promise\npropose C z\ndeliver C->B Prepare, B->C "
         "Promise\n"
     )
@@ -68,9 +77,8 @@ def test_a_minority_vote_outside_the_quorum_leaves_the_proposer_free(
     assert free.text.endswith("The quorum of 2.C includes none of them, and need not.")
 
 
-def test_the_master_needs_no_promise(told: Callable[[str], ExplainedRun]) -> None:
-    """Number 1 is its own."""
-    _, explanation = told(
+def test_the_master_needs_no_promise(run_and_explain: Callable[[str], ExplainedRun]) -> None:
+    _, explanation = run_and_explain(
         "master\nwithout batching brevity group-commit\nfire A election\ndeliver "
         "all\npropose A x\ndeliver all\n"
     )
@@ -81,9 +89,11 @@ def test_the_master_needs_no_promise(told: Callable[[str], ExplainedRun]) -> Non
     assert explanation.decisions[-1].plain()["proposal"] == "1.A"
 
 
-def test_facts_missing_from_a_trace_are_unknown(told: Callable[[str], ExplainedRun]) -> None:
-    """Of the trace of B alone: A asked it to accept; whose promises A had nobody can tell."""
-    events, _ = told("propose A x\ndeliver A->B Prepare, B->A Promise, A->B Accept\n")
+def test_facts_missing_from_a_trace_are_unknown(
+    run_and_explain: Callable[[str], ExplainedRun],
+) -> None:
+    """B's trace alone does not show which promises A had received."""
+    events, _ = run_and_explain("propose A x\ndeliver A->B Prepare, B->A Promise, A->B Accept\n")
     header = TraceEvent(
         seconds=0.0, server="B", kind="trace", fields={**events[0].fields, "engine": "server"}
     )
@@ -99,9 +109,10 @@ def test_facts_missing_from_a_trace_are_unknown(told: Callable[[str], ExplainedR
     )
 
 
-def test_a_decision_has_the_acceptors_that_made_it(told: Callable[[str], ExplainedRun]) -> None:
-    """And the number they accepted, at the instant of the last of them."""
-    events, explanation = told(
+def test_a_decision_has_the_acceptors_that_made_it(
+    run_and_explain: Callable[[str], ExplainedRun],
+) -> None:
+    events, explanation = run_and_explain(
         "propose A x\ndeliver A->B Prepare, B->A Promise, A->B Accept, A->C Accept\n"
     )
 
@@ -118,10 +129,10 @@ def test_a_decision_has_the_acceptors_that_made_it(told: Callable[[str], Explain
 
 
 def test_a_trace_fragment_without_a_header_is_explained(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """A stretch of a live cluster may begin anywhere: the servers are those that it tells of."""
-    events, _ = told("propose A x\ndeliver all\npropose B y\ndeliver all\n")
+    """An excerpt from a live cluster may begin anywhere."""
+    events, _ = run_and_explain("propose A x\ndeliver all\npropose B y\ndeliver all\n")
 
     explanation = explain(events[20:])
 

@@ -1,4 +1,13 @@
-"""Each reason for a refusal is explained by the rule that it follows from."""
+"""
+The lab explains each reason for which a server refuses a message.
+
+The lab is a web page that replays a trace (a cluster's event log) for learners. For each event,
+*why* holds a pair (id of a protocol rule, paragraph).
+
+A proposal id such as "2.A" is a number and its proposer. Number 1 is reserved for the master. To
+found a chain is to bootstrap it, "memory" is saved state, a "life" is an incarnation, and a
+strategy is a server mixin.
+"""
 
 import pytest
 
@@ -61,7 +70,6 @@ def refusal_event(reason: Reason, details: dict[str, object]) -> TraceEvent:
 
 @pytest.mark.parametrize("reason", list(Reason))
 def test_a_refusal_is_explained_by_its_own_rule(reason: Reason) -> None:
-    """The paragraph has the names and the numbers of this very refusal."""
     details, expected = DETAILS[reason]
 
     explanation = explain([HEADER, refusal_event(reason, details)])
@@ -75,7 +83,6 @@ def test_a_refusal_is_explained_by_its_own_rule(reason: Reason) -> None:
 
 
 def test_proposal_number_1_is_refused_while_there_is_no_master() -> None:
-    """Nobody may use it then."""
     explanation = explain([HEADER, refusal_event(Reason.NUMBER_ONE, {"master": None})])
 
     why = explanation.why[1]

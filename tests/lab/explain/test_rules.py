@@ -1,4 +1,10 @@
-"""The rules: each has its words, and the lines of code that keep it."""
+"""
+Each protocol rule that the lab cites has a description and an excerpt of its implementation.
+
+The lab is a web page that replays a trace (a cluster's event log) for learners. A rule's *mark* is
+a string that its excerpt must contain. Injectable bugs are displayed like rules. ``plain()``
+converts to JSON data.
+"""
 
 from pathlib import Path
 from pkgutil import resolve_name
@@ -18,7 +24,6 @@ ALL_RULES = [*RULES.values(), *(bug_as_rule(BUGS[name]) for name in LAB_BUGS)]
 
 @pytest.mark.parametrize("rule", ALL_RULES, ids=[rule.id for rule in ALL_RULES])
 def test_a_rule_shows_the_source_lines_that_implement_it(rule: Rule) -> None:
-    """The function exists, and what is shown of it holds the piece that the rule is about."""
     assert resolve_name(rule.function) is not None
 
     code = rule.code
@@ -33,7 +38,6 @@ def test_a_rule_shows_the_source_lines_that_implement_it(rule: Rule) -> None:
 
 @pytest.mark.parametrize("rule", ALL_RULES, ids=[rule.id for rule in ALL_RULES])
 def test_every_rule_is_described(rule: Rule) -> None:
-    """A title without a full stop, a text of whole sentences, an invariant by its right name."""
     assert rule.title
     assert rule.text.endswith((".", ")"))
     assert "  " not in rule.text
@@ -43,7 +47,6 @@ def test_every_rule_is_described(rule: Rule) -> None:
 def test_rules_work_without_installed_sources(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The page then shows the words, and the file that has the code."""
 
     def no_source(_found: object) -> tuple[list[str], int]:
         raise OSError
@@ -55,8 +58,6 @@ def test_rules_work_without_installed_sources(
 
     as_json = rule.plain()
 
-    assert (as_json["file"], as_json["line"], as_json["source"]) == (
-        "composable_paxos/paxos.py",
-        0,
-        "",
-    )
+    assert as_json["file"] == "composable_paxos/paxos.py"
+    assert as_json["line"] == 0
+    assert as_json["source"] == ""

@@ -1,4 +1,11 @@
-"""Every scenario is explained, event by event."""
+"""
+The lab explains every event of the bundled scenarios, which are scripted runs of a cluster.
+
+The lab is a web page that replays a trace (a cluster's event log) for learners. For each event, an
+Explanation has a sentence in *said*, and a pair (id of a protocol rule, paragraph) in *why*.
+``plain()`` converts to JSON data. There, a message's "fate" says how it ended, and "again" marks a
+duplicate.
+"""
 
 import json
 from pathlib import Path
@@ -19,20 +26,19 @@ ExplainedRun = tuple[list[TraceEvent], Explanation]
 
 @pytest.fixture(scope="module", params=FILES, ids=[path.stem for path in FILES])
 def explained(request: pytest.FixtureRequest) -> ExplainedRun:
-    """Play and explain each scenario, once for all tests."""
+    """Run and explain each scenario, once for all tests."""
     events = list(read_scenario(request.param).play().events)
     return events, explain(events)
 
 
 def test_every_event_of_a_scenario_has_a_sentence_and_a_reason(explained: ExplainedRun) -> None:
-    """A reader may click on anything; only the header, which nobody decided, has no rule."""
+    """Only the header, whose kind is "trace", follows from no rule."""
     events, explanation = explained
 
     assert len(explanation.said) == len(explanation.why) == len(events)
     assert all(sentence.endswith((".", '"')) for sentence in explanation.said)
-    assert {e.kind for e, why in zip(events, explanation.why, strict=True) if why is None} == {
-        "trace"
-    }
+    pairs = zip(events, explanation.why, strict=True)
+    assert {event.kind for event, why in pairs if why is None} == {"trace"}
     assert max(map(len, explanation.said)) <= SENTENCE_LENGTH_MAX
     assert max(len(why[1]) for why in explanation.why if why) <= PARAGRAPH_LENGTH_MAX
 
@@ -40,34 +46,29 @@ def test_every_event_of_a_scenario_has_a_sentence_and_a_reason(explained: Explai
 def test_a_rule_is_said_to_be_broken_only_where_a_bug_is_switched_on(
     explained: ExplainedRun,
 ) -> None:
-    """The paragraphs look at what was promised, saved and reported before they say so."""
     events, explanation = explained
 
-    paragraphs = [why[1] for why in explanation.why if why] + [
-        p.text for p in explanation.proposals
-    ]
+    paragraphs = [why[1] for why in explanation.why if why]
+    paragraphs += [proposal.text for proposal in explanation.proposals]
     if "bug" not in events[0].fields["about"]:
         assert not [paragraph for paragraph in paragraphs if BROKEN_RULE_PHRASE in paragraph]
 
 
 def test_an_explanation_is_json_without_dangling_references(explained: ExplainedRun) -> None:
-    """Each rule that is named is there; each place is one of the trace; JSON can hold all of it."""
     events, explanation = explained
 
     as_json = explanation.plain()
 
     assert json.loads(json.dumps(as_json)) == as_json
     assert {why[0] for why in as_json["why"] if why} == set(as_json["rules"])
-    event_indexes = [d["event"] for d in as_json["decisions"]] + [
-        p["event"] for p in as_json["proposals"]
-    ]
+    event_indexes = [decision["event"] for decision in as_json["decisions"]]
+    event_indexes += [proposal["event"] for proposal in as_json["proposals"]]
     assert all(isinstance(index, int) and index < len(events) for index in event_indexes)
     chosen = [index for index, event in enumerate(events) if event.kind == "chosen"]
     assert [decision["event"] for decision in as_json["decisions"]] == chosen
 
 
 def test_every_message_is_tracked_from_departure_to_end(explained: ExplainedRun) -> None:
-    """Each copy is one entry; what was refused has the reason in words."""
     events, explanation = explained
 
     messages: list[Any] = explanation.plain()["messages"]

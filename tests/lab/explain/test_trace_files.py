@@ -1,4 +1,14 @@
-"""Traces from files: of real servers, of an engine, too long, damaged, broken."""
+"""
+The lab loads, merges and checks trace files, including incomplete and invalid files.
+
+The lab is a web page that replays a trace (a cluster's event log) for learners. For each event, an
+Explanation's *why* holds a pair (id of a protocol rule, paragraph). A proposal's *choice* says
+whether the proposer was free to pick its value.
+
+The scripts drive a simulated cluster, one command per line. The injected bug "own-value" makes
+proposers ignore reported values. A proposal id such as "2.A" is a number and its proposer. "I4" and
+"I11" number the invariants.
+"""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -20,8 +30,8 @@ ExplainedRun = tuple[list[TraceEvent], Explanation]
 
 
 @pytest.fixture
-def worked() -> list[TraceEvent]:
-    """Return the events of a cluster that founded a chain and decided some links."""
+def sample_events() -> list[TraceEvent]:
+    """Return the events of a cluster that bootstrapped a chain and decided some links."""
     cluster = SimulatedCluster(seed=3)
     cluster.start()
     cluster.run_for(2.0)
@@ -32,9 +42,11 @@ def worked() -> list[TraceEvent]:
     return list(cluster.trace.events)
 
 
-def test_traces_of_several_servers_are_merged(worked: list[TraceEvent], tmp_path: Path) -> None:
-    """With the instants of choice, which no server could see; nothing is left unexplained."""
-    paths = write_per_server_traces(worked, tmp_path)
+def test_traces_of_several_servers_are_merged(
+    sample_events: list[TraceEvent], tmp_path: Path
+) -> None:
+    """No single server sees when a value is chosen, so the merge must infer those events."""
+    paths = write_per_server_traces(sample_events, tmp_path)
 
     events, title, *_ = read_and_check(paths)
 
@@ -50,9 +62,10 @@ def test_traces_of_several_servers_are_merged(worked: list[TraceEvent], tmp_path
     assert all(message.id is None for message in explanation.messages)
 
 
-def test_the_trace_of_one_server_is_explained(worked: list[TraceEvent], tmp_path: Path) -> None:
-    """What it has counted was chosen; what others had promised to whom is unknown."""
-    path = write_per_server_traces(worked, tmp_path)[1]
+def test_the_trace_of_one_server_is_explained(
+    sample_events: list[TraceEvent], tmp_path: Path
+) -> None:
+    path = write_per_server_traces(sample_events, tmp_path)[1]
 
     events, *_ = read_and_check([path])
 
@@ -66,16 +79,15 @@ def test_the_trace_of_one_server_is_explained(worked: list[TraceEvent], tmp_path
 
 
 def append_truncated_line(path: Path) -> None:
-    """Append to the trace at *path* what a killed process leaves."""
+    """Append half a line to the trace at *path*, as a killed process would."""
     with path.open("a", encoding="ascii") as file:
         file.write('{"time": 9.0, "serv')
 
 
 def test_missing_servers_and_truncated_traces_are_reported(
-    worked: list[TraceEvent], tmp_path: Path
+    sample_events: list[TraceEvent], tmp_path: Path
 ) -> None:
-    """A missing server, and the half line that a killed one left: it is left out."""
-    path = write_per_server_traces(worked, tmp_path)[1]
+    path = write_per_server_traces(sample_events, tmp_path)[1]
     intact = read_and_check([path])
     append_truncated_line(path)
 
@@ -88,20 +100,18 @@ def test_missing_servers_and_truncated_traces_are_reported(
 
 
 @pytest.mark.usefixtures("search_gives_up")
-def test_a_search_that_gave_up_is_remarked(worked: list[TraceEvent], tmp_path: Path) -> None:
-    """I11 is not among what was judged, and a sentence says why."""
-    checked = read_and_check(write_per_server_traces(worked, tmp_path))
+def test_a_search_that_gave_up_is_remarked(sample_events: list[TraceEvent], tmp_path: Path) -> None:
+    checked = read_and_check(write_per_server_traces(sample_events, tmp_path))
 
     assert "I11 Linearizable" not in checked.checked_invariants
     assert any(r.startswith("I11 Linearizable: cannot tell") for r in checked.remarks)
 
 
 def test_a_truncated_line_of_a_simulator_trace_is_ignored(
-    worked: list[TraceEvent], tmp_path: Path
+    sample_events: list[TraceEvent], tmp_path: Path
 ) -> None:
-    """As it is of a server: what stands before it is shown."""
     path = tmp_path / "run.ndjson"
-    write_trace(path, worked)
+    write_trace(path, sample_events)
     intact = read_and_check([path])
     append_truncated_line(path)
 
@@ -112,10 +122,9 @@ def test_a_truncated_line_of_a_simulator_trace_is_ignored(
 
 
 def test_a_violation_is_inserted_after_the_event_that_reveals_it(
-    told: Callable[[str], ExplainedRun], tmp_path: Path
+    run_and_explain: Callable[[str], ExplainedRun], tmp_path: Path
 ) -> None:
-    """The checkers of `conform` find it; the choices after it are there as well."""
-    original_events, _ = told(
+    original_events, _ = run_and_explain(
         "bug own-value\npropose A x\ndeliver A->B Prepare, B->A Promise, A->B Accept\ncrash "
         "A\ndrop all\npropose C z\ndeliver C->B Prepare, B->C Promise, C->B Accept, B->C "
         "Accepted\ndeliver all\n"
@@ -135,10 +144,9 @@ def test_a_violation_is_inserted_after_the_event_that_reveals_it(
 
 
 def test_a_simulator_trace_is_read_unchanged(
-    told: Callable[[str], ExplainedRun], tmp_path: Path
+    run_and_explain: Callable[[str], ExplainedRun], tmp_path: Path
 ) -> None:
-    """It has all already; also what broke while it ran."""
-    original_events, _ = told("bug own-value\npropose A x\ndeliver all\n")
+    original_events, _ = run_and_explain("bug own-value\npropose A x\ndeliver all\n")
     path = tmp_path / "play.trace"
     write_trace(path, original_events)
 
@@ -151,10 +159,9 @@ def test_a_simulator_trace_is_read_unchanged(
 
 
 def test_a_traced_violation_is_not_added_again(
-    told: Callable[[str], ExplainedRun], tmp_path: Path
+    run_and_explain: Callable[[str], ExplainedRun], tmp_path: Path
 ) -> None:
-    """A tolerant run marks it itself."""
-    original_events, _ = told(
+    original_events, _ = run_and_explain(
         "bug own-value\npropose A x\ndeliver A->B Prepare, B->A Promise, A->B Accept\ncrash "
         "A\ndrop all\npropose C z\ndeliver C->B Prepare, B->C Promise\n"
     )
@@ -168,11 +175,10 @@ def test_a_traced_violation_is_not_added_again(
 
 
 def test_a_trace_that_is_too_long_gives_a_clear_error(
-    worked: list[TraceEvent], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    sample_events: list[TraceEvent], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It says what can be done instead."""
     path = tmp_path / "long.trace"
-    write_trace(path, worked)
+    write_trace(path, sample_events)
     monkeypatch.setattr(traces, "EVENTS_MAX", 100)
 
     with pytest.raises(TraceError, match=r"more than 100 events.*multipaxos diagram.*--from"):
@@ -189,7 +195,6 @@ def test_a_trace_that_is_too_long_gives_a_clear_error(
     ["", "no trace\n", '{"time": 0.0, "server": "", "kind": "sent"}\n', "[" * 100_000 + "\n"],
 )
 def test_an_invalid_trace_gives_a_clear_error(content: str, tmp_path: Path) -> None:
-    """Not a traceback."""
     path = tmp_path / "odd"
     path.write_text(content, encoding="ascii")
 
@@ -200,13 +205,11 @@ def test_an_invalid_trace_gives_a_clear_error(content: str, tmp_path: Path) -> N
 
 
 def test_a_missing_file_gives_a_clear_error(tmp_path: Path) -> None:
-    """With its name."""
     with pytest.raises(TraceError, match=r"absent.* cannot be read"):
         read_and_check([tmp_path / "absent"])
 
 
 def test_a_model_checker_trace_ends_with_its_violation(tmp_path: Path) -> None:
-    """Its steps are no seconds; its lowest number belongs to nobody."""
     path = tmp_path / "found.trace"
     result = CliRunner().invoke(main, ["explore", "--bug", "own-value", "--trace", str(path)])
     assert path.exists(), result.output

@@ -1,4 +1,15 @@
-"""The classic cases, word by word: what a reader sees on a click."""
+"""
+The exact wording in which the lab explains the classic situations of Paxos.
+
+The lab is a web page that replays a trace (a cluster's event log) for learners. For each event, an
+Explanation has a sentence in *said*, and a pair (id of a protocol rule, paragraph) in *why*.
+``plain()`` converts to JSON data. A proposal's "meets" is the highest lower proposal that was
+accepted, and its "witness" lists the acceptors common to both.
+
+The scripts drive a simulated cluster, one command per line. A proposal id such as "2.A" is a number
+and its proposer. A bid is a proposal to become master, and a "wires" event changes the partition.
+Strategies are server mixins; "brevity" is the distinguished learner.
+"""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -12,12 +23,11 @@ SCENARIO_DIRECTORY = Path(__file__).parents[3] / "src/multipaxos/instruments/sce
 
 
 def scenario_script(name: str) -> str:
-    """Return the script of scenario *name*."""
     return read_scenario(SCENARIO_DIRECTORY / f"{name}.txt").script
 
 
 def paragraphs(run: ExplainedRun, rule: str, kind: str = "") -> list[str]:
-    """Return what was said by *rule*, of events of *kind*, each once."""
+    """Return the distinct paragraphs that cite *rule*, optionally only for events of *kind*."""
     events, explanation = run
     matching = [
         why[1]
@@ -28,10 +38,9 @@ def paragraphs(run: ExplainedRun, rule: str, kind: str = "") -> list[str]:
 
 
 def test_a_value_that_was_accepted_binds_the_next_proposer(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """Scenario 4: C wished for z, hears of x from B, and must ask for x."""
-    run = told(scenario_script("04_value_survives_its_proposer"))
+    run = run_and_explain(scenario_script("04_value_survives_its_proposer"))
 
     assert paragraphs(run, "bound-choice") == [
         (
@@ -50,9 +59,10 @@ def test_a_value_that_was_accepted_binds_the_next_proposer(
     ]
 
 
-def test_the_quorum_overlap_names_the_common_acceptor(told: Callable[[str], ExplainedRun]) -> None:
-    """Scenario 4: B has accepted 2.A and promised 3.C; that is how x survives."""
-    _, explanation = told(scenario_script("04_value_survives_its_proposer"))
+def test_the_quorum_overlap_names_the_common_acceptor(
+    run_and_explain: Callable[[str], ExplainedRun],
+) -> None:
+    _, explanation = run_and_explain(scenario_script("04_value_survives_its_proposer"))
 
     inherited = next(p for p in explanation.proposals if p.proposal_id == "3.C").plain()
 
@@ -72,9 +82,10 @@ def test_the_quorum_overlap_names_the_common_acceptor(told: Callable[[str], Expl
     )
 
 
-def test_of_two_reports_the_higher_one_binds(told: Callable[[str], ExplainedRun]) -> None:
-    """Scenario 7: C has x under 2.A itself, hears of y under 2.B, and must ask for y."""
-    run = told(scenario_script("07_why_the_highest"))
+def test_of_two_reports_the_higher_one_binds(
+    run_and_explain: Callable[[str], ExplainedRun],
+) -> None:
+    run = run_and_explain(scenario_script("07_why_the_highest"))
 
     assert paragraphs(run, "bound-choice") == [
         (
@@ -88,10 +99,9 @@ def test_of_two_reports_the_higher_one_binds(told: Callable[[str], ExplainedRun]
 
 
 def test_a_delayed_request_is_refused_with_the_two_numbers(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """Scenario 8: B and C have promised 3.B; what A asked before its pause comes too late."""
-    run = told(scenario_script("08_delayed_accept"))
+    run = run_and_explain(scenario_script("08_delayed_accept"))
 
     assert paragraphs(run, "refuse-promised", "refused") == [
         (
@@ -117,29 +127,22 @@ def test_a_delayed_request_is_refused_with_the_two_numbers(
     ]
 
 
-def test_backoff_windows_double(told: Callable[[str], ExplainedRun]) -> None:
-    """Scenario 3: each loss doubles the window that the next wait is drawn from."""
-    run = told(scenario_script("03_duelling_proposers"))
+def test_backoff_windows_double(run_and_explain: Callable[[str], ExplainedRun]) -> None:
+    run = run_and_explain(scenario_script("03_duelling_proposers"))
 
     explanations = paragraphs(run, "backoff", "timer set")
 
-    assert ["one of 5.0 ms" in paragraph for paragraph in explanations] == [
-        True,
-        True,
-        False,
-        False,
-    ]
-    assert ["one of 10.0 ms" in paragraph for paragraph in explanations] == [
-        False,
-        False,
-        True,
-        True,
-    ]
+    mentions_5_ms = ["one of 5.0 ms" in paragraph for paragraph in explanations]
+    mentions_10_ms = ["one of 10.0 ms" in paragraph for paragraph in explanations]
+    assert mentions_5_ms == [True, True, False, False]
+    assert mentions_10_ms == [False, False, True, True]
 
 
-def test_a_lease_starts_when_it_is_requested(told: Callable[[str], ExplainedRun]) -> None:
-    """Scenario 14: the news took 0.8 s, which the master's lease does not get back."""
-    run = told(scenario_script("14_lease_counts_from_the_bid"))
+def test_a_lease_starts_when_it_is_requested(
+    run_and_explain: Callable[[str], ExplainedRun],
+) -> None:
+    """The master learns of its election after 0.8 s, which are deducted from its lease."""
+    run = run_and_explain(scenario_script("14_lease_counts_from_the_bid"))
 
     assert paragraphs(run, "lease-began")[0] == (
         "A finds its own bid in the chain: it is master. It counts its lease from its bid, "
@@ -153,9 +156,10 @@ def test_a_lease_starts_when_it_is_requested(told: Callable[[str], ExplainedRun]
     )
 
 
-def test_a_promise_is_explained_with_what_it_rules_out(told: Callable[[str], ExplainedRun]) -> None:
-    """The first promise, a higher one with a report, and a repeated one."""
-    run = told(
+def test_a_promise_is_explained_with_what_it_rules_out(
+    run_and_explain: Callable[[str], ExplainedRun],
+) -> None:
+    run = run_and_explain(
         "propose A x\ndeliver A->B Prepare, B->A Promise, A->B Accept\nfire A retransmit\npropose "
         "C z\ndeliver C->B Prepare\nfire C retransmit\ndeliver C->B Prepare\n"
     )
@@ -177,9 +181,12 @@ def test_a_promise_is_explained_with_what_it_rules_out(told: Callable[[str], Exp
     )
 
 
-def test_each_sentence_names_the_servers_and_the_link(told: Callable[[str], ExplainedRun]) -> None:
-    """Each names who did what to whom, in which link."""
-    _, explanation = told("propose A x\ndeliver A->B Prepare, B->A Promise\ndrop A->C Accept\n")
+def test_each_sentence_names_the_servers_and_the_link(
+    run_and_explain: Callable[[str], ExplainedRun],
+) -> None:
+    _, explanation = run_and_explain(
+        "propose A x\ndeliver A->B Prepare, B->A Promise\ndrop A->C Accept\n"
+    )
 
     assert 'client-1 asks A: set "x".' in explanation.said
     assert "A asks B to promise 2.A for link 1." in explanation.said
@@ -188,10 +195,11 @@ def test_each_sentence_names_the_servers_and_the_link(told: Callable[[str], Expl
     assert 'Lost on its way from A to C: Accept 2.A "x".' in explanation.said
 
 
-def test_explanations_reflect_the_enabled_strategies(told: Callable[[str], ExplainedRun]) -> None:
-    """A proposer whose request overtakes its save, one that says less."""
-    group_commit_run = told(scenario_script("13d_group_commit"))
-    brevity_run = told(scenario_script("13c_brevity"))
+def test_explanations_reflect_the_enabled_strategies(
+    run_and_explain: Callable[[str], ExplainedRun],
+) -> None:
+    group_commit_run = run_and_explain(scenario_script("13d_group_commit"))
+    brevity_run = run_and_explain(scenario_script("13c_brevity"))
 
     assert any(
         "while A still saves its own vote" in paragraph
@@ -211,9 +219,8 @@ def test_explanations_reflect_the_enabled_strategies(told: Callable[[str], Expla
     )
 
 
-def test_a_duplicate_vote_counts_once(told: Callable[[str], ExplainedRun]) -> None:
-    """Promises and acceptances are counted by name."""
-    run = told(
+def test_a_duplicate_vote_counts_once(run_and_explain: Callable[[str], ExplainedRun]) -> None:
+    run = run_and_explain(
         "propose A x\ndeliver A->B Prepare\nduplicate B->A Promise\ndeliver B->A Promise\n"
         "deliver B->A Promise\ndeliver A->B Accept, A->C Accept\nduplicate A->B Accepted\n"
         "partition C | A B\ndeliver A->B Accepted\n"
@@ -228,9 +235,10 @@ def test_a_duplicate_vote_counts_once(told: Callable[[str], ExplainedRun]) -> No
     )
 
 
-def test_a_partition_says_who_can_still_decide(told: Callable[[str], ExplainedRun]) -> None:
-    """Both-way touch with a quorum is what a round needs."""
-    run = told("servers A B C D E\npropose A x\npartition A B | C D E\nheal\n")
+def test_a_partition_says_who_can_still_decide(
+    run_and_explain: Callable[[str], ExplainedRun],
+) -> None:
+    run = run_and_explain("servers A B C D E\npropose A x\npartition A B | C D E\nheal\n")
 
     assert paragraphs(run, "network", "wires") == [
         (
@@ -246,10 +254,10 @@ def test_a_partition_says_who_can_still_decide(told: Callable[[str], ExplainedRu
 
 
 def test_a_partition_is_explained_with_the_configured_quorum_sizes(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """A round needs promises and acceptances: two of three begin none that needs all three."""
-    run = told("quorums 3 1\npropose A x\npartition A B | C\n")
+    """Phase 1 needs all three servers here, so two cannot finish a round."""
+    run = run_and_explain("quorums 3 1\npropose A x\npartition A B | C\n")
 
     (explanations,) = paragraphs(run, "network", "wires")
 
@@ -257,10 +265,9 @@ def test_a_partition_is_explained_with_the_configured_quorum_sizes(
 
 
 def test_a_refused_accept_is_explained_with_the_phase_2_quorum_size(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """Two of four are enough there, though a promise needs three."""
-    run = told(
+    run = run_and_explain(
         "servers A B C D\nquorums 3 2\npropose A x\ndeliver A->B Prepare, A->C Prepare, B->A "
         "Promise, C->A Promise\npropose D y\ndeliver D->B Prepare, D->C Prepare, A->B Accept, A->C "
         "Accept, B->A Nack, C->A Nack\n"
@@ -276,15 +283,14 @@ def test_a_refused_accept_is_explained_with_the_phase_2_quorum_size(
 
 
 def test_a_value_that_looks_like_a_message_stays_a_value(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """What a server sends for a request is told by the message's type, not by what is in it."""
-    run = told(
+    run = run_and_explain(
         "seed 3\nmaster\nautomatic\nadvance 5s\n"
         + "".join(f"propose {uid} Prepare\nadvance 1s\n" for uid in "ABC")
     )
 
-    last_sentences = [said.rpartition(". ")[2] for said in paragraphs(run, "request", "called")]
+    last_sentences = [text.rpartition(". ")[2] for text in paragraphs(run, "request", "called")]
 
     assert sorted(set(last_sentences)) == [
         "It is the master, so it asks for acceptance at once.",
@@ -293,10 +299,9 @@ def test_a_value_that_looks_like_a_message_stays_a_value(
 
 
 def test_a_bridged_partition_is_described_as_a_disconnected_pair(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """Scenario 10: the words name the pair that is cut off, and no groups."""
-    events, explanation = told(scenario_script("10_bridge_partition"))
+    events, explanation = run_and_explain(scenario_script("10_bridge_partition"))
 
     partition_sentences = [
         s for e, s in zip(events, explanation.said, strict=True) if e.kind == "wires"
@@ -306,21 +311,20 @@ def test_a_bridged_partition_is_described_as_a_disconnected_pair(
 
 
 def test_nine_isolated_servers_are_described_as_nine_groups(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """As many wires as the largest cluster has can be cut."""
+    """Nine servers are the largest cluster."""
     names = "A B C D E F G H I"
-    run = told(f"servers {names}\npartition {' | '.join(names.split())}\n")
+    run = run_and_explain(f"servers {names}\npartition {' | '.join(names.split())}\n")
 
     assert run[1].said[-1] == f"Partition: {' | '.join(names.split())}."
     assert "No server has two-way contact with a quorum" in paragraphs(run, "network", "wires")[0]
 
 
 def test_a_read_that_the_master_answers_at_once_is_not_queued(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """It comes into no link at all."""
-    run = told("seed 3\nmaster\nautomatic\nadvance 5s\nread C\n")
+    run = run_and_explain("seed 3\nmaster\nautomatic\nadvance 5s\nread C\n")
 
     assert paragraphs(run, "request", "called") == [
         "client-1 asks C for get, under the id client-1/1. C can answer at once."
@@ -328,10 +332,9 @@ def test_a_read_that_the_master_answers_at_once_is_not_queued(
 
 
 def test_forwarding_under_a_fixed_leader_order_mentions_no_lease(
-    told: Callable[[str], ExplainedRun],
+    run_and_explain: Callable[[str], ExplainedRun],
 ) -> None:
-    """A strategy may say who leads: then nothing is said of a lease."""
-    explained = told("with fixed-order\npropose C x\ndeliver C->A Forward\n")
+    explained = run_and_explain("with fixed-order\npropose C x\ndeliver C->A Forward\n")
 
     explanations = " ".join(paragraphs(explained, "forward"))
 
