@@ -1,4 +1,10 @@
-"""Traces of real servers in a real browser: what they tell, and what they do not."""
+"""
+Browser tests of how the lab, our web viewer for Paxos runs, shows servers' trace files.
+
+A trace is one server's event log. On the page, the ring shows the servers in a circle, the
+space-time diagram shows their messages, and a lamp shows whether an invariant holds (I1 is
+agreement). The key "2" opens the panel that starts another run.
+"""
 
 import json
 from collections.abc import Iterator
@@ -15,7 +21,7 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
 
 @pytest.fixture
-def traced(tmp_path: Path) -> list[Path]:
+def trace_paths(tmp_path: Path) -> list[Path]:
     """Return the traces of three servers that decided two links."""
     cluster = SimulatedCluster(seed=3)
     cluster.start()
@@ -36,14 +42,14 @@ def open_traces(chromium: webdriver.Chrome, *paths: Path) -> Iterator[Page]:
 
 
 def status(page: Page, server: str) -> str:
-    """Return what the ring says of how *server* is."""
+    """Return the status label of *server* in the ring."""
     page.wait_for_render()
     query = f"document.querySelector('#ring [data-server={server}] .ring-status')"
     return str(page.run_js(f"return {query}.textContent"))
 
 
 def trace_end_labels(page: Page) -> list[str]:
-    """Return what stands where a trace ends, of all the run, which is fitted into the picture."""
+    """Zoom out to the whole run, and return the labels that mark where a trace ends."""
     page.press_on_page("f")
     page.wait_for_render()
     ends = "[...document.querySelectorAll('[data-trace-end]')]"
@@ -51,10 +57,9 @@ def trace_end_labels(page: Page) -> list[str]:
 
 
 def test_servers_without_a_trace_are_not_shown_as_down(
-    chromium: webdriver.Chrome, traced: list[Path]
+    chromium: webdriver.Chrome, trace_paths: list[Path]
 ) -> None:
-    """They are not down; and the lamps name their evidence."""
-    with open_traces(chromium, traced[0]) as page:
+    with open_traces(chromium, trace_paths[0]) as page:
         assert [status(page, server) for server in "ABC"] == ["", *2 * ["not in this trace"]]
         assert page.find_all("#ring .is-down, #spacetime .st-column.is-down") == []
         assert page.text(".lamps-evidence") == "by the evidence of A alone"
@@ -66,14 +71,13 @@ def test_servers_without_a_trace_are_not_shown_as_down(
 
 
 def test_the_diagram_marks_where_a_killed_server_s_trace_ends(
-    chromium: webdriver.Chrome, traced: list[Path]
+    chromium: webdriver.Chrome, trace_paths: list[Path]
 ) -> None:
-    """The others went on; half a line is left out, which a notice says."""
-    lines = traced[0].read_text(encoding="ascii").splitlines(keepends=True)
+    lines = trace_paths[0].read_text(encoding="ascii").splitlines(keepends=True)
     truncated = "".join(lines[: len(lines) // 2]) + lines[len(lines) // 2][:20]
-    traced[0].write_text(truncated, encoding="ascii")
+    trace_paths[0].write_text(truncated, encoding="ascii")
 
-    with open_traces(chromium, *traced) as page:
+    with open_traces(chromium, *trace_paths) as page:
         assert "A.ndjson is cut off" in page.text("#notice")
         assert status(page, "A") == "trace ended"
         assert page.find_all(".lamps-evidence:empty")
@@ -83,28 +87,28 @@ def test_the_diagram_marks_where_a_killed_server_s_trace_ends(
 
 
 def test_a_killed_and_restarted_server_shows_both_process_runs(
-    chromium: webdriver.Chrome, traced: list[Path]
+    chromium: webdriver.Chrome, trace_paths: list[Path]
 ) -> None:
-    """The first one ends with its last event; the second one begins, and tells all."""
-    lines = traced[0].read_text(encoding="ascii").splitlines(keepends=True)
+    lines = trace_paths[0].read_text(encoding="ascii").splitlines(keepends=True)
     half = lines[: len(lines) // 2]
-    header, started = json.loads(lines[0]), json.loads(next(x for x in lines if "started" in x))
+    header = json.loads(lines[0])
+    started = json.loads(next(line for line in lines if "started" in line))
     later = json.loads(lines[-1])["time"] + 100
     restart_events = [header | {"time": later}, started | {"time": later, "memory": True}]
     restart_lines = "".join(json.dumps(event) + "\n" for event in restart_events)
-    traced[0].write_text("".join(half) + restart_lines, encoding="ascii")
+    trace_paths[0].write_text("".join(half) + restart_lines, encoding="ascii")
 
-    with open_traces(chromium, *traced) as page:
+    with open_traces(chromium, *trace_paths) as page:
         assert any("The trace of A ends here" in label for label in trace_end_labels(page))
         page.press_on_page(page.keys.END)
         assert status(page, "A") == ""
 
 
 def test_a_trace_stays_open_when_another_run_starts(
-    chromium: webdriver.Chrome, traced: list[Path]
+    chromium: webdriver.Chrome, trace_paths: list[Path]
 ) -> None:
-    """There is no script that could bring it back; without one, nothing is played."""
-    with open_traces(chromium, *traced) as page:
+    """A trace has no script from which the lab could recreate it."""
+    with open_traces(chromium, *trace_paths) as page:
         title = page.title
         page.press_on_page("2")
         page.click("[data-run=play]")

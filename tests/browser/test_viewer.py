@@ -1,4 +1,15 @@
-"""The viewer in a real browser: what a person sees, steps through, and finds again."""
+"""
+Browser tests of the lab, our web page for stepping through a simulated Paxos run.
+
+A script describes the run, with commands such as ``propose A x`` and ``deliver all``. A scenario is
+a built-in script. "2.A" is proposal number 2 of server A. A server is "expected" if it has been
+added to the cluster but does not vote yet.
+
+The page draws a ring of cards, one per server, and a space-time diagram (CSS prefix ``st-``). In
+CSS names, a wall is a partition, a wire is a message's path, a pill is a banner, and "aside" marks
+what is not part of the current step. The key "d" jumps to the next decision, "f" fits the run into
+the window, "n" and "b" step between captions, and digits open panels.
+"""
 
 from collections.abc import Mapping
 from itertools import combinations
@@ -31,8 +42,7 @@ location.hash = `scenario=${name}`;
 
 
 def test_each_scenario_opens_and_shows_its_decision(page: Page) -> None:
-    """From its address; the first decision is a jump away, and is drawn where it happens."""
-    # The lab opens with the first of them: it must be seen to come, too.
+    # The lab starts with the first scenario. Leave it, so that loading it changes the page.
     page.open_script("# Another run\npropose A x\n")
     for scenario in scenarios():
         title, position, is_drawn = page.driver.execute_async_script(
@@ -45,7 +55,6 @@ def test_each_scenario_opens_and_shows_its_decision(page: Page) -> None:
 
 
 def test_the_cause_of_a_step_is_explained_in_full(page: Page) -> None:
-    """B's promise, with the value that it carries; and not the timer that B set last."""
     script = find_scenario("04_value_survives_its_proposer").script
     marks = script_run_to_json(run_script(script))["marks"]
     position = next(mark["events"] for mark in marks if mark["command"] == "deliver C->B Prepare")
@@ -66,7 +75,6 @@ def _title(name: str) -> str:
     "name", ["08_delayed_accept", "13_master_election", "14b_lease_from_learning"]
 )
 def test_stepping_back_restores_the_exact_drawing(page: Page, name: str) -> None:
-    """To the last attribute: the picture depends on the run and the position only."""
     page.emulate_media("prefers-reduced-motion", "no-preference")
     page.open(f"#scenario={name}")
     page.wait(lambda: page.title == _title(name), name)
@@ -82,7 +90,6 @@ def test_stepping_back_restores_the_exact_drawing(page: Page, name: str) -> None
 
 
 def test_a_shared_url_reproduces_the_run_and_position(page: Page) -> None:
-    """Whoever opens it sees the same run, at the same instant."""
     page.open("#scenario=09_partition_of_five")
     page.wait(lambda: page.title == _title("09_partition_of_five"), "the scenario")
     page.press_on_page(page.keys.HOME)
@@ -100,7 +107,6 @@ def test_a_shared_url_reproduces_the_run_and_position(page: Page) -> None:
 
 
 def test_an_invalid_url_shows_an_error(page: Page) -> None:
-    """When the page is opened with it, and when it comes into a page that is open."""
     errors = {
         "#script=propose%20A%20x&at=99999": "The link asks for event 99999: this run has",
         "#script=propose%20A%20x&at=soon": "event “soon”: events are counted from 1",
@@ -119,7 +125,6 @@ def test_an_invalid_url_shows_an_error(page: Page) -> None:
 
 
 def test_server_cards_never_overlap(page: Page) -> None:
-    """In a narrow window the cards of many servers are smaller, and say less."""
     page.open()
     for size in ((1024, 624), (1024, 768), (1280, 756), (1440, 1056)):
         page.resize(*size)
@@ -145,10 +150,9 @@ def _overlap(box: Mapping[str, float], other: Mapping[str, float]) -> bool:
 
 
 def test_the_membership_is_drawn(page: Page) -> None:
-    """In the ring by each server's card, in the diagram by its column and a line across."""
     page.open()
     script = "newcomers D\n"
-    for commands, others, column, line in (
+    for commands, non_voters, column, line in (
         (("propose A x", "deliver all"), ["D: outside"], "is-outside", "from link 1 on: A, B, C"),
         (("add D", "deliver all"), ["D: expected"], "is-expected", "A, B, C; D expected"),
         (("fire D rejoin", "deliver all"), [], "is-up", "on: A, B, C, D"),
@@ -165,7 +169,7 @@ def test_the_membership_is_drawn(page: Page) -> None:
             " ['expected', 'outside'].filter((name) => card.classList.contains(`is-${name}`))"
             ".map((name) => `${card.dataset.server}: ${name}`))"
         )
-        assert cards == others
+        assert cards == non_voters
         assert page.find_all(f"#spacetime .st-column.{column}") != []
         assert line in " | ".join(
             label.text for label in page.find_all("#spacetime .st-members text")
@@ -173,11 +177,11 @@ def test_the_membership_is_drawn(page: Page) -> None:
 
 
 def test_a_card_shows_pipelined_votes_until_its_server_reaches_their_links(page: Page) -> None:
-    """They are on the disk, so the dead master's card shows them too."""
+    """These votes are on disk, so the crashed master's card shows them too."""
     script = find_scenario("25_pipelining").script
     page.open()
 
-    for script_prefix, early in (
+    for script_prefix, pipelined_votes in (
         (script.partition("propose C w")[0], ["early 3: y, 4: z"] * 2),
         (script, ["early 3: y, 4: z"]),
     ):
@@ -185,11 +189,10 @@ def test_a_card_shows_pipelined_votes_until_its_server_reaches_their_links(page:
         page.press_on_page(page.keys.END)
         page.wait_for_render()
 
-        assert [tab.text for tab in page.find_all("#ring .ring-early")] == early
+        assert [tab.text for tab in page.find_all("#ring .ring-early")] == pipelined_votes
 
 
 def test_an_in_page_anchor_is_not_parsed_as_a_run(page: Page) -> None:
-    """Such as the one that leads to the picture."""
     page.open()
     page.set_fragment("#spacetime")
     page.wait_for_render()
@@ -201,7 +204,6 @@ def test_an_in_page_anchor_is_not_parsed_as_a_run(page: Page) -> None:
 def test_a_scenario_opens_at_its_start_and_a_custom_script_at_its_end(
     page: Page, fragment: str
 ) -> None:
-    """A run of one's own is shown as far as it went."""
     page.open(fragment)
     assert page.text("#caption .caption-words") == (
         "The servers are running. Nothing has happened yet."
@@ -214,7 +216,7 @@ def test_a_scenario_opens_at_its_start_and_a_custom_script_at_its_end(
 
 
 def test_markup_in_a_run_stays_text(page: Page) -> None:
-    """A hostile link cannot run code, and is shown as what it says."""
+    """A malicious URL must not be able to run code."""
     value = "<img/src=x/onerror=document.title=1><svg/onload=document.title=2>"
     script = f"# <b>bold</b> title\npropose A {value}\ndeliver all\n"
 
@@ -226,7 +228,6 @@ def test_markup_in_a_run_stays_text(page: Page) -> None:
 
 
 def test_an_invalid_script_shows_an_error(page: Page) -> None:
-    """In a sentence, with the line."""
     page.driver.get(f"{page.url}#script=jump")
 
     notice = page.wait(lambda: page.text("#notice"), "a notice")
@@ -235,7 +236,6 @@ def test_an_invalid_script_shows_an_error(page: Page) -> None:
 
 
 def test_every_panel_and_the_help_are_reached_by_keys_alone(page: Page) -> None:
-    """Nobody needs a pointer."""
     page.open()
     for number, panel in enumerate(("why", "run", "scenarios", "practice", "share"), start=1):
         page.press_on_page(str(number))
@@ -248,7 +248,6 @@ def test_every_panel_and_the_help_are_reached_by_keys_alone(page: Page) -> None:
 
 
 def test_tabbing_through_the_page_meets_no_focus_trap(page: Page) -> None:
-    """Tab leads from one thing to the next, and around, without a trap."""
     page.open()
     page.run_js(
         "window.met = [];"
@@ -262,7 +261,6 @@ def test_tabbing_through_the_page_meets_no_focus_trap(page: Page) -> None:
 
 
 def test_a_selected_event_is_explained(page: Page) -> None:
-    """By its rule, the invariant, the paper, and the line of code."""
     page.open("#scenario=04_value_survives_its_proposer")
     page.wait(lambda: page.title == _title("04_value_survives_its_proposer"), "the scenario")
     page.press_on_page(page.keys.HOME)
@@ -278,7 +276,7 @@ def test_a_selected_event_is_explained(page: Page) -> None:
 
 
 def test_light_and_dark_differ_and_both_are_legible(page: Page) -> None:
-    """Ink stands out from paper, as the guidelines for the web ask: 7 to 1."""
+    """The web accessibility guidelines ask for a contrast of 7 to 1."""
     backgrounds = set()
     page.open()
     for scheme in ("light", "dark"):
@@ -292,21 +290,17 @@ def test_light_and_dark_differ_and_both_are_legible(page: Page) -> None:
 
 
 def test_reduced_motion_is_respected(page: Page) -> None:
-    """Nothing flashes or slides."""
     page.emulate_media("prefers-reduced-motion", "reduce")
     page.open()
     page.press_on_page("d")
 
-    assert (
-        page.run_js(
-            "return document.getAnimations().filter((a) => a.playState === 'running').length"
-        )
-        == 0
+    running_animations = page.run_js(
+        "return document.getAnimations().filter((a) => a.playState === 'running').length"
     )
+    assert running_animations == 0
 
 
 def test_a_scenario_asks_its_question_before_it_shows_the_answer(page: Page) -> None:
-    """The gallery opens it at its beginning, and a key steps from caption to caption."""
     scenario = find_scenario("04_value_survives_its_proposer")
     page.open("#panel=scenarios")
     page.click(f'[data-scenario="{scenario.name}"]')
@@ -334,7 +328,6 @@ return boxes
 
 
 def test_no_labels_overlap_on_a_phone(page: Page) -> None:
-    """And a banner that does not fit is shortened, not cut."""
     page.resize(390, 844)
     page.open()
     for name in ("09_partition_of_five", "19b_quorums_that_do_not_meet"):
@@ -370,7 +363,6 @@ return [...document.querySelectorAll("#logs tr")].slice(1).map((row) =>
 
 @pytest.mark.parametrize("name", ["09_partition_of_five", "12_lagging_server_catches_up"])
 def test_no_message_is_drawn_beyond_a_partition(page: Page, name: str) -> None:
-    """Whether it is lost, or waits until the partition heals."""
     page.open(f"#scenario={name}&at=90")
     page.wait_for_render()
 
@@ -380,7 +372,6 @@ def test_no_message_is_drawn_beyond_a_partition(page: Page, name: str) -> None:
 
 
 def test_an_undelivered_message_stops_before_the_partition_line(page: Page) -> None:
-    """Also where the columns stand close together."""
     page.resize(390, 844)
     page.open_script("servers A B C D E\npartition A B | C D E\npropose B x\n")
     page.wait_for_render()
@@ -401,15 +392,12 @@ def test_only_the_messages_of_the_current_step_stand_out(page: Page) -> None:
     ]
 
     assert sorted(kinds) == ["Accept", "Accept", "Accepted", "Accepted"]
-    assert (
-        len(page.find_all(".ring-message:not(.is-aside)"))
-        == 1
-        < len(page.find_all(".ring-message"))
-    )
+    highlighted = page.find_all(".ring-message:not(.is-aside)")
+    assert len(highlighted) == 1 < len(page.find_all(".ring-message"))
 
 
 def test_messages_lost_in_bulk_do_not_hide_the_step(page: Page) -> None:
-    """The caption is about the Prepares that A repeats; its last command loses all messages."""
+    """In this step A retransmits its Prepares, and then the script drops all messages."""
     page.open("#scenario=09_partition_of_five&at=130")
     page.wait_for_render()
 
@@ -424,7 +412,6 @@ def test_messages_lost_in_bulk_do_not_hide_the_step(page: Page) -> None:
 
 
 def test_an_answer_shows_a_failed_condition_or_an_error(page: Page) -> None:
-    """Both commands get a link, but neither is "ok"."""
     commands = ("SET n x", "CAS n y z", "INCR n")
     page.open_script("state dictionary\n" + "".join(f"ask A {c}\ndeliver all\n" for c in commands))
     page.resize(1440, 1200)
@@ -447,7 +434,6 @@ def test_the_logs_show_who_is_behind(page: Page) -> None:
 
 
 def test_renewals_do_not_push_writes_out_of_the_logs(page: Page) -> None:
-    """Of the renewals, only the newest link is shown."""
     page.open_script("master\nautomatic\nadvance 3s\npropose A x\nadvance 5s\n")
     page.press_on_page(page.keys.END)
     page.wait_for_render()
@@ -487,7 +473,6 @@ def test_timers_do_not_cover_the_words_on_small_cards(page: Page) -> None:
 
 
 def test_a_three_way_partition_is_drawn_with_three_lines(page: Page) -> None:
-    """Not a bar for each pair of servers. The messages of A stay on its side."""
     page.open_script("servers A B C D E\npartition A B | C | D E\npropose A x\n")
     page.wait_for_render()
 
@@ -506,7 +491,6 @@ def test_a_three_way_partition_is_drawn_with_three_lines(page: Page) -> None:
 
 
 def test_a_phone_shows_all_five_servers_and_the_current_event(page: Page) -> None:
-    """The clients' columns give way. A window that shrinks keeps the moment in view."""
     page.open("#scenario=09_partition_of_five&at=90")
     page.wait_for_render()
 
@@ -538,12 +522,12 @@ return [
 
 @pytest.mark.parametrize("scenario", ["09_partition_of_five&at=90", "19b_quorums_that_do_not_meet"])
 def test_a_phone_shows_the_caption_and_the_ring_together(page: Page, scenario: str) -> None:
-    """The time bar covers neither, and no label is cut off."""
     page.resize(390, 700)
     page.open(f"#scenario={scenario}")
     page.wait_for_render()
 
-    ring, time_bar = page.find("#ring").rect, page.find("footer").rect
+    ring = page.find("#ring").rect
+    time_bar = page.find("footer").rect
 
     assert 0 < page.find("#caption").rect["y"] < ring["y"]
     assert ring["y"] + ring["height"] <= time_bar["y"]
@@ -567,7 +551,6 @@ def test_a_value_from_right_to_left_leaves_the_proposal_number_whole(page: Page)
 
 
 def test_no_label_is_cut_in_the_middle_of_an_emoji(page: Page) -> None:
-    """Half of one would show as a box."""
     page.open_script("propose A a" + "\N{GRINNING FACE}" * 20 + "\ndeliver all\n")
     page.wait_for_render()
 

@@ -1,4 +1,10 @@
-"""One server's protocol object under a person's hand: every event returns its outbox."""
+"""
+Helpers that drive one replica (a server's protocol logic) by hand, without any I/O.
+
+Each event returns an outbox: the state to save, the messages to send, the timers to set and the
+answers to clients. ``Founding`` is link 0, which lists the initial members (founders). A birth is a
+server's incarnation id, and a bid is the id of a proposal to become master.
+"""
 
 from collections.abc import Iterable, Sequence
 from random import Random
@@ -28,7 +34,7 @@ from multipaxos.machines.state_machine import Command, StateMachine
 CHAIN_ID = "chain-1"
 INITIAL_MEMBERS = (("A", "birth-of-A"), ("B", "birth-of-B"), ("C", "birth-of-C"))
 LEGACY_LINK_0 = Founding(chain_id=CHAIN_ID, machine_kind="register", founders=INITIAL_MEMBERS)
-"""As an older version founded it: the chain has no charter."""
+"""Link 0 as an older release wrote it, without replicated settings."""
 REPLICATED_SETTINGS = Rules(sessions_max=9)
 CLUSTER_CONFIG = Charter(
     members=tuple(Member(uid=uid, birth=birth) for uid, birth in INITIAL_MEMBERS),
@@ -45,22 +51,19 @@ def applied_commands(effect: LinkEffect) -> tuple[Command, ...]:
 
 
 def request(number: int = 1, client: str = "client") -> RequestID:
-    """Name a client's request."""
     return RequestID(client, number)
 
 
 def write(value: str, number: int = 1, client: str = "client", *, since: int = 1) -> Update:
-    """Make a client's update that sets *value*."""
+    """Return a request to set *value*, first sent while link *since* was in progress."""
     return Update(request_id=request(number, client), command=("SET", value), since=since)
 
 
 def read(number: int = 1, client: str = "reader", *, since: int = 1) -> Update:
-    """Make a client's read."""
     return Update(request_id=request(number, client), command=("GET",), since=since)
 
 
 def link_of(*updates: Update) -> Updates:
-    """Make a link that holds *updates*."""
     return Updates(updates=updates)
 
 
@@ -75,7 +78,11 @@ def stored_state(
     acceptor: AcceptorState | None = None,
     snapshot: Snapshot | None = None,
 ) -> DurableState:
-    """Make what a server that knows link 0, or has promised there, has on its disk."""
+    """
+    Return the durable state of a server that knows link 0, or has made a promise for it.
+
+    *instance* is the link in progress. *votes_from* is the first link on which it may vote.
+    """
     if acceptor is None:
         acceptor = AcceptorState(promised_id=LOWEST if founding else ProposalID(1, "B"))
     return DurableState(
@@ -90,7 +97,7 @@ def stored_state(
 
 
 class ManualReplica:
-    """A server whose events a test causes one by one, and whose effects it reads."""
+    """A replica to which a test feeds events one by one. By default it starts at link 1."""
 
     def __init__(
         self,
@@ -104,7 +111,6 @@ class ManualReplica:
         machine: StateMachine | None = None,
         seed: int = 0,
     ) -> None:
-        """Make the server, at link 1 unless *state* says otherwise; without state if told so."""
         self.settings = settings or Settings()
         self.replica = replica_class(
             membership=Membership(cluster="test", uid=uid, servers=tuple(servers)),
@@ -116,39 +122,33 @@ class ManualReplica:
 
     @property
     def state(self) -> DurableState:
-        """What would be on the disk now."""
         return self.replica.durable
 
     def start(self) -> Outbox:
-        """Start the server."""
         self.replica.start()
         return self.replica.take_outbox()
 
     def submit(self, request_id: RequestID, command: Command) -> Outbox:
-        """Have a client of this server ask for *command*."""
         self.replica.propose_update(request_id, command)
         return self.replica.take_outbox()
 
     def write(self, value: str, number: int = 1, client: str = "client") -> Outbox:
-        """Have a client ask to set *value*."""
         return self.submit(request(number, client), ("SET", value))
 
     def read(self, number: int = 1, client: str = "reader") -> Outbox:
-        """Have a client ask for the value."""
         return self.submit(request(number, client), ("GET",))
 
     def timeout(self, timer: Timer) -> Outbox:
-        """Let *timer* fire."""
         self.replica.timeout(timer)
         return self.replica.take_outbox()
 
     def release_read(self, local_read: LocalRead) -> Outbox:
-        """Tell that the lease was found to run."""
+        """Answer *local_read*, as the server does if its lease is still valid after the read."""
         self.replica.release_read(local_read)
         return self.replica.take_outbox()
 
     def retry_read(self, local_read: LocalRead) -> Outbox:
-        """Tell that the lease was found to have ended."""
+        """Restart *local_read*, as the server does if its lease has expired."""
         self.replica.retry_read(local_read)
         return self.replica.take_outbox()
 
@@ -160,7 +160,7 @@ class ManualReplica:
         instance: int | None = None,
         chain_id: str = CHAIN_ID,
     ) -> Outbox:
-        """Deliver *message*, about the instance in progress unless told otherwise."""
+        """Deliver *message*, by default for the link in progress."""
         self.replica.receive(
             Envelope(
                 cluster="test",
@@ -180,8 +180,9 @@ class ManualReplica:
         proposal_id: ProposalID = FIRST_PROPOSAL_OF_B,
         acceptors: Iterable[PeerID] = ("B", "C"),
     ) -> Outbox:
-        """Let the instance in progress be decided: *acceptors*, a quorum, accepted *link*."""
-        outbox, instance = Outbox(), self.replica.instance
+        """Decide the link in progress: report that *acceptors*, a quorum, accepted *link*."""
+        outbox = Outbox()
+        instance = self.replica.instance
         for uid in acceptors:
             if self.replica.instance != instance:
                 break  # With this server's own vote they are a quorum already.
@@ -192,13 +193,13 @@ class ManualReplica:
     def catch_up(
         self, instance: int, snapshot: Snapshot, founding: Founding = LEGACY_LINK_0
     ) -> Outbox:
-        """Tell the server what the links below *instance* amount to."""
+        """Deliver a *snapshot* of the state after all links below *instance*."""
         message = CatchUp(founding=founding, snapshot=snapshot)
         return self.receive(message, instance=instance, chain_id=founding.chain_id)
 
 
 def sent(outbox: Outbox, *kinds: type) -> list[tuple[PeerID, object]]:
-    """Return the receivers and messages of *outbox*, of these *kinds* only if there are any."""
+    """Return (receiver, message) for each sent message, optionally only of these *kinds*."""
     return [
         (envelope.receiver, envelope.message)
         for part in split_at_save(outbox)
@@ -208,15 +209,14 @@ def sent(outbox: Outbox, *kinds: type) -> list[tuple[PeerID, object]]:
 
 
 def timers(outbox: Outbox) -> dict[Timer, float | None]:
-    """Return the timers that *outbox* changes: their seconds, or None where one is cancelled."""
+    """Return the seconds of each changed timer; None if it was cancelled."""
     return outbox.timers
 
 
 def events(outbox: Outbox, kind: EventKind) -> list[Event]:
-    """Return what *outbox* tells the trace, of one *kind*."""
     return [event for event in outbox.events if event.kind is kind]
 
 
 def refusals(outbox: Outbox) -> list[str]:
-    """Return the reasons of the refusals in *outbox*, in words."""
+    """Return the reason for each refused message."""
     return [event.text.partition(": ")[2] for event in events(outbox, EventKind.REFUSED)]

@@ -1,4 +1,13 @@
-"""The charter: who votes and by which rules, as commands in links change it."""
+"""
+Tests of the commands that change the charter: the cluster's members and replicated settings.
+
+The settings are called rules. ``MEMBERS`` and ``RULES`` commands carry ``since``, the link of the
+last change, and fail if it is stale. An added member is pending ("expected") until ``NAME uid birth
+previous-birth`` admits it as a voter; a birth is an incarnation id.
+
+``Founding`` is link 0, with the initial members. A chain of an older release has no charter until
+``BEGIN`` creates it.
+"""
 
 import pytest
 from tests.chain.support import (
@@ -25,18 +34,19 @@ from multipaxos.machines.charter import (
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, Result
 
-PEER_ADDRESS, CLIENT_ADDRESS = "10.0.0.4:7101", "[::1]:7001"
+PEER_ADDRESS = "10.0.0.4:7101"
+CLIENT_ADDRESS = "[::1]:7001"
 
 
 def try_command(
     config: Charter | None, *arguments: str, number: int = 5
 ) -> tuple[Charter | None, Result]:
-    """Do a command of the charter in link *number*."""
+    """Apply a command in link *number*; return the new configuration and the result."""
     return apply_charter_command(config, number, ("MULTIPAXOS", *arguments))
 
 
 def apply_command(config: Charter, *arguments: str, number: int = 5) -> Charter:
-    """Return the charter after a command that is done."""
+    """Return the configuration after a command that must succeed."""
     after, result = try_command(config, *arguments, number=number)
     assert result is True, result
     assert after is not None
@@ -45,7 +55,7 @@ def apply_command(config: Charter, *arguments: str, number: int = 5) -> Charter:
 
 
 def error_of(config: Charter | None, *arguments: str) -> str:
-    """Return why a command is not done; then nothing changes."""
+    """Return the error of a command that must fail and change nothing."""
     after, result = try_command(config, *arguments)
     assert after is config
     assert isinstance(result, Failure)
@@ -53,14 +63,13 @@ def error_of(config: Charter | None, *arguments: str) -> str:
 
 
 def add_d(config: Charter = CLUSTER_CONFIG) -> Charter:
-    """Return *config* with D, which is expected."""
+    """Return *config* with D as a pending member."""
     return apply_command(
         config, "MEMBERS", "ADD", str(config.since), "D", PEER_ADDRESS, CLIENT_ADDRESS
     )
 
 
 def test_a_new_member_is_pending_and_votes_once_it_is_admitted() -> None:
-    """Until then the quorums are those of before."""
     pending = add_d()
     admitted = apply_command(pending, "NAME", "D", "birth-of-D", "", number=7)
 
@@ -73,7 +82,6 @@ def test_a_new_member_is_pending_and_votes_once_it_is_admitted() -> None:
 
 
 def test_a_member_that_lost_its_disk_is_admitted_as_a_new_incarnation() -> None:
-    """Its old life is a member no more."""
     after = apply_command(CLUSTER_CONFIG, "NAME", "B", "second", "birth-of-B")
 
     assert after.has_voter("B", "second")
@@ -82,7 +90,7 @@ def test_a_member_that_lost_its_disk_is_admitted_as_a_new_incarnation() -> None:
 
 
 @pytest.mark.parametrize(
-    "words",
+    "arguments",
     [
         ("NAME", "B", "second", "another life"),
         ("NAME", "D", "birth-of-D", ""),
@@ -92,13 +100,11 @@ def test_a_member_that_lost_its_disk_is_admitted_as_a_new_incarnation() -> None:
     ],
     ids=["late", "no member", "no birth", "no name", "too long"],
 )
-def test_an_unexpected_server_is_not_admitted(words: tuple[str, ...]) -> None:
-    """A late or repeated wish changes nothing."""
-    assert try_command(CLUSTER_CONFIG, *words) == (CLUSTER_CONFIG, False)
+def test_an_unexpected_server_is_not_admitted(arguments: tuple[str, ...]) -> None:
+    assert try_command(CLUSTER_CONFIG, *arguments) == (CLUSTER_CONFIG, False)
 
 
 def test_a_new_member_replaces_the_old_one_when_it_is_admitted() -> None:
-    """So there are never fewer members than before."""
     pending = apply_command(
         CLUSTER_CONFIG, "MEMBERS", "REPLACE", "0", "B", "D", PEER_ADDRESS, CLIENT_ADDRESS
     )
@@ -110,16 +116,12 @@ def test_a_new_member_replaces_the_old_one_when_it_is_admitted() -> None:
 
 
 def test_a_member_is_removed_and_a_pending_one_too() -> None:
-    """That is how a change is cancelled."""
     assert apply_command(CLUSTER_CONFIG, "MEMBERS", "REMOVE", "0", "B").voters == ("A", "C")
-    assert (
-        apply_command(add_d(), "MEMBERS", "REMOVE", "5", "D", number=6).members
-        == CLUSTER_CONFIG.members
-    )
+    cancelled = apply_command(add_d(), "MEMBERS", "REMOVE", "5", "D", number=6)
+    assert cancelled.members == CLUSTER_CONFIG.members
 
 
 def test_a_replicated_setting_can_be_changed() -> None:
-    """Quorum sizes are among them."""
     after = apply_command(CLUSTER_CONFIG, "RULES", "SET", "0", "promise_size", "3")
 
     assert after.rules == Rules(sessions_max=9, promise_size=3)
@@ -127,7 +129,7 @@ def test_a_replicated_setting_can_be_changed() -> None:
 
 
 @pytest.mark.parametrize(
-    "words, why",
+    "arguments, expected_error",
     [
         (("MEMBERS", "ADD", "4", "D", PEER_ADDRESS, CLIENT_ADDRESS), "changed at link 0"),
         (("MEMBERS", "ADD", "0", "B", PEER_ADDRESS, CLIENT_ADDRESS), "B is a member already"),
@@ -157,28 +159,25 @@ def test_a_replicated_setting_can_be_changed() -> None:
     ],
 )
 def test_an_invalid_change_leaves_the_configuration_unchanged(
-    words: tuple[str, ...], why: str
+    arguments: tuple[str, ...], expected_error: str
 ) -> None:
-    """The result says why."""
-    assert why in error_of(CLUSTER_CONFIG, *words)
+    assert expected_error in error_of(CLUSTER_CONFIG, *arguments)
 
 
 def test_a_chain_never_goes_back_to_an_earlier_version() -> None:
-    """Its state may be kept in another way by now."""
+    """The state may already be stored in the newer version's format."""
     second = apply_command(CLUSTER_CONFIG, "RULES", "SET", "0", "machine_version", "2")
 
     assert "never goes back" in error_of(second, "RULES", "SET", "5", "machine_version", "1")
 
 
 def test_two_members_cannot_share_an_address() -> None:
-    """One of them would get the other's messages."""
     assert "address of another member" in error_of(
         add_d(), "MEMBERS", "ADD", "5", "E", PEER_ADDRESS, "10.0.0.5:7001"
     )
 
 
 def test_the_number_of_members_is_limited() -> None:
-    """Votes of more servers would take longer, and protect no better."""
     config = CLUSTER_CONFIG
     for number in range(len(CLUSTER_CONFIG.members), MEMBERS_MAX):
         arguments = (
@@ -196,27 +195,25 @@ def test_the_number_of_members_is_limited() -> None:
 
 
 def test_the_last_voter_cannot_be_removed() -> None:
-    """Who is expected does not count."""
-    alone = Charter(
+    single_voter = Charter(
         members=(Member(uid="A", birth="a"), Member(uid="B")), rules=REPLICATED_SETTINGS, since=0
     )
 
-    assert "A is the last member" in error_of(alone, "MEMBERS", "REMOVE", "0", "A")
+    assert "A is the last member" in error_of(single_voter, "MEMBERS", "REMOVE", "0", "A")
 
 
 def test_quorum_sizes_must_suit_the_pending_members() -> None:
-    """Else the newcomer could never be named."""
-    sized = apply_command(CLUSTER_CONFIG, "RULES", "SET", "0", "accept_size", "2")
-    sized = apply_command(sized, "RULES", "SET", "5", "promise_size", "2", number=6)
+    """Otherwise the pending member could never be admitted."""
+    config = apply_command(CLUSTER_CONFIG, "RULES", "SET", "0", "accept_size", "2")
+    config = apply_command(config, "RULES", "SET", "5", "promise_size", "2", number=6)
 
-    assert "in common" in error_of(sized, "MEMBERS", "ADD", "6", "D", PEER_ADDRESS, CLIENT_ADDRESS)
+    assert "in common" in error_of(config, "MEMBERS", "ADD", "6", "D", PEER_ADDRESS, CLIENT_ADDRESS)
 
 
 # ------------------------------------------------------------------------- chains of older versions
 
 
 def test_a_chain_of_an_older_version_learns_its_members_once() -> None:
-    """Whoever asks for it second changes nothing."""
     command = first_charter_command(INITIAL_MEMBERS, REPLICATED_SETTINGS)
 
     first_config, result = apply_charter_command(None, 7, command)
@@ -230,18 +227,15 @@ def test_a_chain_of_an_older_version_learns_its_members_once() -> None:
 
 
 def test_a_chain_without_a_configuration_refuses_changes() -> None:
-    """The reason says what is to be done."""
     assert "start all servers with this version" in error_of(None, "MEMBERS", "REMOVE", "0", "B")
 
 
-@pytest.mark.parametrize("words", [("BEGIN",), ("BEGIN", "A:"), ("BEGIN", "x=1", "A:a")])
-def test_a_first_configuration_needs_members(words: tuple[str, ...]) -> None:
-    """Somebody must vote."""
-    assert error_of(None, *words).startswith("ERR ")
+@pytest.mark.parametrize("arguments", [("BEGIN",), ("BEGIN", "A:"), ("BEGIN", "x=1", "A:a")])
+def test_a_first_configuration_needs_members(arguments: tuple[str, ...]) -> None:
+    assert error_of(None, *arguments).startswith("ERR ")
 
 
 def test_link_0_has_the_first_configuration() -> None:
-    """One that an older version founded has none."""
     founding = Founding(
         chain_id="c", machine_kind="register", founders=INITIAL_MEMBERS, rules=REPLICATED_SETTINGS
     )
@@ -256,12 +250,10 @@ def test_link_0_has_the_first_configuration() -> None:
 
 
 def update(number: int, *command: str, client: str = "operator", since: int = 1) -> Update:
-    """Make an update of the operator's."""
     return Update(request_id=request(number, client), command=command, since=since)
 
 
 def test_a_change_of_members_is_an_ordinary_update() -> None:
-    """It is applied once, and its result is remembered."""
     before = Snapshot(charter=CLUSTER_CONFIG)
     command: Command = ("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "B")
     link = Updates(updates=(update(1, *command), update(1, *command), update(2, "SET", "x")))
@@ -276,7 +268,7 @@ def test_a_change_of_members_is_an_ordinary_update() -> None:
 
 
 def test_the_chain_remembers_as_many_clients_as_its_setting_says() -> None:
-    """Whatever is configured; and from the next link on, where a link changes that."""
+    """The replicated setting overrides the local setting, from the link after its change."""
     config = Charter(members=CLUSTER_CONFIG.members, rules=Rules(sessions_max=3), since=0)
     clients = [update(1, "SET", "x", client=f"client-{n}") for n in range(4)]
     shrink = update(1, "MULTIPAXOS", "RULES", "SET", "0", "sessions_max", "1", since=2)
@@ -303,7 +295,6 @@ def test_the_chain_remembers_as_many_clients_as_its_setting_says() -> None:
 
 
 def test_a_removed_master_stops_being_master() -> None:
-    """The next link may be anybody's."""
     master = NewMaster(uid="B", lease_seconds=1.0, bid="b")
     before = Snapshot(charter=CLUSTER_CONFIG, master=master)
 
@@ -327,7 +318,6 @@ def test_a_removed_master_stops_being_master() -> None:
 
 
 def test_the_name_command_admits_its_server() -> None:
-    """The command that it sends is the one that names it."""
     after, result = apply_charter_command(
         CLUSTER_CONFIG, 5, admit_command("B", "second", "birth-of-B")
     )
@@ -338,14 +328,13 @@ def test_the_name_command_admits_its_server() -> None:
 
 
 def test_server_that_is_pending_is_not_added_twice() -> None:
-    """Whoever lost patience with it is told that it is known."""
     arguments = ("MEMBERS", "ADD", "5", "D", PEER_ADDRESS, CLIENT_ADDRESS)
 
     assert error_of(add_d(), *arguments) == "ERR D is expected already"
 
 
 def test_adding_a_member_records_the_addresses_of_the_initial_members() -> None:
-    """Their addresses stand in the configuration alone until then; what is in the chain stays."""
+    """Until then, these addresses are only in the configuration file."""
     addresses = ("A,10.0.0.1:7101,10.0.0.1:7001", "B,nowhere", "D,other:1,other:2")
 
     config = apply_command(add_d(), "MEMBERS", "REMOVE", "5", "D")

@@ -1,4 +1,9 @@
-"""One event may begin a round and close its link."""
+"""
+Tests a single event in which a server starts a Paxos round and then learns that link's value.
+
+``Nothing`` is a no-op link, ``founded`` skips the cluster's bootstrap, and the outbox holds the
+messages that the event sends.
+"""
 
 from tests.strategies.support import WITHOUT_MASTER
 
@@ -8,7 +13,7 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
 
 def test_no_prepare_is_sent_without_its_senders_own_promise() -> None:
-    """The closed link's Prepare stays here: its promise is never saved (SavedBeforeSent, I8)."""
+    """The promise for the decided link is never saved, so its Prepare must not be sent."""
     cluster = SimulatedCluster(("A", "B", "C"), seed=0, strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.run_for(2)
@@ -19,6 +24,7 @@ def test_no_prepare_is_sent_without_its_senders_own_promise() -> None:
     replica.propose_next()
     sent = replica.take_outbox().send
 
-    assert {envelope.instance for envelope in sent if isinstance(envelope.message, Prepare)} == {
-        replica.instance
+    prepared_links = {
+        envelope.instance for envelope in sent if isinstance(envelope.message, Prepare)
     }
+    assert prepared_links == {replica.instance}

@@ -1,4 +1,8 @@
-"""How much a transaction may do in version 8. Its links must be replayed with the same limits."""
+"""
+Tests the limit on a transaction's estimated processor time in version 8 of the state machine.
+
+The limit must never change, because stored links of that version are replayed with it.
+"""
 
 import pytest
 from immutables import Map
@@ -19,7 +23,6 @@ MACHINE = PipelinedMachine(Dictionary()).of_version(8)
 def test_each_64_kib_of_a_transaction_allows_about_150_appends_to_a_long_string(
     kibibytes: int, appends: int, is_refused: bool
 ) -> None:
-    """A transaction that makes more changes nothing."""
     state = Map(text="x" * 2_000_000)
     commands = [("SET", "padding", "x" * 1024 * kibibytes), *[("APPEND", "text", "y")] * appends]
 
@@ -28,11 +31,10 @@ def test_each_64_kib_of_a_transaction_allows_about_150_appends_to_a_long_string(
     assert (result == PIPELINE_TOO_COSTLY, after == state) == (is_refused, is_refused)
 
 
-@pytest.mark.parametrize("walks, is_refused", [(10, False), (13, True)])
-def test_a_short_transaction_may_visit_130_000_keys(walks: int, is_refused: bool) -> None:
-    """Here it visits a tenth as many, repeatedly."""
+@pytest.mark.parametrize("scans, is_refused", [(10, False), (13, True)])
+def test_a_short_transaction_may_visit_130_000_keys(scans: int, is_refused: bool) -> None:
     state = Map({f"key:{number}": "" for number in range(13_000)})
-    commands = [("DEL", "nothing"), *[("KEYS", "*")] * walks]
+    commands = [("DEL", "nothing"), *[("KEYS", "*")] * scans]
 
     _, result = MACHINE.apply(state, pack_transaction({}, commands))
 

@@ -1,4 +1,9 @@
-"""Under ``join``, the other databases never stop a small database 0."""
+"""
+Tests that database 0 stays writable when other databases have used up the quota or the memory.
+
+Servers that ``multipaxos.join`` starts for an application have this protection. The quota is a
+replicated setting (a rule) that limits the state's size. The reserve is extra space beyond it.
+"""
 
 import json
 
@@ -30,12 +35,10 @@ def cluster_over_limit(limit, *, is_protected=True):
 
 
 def last_reply(client, *lines):
-    """Send all *lines*."""
     return client.ask_all(*map(str.split, lines))[-1]
 
 
 def is_refused(reply):
-    """Tell whether *reply* says that there is no room."""
     return "OOM" in str(reply) or "memory" in str(reply)
 
 
@@ -49,8 +52,6 @@ def is_refused(reply):
     ],
 )
 def test_database_0_may_grow_to_a_quarter_of_the_limit(limit, lines):
-    """No other database may, and neither may database 0 of a standalone server."""
-
     def write(client, size, database=0):
         return last_reply(
             client, f"SELECT {database}", *(line.format("x" * size) for line in lines)
@@ -66,7 +67,6 @@ def test_database_0_may_grow_to_a_quarter_of_the_limit(limit, lines):
 
 
 def test_other_databases_cannot_use_the_space_reserved_for_database_0(limit):
-    """Not by a copy, and not within a transaction."""
     client = cluster_over_limit(limit).connect()
 
     assert is_refused(last_reply(client, "SET key value", "COPY key key DB 2"))
@@ -74,7 +74,6 @@ def test_other_databases_cannot_use_the_space_reserved_for_database_0(limit):
 
 
 def test_the_sizes_and_the_real_limit_are_reported(limit):
-    """In INFO, in the status and in the alarm."""
     cluster = cluster_over_limit(limit)
     cluster.ask("SET k v")
 

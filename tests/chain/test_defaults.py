@@ -1,4 +1,11 @@
-"""What the base class answers when no strategy overrides it."""
+"""
+Tests the defaults of the replica's base class, when no strategy (a mixin) overrides them.
+
+Handing over means transferring mastership. ``first_rules`` returns the initial replicated settings.
+It depends on ``whereabouts``, the peers' reports (``IAmAt``) of their position and release. In a
+report, ``birth`` and ``asked_in`` are incarnation ids, ``founding`` is link 0, and ``newborn``
+means that the peer knows no chain.
+"""
 
 from dataclasses import replace
 
@@ -16,16 +23,15 @@ class Custom(Register):
 
 
 def test_a_server_is_not_handing_over_by_default() -> None:
-    """So a plain server may stop at once."""
     assert not ManualReplica().replica.is_handing_over
 
 
-@pytest.mark.parametrize("is_founded, version", [(True, 1), (False, Custom.version)])
+@pytest.mark.parametrize("has_chain, version", [(True, 1), (False, Custom.version)])
 def test_an_old_chain_begins_with_the_first_version_of_a_custom_machine(
-    is_founded: bool, version: int
+    has_chain: bool, version: int
 ) -> None:
-    """Some of its servers may lack the newest one. Beside an older release there is no quota."""
-    server = ManualReplica(machine=Custom(), empty_disk=not is_founded).replica
+    """Some servers may lack the newest version. A peer of an older release disables the quota."""
+    server = ManualReplica(machine=Custom(), empty_disk=not has_chain).replica
     position_report = IAmAt(
         asked_in="", birth="b", newborn=True, may_have_voted_on=0, founders=(), founding=None
     )

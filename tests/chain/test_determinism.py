@@ -1,4 +1,8 @@
-"""What a link amounts to depends on the chain alone, and on the program's version."""
+"""
+Tests that the replicated state depends only on the links, never on a server's local settings.
+
+The charter is the replicated configuration: the members, and shared settings called rules.
+"""
 
 from dataclasses import fields, replace
 
@@ -35,13 +39,12 @@ COMMANDS: tuple[Command, ...] = (
 
 
 def with_all_fields_changed(settings: Settings) -> Settings:
-    """Return settings of which each is another."""
     changed = {field.name: getattr(settings, field.name) * 2 + 1 for field in fields(settings)}
     return replace(settings, **changed)
 
 
 def snapshot_with(settings: Settings) -> Snapshot:
-    """Return what a server with *settings* makes of some links."""
+    """Return the state of a server with *settings* after it has applied COMMANDS."""
     state = stored_state(snapshot=Snapshot(value=Dictionary().initial(), charter=CLUSTER_CONFIG))
     server = ManualReplica(state=state, settings=settings, machine=PipelinedMachine(Dictionary()))
     for number, command in enumerate(COMMANDS, 1):
@@ -52,11 +55,8 @@ def snapshot_with(settings: Settings) -> Snapshot:
 
 
 def test_no_server_setting_affects_the_state() -> None:
-    """Two servers that are configured differently in everything have the same state."""
-    with_defaults, with_changes = (
-        snapshot_with(Settings()),
-        snapshot_with(with_all_fields_changed(Settings())),
-    )
+    with_defaults = snapshot_with(Settings())
+    with_changes = snapshot_with(with_all_fields_changed(Settings()))
 
     assert with_defaults == with_changes
     assert list(with_defaults.sessions) == list(with_changes.sessions)
@@ -120,8 +120,8 @@ def test_no_server_setting_affects_the_state() -> None:
 )
 def test_constants_that_affect_the_state_are_pinned(module: object, name: str, value: int) -> None:
     """
-    Servers are started anew one by one: with another number, they would differ meanwhile.
+    If a constant changed, the servers' states would diverge during a rolling upgrade.
 
-    Whoever changes one makes it a rule of the chain, or gives the state machine another version.
+    To change a constant, make it a replicated setting, or add a version of the state machine.
     """
     assert getattr(module, name) == value

@@ -1,4 +1,10 @@
-"""The dictionary does what Redis' commands of the same names do."""
+"""
+Tests that the key-value state machine, ``Dictionary``, runs commands as Redis does.
+
+``refusal`` validates a command and returns its error, ``bounded`` appends the size limit for
+values, and ``forms`` is the command table. ``of_version`` returns the machine of an earlier
+release. ``text_of`` and ``value_from_bytes`` encode arbitrary bytes as strings.
+"""
 
 import pytest
 from hypothesis import given
@@ -16,7 +22,6 @@ NOT_AN_INTEGER = Failure("ERR value is not an integer or out of range")
 
 
 def make_state(**entries: str) -> "Map[str, str]":
-    """Return a state."""
     return Map(entries)
 
 
@@ -65,7 +70,6 @@ def make_state(**entries: str) -> "Map[str, str]":
 def test_a_command_changes_and_returns_what_it_does_in_redis(
     before: dict[str, str], command: str, after: dict[str, str], result: Result
 ) -> None:
-    """Each command against a state: what is there afterwards, and what its client is told."""
     arguments = tuple(command.split())
 
     assert MACHINE.refusal(arguments) is None
@@ -73,7 +77,7 @@ def test_a_command_changes_and_returns_what_it_does_in_redis(
 
 
 @pytest.mark.parametrize(
-    "command, fault",
+    "command, expected_error",
     [
         ("SING", "ERR unknown command 'SING'"),
         ("SET k", "ERR wrong number of arguments for 'set' command"),
@@ -102,13 +106,11 @@ def test_a_command_changes_and_returns_what_it_does_in_redis(
         (f"SCAN 0 MATCH {'[' * 1025}", "ERR a pattern has at most 1024 characters"),
     ],
 )
-def test_a_malformed_command_is_refused(command: str, fault: str) -> None:
-    """It gets Redis' error before anybody proposes it."""
-    assert MACHINE.refusal(tuple(command.split())) == fault
+def test_a_malformed_command_is_refused(command: str, expected_error: str) -> None:
+    assert MACHINE.refusal(tuple(command.split())) == expected_error
 
 
 def test_string_lengths_and_ranges_count_bytes() -> None:
-    """Whatever its characters are; and two halves of one make a whole again."""
     half, other_half = map(text_of, (b"\xc3", b"\xa9"))
     state, _ = MACHINE.apply(Map(), ("SET", "k", half))
 
@@ -123,7 +125,7 @@ def test_string_lengths_and_ranges_count_bytes() -> None:
 
 
 def test_append_in_version_1_keeps_its_old_behaviour() -> None:
-    """Servers of the first release, which may be beside this one, make no whole of halves."""
+    """Servers of the first release do not join the two halves of a UTF-8 character."""
     halves = text_of(b"\xc3") + text_of(b"\xa9")
 
     state, _ = MACHINE.of_version(1).apply(Map(k=halves[0]), ("APPEND", "k", halves[1]))
@@ -132,7 +134,6 @@ def test_append_in_version_1_keeps_its_old_behaviour() -> None:
 
 
 def test_append_refuses_to_exceed_the_size_limit() -> None:
-    """What is appended may be short; it is the whole text that has to fit a message."""
     state: Map[str, str] = Map()
     append = MACHINE.bounded(("APPEND", "k", "x" * 40), 100)
     results = []
@@ -148,20 +149,24 @@ def test_append_refuses_to_exceed_the_size_limit() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.uncounted  # Runs without coverage tracing.
 @given(
-    held=generators.strings, suffix=st.text(alphabet='x"\\\n\x01\x7fé😀'), spare=st.integers(-9, 9)
+    stored=generators.strings,
+    suffix=st.text(alphabet='x"\\\n\x01\x7fé😀'),
+    spare_bytes=st.integers(-9, 9),
 )
 @pytest.mark.parametrize("version", [7, 8])
-def test_the_size_limit_counts_bytes(version: int, held: str, suffix: str, spare: int) -> None:
-    """It counts the client's own bytes. Up to version 7, it counted those in JSON."""
-    held = held.replace("\0", "0")  # A value with a zero byte is stored in another form.
-    size = value_bytes(held + suffix) if version == 7 else len(bytes_of(held + suffix))
-    append = "APPEND", "k", suffix, str(size + spare)
-    state, result = MACHINE.of_version(version).apply(make_state(k=held), append)
+def test_the_size_limit_counts_bytes(
+    version: int, stored: str, suffix: str, spare_bytes: int
+) -> None:
+    """Up to version 7, the limit counted the bytes of the JSON encoding."""
+    stored = stored.replace("\0", "0")  # A value with a zero byte is stored in another form.
+    size = value_bytes(stored + suffix) if version == 7 else len(bytes_of(stored + suffix))
+    append = "APPEND", "k", suffix, str(size + spare_bytes)
+    state, result = MACHINE.of_version(version).apply(make_state(k=stored), append)
 
-    assert isinstance(result, Failure) == (spare < 0)
-    assert state == make_state(k=held if spare < 0 else held + suffix)
+    assert isinstance(result, Failure) == (spare_bytes < 0)
+    assert state == make_state(k=stored if spare_bytes < 0 else stored + suffix)
 
 
 @pytest.mark.parametrize(
@@ -174,12 +179,11 @@ def test_the_size_limit_counts_bytes(version: int, held: str, suffix: str, spare
     ],
 )
 def test_a_client_can_only_lower_the_size_limit(command: str, bounded: str) -> None:
-    """Who appends may say how long the text may become, but not that it may be too long."""
     assert MACHINE.bounded(tuple(command.split()), 100) == tuple(bounded.split())
 
 
 def test_append_without_a_limit_keeps_its_old_behaviour() -> None:
-    """A chain that was begun before there were bounds comes to the same state as ever."""
+    """Links from before the limit existed must replay to the same state."""
     assert MACHINE.apply(make_state(k="v"), ("APPEND", "k", "w")) == (make_state(k="vw"), 2)
     assert MACHINE.apply(make_state(k="v"), ("APPEND", "k", "w", "x")) == (
         make_state(k="v"),
@@ -221,7 +225,6 @@ def test_append_without_a_limit_keeps_its_old_behaviour() -> None:
 def test_a_pattern_finds_the_keys_that_it_would_find_in_redis(
     pattern: str, key: str, *, matches: bool
 ) -> None:
-    """Stars, question marks, classes and escapes; and none takes for ever."""
     _, found_keys = MACHINE.apply(Map({key: "v"}), ("KEYS", pattern))
 
     assert found_keys == ((key,) if matches else ())
@@ -230,7 +233,6 @@ def test_a_pattern_finds_the_keys_that_it_would_find_in_redis(
 @pytest.mark.uncounted
 @given(st.text(alphabet=r"ab*?[]^-\!", max_size=8), st.text(alphabet="ab*[]^-\\", max_size=6))
 def test_any_string_is_a_valid_pattern(pattern: str, key: str) -> None:
-    """No pattern is an error: Redis knows none either."""
     _, found_keys = MACHINE.apply(Map({key: "v"}), ("KEYS", pattern))
 
     assert found_keys in ((), (key,))
@@ -238,30 +240,29 @@ def test_any_string_is_a_valid_pattern(pattern: str, key: str) -> None:
 
 @pytest.mark.parametrize("count", [1, 10, 1000])
 def test_a_scan_finds_every_key_once(count: int) -> None:
-    """From cursor to cursor until it is 0 again; keys that come and go meanwhile do not matter."""
     state = Map({f"key{number}": "v" for number in range(500)})
     found_keys: list[Result] = []
-    cursor, steps = "0", 0
+    cursor = "0"
+    steps = 0
     while True:
         _, result = MACHINE.apply(state, ("SCAN", cursor, "COUNT", str(count)))
         assert isinstance(result, tuple)
         next_cursor, keys = result
         assert isinstance(next_cursor, str)
         assert isinstance(keys, tuple)
-        cursor, steps = next_cursor, steps + 1
+        cursor = next_cursor
+        steps += 1
         found_keys += keys
         state = state.set(f"new{steps}", "v")
         if cursor == "0":
             break
 
-    assert sorted(key for key in map(str, found_keys) if key.startswith("key")) == sorted(
-        f"key{number}" for number in range(500)
-    )
+    original_keys = [key for key in map(str, found_keys) if key.startswith("key")]
+    assert sorted(original_keys) == sorted(f"key{number}" for number in range(500))
     assert steps <= 64
 
 
 def test_a_scan_can_look_for_a_pattern() -> None:
-    """MATCH leaves keys out, not steps."""
     _, result = MACHINE.apply(make_state(ab="1", b="2"), ("SCAN", "0", "match", "a*"))
 
     assert result == ("0", ("ab",))
@@ -280,7 +281,6 @@ def test_a_scan_can_look_for_a_pattern() -> None:
 def test_a_command_reports_which_keys_it_changed(
     command: Command, changes: tuple[tuple[str, str | None], ...]
 ) -> None:
-    """Who watches a key is told its new text, None when it is gone, nothing if it stays."""
     before = make_state(a="1")
 
     after, _ = MACHINE.apply(before, command)
@@ -289,7 +289,7 @@ def test_a_command_reports_which_keys_it_changed(
 
 
 def test_no_command_changes_the_state_it_is_given() -> None:
-    """Snapshots of different links share what is equal in them."""
+    """Snapshots of different links share their unchanged parts."""
     state = make_state(a="1", b="2")
     for command in (("SET", "a", "x"), ("DEL", "a", "b"), ("MSET", "a", "x"), ("INCR", "a")):
         MACHINE.apply(state, command)
@@ -298,7 +298,6 @@ def test_no_command_changes_the_state_it_is_given() -> None:
 
 
 def test_is_read_distinguishes_reads_from_writes() -> None:
-    """What reads may be answered by a master alone; what writes never."""
     reads = {name for name in MACHINE.of_version(5).forms if MACHINE.is_read((name,))}
 
     assert reads == {
@@ -309,6 +308,5 @@ def test_is_read_distinguishes_reads_from_writes() -> None:
 
 
 def test_the_summary_counts_the_keys() -> None:
-    """A status shows no whole dictionary."""
     assert MACHINE.summary(make_state(a="1")) == "1 key"
     assert MACHINE.summary(MACHINE.initial()) == "0 keys"

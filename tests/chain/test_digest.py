@@ -1,4 +1,9 @@
-"""The digest: equal for equal links, other for anything else."""
+"""
+Tests the digest: a running checksum of all changes, which servers compare to detect divergence.
+
+The charter is the replicated membership, which chains of older releases lack. ``FirstRegister`` is
+a state machine with a single value and no keys.
+"""
 
 import pytest
 from immutables import Map
@@ -15,7 +20,7 @@ MACHINE = Dictionary()
 
 
 def snapshot_after(*commands: Command, has_members: bool = True) -> Snapshot:
-    """Return what links with one command each make of nothing."""
+    """Apply each command in its own link, starting from the empty state."""
     snapshot = Snapshot(value=MACHINE.initial(), charter=CLUSTER_CONFIG if has_members else None)
     for number, command in enumerate(commands, 1):
         link = link_of(Update(request_id=request(number), command=command, since=number))
@@ -24,7 +29,6 @@ def snapshot_after(*commands: Command, has_members: bool = True) -> Snapshot:
 
 
 def test_equal_links_give_equal_digests() -> None:
-    """Also where the links are applied again from the disk, without reads."""
     commands = [("SET", "a", "1"), ("GET", "a"), ("SET", "a", "1"), ("DEL", "b")]
     links = [
         DecidedLink(
@@ -41,7 +45,7 @@ def test_equal_links_give_equal_digests() -> None:
 
 
 @pytest.mark.parametrize(
-    "one, other",
+    "first, second",
     [
         ([("SET", "a", "1")], [("SET", "a", "2")]),
         ([("SET", "a", "1")], [("SET", "b", "1")]),
@@ -52,19 +56,18 @@ def test_equal_links_give_equal_digests() -> None:
     ids=["value", "key", "once other", "apart", "nothing"],
 )
 def test_states_that_differed_once_have_different_digests(
-    one: list[Command], other: list[Command]
+    first: list[Command], second: list[Command]
 ) -> None:
-    """Though they may be equal by now."""
-    assert snapshot_after(*one).digest != snapshot_after(*other).digest
+    assert snapshot_after(*first).digest != snapshot_after(*second).digest
 
 
 def test_a_chain_without_members_has_no_digest() -> None:
-    """An older version would refuse it."""
+    """An older release would reject a snapshot with a digest."""
     assert snapshot_after(("SET", "a", "1"), has_members=False).digest == 0
 
 
 @pytest.mark.parametrize(
-    "one, other",
+    "first, second",
     [
         (None, "None"),
         (1, 1.0),
@@ -75,15 +78,13 @@ def test_a_chain_without_members_has_no_digest() -> None:
         (Map(a="1"), (("a", "1"),)),
     ],
 )
-def test_a_state_without_keys_is_hashed_as_a_whole(one: State, other: State) -> None:
-    """Whatever it is made of."""
-    digests = {digest_after(0, state, (), FirstRegister()) for state in (one, other)}
+def test_a_state_without_keys_is_hashed_as_a_whole(first: State, second: State) -> None:
+    digests = {digest_after(0, state, (), FirstRegister()) for state in (first, second)}
 
     assert len(digests) == 2
 
 
 def test_the_digest_covers_entries_that_are_not_strings() -> None:
-    """A machine of somebody's own may keep anything by key."""
     digests = {
         digest_after(0, Map(a=item), ("a",), MACHINE) for item in ((1, 2), (1, 3), "(1,2)", None)
     }
@@ -92,11 +93,13 @@ def test_the_digest_covers_entries_that_are_not_strings() -> None:
 
 
 def test_the_order_of_a_map_makes_no_difference() -> None:
-    """It is another one in each process."""
+    """A map's iteration order differs between processes."""
     names = [str(number) for number in range(50)]
-    forwards, backwards = Map[str, State](), Map[str, State]()
-    for one, other in zip(names, reversed(names), strict=True):
-        forwards, backwards = forwards.set(one, 1), backwards.set(other, 1)
+    forwards = Map[str, State]()
+    backwards = Map[str, State]()
+    for first, second in zip(names, reversed(names), strict=True):
+        forwards = forwards.set(first, 1)
+        backwards = backwards.set(second, 1)
 
     assert digest_after(3, forwards, (), FirstRegister()) == digest_after(
         3, backwards, (), FirstRegister()

@@ -1,4 +1,11 @@
-"""The outbox: what an event asks for, and that nobody can forget to save."""
+"""
+Tests the outbox: the saves, messages, timers, answers and trace events that an event causes.
+
+A replica does no I/O itself. Its base class detects changes of the durable state, so a strategy (a
+mixin) cannot forget to save. In that state, ``birth`` is the incarnation id, and ``votes_from`` is
+the first link on which the server may vote. ``install`` loads a snapshot, ``note`` records a trace
+event, and a ``memoryless`` server has no state yet.
+"""
 
 from dataclasses import replace
 
@@ -26,11 +33,10 @@ VALUE = link_of(write("x"))
 
 
 class ChangesDurableState(BaseReplicatedValue):
-    """A careless strategy: it changes what must survive a crash, and tells nobody."""
+    """A strategy that changes the durable state without requesting a save."""
 
     @override
     def timeout(self, timer: Timer) -> None:
-        """Change what must survive a crash."""
         super().timeout(timer)
         self.votes_from = 7
 
@@ -39,7 +45,6 @@ class ChangesDurableState(BaseReplicatedValue):
 
 
 def test_a_change_of_the_durable_state_is_saved_without_being_asked() -> None:
-    """No strategy can forget to save: the base class notices by itself (SavedBeforeSent)."""
     server = ManualReplica(ChangesDurableState)
     server.start()
 
@@ -49,7 +54,6 @@ def test_a_change_of_the_durable_state_is_saved_without_being_asked() -> None:
 
 
 def test_unchanged_state_is_not_saved_again() -> None:
-    """An event that leaves the durable state as it was costs no write."""
     server = ManualReplica(ChangesDurableState)
     server.timeout(Timer.SYNC)
 
@@ -57,12 +61,10 @@ def test_unchanged_state_is_not_saved_again() -> None:
 
 
 def test_nothing_is_saved_at_a_start_from_the_disk() -> None:
-    """What was loaded is on the disk already."""
     assert ManualReplica().start() == Outbox()
 
 
 def test_a_promise_is_saved_in_the_event_that_makes_it() -> None:
-    """The reply and the state that it reveals leave in one outbox."""
     outbox = ManualReplica().receive(Prepare(proposal_id=ProposalID(2, "B")))
 
     assert outbox.save is not None
@@ -71,7 +73,7 @@ def test_a_promise_is_saved_in_the_event_that_makes_it() -> None:
 
 
 def test_an_empty_server_saves_its_incarnation_id_before_it_sends_anything() -> None:
-    """Link 0 will name that life: a crash must not end it."""
+    """Link 0 will list this id, so the id must survive a crash."""
     server = ManualReplica(empty_disk=True)
 
     assert server.start().save == Save(state=server.state)
@@ -80,7 +82,6 @@ def test_an_empty_server_saves_its_incarnation_id_before_it_sends_anything() -> 
 
 
 def test_a_state_with_only_an_incarnation_id_counts_as_empty() -> None:
-    """It has not voted, so it takes nothing for granted; but it is the same life."""
     first = ManualReplica(empty_disk=True)
     restarted = ManualReplica(state=first.state)
 
@@ -90,14 +91,12 @@ def test_a_state_with_only_an_incarnation_id_counts_as_empty() -> None:
 
 
 def test_each_start_with_an_empty_disk_gets_a_new_incarnation_id() -> None:
-    """A birth names one life of one server: other chances, another name."""
     incarnation_ids = {ManualReplica(empty_disk=True, seed=seed).state.birth for seed in range(3)}
 
     assert len(incarnation_ids) == 3
 
 
 def test_a_server_resumes_where_it_was() -> None:
-    """All of the durable state comes back after a crash."""
     server = ManualReplica()
     server.receive(Accept(proposal_id=ProposalID(2, "B"), value=VALUE))
 
@@ -122,7 +121,6 @@ def test_a_server_resumes_where_it_was() -> None:
 
 
 def test_an_envelope_names_its_sender_and_link() -> None:
-    """The envelope names cluster, chain, link, sender and receiver."""
     server = ManualReplica(state=stored_state(instance=4))
 
     server.replica.send("B", Sync(votes_from=0))
@@ -140,7 +138,6 @@ def test_an_envelope_names_its_sender_and_link() -> None:
 
 
 def test_a_message_to_oneself_stays_off_the_network() -> None:
-    """A server hears itself at once: its own vote is saved with what it tells the others."""
     server = ManualReplica()
 
     server.replica.broadcast(Accept(proposal_id=ProposalID(2, "A"), value=VALUE))
@@ -153,7 +150,6 @@ def test_a_message_to_oneself_stays_off_the_network() -> None:
 
 
 def test_a_message_to_oneself_about_a_closed_link_is_dropped() -> None:
-    """What this server told itself about a link is no news once the link is decided."""
     server = ManualReplica()
     server.replica.send("A", Prepare(proposal_id=ProposalID(2, "A")))
 
@@ -165,7 +161,6 @@ def test_a_message_to_oneself_about_a_closed_link_is_dropped() -> None:
 
 
 def test_taking_the_outbox_empties_it() -> None:
-    """Its effects are forgotten: they happen once."""
     server = ManualReplica(state=stored_state(votes_from=0))
     server.receive(Prepare(proposal_id=ProposalID(2, "B")))
     server.replica.halt("stop")
@@ -178,7 +173,6 @@ def test_taking_the_outbox_empties_it() -> None:
 
 
 def test_of_several_changes_of_a_timer_the_last_one_counts() -> None:
-    """Within one event a timer ends up set once or cancelled."""
     server = ManualReplica()
 
     server.replica.set_timer(Timer.SYNC, 1.0)
@@ -193,7 +187,6 @@ def test_of_several_changes_of_a_timer_the_last_one_counts() -> None:
 
 
 def test_only_a_client_that_waits_here_is_answered() -> None:
-    """An outcome of another server's client is no answer of this one."""
     server = ManualReplica()
 
     server.replica.answer(request(), Refused(reason="no"))
@@ -202,7 +195,6 @@ def test_only_a_client_that_waits_here_is_answered() -> None:
 
 
 def test_a_client_is_answered_once_for_each_time_it_asked() -> None:
-    """The second outcome of one request tells nobody anything."""
     server = ManualReplica()
     server.write("x")
     answers = server.decide(link_of(write("x"))).answers
@@ -214,7 +206,6 @@ def test_a_client_is_answered_once_for_each_time_it_asked() -> None:
 
 
 def test_a_halt_carries_its_reason() -> None:
-    """The driver stops the server and says why."""
     server = ManualReplica()
 
     server.replica.halt("Move the file away.")
@@ -223,7 +214,6 @@ def test_a_halt_carries_its_reason() -> None:
 
 
 def test_every_trace_event_names_its_link() -> None:
-    """A viewer knows which link a fact is about."""
     server = ManualReplica(state=stored_state(instance=4))
 
     server.replica.note(EventKind.WAITING, "waits", waits_for="B")
@@ -234,7 +224,6 @@ def test_every_trace_event_names_its_link() -> None:
 
 
 def test_a_refusal_event_names_the_message_and_its_sender() -> None:
-    """A viewer sees which message of whom was refused, and why."""
     message = Prepare(proposal_id=ProposalID(1, "C"))
 
     outbox = ManualReplica().receive(message, sender="C")
@@ -251,11 +240,12 @@ def test_a_refusal_event_names_the_message_and_its_sender() -> None:
 
 
 def test_an_untraced_server_records_no_events() -> None:
-    """Notes are for the trace and the metrics; nothing else depends on them."""
     machine = FirstRegister()
-    traced, untraced = ManualReplica(machine=machine), ManualReplica(machine=machine)
+    traced = ManualReplica(machine=machine)
+    untraced = ManualReplica(machine=machine)
     untraced.replica.is_watched = False
-    number, link = ProposalID(2, "B"), link_of(write("x"))
+    number = ProposalID(2, "B")
+    link = link_of(write("x"))
 
     for message in (
         Prepare(proposal_id=ProposalID(1, "B")),  # It is refused: that number is the master's.
@@ -263,7 +253,8 @@ def test_an_untraced_server_records_no_events() -> None:
         Accept(proposal_id=number, value=link),
         Accepted(acceptor="B", proposal_id=number, value=link),
     ):
-        traced_outbox, untraced_outbox = traced.receive(message), untraced.receive(message)
+        traced_outbox = traced.receive(message)
+        untraced_outbox = untraced.receive(message)
 
         assert traced_outbox.events != ()
         assert untraced_outbox == replace(traced_outbox, events=())

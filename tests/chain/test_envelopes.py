@@ -1,4 +1,11 @@
-"""What reaches a server: the right chain, the right link, or silence."""
+"""
+Tests how a replica filters messages by the chain id and link number in their envelopes.
+
+Each event returns an outbox of effects. Strategies are mixins that extend the base class.
+``WhereAreYou`` requests a peer's position, and ``IAmAt`` is the reply: ``birth`` and ``asked_in``
+are incarnation ids, ``founding`` is link 0, and ``newborn`` means that the peer knows no chain.
+``go_on_alone`` forces a new one-member cluster.
+"""
 
 import pytest
 from tests.chain.support import (
@@ -55,7 +62,6 @@ MESSAGES_THAT_NEED_STATE: list[ChainMessage] = [
 
 
 def test_messages_of_another_chain_are_refused_and_their_sender_is_notified() -> None:
-    """Two chains must never be mixed; who keeps the other one should know."""
     server = ManualReplica()
 
     outbox = server.receive(PREPARE, chain_id="chain-2")
@@ -67,19 +73,21 @@ def test_messages_of_another_chain_are_refused_and_their_sender_is_notified() ->
 
 
 def test_a_chain_mismatch_report_is_not_answered_with_another() -> None:
-    """Two servers of two chains would tell each other for ever. It asks, to hear of a successor."""
+    """The servers would reply for ever. A position request reveals if a chain was replaced."""
     outbox = ManualReplica().receive(OtherChain(), chain_id="chain-2")
 
     assert [type(message) for _, message in sent(outbox)] == [WhereAreYou]
     assert ManualReplica().receive(OtherChain()) == Outbox()
 
 
-@pytest.mark.parametrize("own", [None, LEGACY_LINK_0])
-def test_an_empty_chain_id_matches_any_chain(own: object) -> None:
+@pytest.mark.parametrize("local_link_0", [None, LEGACY_LINK_0])
+def test_an_empty_chain_id_matches_any_chain(local_link_0: object) -> None:
     """Before link 0 is known, nobody can say that the chains differ."""
-    server = ManualReplica(state=stored_state(founding=LEGACY_LINK_0 if own else None, instance=0))
+    server = ManualReplica(
+        state=stored_state(founding=LEGACY_LINK_0 if local_link_0 else None, instance=0)
+    )
 
-    outbox = server.receive(PREPARE, chain_id="" if own else "chain-1")
+    outbox = server.receive(PREPARE, chain_id="" if local_link_0 else "chain-1")
 
     assert [type(message) for _, message in sent(outbox)] == [Promise]
 
@@ -90,14 +98,18 @@ def test_an_empty_chain_id_matches_any_chain(own: object) -> None:
         PREPARE,
         Accept(proposal_id=B2, value="x"),
         Accepted(acceptor="B", proposal_id=B2, value="x"),
-        *(m for m in MESSAGES_THAT_NEED_STATE if not isinstance(m, CatchUp | SnapshotPart)),
+        *(
+            message
+            for message in MESSAGES_THAT_NEED_STATE
+            if not isinstance(message, CatchUp | SnapshotPart)
+        ),
     ],
     ids=type,
 )
 def test_a_server_without_state_takes_no_part_in_a_chain(
     message: Prepare | Accept | ChainMessage,
 ) -> None:
-    """It does not know what it may have promised: silence, but for the trace."""
+    """The server does not know what it promised before it lost its disk."""
     server = ManualReplica(empty_disk=True)
 
     outbox = server.receive(message, instance=4)
@@ -107,7 +119,7 @@ def test_a_server_without_state_takes_no_part_in_a_chain(
 
 
 def test_a_server_without_state_votes_on_link_0() -> None:
-    """That takes all servers; from its vote on it has a memory."""
+    """Voting on link 0 is safe, because that link needs the votes of all servers."""
     server = ManualReplica(empty_disk=True)
 
     outbox = server.receive(PREPARE, chain_id="")
@@ -118,12 +130,12 @@ def test_a_server_without_state_votes_on_link_0() -> None:
 
 
 @pytest.mark.parametrize("message", [WhereAreYou(birth="b"), POSITION_REPORT], ids=type)
-@pytest.mark.parametrize("memoryless", [True, False])
+@pytest.mark.parametrize("empty_disk", [True, False])
 def test_a_position_request_and_its_reply_pass_every_check(
-    message: ChainMessage, memoryless: bool
+    message: ChainMessage, empty_disk: bool
 ) -> None:
-    """They come before the asker knows of any chain. The passive server has nothing to say."""
-    server = ManualReplica(empty_disk=memoryless)
+    """These messages are exchanged before the requester knows any chain."""
+    server = ManualReplica(empty_disk=empty_disk)
     server.start()
 
     assert server.receive(message, chain_id="chain-2") == Outbox()
@@ -131,10 +143,13 @@ def test_a_position_request_and_its_reply_pass_every_check(
 
 @pytest.mark.parametrize(
     "message",
-    [m for m in MESSAGES_THAT_NEED_STATE if type(m) in SHARED_MESSAGES and type(m) is not Forward],
+    [
+        message
+        for message in MESSAGES_THAT_NEED_STATE
+        if type(message) in SHARED_MESSAGES and type(message) is not Forward
+    ],
 )
 def test_the_base_class_ignores_messages_for_strategies(message: ChainMessage) -> None:
-    """Each is a hook: here it does nothing."""
     assert ManualReplica().receive(message) == Outbox()
 
 
@@ -151,34 +166,31 @@ def test_the_base_class_ignores_messages_for_strategies(message: ChainMessage) -
 def test_replies_about_other_links_change_nothing(
     message: Promise | Accepted | Nack, instance: int
 ) -> None:
-    """A server counts replies of the link in progress only; the others are late, or too early."""
     server = ManualReplica()
 
     assert server.receive(message, instance=instance) == Outbox()
 
 
 @pytest.mark.parametrize(
-    "instance, reason, words",
+    "instance, reason, expected_text",
     [(0, Reason.BEHIND, "link 0 is closed here"), (2, Reason.AHEAD, "link 2 is to come here")],
 )
 @pytest.mark.parametrize("message", [PREPARE, Accept(proposal_id=B2, value="x")], ids=type)
 def test_requests_about_other_links_get_no_vote(
-    message: Prepare | Accept, instance: int, reason: Reason, words: str
+    message: Prepare | Accept, instance: int, reason: Reason, expected_text: str
 ) -> None:
-    """A server votes on the link in progress only, and the trace says which link was asked for."""
     server = ManualReplica()
 
     outbox = server.receive(message, instance=instance)
 
     (refusal,) = events(outbox, EventKind.REFUSED)
     assert outbox == Outbox(events=(refusal,))
-    assert refusals(outbox) == [words]
+    assert refusals(outbox) == [expected_text]
     assert refusal.details["reason"] is reason
     assert refusal.details["asked"] == instance
 
 
 def test_a_late_acceptance_does_not_count_for_another_link() -> None:
-    """Acceptances of two links never add up to a quorum."""
     server = ManualReplica()
     link = link_of(write("x"))
     server.receive(Accepted(acceptor="B", proposal_id=B2, value=link), instance=0)
@@ -189,7 +201,6 @@ def test_a_late_acceptance_does_not_count_for_another_link() -> None:
 
 
 def test_the_joining_hooks_do_nothing_by_default() -> None:
-    """Neither their votes nor where they are; strategies do."""
     replica = ManualReplica().replica
 
     replica.go_on_alone()

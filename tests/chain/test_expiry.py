@@ -1,4 +1,13 @@
-"""Keys that end: Redis' commands for that, by the time that the chain tells."""
+"""
+Tests Redis's expiry commands, which here use a replicated clock in microseconds.
+
+``at`` sets that clock, ``dated`` adds the receiving server's Unix time to a command, ``bounded``
+adds a size limit, ``refusal`` returns a validation error, and ``ends`` lists expiry times. The
+register is a state machine that also has one value without a key.
+
+Three commands are our own. ``TIE k a v`` makes k, if its value is v, expire with the lease key a.
+``EXPIRED`` deletes keys that have expired. ``FINGERPRINT`` hashes keys for WATCH.
+"""
 
 from typing import Any
 
@@ -20,7 +29,7 @@ REACQUIRE_SHA = "86adac77e1e4eac7090cbbe12386ad98a2b4124c"
 
 
 def with_ttl(value: str, seconds: float) -> tuple[str, int]:
-    """Return what is kept of a *value* that ends so many *seconds* from now."""
+    """Return the stored entry for a *value* that expires in *seconds*."""
     return value, NOW + int(seconds * SECOND)
 
 
@@ -86,7 +95,7 @@ ATTACHED_KEY = {"k": ("v", ATTACHED, "a")}
         (EXPIRING, "PEXPIRETIME k 5000", EXPIRING, 15_000),
         (EXPIRED, "EXPIRED k k x", {}, 1),
         (EXPIRING, "EXPIRED k", EXPIRING, 0),
-        # What knows nothing of ends:
+        # Commands that are not about expiry:
         ({"k": with_ttl("1", 10)}, "INCR k", {"k": with_ttl("2", 10)}, 2),
         ({"k": with_ttl("1", 0)}, "INCR k", {"k": "1"}, 1),
         ({"k": with_ttl("x", 10)}, "INCR k", {"k": with_ttl("x", 10)}, "ERR"),
@@ -122,7 +131,7 @@ ATTACHED_KEY = {"k": ("v", ATTACHED, "a")}
 def test_a_command_does_what_redis_does(
     before: dict[str, Any], command: str, after: dict[str, Any], result: object
 ) -> None:
-    """What is over is not there, whether a link has removed it or not."""
+    """An expired key counts as missing, even before a link deletes it."""
     machine = Dictionary().at(NOW)
 
     actual_state, actual_result = apply_safely(machine, Map(before), tuple(command.split()))
@@ -132,7 +141,7 @@ def test_a_command_does_what_redis_does(
 
 
 @pytest.mark.parametrize(
-    "command, fault",
+    "command, expected_error",
     [
         ("SET k v EX 0", "ERR invalid expire time in 'set' command"),
         ("SET k v EX x", "ERR value is not an integer or out of range"),
@@ -159,13 +168,12 @@ def test_a_command_does_what_redis_does(
         (f"EVALSHA {EXTEND_SHA} 1 k v 9223372036854775807 0", "ERR syntax error"),
     ],
 )
-def test_invalid_arguments_get_the_errors_of_redis(command: str, fault: str) -> None:
-    """Before it is proposed."""
-    assert Dictionary().refusal(tuple(command.split())) == fault
+def test_invalid_arguments_get_the_errors_of_redis(command: str, expected_error: str) -> None:
+    assert Dictionary().refusal(tuple(command.split())) == expected_error
 
 
 @pytest.mark.parametrize(
-    "command, dated",
+    "command, expected",
     [
         ("EXPIREAT k 15 XX", "PEXPIRE k 10000 XX"),
         ("PEXPIREAT k 1", "PEXPIRE k -1"),
@@ -177,14 +185,20 @@ def test_invalid_arguments_get_the_errors_of_redis(command: str, fault: str) -> 
         ("SET EXAT 15", "SET EXAT 15"),
     ],
 )
-def test_the_receiving_server_turns_absolute_times_into_durations(command: str, dated: str) -> None:
-    """The chain knows no time of day: servers may differ in that, and people set it."""
-    assert with_durations(Dictionary().dated(tuple(command.split()), 5000)) == tuple(dated.split())
+def test_the_receiving_server_turns_absolute_times_into_durations(
+    command: str, expected: str
+) -> None:
+    """Wall clocks differ between servers and can be reset, so the chain does not use them."""
+    assert with_durations(Dictionary().dated(tuple(command.split()), 5000)) == tuple(
+        expected.split()
+    )
 
 
 def run(*commands: str, before: dict[str, Any] | None = None) -> list[Result]:
-    """Return the results of *commands*, each dated by a clock that is 7 ms ahead of the last."""
-    machine, state, results = Dictionary().at(NOW), Map(before or {}), []
+    """Return the results of *commands*. The wall clock advances by 7 ms for each command."""
+    machine = Dictionary().at(NOW)
+    state = Map(before or {})
+    results = []
     for number, command in enumerate(commands):
         timestamped = machine.dated(tuple(command.split()), 5000 + 7 * number)
         state, result = apply_safely(machine, state, timestamped)
@@ -195,16 +209,20 @@ def run(*commands: str, before: dict[str, Any] | None = None) -> list[Result]:
 @pytest.mark.parametrize(
     "command", ["PEXPIREAT k 15000", "EXPIREAT k 15", "SET k 1 EXAT 15", "GETEX k pxat 15000"]
 )
-@pytest.mark.parametrize("keeping", ["GET k", "INCR k", "SET k 2 KEEPTTL", "RENAME k k"])
-def test_pexpiretime_returns_the_time_that_was_set(command: str, keeping: str) -> None:
-    """However the clocks of the servers that are asked differ from the chain's."""
-    results = run("SET k 1", command, keeping, "PEXPIRETIME k", "EXPIRETIME k", "PTTL k")
+@pytest.mark.parametrize(
+    "ttl_preserving_command", ["GET k", "INCR k", "SET k 2 KEEPTTL", "RENAME k k"]
+)
+def test_pexpiretime_returns_the_time_that_was_set(
+    command: str, ttl_preserving_command: str
+) -> None:
+    results = run(
+        "SET k 1", command, ttl_preserving_command, "PEXPIRETIME k", "EXPIRETIME k", "PTTL k"
+    )
 
     assert results[3:] == [15000, 15, 9993]
 
 
 def test_a_new_duration_replaces_an_absolute_time() -> None:
-    """And a command that does nothing leaves it alone."""
     commands = ("SET k 1 PXAT 15000", "SET k 2 NX PXAT 1", "PEXPIRETIME k")
 
     assert run(*commands, "PEXPIRE k 100", "PEXPIRETIME k")[1:] == [False, 15000, 1, 5128]
@@ -222,13 +240,11 @@ def test_a_new_duration_replaces_an_absolute_time() -> None:
     ],
 )
 def test_an_expiry_in_the_past_leaves_no_key(command: str, result: Result) -> None:
-    """Not even for the next command of the same link."""
     assert run(command, "GET k", "DBSIZE", before=NO_TTL) == [result, None, 0]
 
 
 @pytest.mark.parametrize("command", ["SET k v EXAT 0", "SET k v PXAT -1", "GETEX k EXAT 0"])
 def test_an_absolute_time_must_be_positive(command: str) -> None:
-    """As in Redis."""
     name = command.split(maxsplit=1)[0].lower()
 
     assert run(command) == [Failure(f"ERR invalid expire time in '{name}' command")]
@@ -240,14 +256,14 @@ def test_an_absolute_time_must_be_positive(command: str) -> None:
 )
 def test_version_2_refuses_what_version_3_added(kind: str, command: str) -> None:
     """Servers of the second release refuse it too, so a mixed cluster agrees."""
-    machine, arguments = find_machine(kind), tuple(command.split())
+    machine = find_machine(kind)
+    arguments = tuple(command.split())
 
     assert machine.refusal(arguments) is None
     assert machine.of_version(2).refusal(arguments) is not None
 
 
 def test_watchers_get_values_without_their_expiry_times() -> None:
-    """And that a key is gone once a link removes it."""
     machine = Dictionary().at(NOW)
     for before, command, changes in (
         ({}, "SET k v EX 10", (("k", "v"),)),
@@ -260,7 +276,6 @@ def test_watchers_get_values_without_their_expiry_times() -> None:
 
 
 def test_the_value_without_a_key_can_expire() -> None:
-    """It is that of the empty key."""
     machine = find_machine("register").at(NOW)
 
     state, _ = machine.apply("hello", ("EXPIRE", "", "10"))
@@ -271,7 +286,6 @@ def test_the_value_without_a_key_can_expire() -> None:
 
 
 def test_a_machine_that_keeps_no_time_ignores_it() -> None:
-    """Nothing ends there, and no command needs the time of day."""
     machine = find_machine("dictionary").of_version(1)
 
     assert machine.at(5) is machine
@@ -280,7 +294,6 @@ def test_a_machine_that_keeps_no_time_ignores_it() -> None:
 
 
 def test_the_register_applies_expiry_and_size_limits_like_the_dictionary() -> None:
-    """What names a key is done by that."""
     machine = Register()
 
     assert machine.dated(("EXPIREAT", "k", "15"), 5000) == ("EXPIREAT", "k", "15", "NOW", "5000")
@@ -288,7 +301,6 @@ def test_the_register_applies_expiry_and_size_limits_like_the_dictionary() -> No
 
 
 def test_memory_is_counted_in_bytes() -> None:
-    """Of the key and its text; nothing else is asked of memory."""
     machine = Dictionary()
 
     assert machine.apply(Map({"k": "é"}), ("MEMORY", "USAGE", "k"))[1] == 3
@@ -297,8 +309,9 @@ def test_memory_is_counted_in_bytes() -> None:
 
 
 def test_flushdb_revokes_held_locks_and_deletes_all_other_keys() -> None:
-    """A revoked key ends when it would have; the second release deletes it, too."""
-    held_lock, revoked_lock = '{"holder": "ann", "hold": "5f"}', '{"holder": "ann", "lost": "5f"}'
+    """Revoking renames "hold", the acquisition's id, to "lost", and keeps the expiry time."""
+    held_lock = '{"holder": "ann", "hold": "5f"}'
+    revoked_lock = '{"holder": "ann", "lost": "5f"}'
     state = Map(
         {
             **LEASE_KEY,
@@ -325,7 +338,7 @@ def test_flushdb_revokes_held_locks_and_deletes_all_other_keys() -> None:
 
 
 def test_two_absolute_times_are_compared_as_they_were_given() -> None:
-    """The same moment is neither later nor earlier, although the chain's time has fallen behind."""
+    """Equal Unix times must compare as equal, even if the replicated clock has fallen behind."""
     state, _ = Dictionary().apply(Map(), ("SET", "k", "v", "PXAT", "9000", "NOW", "1000"))
     earlier = ("PEXPIREAT", "k", "9000", "LT", "NOW", "2000")
 

@@ -1,4 +1,8 @@
-"""The index of expiry times stays in order, however its keys come and go."""
+"""
+Tests the index that keeps keys sorted by expiry time, in buckets of limited size.
+
+An expiring entry is a pair (value, expiry time). ``machine.ends`` finds them by a full scan.
+"""
 
 from random import Random
 
@@ -11,14 +15,18 @@ from multipaxos.machines.dictionary import Dictionary
 
 
 def test_the_index_agrees_with_a_full_scan_of_the_state(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No run grows long, and a copy leaves its original alone."""
     monkeypatch.setattr(expiry_index, "BUCKET_SIZE_MAX", 4)
-    rng, machine, index, state, expired = Random(1), Dictionary(), ExpiryIndex(), Map(), []
+    rng = Random(1)
+    machine = Dictionary()
+    index = ExpiryIndex()
+    state = Map()
+    expired = []
     for _ in range(300):
         keys = [str(number) for number in rng.sample(range(40), 3)]
         state = state.update({key: rng.choice(["v", ("v", rng.randint(1, 9))]) for key in keys})
 
-        original, index = index, index.copy()
+        original = index
+        index = original.copy()
         index.update_keys(machine, state, keys)
 
         assert original.expired_keys(7, 12) == expired

@@ -1,4 +1,9 @@
-"""A user's machine that overflows the stack fails one command, and alike on every server."""
+"""
+Tests that a stack overflow in a user's state machine has the same outcome on every server.
+
+Servers call the machine at different stack depths, so the wrapper ``GuardedMachine`` retries an
+overflowing call on the fresh stack of a new thread. ``forms`` is a machine's command table.
+"""
 
 import json
 import sys
@@ -28,7 +33,7 @@ def descend(depth: int, then: Callable[[], Any] = int) -> Any:
 
 
 class RecursiveMachine(StateMachine):
-    """Recurses as deeply as it is told, in each of its methods."""
+    """Recurses to a given depth. WRAP turns the overflow into another exception."""
 
     kind = "deep"
     forms: ClassVar = {
@@ -44,7 +49,10 @@ class RecursiveMachine(StateMachine):
     def apply(self, state: Any, command: Command) -> tuple[State, Result]:
         name, text = command
         try:
-            json.loads(text) if name == "PARSE" else descend(int(text))
+            if name == "PARSE":
+                json.loads(text)
+            else:
+                descend(int(text))
         except RecursionError:
             if name == "WRAP":
                 raise ValueError("too deep") from None
@@ -61,7 +69,6 @@ class RecursiveMachine(StateMachine):
 
 
 def test_deeply_nested_json_fails_only_its_command() -> None:
-    """The server logs why."""
     logged: list[str] = []
     machine = GuardedMachine(RecursiveMachine(), logged.append)
 
@@ -72,8 +79,8 @@ def test_deeply_nested_json_fails_only_its_command() -> None:
 
 @pytest.mark.parametrize("name", ["DESCEND", "WRAP"])
 def test_the_outcome_does_not_depend_on_the_depth_of_the_caller(name: str) -> None:
-    """That holds on both sides of the limit, and if the machine raises another error instead."""
-    machine, limit = GuardedMachine(RecursiveMachine()), sys.getrecursionlimit()
+    machine = GuardedMachine(RecursiveMachine())
+    limit = sys.getrecursionlimit()
     commands = [(name, str(depth)) for depth in (limit // 2, *range(limit - 12, limit))]
 
     def outcomes() -> list[bool]:
@@ -84,8 +91,8 @@ def test_the_outcome_does_not_depend_on_the_depth_of_the_caller(name: str) -> No
 
 
 def test_the_other_methods_get_the_same_stack_depth() -> None:
-    """If even that is too little, they fail like with any other error."""
-    machine, limit = GuardedMachine(RecursiveMachine()), sys.getrecursionlimit()
+    machine = GuardedMachine(RecursiveMachine())
+    limit = sys.getrecursionlimit()
 
     assert descend(limit - 300, lambda: machine.summary(limit - 50)) == "fine"
     assert descend(limit - 300, lambda: machine.upgraded(limit - 50)) == 0

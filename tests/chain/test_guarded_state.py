@@ -1,4 +1,10 @@
-"""Only ``chain`` changes the state that guards the data, and a server checks what it saves."""
+"""
+Tests two protections for the replica's attributes on which safety depends.
+
+These are its votes, its link number (instance), its lease, link 0 (founding) and its incarnation id
+(birth). Only the package ``chain`` may assign them. And the driver, which performs the replica's
+I/O, halts the server if the link number or the promise decreases.
+"""
 
 import ast
 import re
@@ -25,7 +31,7 @@ UNRELATED_ATTRIBUTES = {
     "runtime/storage/link_rows.py": {"self.instance"},
     "speed/transfer.py": {"self.founding"},
 }
-"""These attributes have the same names, but do not belong to a replicated value."""
+"""These attributes have the same names, but do not belong to a replica."""
 
 
 def assigned_in(path):
@@ -38,7 +44,7 @@ def assigned_in(path):
 
 
 def test_only_the_chain_package_assigns_the_guarded_state():
-    """The bugs on switches are wrong on purpose."""
+    """The injected bugs in instruments/bugs are exempt: they are wrong on purpose."""
     names = (path.relative_to(SOURCE).as_posix() for path in SOURCE.rglob("*.py"))
     outside = [name for name in names if not name.startswith(("chain/", "instruments/bugs/"))]
 
@@ -47,22 +53,24 @@ def test_only_the_chain_package_assigns_the_guarded_state():
     assert assignments == UNRELATED_ATTRIBUTES
 
 
-@pytest.mark.parametrize("fault", ["the instance has gone back", "the promise has fallen"])
-def test_a_server_whose_state_regresses_halts_before_it_saves_or_sends(fault):
-    """It also does so if the save could have waited."""
+@pytest.mark.parametrize("expected_error", ["the instance has gone back", "the promise has fallen"])
+def test_a_server_whose_state_regresses_halts_before_it_saves_or_sends(expected_error):
     cluster = Cluster(has_master=False)
     cluster.may_halt = True
     cluster.ask("SET key value")
-    replica, driver, effects = cluster.server.replica, cluster.server.driver, []
+    replica = cluster.server.replica
+    driver = cluster.server.driver
+    effects = []
     driver.run(replica.paxos.receive_prepare, Prepare(proposal_id=ProposalID(99, "B")))
     driver.storage.save = driver._send = effects.append  # noqa: SLF001
 
     def go_back():
         replica.send("B", OtherChain())
-        replica.instance -= "instance" in fault
+        if "instance" in expected_error:
+            replica.instance -= 1
         replica.paxos.state = NO_VOTES
 
-    with pytest.raises(AssertionError, match=fault):
+    with pytest.raises(AssertionError, match=expected_error):
         driver.run(go_back)
 
     assert (driver.halted, effects) == (True, [])

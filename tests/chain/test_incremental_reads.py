@@ -1,4 +1,9 @@
-"""Reads in steps: they find what the same commands find in one go."""
+"""
+Tests that reads of all keys, such as KEYS, give the same results when they run in small steps.
+
+Between the steps, a server can do other work. ``at`` sets the state machine's clock,
+``FirstDictionary`` is its version 1, and our command GETPREFIX reads the keys with a prefix.
+"""
 
 from collections.abc import Generator
 from typing import TypeVar
@@ -24,11 +29,11 @@ DICTIONARY = PipelinedMachine(Dictionary())
 KEYS = [f"key {number} é" for number in range(3 * KEYS_PER_STEP)]
 NOW = 10
 STATE = Map({key: ("text", NOW + index % 3 - 1) for index, key in enumerate(KEYS)} | {"a": "stays"})
-"""Of the keys that end, one in three is over, and one in three ends right now."""
+"""Of the keys with an expiry time, a third have expired, and a third expire right now."""
 
 
 def run_to_completion(steps: Generator[None, None, T]) -> tuple[T, int]:
-    """Return what *steps* lead to, and how many they are."""
+    """Return the generator's result and its number of steps."""
     count = 0
     while True:
         try:
@@ -40,7 +45,7 @@ def run_to_completion(steps: Generator[None, None, T]) -> tuple[T, int]:
 
 
 def read(command: Command, scan_index: ScanIndex | None = None) -> Result:
-    """Read by steps, of which there are several."""
+    """Run *command* incrementally, and check that it takes several steps."""
     scan_index = scan_index or ScanIndex(STATE)
     result, count = run_to_completion(
         read_incrementally(Dictionary().at(NOW), STATE, command, {0: scan_index})
@@ -49,7 +54,7 @@ def read(command: Command, scan_index: ScanIndex | None = None) -> Result:
     return result
 
 
-@pytest.mark.uncounted
+@pytest.mark.uncounted  # Runs without coverage tracing.
 @pytest.mark.parametrize(
     "command",
     [
@@ -68,7 +73,6 @@ def read(command: Command, scan_index: ScanIndex | None = None) -> Result:
     ids=str,
 )
 def test_an_incremental_read_equals_a_read_at_once(command: Command) -> None:
-    """Cursors, order, and keys whose time is over included."""
     assert read(command) == DICTIONARY.at(NOW).apply(STATE, command)[1]
 
 
@@ -82,7 +86,7 @@ def test_the_results_of_many_incremental_reads_are_bounded(monkeypatch: pytest.M
 
 
 def test_a_scan_finds_every_key_that_existed_throughout() -> None:
-    """Keys come and go between its parts, and the order is made while that happens."""
+    """Keys are added while the index is being built."""
     first, *others = KEYS[:10]
     scan_index = ScanIndex(STATE.delete(first))
     build_steps = scan_index.build()
@@ -106,7 +110,7 @@ def test_a_scan_finds_every_key_that_existed_throughout() -> None:
 
 
 def test_a_scan_index_is_rebuilt_when_the_state_outgrows_it() -> None:
-    """It is not kept up for ever: what came and went would stay in it."""
+    """Otherwise deleted keys would stay in the index for ever."""
     scan_index = ScanIndex(Map())
     scan_index.add(KEYS[:KEYS_PER_STEP])
     assert not scan_index.needs_rebuild
@@ -117,14 +121,12 @@ def test_a_scan_index_is_rebuilt_when_the_state_outgrows_it() -> None:
 
 
 def test_an_invalid_incremental_read_returns_an_error() -> None:
-    """As it is in one go: a chain may keep an older version of the dictionary."""
     steps = read_incrementally(FirstDictionary(), Map(), ("RANDOMKEY",), {})
 
     assert "unknown command" in str(run_to_completion(steps)[0])
 
 
 def test_many_strings_are_sorted_in_steps() -> None:
-    """Each step has a few thousand, however many there are."""
     strings = [str(number * 7919 % 20_011) for number in range(20_000)]
 
     ordered, steps = run_to_completion(sort_incrementally([*strings, "", "x", "x"]))
@@ -134,7 +136,7 @@ def test_many_strings_are_sorted_in_steps() -> None:
 
 
 def test_a_pattern_that_takes_long_to_compile_is_refused() -> None:
-    """That cannot be done in steps."""
+    """Compiling a pattern cannot be split into steps."""
     steps = read_incrementally(Dictionary(), Map(), ("KEYS", "[a-\uffff]" * 200), {})
 
     assert run_to_completion(steps)[0] == PATTERN_TOO_COMPLEX

@@ -1,4 +1,9 @@
-"""A long request is measured once, and handled in pieces. Nothing else about it differs."""
+"""
+Tests that a large request behaves like any other, although it is encoded and hashed in chunks.
+
+``measure_if_large`` wraps it in a ``LargeRequest``, which caches its size and keys. The digest is
+the checksum by which servers compare their states. ``from_a`` addresses a message from server A.
+"""
 
 from itertools import chain
 
@@ -29,64 +34,65 @@ LARGE_PIPELINE = pack([("SET", f"k{index}", '",😀\0' * 100_000) for index in r
 
 
 @pytest.fixture
-def tiny_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let a few characters fill a piece."""
+def tiny_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chunking, "CHUNK_ITEMS", 3)
     monkeypatch.setattr(chunking, "CHUNK_CHARACTERS", 5)
     monkeypatch.setattr(chunked_json, "CHUNK_CHARACTERS", 5)
 
 
-@pytest.mark.usefixtures("tiny_pieces")
+@pytest.mark.usefixtures("tiny_chunks")
 @given(ARGUMENTS)
-def test_words_have_the_same_json_in_pieces(words: tuple[str, ...]) -> None:
-    """Even those that look like what stands between two."""
-    unchunked = to_json(words)
+def test_arguments_have_the_same_json_in_chunks(arguments: tuple[str, ...]) -> None:
+    unchunked = to_json(arguments)
 
-    assert b"".join(chunked_json.encode_strings(words)) == unchunked
-    assert chunked_json.decode_strings(Raw(unchunked)) == words
+    assert b"".join(chunked_json.encode_strings(arguments)) == unchunked
+    assert chunked_json.decode_strings(Raw(unchunked)) == arguments
 
 
-@pytest.mark.usefixtures("tiny_pieces")
-@pytest.mark.parametrize("word", ["", "ab", ",", '",', '","', "\\"])
-def test_no_word_has_a_list_decoded_at_once(word: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A client chooses the words."""
-    lengths, decode = [], chunked_json.decode
+@pytest.mark.usefixtures("tiny_chunks")
+@pytest.mark.parametrize("argument", ["", "ab", ",", '",', '","', "\\"])
+def test_no_argument_can_prevent_chunked_decoding(
+    argument: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A client can send arguments that look like JSON separators."""
+    lengths = []
+    decode = chunked_json.decode
     monkeypatch.setattr(
         chunked_json,
         "decode",
         lambda *arguments: lengths.append(len(arguments[0])) or decode(*arguments),
     )
 
-    assert chunked_json.decode_strings(Raw(to_json([word] * 100))) == (word,) * 100
+    assert chunked_json.decode_strings(Raw(to_json([argument] * 100))) == (argument,) * 100
     assert max(lengths) < 20
 
 
-@pytest.mark.usefixtures("tiny_pieces")
+@pytest.mark.usefixtures("tiny_chunks")
 @pytest.mark.parametrize(
-    "wrong",
+    "malformed_json",
     [b"[]", b'["abcdef","b",]', b'[1,"abcdef","b"]', b'["abcdef","b"', b'{"abcdef":"a","b":"c"}'],
 )
-def test_anything_but_a_list_of_words_is_malformed(wrong: bytes) -> None:
-    """Wherever it is cut."""
+def test_anything_but_a_list_of_strings_is_malformed(malformed_json: bytes) -> None:
     with pytest.raises(MalformedDatagramError):
-        chunked_json.decode_strings(Raw(wrong))
+        chunked_json.decode_strings(Raw(malformed_json))
 
 
 def test_an_unknown_object_raises_a_type_error_and_not_a_slow_encoding_error() -> None:
-    """Any other unknown object is a programming error."""
     with pytest.raises(TypeError, match="object has no form in JSON"):
         to_json([object()], fail_if_slow=True)
 
 
-@pytest.mark.usefixtures("tiny_pieces")
+@pytest.mark.usefixtures("tiny_chunks")
 @given(st.lists(ARGUMENTS, min_size=1, max_size=4), st.booleans())
-def test_its_measures_are_those_of_the_plain_request(keys: list[tuple], clears: bool) -> None:
-    """Servers must agree on the order of its keys, whether they have measured it or not."""
+def test_cached_sizes_and_keys_match_the_ordinary_request(
+    keys: list[tuple], has_flush: bool
+) -> None:
+    """Servers must agree on the order of the keys, whether or not they have cached them."""
     commands = [
         append_database(("DEL", *command_keys), index)
         for index, command_keys in enumerate(keys * 2)
     ]
-    ordinary = pack_transaction({"w": None}, [*commands, *[("FLUSHDB",)] * clears, commands[0]])
+    ordinary = pack_transaction({"w": None}, [*commands, *[("FLUSHDB",)] * has_flush, commands[0]])
 
     large = LargeRequest(ordinary)
 
@@ -101,8 +107,8 @@ def test_its_measures_are_those_of_the_plain_request(keys: list[tuple], clears: 
 
 @given(ARGUMENTS, ARGUMENTS)
 def test_many_keys_are_found_as_in_a_set(keys: tuple[str, ...], wanted: tuple[str, ...]) -> None:
-    """A read must wait if a link in flight has its key."""
-    indexed_keys, common_keys = chunking.IndexedKeyTuple(keys), {*keys} & {*wanted}
+    indexed_keys = chunking.IndexedKeyTuple(keys)
+    common_keys = {*keys} & {*wanted}
 
     assert indexed_keys.isdisjoint(wanted) == (not common_keys)
     assert (
@@ -112,10 +118,10 @@ def test_many_keys_are_found_as_in_a_set(keys: tuple[str, ...], wanted: tuple[st
     )
 
 
-@pytest.mark.usefixtures("tiny_pieces")
+@pytest.mark.usefixtures("tiny_chunks")
 @given(ARGUMENTS)
-def test_the_digest_is_the_same_in_pieces(keys: tuple[str, ...]) -> None:
-    """Earlier releases compute it at once."""
+def test_the_digest_is_the_same_in_chunks(keys: tuple[str, ...]) -> None:
+    """Earlier releases compute the digest without chunks."""
     state = Map(chain(zip(keys[::3], keys, strict=False), [(keys[-1], ("v", 7))]))
     unchunked = state_machine.digest_after(5, state, keys, MACHINE)
 
@@ -125,7 +131,6 @@ def test_the_digest_is_the_same_in_pieces(keys: tuple[str, ...]) -> None:
 
 
 def test_a_malformed_pipeline_is_not_measured() -> None:
-    """It is refused as ever."""
     command = ("PIPELINE", *["x"] * LARGE_ARGUMENT_COUNT)
 
     assert measure_if_large(command, MACHINE) is command
@@ -134,7 +139,7 @@ def test_a_malformed_pipeline_is_not_measured() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [Forward, Accept, Decided])
 def test_a_large_request_has_the_same_wire_format_as_an_ordinary_one(kind: type) -> None:
-    """So earlier releases read it. It is never encoded at once, and it arrives measured."""
+    """Earlier releases must be able to decode the request."""
 
     def envelope_of(command: tuple[str, ...]) -> object:
         short = Update(request_id=RequestID("b", 1), command=("INCR", "n"), since=1)
@@ -162,8 +167,9 @@ def test_a_large_request_has_the_same_wire_format_as_an_ordinary_one(kind: type)
 
 
 def test_a_collection_has_the_same_digest_in_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Servers of 0.5.0 compute it at once."""
-    machine, push = Dictionary(), ("RPUSH", "list", *(f"é{index}" for index in range(300)))
+    """Release 0.5.0 computes the digest without chunks."""
+    machine = Dictionary()
+    push = ("RPUSH", "list", *(f"é{index}" for index in range(300)))
     unchunked = machine.apply(machine.initial(), push)
     monkeypatch.setattr(tree, "CHUNK_CHARACTERS", 0)
 

@@ -1,4 +1,10 @@
-"""Learning: links are applied in order, each once, whether learned one by one or by catch-up."""
+"""
+Tests that a replica applies links in order and once, whether from votes or from a snapshot.
+
+Each event returns an outbox of effects. ``Founding`` is link 0, ``Nothing`` is a no-op link, and
+``paxos.wish`` is the value that the server wants to propose. A session records a client's newest
+write; sessions below link ``forgotten_before`` may have been evicted.
+"""
 
 import pytest
 from tests.chain.support import (
@@ -36,7 +42,6 @@ VALUE = link_of(write("x"))
 
 
 def test_a_quorum_of_acceptances_closes_the_link() -> None:
-    """The link goes into the history with the state that follows from it, in one save."""
     server = ManualReplica()
 
     outbox = server.decide(VALUE)
@@ -49,7 +54,6 @@ def test_a_quorum_of_acceptances_closes_the_link() -> None:
 
 
 def test_the_resolved_event_lists_the_quorum() -> None:
-    """A viewer can draw which acceptors decided what, under which number."""
     (event,) = events(ManualReplica().decide(VALUE), EventKind.RESOLVED)
 
     assert event.text == "link 1 is decided"
@@ -62,14 +66,12 @@ def test_the_resolved_event_lists_the_quorum() -> None:
 
 
 def test_one_acceptance_closes_nothing() -> None:
-    """A minority's acceptance is no decision."""
     outbox = ManualReplica().receive(Accepted(acceptor="B", proposal_id=B2, value=VALUE))
 
     assert outbox == Outbox()
 
 
 def test_a_client_is_answered_by_whichever_server_it_waits_at() -> None:
-    """Any server that learns the link answers its own clients, with the result."""
     server = ManualReplica()
     server.submit(request(1, "reader"), ("GET",))
 
@@ -82,7 +84,6 @@ def test_a_client_is_answered_by_whichever_server_it_waits_at() -> None:
 
 
 def test_link_0_sets_the_chain_id() -> None:
-    """From then on every envelope carries the name."""
     server = ManualReplica(state=stored_state(founding=None, instance=0))
     assert server.replica.chain_id == ""
 
@@ -94,7 +95,6 @@ def test_link_0_sets_the_chain_id() -> None:
 
 
 def test_the_chain_names_its_master() -> None:
-    """The newest NewMaster link below the instance in progress counts."""
     server = ManualReplica()
     assert server.replica.master is None
 
@@ -104,7 +104,6 @@ def test_the_chain_names_its_master() -> None:
 
 
 def test_votes_belong_to_one_instance() -> None:
-    """The next link begins with no promise; lower numbers are welcome again."""
     server = ManualReplica()
     server.receive(Prepare(proposal_id=ProposalID(9, "C")), sender="C")
 
@@ -115,7 +114,6 @@ def test_votes_belong_to_one_instance() -> None:
 
 
 def test_clients_beyond_sessions_max_are_forgotten() -> None:
-    """The chain remembers *sessions_max* clients, as the settings say."""
     server = ManualReplica(settings=Settings(sessions_max=2))
 
     server.decide(link_of(*(write("x", client=name) for name in ("one", "two", "three"))))
@@ -127,13 +125,11 @@ def test_clients_beyond_sessions_max_are_forgotten() -> None:
 
 
 def install_snapshot(server: ManualReplica, instance: int, snapshot: Snapshot) -> Outbox:
-    """Let *server* take over *snapshot*."""
     server.replica.install(instance, LEGACY_LINK_0, snapshot)
     return server.replica.take_outbox()
 
 
 def test_a_catch_up_replaces_the_whole_state() -> None:
-    """Instance, value, sessions, master and chain come as one, with a fresh vote."""
     server = ManualReplica(state=stored_state(founding=None, instance=0))
     server.receive(Prepare(proposal_id=B2))
     snapshot = Snapshot(value="x", master=MASTER_B, forgotten_before=3)
@@ -149,7 +145,6 @@ def test_a_catch_up_replaces_the_whole_state() -> None:
 
 
 def test_clients_whose_updates_are_in_the_skipped_links_are_answered() -> None:
-    """Their outcome is in the sessions: chosen, or not known any more."""
     server = ManualReplica()
     server.write("1", 1, "one")
     server.write("2", 1, "two")
@@ -161,7 +156,7 @@ def test_clients_whose_updates_are_in_the_skipped_links_are_answered() -> None:
 
     outbox = install_snapshot(server, 8, Snapshot(sessions=sessions))
 
-    assert [(a.request_id, type(a.outcome)) for a in outbox.answers] == [
+    assert [(answer.request_id, type(answer.outcome)) for answer in outbox.answers] == [
         (request(1, "one"), Chosen),
         (request(1, "two"), Unknown),
     ]
@@ -169,7 +164,6 @@ def test_clients_whose_updates_are_in_the_skipped_links_are_answered() -> None:
 
 
 def test_updates_missing_from_the_skipped_links_are_proposed_next() -> None:
-    """A catch-up drops no client's update."""
     server = ManualReplica()
     server.write("x")
 
@@ -179,7 +173,7 @@ def test_updates_missing_from_the_skipped_links_are_proposed_next() -> None:
 
 
 def test_reads_stay_queued_through_a_catch_up() -> None:
-    """Their result is in no session, even where a write of that number is."""
+    """Sessions hold no results of reads, even if a write had the same sequence number."""
     server = ManualReplica()
     server.submit(request(1, "one"), ("GET",))
 
@@ -193,7 +187,6 @@ def test_reads_stay_queued_through_a_catch_up() -> None:
 
 @pytest.mark.parametrize("instance", [0, 1])
 def test_a_chain_never_goes_back(instance: int) -> None:
-    """Nobody takes over fewer links than it has (AppliedOnce)."""
     server = ManualReplica()
 
     with pytest.raises(AssertionError, match="AppliedOnce"):
@@ -201,7 +194,6 @@ def test_a_chain_never_goes_back(instance: int) -> None:
 
 
 def test_only_link_0_sets_the_chain_id() -> None:
-    """A link is told from link 0 by its kind only: no other kind names the chain."""
     server = ManualReplica()
 
     server.decide(Nothing())

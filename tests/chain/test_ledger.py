@@ -1,4 +1,10 @@
-"""Applying links: every request once, whoever repeats it, and what the chain may forget."""
+"""
+Tests ``apply_link``, which applies a decided link to the state, each request at most once.
+
+A session records a client's newest write and its result. Sessions below link ``forgotten_before``
+may have been evicted. A request's ``since`` is the link that was in progress when it was first
+sent. The charter holds the members and the replicated settings (rules).
+"""
 
 from dataclasses import replace
 from typing import ClassVar
@@ -51,13 +57,12 @@ Outcomes = tuple[tuple[RequestID, Outcome], ...]
 def apply_to_register(
     snapshot: Snapshot, number: int, link: Link, *, sessions_max: int = 256
 ) -> tuple[Snapshot, Outcomes]:
-    """Apply *link* to a register."""
     effect = apply_link(snapshot, number, link, machine=Register(), sessions_max=sessions_max)
     return effect.snapshot, effect.outcomes
 
 
 def snapshot_after(*links: Link, sessions_max: int = 256) -> Snapshot:
-    """Return what *links*, from link 1 on, amount to."""
+    """Return the state after *links*, which are numbered from 1."""
     snapshot = Snapshot()
     for number, link in enumerate(links, start=1):
         snapshot, _ = apply_to_register(snapshot, number, link, sessions_max=sessions_max)
@@ -68,7 +73,6 @@ def snapshot_after(*links: Link, sessions_max: int = 256) -> Snapshot:
 
 
 def test_updates_of_a_link_are_applied_in_their_order() -> None:
-    """The last one of a link wins, and each is answered with the link's number."""
     snapshot, outcomes = apply_to_register(
         Snapshot(), 4, link_of(write("x", client="one"), write("y", client="two"))
     )
@@ -81,7 +85,6 @@ def test_updates_of_a_link_are_applied_in_their_order() -> None:
 
 
 def test_a_new_master_is_recorded_and_the_value_stays() -> None:
-    """A NewMaster link changes the master, and nothing else."""
     before = snapshot_after(link_of(write("x")))
 
     snapshot, outcomes = apply_to_register(before, 2, MASTER_B)
@@ -92,7 +95,6 @@ def test_a_new_master_is_recorded_and_the_value_stays() -> None:
 
 
 def test_the_latest_master_link_wins() -> None:
-    """A renewal or another election replaces the master that was named before."""
     newer = NewMaster(uid="C", lease_seconds=3.0, bid="b")
 
     assert snapshot_after(MASTER_B, newer, link_of(write("x"))).master == newer
@@ -100,14 +102,12 @@ def test_the_latest_master_link_wins() -> None:
 
 @pytest.mark.parametrize("link", [Nothing(), LEGACY_LINK_0])
 def test_other_links_change_nothing(link: Link) -> None:
-    """Neither link 0 nor a no-op concerns the state machine."""
     before = snapshot_after(MASTER_B, link_of(write("x")))
 
     assert apply_to_register(before, 3, link) == (before, ())
 
 
 def test_replaying_links_gives_the_same_state() -> None:
-    """Nobody waits for the results of these any more."""
     links: tuple[Link, ...] = (link_of(write("x")), MASTER_B, link_of(read(), write("y", 2)))
 
     replayed = replay(
@@ -124,7 +124,6 @@ def test_replaying_links_gives_the_same_state() -> None:
 
 
 def test_a_request_that_two_links_hold_is_applied_once() -> None:
-    """A retry of an old write does not bring the old value back; it is answered as at first."""
     before = snapshot_after(link_of(write("x", client="one")), link_of(write("y", client="two")))
 
     snapshot, outcomes = apply_to_register(before, 3, link_of(write("x", client="one")))
@@ -134,7 +133,6 @@ def test_a_request_that_two_links_hold_is_applied_once() -> None:
 
 
 def test_a_request_that_appears_twice_in_a_link_is_applied_once() -> None:
-    """Two copies of one request in one link count as one."""
     snapshot, outcomes = apply_to_register(
         Snapshot(),
         1,
@@ -146,7 +144,6 @@ def test_a_request_that_appears_twice_in_a_link_is_applied_once() -> None:
 
 
 def test_a_later_request_of_the_same_client_is_applied() -> None:
-    """A client's requests follow one another."""
     snapshot = snapshot_after(link_of(write("x", 1)), link_of(write("y", 2)))
 
     assert snapshot.value == "y"
@@ -154,7 +151,7 @@ def test_a_later_request_of_the_same_client_is_applied() -> None:
 
 
 def test_an_earlier_request_of_the_same_client_is_skipped() -> None:
-    """Whether it was applied is not remembered: nobody may apply it now."""
+    """The session no longer shows whether the earlier request was applied."""
     before = snapshot_after(link_of(write("y", 2)))
 
     snapshot, outcomes = apply_to_register(before, 2, link_of(write("x", 1)))
@@ -166,7 +163,6 @@ def test_an_earlier_request_of_the_same_client_is_skipped() -> None:
 
 
 def test_a_read_in_the_chain_sees_the_links_before_it() -> None:
-    """It reads what the updates before it left, in its own link too, and needs no memory."""
     before = snapshot_after(link_of(write("x", client="one")))
 
     snapshot, outcomes = apply_to_register(
@@ -179,7 +175,6 @@ def test_a_read_in_the_chain_sees_the_links_before_it() -> None:
 
 
 def test_a_read_that_two_links_hold_is_read_again() -> None:
-    """To read twice is harmless: the later answer is as good."""
     before = snapshot_after(link_of(read()), link_of(write("x")))
 
     _, outcomes = apply_to_register(before, 3, link_of(read()))
@@ -188,7 +183,6 @@ def test_a_read_that_two_links_hold_is_read_again() -> None:
 
 
 def test_snapshots_are_never_changed_in_place() -> None:
-    """What a server saved or sent stays as it was while the chain goes on."""
     before = snapshot_after(link_of(write("x", client="one")))
 
     apply_to_register(before, 2, link_of(write("y", client="two")))
@@ -200,7 +194,6 @@ def test_snapshots_are_never_changed_in_place() -> None:
 
 
 def test_the_least_recently_used_session_is_evicted() -> None:
-    """Of more clients than *sessions_max* the chain remembers those that wrote last."""
     snapshot = snapshot_after(
         link_of(write("1", 1, "one")),
         link_of(write("2", 1, "two")),
@@ -214,7 +207,6 @@ def test_the_least_recently_used_session_is_evicted() -> None:
 
 
 def test_no_session_is_evicted_below_the_limit() -> None:
-    """As many clients as *sessions_max* are all remembered."""
     snapshot = snapshot_after(
         link_of(write("1", 1, "one")), link_of(write("2", 1, "two")), sessions_max=2
     )
@@ -224,7 +216,7 @@ def test_no_session_is_evicted_below_the_limit() -> None:
 
 
 def test_a_retry_whose_session_may_have_been_evicted_is_skipped() -> None:
-    """What came in at a link whose requests are partly forgotten may be in the chain already."""
+    """The request may have been applied already."""
     before = snapshot_after(
         link_of(write("1", client="one")), link_of(write("2", client="two")), sessions_max=1
     )
@@ -243,7 +235,6 @@ def test_a_retry_whose_session_may_have_been_evicted_is_skipped() -> None:
 
 
 def test_a_request_that_is_newer_than_all_evicted_sessions_is_applied() -> None:
-    """It came in at a link after the forgotten ones: it is in none of them."""
     before = snapshot_after(
         link_of(write("1", client="one")), link_of(write("2", client="two")), sessions_max=1
     )
@@ -257,7 +248,6 @@ def test_a_request_that_is_newer_than_all_evicted_sessions_is_applied() -> None:
 
 
 def test_the_eviction_watermark_never_decreases() -> None:
-    """Later forgetting moves the mark up only."""
     before = Snapshot(
         sessions={"old": Session(sequence=1, link=2, result=True)}, forgotten_before=9
     )
@@ -267,16 +257,14 @@ def test_the_eviction_watermark_never_decreases() -> None:
     assert snapshot.forgotten_before == 9
 
 
-# -------------------------------------------------------------------------------- what became of it
+# -------------------------------------------------------------------------------- recorded outcomes
 
 
 def outcome_in(snapshot: Snapshot, update: Update) -> Outcome | None:
-    """Return what *snapshot* tells of *update*."""
     return recorded_outcome(update, snapshot.sessions, snapshot.forgotten_before)
 
 
 def test_a_request_that_is_not_in_the_chain_has_no_outcome() -> None:
-    """A client that was never seen, or a request after its newest one."""
     snapshot = snapshot_after(link_of(write("x", 1)))
 
     assert outcome_in(snapshot, write("y", 1, "another")) is None
@@ -284,7 +272,6 @@ def test_a_request_that_is_not_in_the_chain_has_no_outcome() -> None:
 
 
 def test_a_request_in_the_chain_keeps_its_first_outcome() -> None:
-    """The newest request of a client is answered from memory."""
     snapshot = snapshot_after(link_of(write("x", 1)), Nothing())
 
     assert outcome_in(snapshot, write("x", 1)) == Chosen(link=1, result=True)
@@ -294,7 +281,6 @@ def test_a_request_in_the_chain_keeps_its_first_outcome() -> None:
 
 
 def test_a_link_reports_each_of_its_changes() -> None:
-    """Who watches sees each new value of a link, and none for what changed nothing."""
     link = link_of(
         write("x", client="one"),
         read(client="two"),
@@ -309,7 +295,6 @@ def test_a_link_reports_each_of_its_changes() -> None:
 
 
 def test_a_request_that_is_in_the_chain_already_changes_nothing() -> None:
-    """A retry is no second change."""
     before = snapshot_after(link_of(write("x")))
 
     effect = apply_link(before, 2, link_of(write("x")), machine=Register(), sessions_max=9)
@@ -318,7 +303,6 @@ def test_a_request_that_is_in_the_chain_already_changes_nothing() -> None:
 
 
 def test_a_large_result_is_not_remembered() -> None:
-    """A retry is told that it was done, and that what it returned is gone: sessions stay small."""
     machine = Dictionary()
     state = machine.initial().set("k", "x" * 2000)
     update = Update(request_id=request(), command=("SET", "k", "new", "GET"), since=0)
@@ -331,7 +315,7 @@ def test_a_large_result_is_not_remembered() -> None:
 
 
 def test_an_unknown_command_is_answered_and_changes_nothing() -> None:
-    """A link is chosen for good: no server may stop at it for ever, and all agree on its result."""
+    """A chosen link cannot be taken back, so it must not stop the servers."""
     invalid_commands = (("SING", "la"), ("SET",), ("CAS", "a", "b", "c"))
     link = link_of(
         *(
@@ -362,7 +346,6 @@ class ListResultMachine(Register):
 
 @pytest.mark.parametrize("length, remembered", [(500, ("x",) * 500), (600, RESULT_TOO_LARGE)])
 def test_the_size_of_a_list_result_is_that_of_its_items(length: int, remembered: Result) -> None:
-    """A result of many small parts is not small."""
     update = Update(request_id=request(), command=("LIST", str(length)), since=0)
 
     effect = apply_link(Snapshot(), 1, link_of(update), machine=ListResultMachine(), sessions_max=9)
@@ -371,7 +354,6 @@ def test_the_size_of_a_list_result_is_that_of_its_items(length: int, remembered:
 
 
 def test_the_results_of_a_pipeline_are_remembered_together() -> None:
-    """Whoever asks again is told all of them again."""
     machine = PipelinedMachine(Dictionary())
     command = pack([("SET", "a", "1"), ("SET", "b", "2")], reads=False)
     link = link_of(Update(request_id=RequestID("c", 1), command=command, since=1))
@@ -387,7 +369,7 @@ def test_the_results_of_a_pipeline_are_remembered_together() -> None:
 
 
 @pytest.mark.parametrize(
-    "charter, others, remembered",
+    "config, short_reads, remembered",
     [
         (CLUSTER_CONFIG, 100, (*["x" * 64] * 100, RESULT_TOO_LARGE, True)),
         (CLUSTER_CONFIG, 127, RESULT_TOO_LARGE),
@@ -395,24 +377,25 @@ def test_the_results_of_a_pipeline_are_remembered_together() -> None:
     ],
 )
 def test_a_long_result_in_a_pipeline_does_not_displace_the_others(
-    charter: Charter | None, others: int, remembered: Result
+    config: Charter | None, short_reads: int, remembered: Result
 ) -> None:
-    """Who shares a request loses only what is long; a chain of the first release forgets all."""
+    """A chain of the first release, which has no charter, drops all of the results."""
     machine = PipelinedMachine(Dictionary())
     value = machine.initial().set("short", "x" * 64).set("long", "x" * 65)
-    commands = [*[("GET", "short")] * others, ("GET", "long"), ("SET", "a", "1")]
+    commands = [*[("GET", "short")] * short_reads, ("GET", "long"), ("SET", "a", "1")]
     command = pack(commands, reads=False)
     link = link_of(Update(request_id=RequestID("c", 1), command=command, since=1))
 
-    snapshot = Snapshot(value=value, charter=charter)
+    snapshot = Snapshot(value=value, charter=config)
     effect = apply_link(snapshot, 1, link, machine=machine, sessions_max=9)
 
     assert effect.snapshot.sessions["c"].result == remembered
 
 
 def test_a_session_keeps_the_long_element_of_a_pop() -> None:
-    """Nobody can read it again, so a retry must get it."""
-    machine, element = find_machine("dictionary"), "x" * 2000
+    """The element cannot be read again, so a retry must return it."""
+    machine = find_machine("dictionary")
+    element = "x" * 2000
     rules = Rules(sessions_max=9, machine_version=machine.version)
     before = Snapshot(value=machine.initial(), charter=replace(CLUSTER_CONFIG, rules=rules))
     push = Update(request_id=request(1), command=("RPUSH", "list", element), since=1)
@@ -424,7 +407,7 @@ def test_a_session_keeps_the_long_element_of_a_pop() -> None:
 
 
 @pytest.mark.parametrize(
-    "lines, is_routine",
+    "lines, only_small_overwrites",
     [
         (["SET short y"], True),
         (["INCR short", "SET longest y"], True),
@@ -439,9 +422,9 @@ def test_a_session_keeps_the_long_element_of_a_pop() -> None:
     ],
 )
 def test_a_link_has_only_small_overwrites_unless_it_replaces_a_long_value_or_a_ttl(
-    lines: list[str], is_routine: bool
+    lines: list[str], only_small_overwrites: bool
 ) -> None:
-    """After any other, servers look for new expiries, and measure what it has replaced."""
+    """After any other link, servers check the keys in ``retimed`` for new expiry times."""
     longest = "x" * SHORT_VALUE_CHARACTERS_MAX
     state = Map({"short": "1", "longest": longest, "long": f"{longest}x", "expiring": ("1", 9)})
     updates = tuple(
@@ -454,6 +437,6 @@ def test_a_link_has_only_small_overwrites_unless_it_replaces_a_long_value_or_a_t
 
     effect = apply_link(before, 1, Updates(updates=updates), machine=machine, sessions_max=9)
 
-    assert effect.changes[0].has_only_small_overwrites is is_routine
+    assert effect.changes[0].has_only_small_overwrites is only_small_overwrites
     changed_keys = effect.changes[0].keys or FlushChanges(frozenset({0}), ())
-    assert effect.snapshot.retimed == (() if is_routine else changed_keys)
+    assert effect.snapshot.retimed == (() if only_small_overwrites else changed_keys)

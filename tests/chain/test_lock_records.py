@@ -1,4 +1,9 @@
-"""The layout of a lock's key never changes: stored keys and replays of old links depend on it."""
+"""
+Tests that the value in a lock's key keeps its format, on which replays of old links depend.
+
+The field "hold" is the id of an acquisition. FLUSHDB revokes a lock by renaming it to "lost". The
+field "token" is the fencing token.
+"""
 
 import doctest
 import json
@@ -12,7 +17,7 @@ from multipaxos.recipes.leasing.lock_record import LockRecord, format_lease_valu
 
 VERSION_5_HELD_PATTERN = re.compile(r'\{"holder": ".*", "(hold|lost)": "[0-9a-f]+"\}')
 VERSION_5_FREE_PATTERN = re.compile(r'\{"token": \d+, "owner": null, "renewals": \d+\}')
-"""What the machines up to version 5 were released with."""
+"""The patterns that the state machine used up to version 5."""
 
 HELD_TOKENS = ['{"holder": "', "ann", '", "', "hold", '": "', "5f", '"}']
 FREE_TOKENS = ['{"token": ', "7", ', "owner": null, "renewals": ', "0", "}"]
@@ -20,33 +25,29 @@ TOKENS = [*HELD_TOKENS, *FREE_TOKENS, "", "lost", "\n", " ", '"', ", ", "F", "-"
 
 
 def test_the_doctests_pass() -> None:
-    """Each is run as it stands."""
     failed, tried = doctest.testmod(lock_records)
 
     assert (failed, tried > 0) == (0, True)
 
 
 def test_mutated_records_are_parsed_as_in_version_5() -> None:
-    """Each part of a valid text is replaced by every pair of pieces."""
     for tokens in (HELD_TOKENS, FREE_TOKENS):
         for index in range(len(tokens)):
             for replacement in (first + second for first in TOKENS for second in TOKENS):
                 record = "".join([*tokens[:index], replacement, *tokens[index + 1 :]])
                 held_match = VERSION_5_HELD_PATTERN.fullmatch(record)
-                lost = (
-                    held_match
-                    and f"{record[: held_match.start(1)]}lost{record[held_match.end(1) :]}"
-                )
+                lost = None
+                if held_match:
+                    start, end = held_match.span(1)
+                    lost = f"{record[:start]}lost{record[end:]}"
 
                 assert lock_records.mark_lost(record) == lost
-                assert lock_records.is_free(record) == bool(
-                    VERSION_5_FREE_PATTERN.fullmatch(record)
-                )
+                free_match = VERSION_5_FREE_PATTERN.fullmatch(record)
+                assert lock_records.is_free(record) == bool(free_match)
 
 
 @given(st.text())
 def test_the_client_writes_lock_records_in_the_released_format(name: str) -> None:
-    """Whatever the name, FLUSHDB spares the hold, and its holder can still be read."""
     record = format_lease_value(name, 17.5, "5f")
 
     assert record == json.dumps({"holder": name, "since": "17", "hold": "5f"}, ensure_ascii=False)

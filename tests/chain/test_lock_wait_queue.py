@@ -1,4 +1,13 @@
-"""The line of a lock, as the dictionary keeps it."""
+"""
+Tests the state machine's commands for locks with a wait queue.
+
+For the lock ``k``, the key ``k#line`` lists the waiters. Each live waiter has an expiring queue
+entry, ``k#line/<name>``, and watches a wake-up key under ``k#bell/``. In a lock's value, "hold" is
+the id of the acquisition. An ATTACHED entry expires together with another key.
+
+ACQUIRE and RELEASE are the current commands. Older clients use LOCK and UNLOCK, which keep the key
+of a free lock. CLAIM assigns an item of a job queue to a worker.
+"""
 
 from typing import Any
 
@@ -10,7 +19,9 @@ from multipaxos.machines.dictionary import Dictionary, SecondDictionary
 from multipaxos.machines.keyspace.entries import ATTACHED
 from multipaxos.machines.state_machine import Failure, apply_safely, changes_of
 
-NOW, LATER, EXPIRY = 1000, 5000, 11_000
+NOW = 1000
+LATER = 5000
+EXPIRY = 11_000
 MACHINE = Dictionary().at(NOW)
 FREE = '{"token": 7, "owner": null, "renewals": 0}'
 ANN, BOB = ('{"holder": "' + name + '", "hold": "1"}' for name in ("ann", "bob"))
@@ -20,7 +31,7 @@ UNLOCK = ("UNLOCK", "k", "k#line", "k#line/a:1", ANN, FREE)
 
 
 def wait_queue(queue_value: str, *live_waiters: str) -> dict[str, Any]:
-    """Return a line with this *queue_value*, in which only some waiters have *tickets*."""
+    """Return the keys of a wait queue in which only *live_waiters* have queue entries."""
     return {"k#line": queue_value} | {
         f"k#line/{name}": (f"waiting{BOB}", EXPIRY) for name in live_waiters
     }
@@ -48,7 +59,7 @@ def wait_queue(queue_value: str, *live_waiters: str) -> dict[str, Any]:
 def test_lock_takes_only_a_free_lock_that_nobody_waits_for(
     before: dict[str, Any], after: dict[str, Any], result: object
 ) -> None:
-    """Otherwise it enters the line, and tells whether a bell will ring."""
+    """A queued caller gets its position, or None if it cannot expect a wake-up."""
     assert apply_safely(MACHINE, Map(before), LOCK) == (Map(before | after), result)
 
 
@@ -66,7 +77,6 @@ def test_lock_takes_only_a_free_lock_that_nobody_waits_for(
 def test_unlock_hands_the_lock_to_the_next_waiter_with_its_queue_entrys_expiry(
     waiting: dict[str, Any], after: dict[str, Any]
 ) -> None:
-    """Its bell rings only then. The holder's own ticket, if it has one, is deleted."""
     before = Map(HELD | waiting | {"k#line/a:1": ("waiting", LATER)})
 
     for state in (before, Map(HELD | waiting)):
@@ -104,14 +114,13 @@ def test_unlock_leaves_the_lock_of_another_holder() -> None:
 def test_acquire_takes_a_missing_lock_and_lets_the_queue_outlast_its_entries(
     before: dict[str, Any], after: dict[str, Any], result: object
 ) -> None:
-    """It never overwrites a record."""
     acquire = ("ACQUIRE", *LOCK[1:])
 
     assert apply_safely(MACHINE, Map(before), acquire) == (Map(before | after), result)
 
 
 @pytest.mark.parametrize(
-    "listing, after",
+    "queue_value, after",
     [
         ("dead ", {}),
         ("b:1 ", {"k": (BOB, EXPIRY)}),
@@ -120,14 +129,11 @@ def test_acquire_takes_a_missing_lock_and_lets_the_queue_outlast_its_entries(
     ],
 )
 def test_release_leaves_neither_a_free_lock_nor_an_empty_queue(
-    listing: str, after: dict[str, Any]
+    queue_value: str, after: dict[str, Any]
 ) -> None:
-    """The line keeps its expiry. Once the lock has passed on, the command does nothing."""
-    queue_entries, release = (
-        Map(wait_queue("", "b:1", "reader")).delete("k#line"),
-        ("RELEASE", *UNLOCK[1:-1]),
-    )
-    before = queue_entries.update(HELD | {"k#line": (listing, EXPIRY)})
+    queue_entries = Map(wait_queue("", "b:1", "reader")).delete("k#line")
+    release = ("RELEASE", *UNLOCK[1:-1])
+    before = queue_entries.update(HELD | {"k#line": (queue_value, EXPIRY)})
 
     state, result = apply_safely(MACHINE, before, release)
 
@@ -138,7 +144,6 @@ def test_release_leaves_neither_a_free_lock_nor_an_empty_queue(
 
 @pytest.mark.parametrize("before", [{}, {"item": "", "worker": ANN}, {"item": ""}])
 def test_claim_needs_an_item_without_a_worker(before: dict[str, Any]) -> None:
-    """The claim expires."""
     is_free = before == {"item": ""}
 
     outcome = apply_safely(MACHINE, Map(before), ("CLAIM", "worker", "item", BOB, "10"))
@@ -148,13 +153,12 @@ def test_claim_needs_an_item_without_a_worker(before: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize("milliseconds", ["0", "-1", "soon", "9" * 18])
 def test_lock_refuses_an_invalid_lease(milliseconds: str) -> None:
-    """Nothing is written."""
     state, result = apply_safely(MACHINE, Map(), (*LOCK[:-1], milliseconds))
 
     assert (state, type(result)) == (Map(), Failure)
 
 
-@pytest.mark.uncounted
+@pytest.mark.uncounted  # Runs without coverage tracing.
 @pytest.mark.parametrize("name", ["LOCK", "UNLOCK", "MGET", "GETEX"])
 @pytest.mark.parametrize(
     "key", ["", "k", "k" * KEY_CHARACTERS_MAX, "k" * (KEY_CHARACTERS_MAX + 1)], ids=len
@@ -163,7 +167,7 @@ def test_lock_refuses_an_invalid_lease(milliseconds: str) -> None:
     "last", ["1", "9" * 10, "9" * 11, "9" * 18, "0", "01", "1\n", "\u0661", ""]
 )
 def test_the_quick_check_refuses_what_the_full_one_does(name: str, key: str, last: str) -> None:
-    """Only the built-in dictionary of this version takes it; a subclass looks closely."""
+    """Only the built-in class validates on a fast path; a subclass always validates in full."""
 
     class WithoutQuickCheck(Dictionary):
         pass
@@ -187,14 +191,13 @@ def test_the_quick_check_refuses_what_the_full_one_does(name: str, key: str, las
 def test_only_a_waiter_for_a_held_lock_may_be_delayed(
     state: dict[str, Any], command: tuple[str, ...], *, can_wait: bool
 ) -> None:
-    """Any other client would be kept from its work."""
     assert MACHINE.can_wait(Map(state), command) is can_wait
 
 
 @pytest.mark.uncounted
 @pytest.mark.parametrize("first", ["", "x:1 "], ids=["all gone", "gone behind one that waits"])
 def test_a_command_searches_only_a_part_of_an_overlong_queue(first: str) -> None:
-    """It drops the names that it has looked at. Version 4 looked at all, however long that took."""
+    """Version 4 searched the whole queue, however long that took."""
     key = "k" * 4000
     queue_value = first + "a " * (2**14 - bool(first))
     state = Map({"k": (ANN, LATER), key: queue_value, f"{key}/x:1": (f"waiting{BOB}", EXPIRY)})
@@ -208,7 +211,6 @@ def test_a_command_searches_only_a_part_of_an_overlong_queue(first: str) -> None
 
 
 def test_a_release_hands_nothing_to_the_waiter_at_which_its_search_has_stopped() -> None:
-    """The lock is free instead, and the next command goes on with the search."""
     key = "k" * 4000
     state = Map({"k": (ANN, LATER), key: "a: " * 2**14 + "b:1 "})
     state = state.set(f"{key}/b:1", (f"waiting{BOB}", EXPIRY))

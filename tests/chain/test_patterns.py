@@ -1,4 +1,4 @@
-"""Patterns for keys, as Redis has them."""
+"""Tests escaping in Redis's glob patterns for keys."""
 
 import pytest
 from hypothesis import given
@@ -9,10 +9,9 @@ from multipaxos.machines.texts.patterns import escape_pattern, matcher
 STRINGS = st.text("ab*?[]\\^-", max_size=8)
 
 
-@pytest.mark.uncounted
+@pytest.mark.uncounted  # Runs without coverage tracing.
 @given(STRINGS, STRINGS)
 def test_an_escaped_pattern_matches_only_its_own_string(text: str, other: str) -> None:
-    """Whatever signs it has."""
     matches = matcher(escape_pattern(text))
 
     assert matches(text)

@@ -1,4 +1,12 @@
-"""Pipelines: several commands go through the chain as one, and each is done as if alone."""
+"""
+Tests pipelines and transactions: several commands that are packed into one replicated request.
+
+``PipelinedMachine`` adds them to a state machine. A transaction begins with conditions, such as
+``expect``: a read must still return a result with the same hash (fingerprint).
+
+``refusal`` returns a command's validation error, ``dated`` adds the Unix time, ``bounded`` adds a
+size limit, and ``forms`` is the command table. ``FirstRegister`` holds one value without a key.
+"""
 
 from collections.abc import Sequence
 
@@ -47,7 +55,6 @@ DICTIONARY = PipelinedMachine(Dictionary())
 
 
 def pipeline(*commands: Command, reads: bool = False) -> Command:
-    """Return *commands* as one."""
     return pack(commands, reads=reads)
 
 
@@ -61,11 +68,10 @@ def pipeline(*commands: Command, reads: bool = False) -> Command:
     ],
 )
 def test_unpack_reverses_pack(commands: Sequence[Command]) -> None:
-    """Whatever words there are in it, numbers and names of commands among them."""
     packed = pack(commands, reads=False)
 
     assert unpack(packed) == commands_of(packed) == tuple(commands)
-    # What was unpacked last is remembered: another one is not taken for it.
+    # unpack() caches its last result, which it must not return for another pipeline.
     assert unpack(pack(commands[:1], reads=True)) == tuple(commands[:1])
 
 
@@ -82,7 +88,7 @@ def test_unpack_reverses_pack(commands: Sequence[Command]) -> None:
     ],
 )
 def test_a_malformed_pipeline_fails_and_changes_nothing(command: Command) -> None:
-    """A server of another version may have proposed it: it must not stop anybody."""
+    """A server of another release may have proposed the pipeline, so it must not stop a server."""
     state = Map({"a": "1"})
 
     assert DICTIONARY.refusal(command) == MALFORMED
@@ -91,7 +97,6 @@ def test_a_malformed_pipeline_fails_and_changes_nothing(command: Command) -> Non
 
 
 def test_commands_are_applied_in_order() -> None:
-    """Each sees what those before it did; the result holds theirs, in order."""
     command = pipeline(
         ("SET", "a", "1"), ("INCR", "a"), ("GET", "a"), ("SET", "b", "x"), ("DEL", "a", "c")
     )
@@ -103,7 +108,6 @@ def test_commands_are_applied_in_order() -> None:
 
 
 def test_a_failing_command_does_not_stop_the_others() -> None:
-    """As if each had come alone."""
     command = pipeline(("SET", "a", "x"), ("INCR", "a"), ("FLY",), ("SET",), ("SET", "a", "y"))
 
     after, result = apply_safely(DICTIONARY, Map(), command)
@@ -114,7 +118,7 @@ def test_a_failing_command_does_not_stop_the_others() -> None:
 
 
 def test_a_nested_pipeline_is_refused() -> None:
-    """They do not nest: what a link may cost would know no bound."""
+    """With nesting, the cost of a link would be unbounded."""
     inside = pipeline(("SET", "a", "1"))
 
     after, result = DICTIONARY.apply(Map(), pipeline(inside, ("SET", "b", "2")))
@@ -125,8 +129,9 @@ def test_a_nested_pipeline_is_refused() -> None:
 
 
 def test_a_read_that_an_older_chain_lacks_fails_alone() -> None:
-    """A server joins the reads of many clients, also before its upgrade is finished."""
-    state, reads = Map({"a": "1"}), pipeline(("GET", "a"), ("XLEN", "s"), reads=True)
+    """A server batches the reads of many clients, even during an upgrade."""
+    state = Map({"a": "1"})
+    reads = pipeline(("GET", "a"), ("XLEN", "s"), reads=True)
 
     _, results = DICTIONARY.of_version(6).apply(state, reads)
 
@@ -134,7 +139,6 @@ def test_a_read_that_an_older_chain_lacks_fails_alone() -> None:
 
 
 def test_a_pipeline_of_reads_is_a_read() -> None:
-    """What is no read among them is not done, and none of them is: somebody lied."""
     state = Map({"a": "1"})
     reads = pipeline(("GET", "a"), ("GET", "b"), reads=True)
     mislabelled = pipeline(("GET", "a"), ("SET", "a", "2"), reads=True)
@@ -147,7 +151,6 @@ def test_a_pipeline_of_reads_is_a_read() -> None:
 
 
 def test_keys_and_changes_are_those_of_all_commands() -> None:
-    """Each key once; what was changed twice is told as it is in the end, what was not is not."""
     command = pipeline(
         ("SET", "a", "1"), ("MSET", "b", "2", "a", "3"), ("GET", "c"), ("SET", "d", "4")
     )
@@ -159,7 +162,7 @@ def test_keys_and_changes_are_those_of_all_commands() -> None:
 
 
 def test_each_command_of_a_pipeline_has_changes_of_its_own() -> None:
-    """Many callers may have sent it: whoever watches sees what each did. A transaction is one."""
+    """A pipeline may combine the commands of many callers. A transaction is a single change."""
     twice: list[Command] = [("INCR", "a"), ("GET", "a"), ("INCR", "a")]
     state = Map({"a": "1"})
 
@@ -169,7 +172,6 @@ def test_each_command_of_a_pipeline_has_changes_of_its_own() -> None:
 
 
 def test_single_commands_go_straight_to_the_machine() -> None:
-    """Nothing is different for them."""
     machine = PipelinedMachine(Register())
     unwrapped = Register()
 
@@ -188,7 +190,7 @@ def test_single_commands_go_straight_to_the_machine() -> None:
 
 
 class NestedResultMachine(StateMachine):
-    """Answers as deep as a state machine may."""
+    """Returns a result with the maximum nesting depth."""
 
     kind = "deep"
     forms = {"DIVE": CommandForm(usage="DIVE")}  # noqa: RUF012 - a constant
@@ -206,7 +208,7 @@ class NestedResultMachine(StateMachine):
 
 
 def test_results_of_a_pipeline_can_be_read_back_however_deep_they_are() -> None:
-    """They are saved, and sent, one level deeper than each alone."""
+    """A pipeline adds one level of nesting to its commands' results."""
     machine = PipelinedMachine(GuardedMachine(NestedResultMachine()))
 
     _, result = machine.apply(None, pipeline(("DIVE",), ("DIVE",)))
@@ -217,7 +219,6 @@ def test_results_of_a_pipeline_can_be_read_back_however_deep_they_are() -> None:
 
 
 def test_keys_of_all_includes_the_keys_inside_pipelines() -> None:
-    """Whoever saves what changed looks for all of them at once."""
     machine = PipelinedMachine(Dictionary())
     pipeline = pack([("SET", "a", "1"), ("DEL", "b", "c")], reads=False)
 
@@ -228,14 +229,12 @@ def test_keys_of_all_includes_the_keys_inside_pipelines() -> None:
 
 
 def test_each_command_gets_the_size_limit_of_its_machine() -> None:
-    """Before it is packed."""
     append = ("APPEND", "k", "v")
 
     assert DICTIONARY.bounded(append, 7) == Dictionary().bounded(append, 7) == (*append, "7")
 
 
 def test_a_transaction_runs_if_the_watched_keys_are_unchanged() -> None:
-    """All of it, or nothing."""
     machine = PipelinedMachine(Dictionary())
     transaction = pack_transaction({"a": "1", "b": None}, [("INCR", "a"), ("GET", "a")])
     assert machine.refusal(transaction) is None
@@ -249,7 +248,6 @@ def test_a_transaction_runs_if_the_watched_keys_are_unchanged() -> None:
 
 
 def test_each_command_of_a_transaction_gets_its_time_and_size_limit() -> None:
-    """With its bound, and with a span of time where it names a moment."""
     machine = PipelinedMachine(Dictionary())
     transaction = pack_transaction({"a": "1"}, [("APPEND", "a", "x"), ("EXPIREAT", "a", "9")])
 
@@ -273,12 +271,9 @@ def test_each_command_of_a_transaction_gets_its_time_and_size_limit() -> None:
     ],
 )
 def test_a_condition_holds_until_its_read_has_another_result(read: str, change: str) -> None:
-    """The transaction does not carry that result."""
-    machine, state, arguments = (
-        PipelinedMachine(Dictionary()),
-        Map({"a": "x" * 10_000}),
-        tuple(read.split()),
-    )
+    machine = PipelinedMachine(Dictionary())
+    state = Map({"a": "x" * 10_000})
+    arguments = tuple(read.split())
     condition = expect(arguments, machine.apply(state, arguments)[1])
     transaction = pack_conditional([condition], [("INCR", "n")])
     changed, _ = machine.apply(state, tuple(change.split()))
@@ -289,14 +284,13 @@ def test_a_condition_holds_until_its_read_has_another_result(read: str, change: 
 
 
 def test_different_results_have_different_fingerprints() -> None:
-    """Even those that Python or JSON would take for equal."""
     results: list[Result] = [None, "None", "", 1, "1", True, (), ("",), ("a", "b"), ("ab",)]
 
     assert len({*map(fingerprint, [*results, Failure(""), Failure("1")])}) == len(results) + 2
 
 
 def test_an_oversized_value_is_not_fingerprinted() -> None:
-    """The server would do nothing else for too long."""
+    """Hashing the value would block the server for too long."""
     state = Map({"a": "x" * 2**20})
 
     assert Dictionary().apply(state, ("FINGERPRINT", *"a" * 129))[1] == Failure(TOO_MUCH_TO_WATCH)
@@ -311,11 +305,9 @@ def test_a_condition_needs_a_valid_read_and_version_3(read: str, version: int) -
 
 
 def test_the_effects_of_a_script_need_version_7() -> None:
-    """Servers of 0.5.0 would take its reply for a condition that they do not know."""
-    machine, effects = (
-        PipelinedMachine(Dictionary()),
-        pack_script_effects(("", "", ":1"), [("INCR", "n")]),
-    )
+    """Release 0.5.0 would mistake the script's reply for an unknown condition."""
+    machine = PipelinedMachine(Dictionary())
+    effects = pack_script_effects(("", "", ":1"), [("INCR", "n")])
 
     assert machine.refusal(effects) is None
     assert machine.of_version(6).refusal(effects) == MALFORMED
@@ -325,7 +317,6 @@ def test_the_effects_of_a_script_need_version_7() -> None:
     "command", [("TRANSACTION", "9", "GET"), ("TRANSACTION", "1", "WATCHED", "1", "DBSIZE")]
 )
 def test_a_malformed_transaction_is_refused(command: Command) -> None:
-    """And left as it is before that."""
     machine = PipelinedMachine(Dictionary())
 
     assert machine.dated(command, 0) == command
@@ -333,17 +324,15 @@ def test_a_malformed_transaction_is_refused(command: Command) -> None:
 
 
 def test_the_first_release_does_not_limit_append() -> None:
-    """Its servers would refuse what ours do, in a pipeline as well."""
+    """Servers of that release would reject the extra argument."""
     limited_append: Command = ("APPEND", "k", "v", "100")
     others: list[Command] = [("SET", "k", "v"), ("GET", "k")]
 
     assert without_append_limits(limited_append) == ("APPEND", "k", "v")
     packed = pack([*others, limited_append], reads=False)
     assert without_append_limits(packed) == pack([*others, limited_append[:3]], reads=False)
-    assert (append_size_limits(packed), append_size_limits(without_append_limits(packed))) == (
-        {"100"},
-        set(),
-    )
+    assert append_size_limits(packed) == {"100"}
+    assert append_size_limits(without_append_limits(packed)) == set()
 
 
 @pytest.mark.parametrize(
@@ -364,7 +353,7 @@ def test_the_first_release_does_not_limit_append() -> None:
 def test_validating_a_request_while_it_runs_equals_validating_it_first(
     command: Command,
 ) -> None:
-    """An invalid command takes back the whole transaction, but one that merely fails does not."""
+    """An invalid command rolls back the transaction; a command that merely fails does not."""
     before = Map({"a": "1"})
 
     after, result, _, _ = apply_within_quota(0, DICTIONARY, measure_state(before), command, time=0)
@@ -373,14 +362,12 @@ def test_validating_a_request_while_it_runs_equals_validating_it_first(
 
 
 def test_a_long_list_of_keys_is_parsed_like_a_short_one() -> None:
-    """The timeout follows the keys, however many there are."""
     state, _ = DICTIONARY.apply(Map(), ("RPUSH", "9", "task"))
 
     assert DICTIONARY.apply(state, ("BLPOP", *"0123456789", "1.5")) == (Map(), ("9", "task"))
 
 
 def test_only_a_publish_is_a_message() -> None:
-    """A value that happens to be that word is none."""
     requests = [("SET", "a", "1"), ("SET", "a", "PUBLISH"), pipeline(("PUBLISH", "news", "hi"))]
 
     assert [*publish_commands(DICTIONARY, requests)] == [("PUBLISH", "news", "hi")]

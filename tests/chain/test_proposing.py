@@ -1,4 +1,11 @@
-"""The queue of a server's clients, and the rounds of the passive proposer."""
+"""
+Tests how the replica's base class queues client requests (updates) and proposes them.
+
+The base class never starts the first Paxos round by itself. Each event returns an outbox of
+effects. ``paxos.wish`` is the value that the server wants to propose, and ``votes_from`` is the
+first link on which it may vote. ``install`` loads a snapshot. Client sessions below link
+``forgotten_before`` may have been evicted, so older requests cannot be checked for duplicates.
+"""
 
 import pytest
 from tests.chain.support import (
@@ -46,14 +53,13 @@ WITH_REQUEST_IN_LINK_4 = Snapshot(
 
 
 def promise(acceptor: str, proposal_id: ProposalID = A2) -> Promise:
-    """Promise to an acceptor that has accepted nothing."""
+    """Return the promise of an acceptor that has accepted nothing."""
     return Promise(
         acceptor=acceptor, proposal_id=proposal_id, accepted_id=LOWEST, accepted_value=None
     )
 
 
 def outcomes(outbox: Outbox) -> list[Outcome]:
-    """Return what the clients are told."""
     return [answer.outcome for answer in outbox.answers]
 
 
@@ -61,7 +67,6 @@ def outcomes(outbox: Outbox) -> list[Outcome]:
 
 
 def test_an_update_waits_for_its_link() -> None:
-    """A client is not answered before its update is in the chain; the passive server sends none."""
     server = ManualReplica()
 
     outbox = server.write("x")
@@ -72,7 +77,7 @@ def test_an_update_waits_for_its_link() -> None:
 
 
 def test_a_withdrawn_update_is_not_proposed() -> None:
-    """But for the link in progress: that may be chosen, and is fought for until it is decided."""
+    """The update for the link in progress stays queued, because it may still be chosen."""
     server = ManualReplica()
     server.write("x", client="one")
     server.write("y", client="two")
@@ -86,7 +91,7 @@ def test_a_withdrawn_update_is_not_proposed() -> None:
 
 
 def test_an_update_records_the_link_at_its_arrival() -> None:
-    """That is how the chain can tell later that it cannot be in an earlier link."""
+    """No earlier link can hold the update, which limits the search for duplicates."""
     server = ManualReplica(state=stored_state(instance=7))
 
     server.write("x")
@@ -95,7 +100,6 @@ def test_an_update_records_the_link_at_its_arrival() -> None:
 
 
 def test_a_request_that_is_in_the_chain_is_answered_at_once() -> None:
-    """A retry through any server gets the first answer again."""
     server = ManualReplica(state=stored_state(instance=5, snapshot=WITH_REQUEST_IN_LINK_4))
 
     outbox = server.write("x", 3)
@@ -105,7 +109,6 @@ def test_a_request_that_is_in_the_chain_is_answered_at_once() -> None:
 
 
 def test_a_superseded_request_has_an_unknown_outcome() -> None:
-    """The chain does not remember whether it holds it: nobody promises anything."""
     server = ManualReplica(state=stored_state(instance=5, snapshot=WITH_REQUEST_IN_LINK_4))
 
     outbox = server.write("x", 2)
@@ -115,7 +118,6 @@ def test_a_superseded_request_has_an_unknown_outcome() -> None:
 
 
 def test_a_request_too_old_to_check_is_not_proposed() -> None:
-    """A client that asked nobody before then knows that its request is not done."""
     server = ManualReplica(state=stored_state(instance=9, snapshot=Snapshot(forgotten_before=8)))
 
     server.replica.propose_update(request(), ("SET", "x"), since=7)
@@ -125,7 +127,7 @@ def test_a_request_too_old_to_check_is_not_proposed() -> None:
 
 
 def test_a_queued_request_that_is_forgotten_has_an_unknown_outcome() -> None:
-    """Another server may have proposed it meanwhile: here that is not known."""
+    """Another server may have proposed the request meanwhile."""
     server = ManualReplica()
     server.write("x")
 
@@ -135,7 +137,6 @@ def test_a_queued_request_that_is_forgotten_has_an_unknown_outcome() -> None:
 
 
 def test_a_repeated_read_is_not_answered_from_its_session() -> None:
-    """The chain does not remember reads: whatever their number, they go into the next link."""
     server = ManualReplica(state=stored_state(instance=5, snapshot=WITH_REQUEST_IN_LINK_4))
 
     outbox = server.submit(request(3), ("GET",))
@@ -145,7 +146,6 @@ def test_a_repeated_read_is_not_answered_from_its_session() -> None:
 
 
 def test_the_oldest_update_comes_first() -> None:
-    """Updates are proposed in the order in which they came in."""
     server = ManualReplica()
     server.write("x", client="one")
     server.write("y", client="two")
@@ -156,7 +156,6 @@ def test_the_oldest_update_comes_first() -> None:
 
 
 def test_an_update_that_lost_its_link_goes_into_the_next() -> None:
-    """Another's value is chosen: ours is not lost, and its client goes on waiting."""
     server = ManualReplica()
     server.write("mine", client="one")
 
@@ -168,7 +167,6 @@ def test_an_update_that_lost_its_link_goes_into_the_next() -> None:
 
 
 def test_a_server_with_a_full_queue_says_that_it_is_busy() -> None:
-    """The request was not taken, and the client may go elsewhere."""
     server = ManualReplica(settings=Settings(queue_max=2))
     server.write("1", client="one")
     server.write("2", client="two")
@@ -180,7 +178,7 @@ def test_a_server_with_a_full_queue_says_that_it_is_busy() -> None:
 
 
 def test_a_retry_of_a_queued_update_fits_a_full_queue() -> None:
-    """It waits already: it takes no more room, and refusing it would be a lie."""
+    """A refusal would wrongly promise that the update will not be applied."""
     server = ManualReplica(settings=Settings(queue_max=1))
     server.write("1", client="one")
 
@@ -190,7 +188,6 @@ def test_a_retry_of_a_queued_update_fits_a_full_queue() -> None:
 
 
 def test_each_link_makes_room_in_the_queue() -> None:
-    """What is in the chain waits no more."""
     server = ManualReplica(settings=Settings(queue_max=1))
     server.write("1", client="one")
     server.decide(link_of(write("1", client="one")))
@@ -201,7 +198,6 @@ def test_each_link_makes_room_in_the_queue() -> None:
 
 
 def test_a_forwarded_update_is_queued_like_a_local_one() -> None:
-    """It is proposed here; the answer is the other server's affair."""
     server = ManualReplica()
 
     server.receive(Forward(updates=(write("x"),)))
@@ -213,7 +209,6 @@ def test_a_forwarded_update_is_queued_like_a_local_one() -> None:
 
 
 def test_the_answer_to_a_forwarded_read_reaches_the_client() -> None:
-    """The master read the value: the read need not go into the chain any more."""
     server = ManualReplica()
     server.submit(read().request_id, ("GET",))
 
@@ -224,7 +219,6 @@ def test_the_answer_to_a_forwarded_read_reaches_the_client() -> None:
 
 
 def test_an_answer_that_nobody_waits_for_is_ignored() -> None:
-    """It may come twice, or after the read was answered another way."""
     outbox = ManualReplica().receive(Answered(request_id=request(), link=4, result="x"))
 
     assert outbox == Outbox()
@@ -242,7 +236,6 @@ LOCAL_READ = LocalRead(
 
 
 def test_a_read_under_a_lease_is_answered_when_it_is_released() -> None:
-    """The clock was looked at after the value was read."""
     server = ManualReplica()
     server.submit(read().request_id, ("GET",))
 
@@ -252,7 +245,6 @@ def test_a_read_under_a_lease_is_answered_when_it_is_released() -> None:
 
 
 def test_a_forwarded_read_is_answered_to_the_forwarding_server() -> None:
-    """The result travels back to where the client waits."""
     local_read = LocalRead(
         update=read(),
         origin="C",
@@ -266,7 +258,6 @@ def test_a_forwarded_read_is_answered_to_the_forwarding_server() -> None:
 
 
 def test_only_a_chosen_outcome_is_sent_back() -> None:
-    """What is not chosen is no answer to a read."""
     local_read = LocalRead(
         update=read(),
         origin="C",
@@ -278,7 +269,6 @@ def test_only_a_chosen_outcome_is_sent_back() -> None:
 
 
 def test_a_read_whose_lease_ended_is_queued_again() -> None:
-    """Its value cannot be vouched for: it goes through the chain."""
     server = ManualReplica()
 
     outbox = server.retry_read(LOCAL_READ)
@@ -291,7 +281,6 @@ def test_a_read_whose_lease_ended_is_queued_again() -> None:
 
 
 def test_a_round_goes_from_promises_to_a_link() -> None:
-    """The passive server answers as proposer, but does not begin by itself."""
     server = ManualReplica()
     server.write("x")
 
@@ -308,7 +297,6 @@ def test_a_round_goes_from_promises_to_a_link() -> None:
 
 
 def test_promises_short_of_a_quorum_change_nothing() -> None:
-    """In a cluster of five, the own promise and one more are not enough."""
     server = ManualReplica(servers="ABCDE")
     server.write("x")
     server.replica.start_round()
@@ -318,7 +306,7 @@ def test_promises_short_of_a_quorum_change_nothing() -> None:
 
 
 def test_ordinary_proposal_numbers_begin_at_2() -> None:
-    """Number 1 is the master's."""
+    """Number 1 is reserved for the master."""
     server = ManualReplica()
 
     server.replica.start_round()
@@ -327,7 +315,6 @@ def test_ordinary_proposal_numbers_begin_at_2() -> None:
 
 
 def test_a_round_that_is_refused_by_too_many_goes_on_with_the_next_number() -> None:
-    """The passive server prepares again at once, above what refused it, and says why."""
     server = ManualReplica()
     server.replica.start_round()
     server.replica.take_outbox()
@@ -347,7 +334,6 @@ def test_a_round_that_is_refused_by_too_many_goes_on_with_the_next_number() -> N
 
 
 def test_nothing_is_proposed_without_state() -> None:
-    """Whoever does not know whether it voted before must not begin rounds; its clients wait."""
     server = ManualReplica(empty_disk=True)
     server.start()
 
@@ -359,7 +345,6 @@ def test_nothing_is_proposed_without_state() -> None:
 
 
 def test_queued_updates_are_proposed_once_the_server_has_joined() -> None:
-    """Joining takes up what came in before."""
     server = ManualReplica()
     server.replica.take_update(write("x"), origin="A")
 
@@ -369,7 +354,6 @@ def test_queued_updates_are_proposed_once_the_server_has_joined() -> None:
 
 
 def test_queued_updates_are_proposed_when_another_servers_lease_ends() -> None:
-    """The hook by which a strategy tells that rivals need not be respected any more."""
     server = ManualReplica()
     server.replica.queue[request()] = write("x")
 
@@ -379,7 +363,7 @@ def test_queued_updates_are_proposed_when_another_servers_lease_ends() -> None:
 
 
 def test_nothing_is_proposed_where_votes_may_have_been_forgotten() -> None:
-    """Numbers used there before may be forgotten; the update waits for a link with a vote."""
+    """The server could reuse a proposal number that it has forgotten."""
     server = ManualReplica(state=stored_state(votes_from=2))
     server.write("x", client="one")
     assert not server.replica.may_propose()
@@ -392,7 +376,6 @@ def test_nothing_is_proposed_where_votes_may_have_been_forgotten() -> None:
 
 
 def test_the_proposed_value_stays_for_the_whole_instance() -> None:
-    """A second update does not change what a round may have promised to stand for."""
     server = ManualReplica()
 
     server.write("x", client="one")
@@ -402,7 +385,6 @@ def test_the_proposed_value_stays_for_the_whole_instance() -> None:
 
 
 def test_a_command_is_proposed_as_the_client_gave_it() -> None:
-    """The link holds the request's id and command."""
     server = ManualReplica()
 
     server.submit(request(9), ("SET", "abc"))
@@ -413,5 +395,4 @@ def test_a_command_is_proposed_as_the_client_gave_it() -> None:
 
 @pytest.mark.parametrize("timer", list(Timer))
 def test_the_base_class_ignores_built_in_timers(timer: Timer) -> None:
-    """Time is the strategies' concern."""
     assert ManualReplica().timeout(timer) == Outbox()

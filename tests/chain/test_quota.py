@@ -1,4 +1,9 @@
-"""The quota refuses writes that would make the state too large, and nothing else."""
+"""
+Tests the quota, which refuses exactly those writes that would make the state too large.
+
+The quota is one of the replicated settings (``Rules``) in the cluster's configuration
+(``charter``); 0 disables it. ``pack`` builds a pipeline, and ``pack_conditional`` a transaction.
+"""
 
 from dataclasses import replace
 from typing import Any, ClassVar
@@ -64,7 +69,6 @@ def apply(state: State, command: Command, quota_mib: int = 1) -> tuple[LinkEffec
     ],
 )
 def test_a_write_that_would_exceed_the_quota_changes_nothing(command: str) -> None:
-    """By a single byte. With a higher quota, or none, it is applied."""
     arguments = tuple(command.split())
     effect, result = apply(FULL_STATE, arguments)
 
@@ -86,7 +90,7 @@ def test_a_write_that_would_exceed_the_quota_changes_nothing(command: str) -> No
     "state", [FULL_STATE, FULL_STATE.set("more", "x" * MIB)], ids=["at", "above"]
 )
 def test_commands_that_do_not_grow_the_state_still_run(command: str, state: State) -> None:
-    """Also in a chain that had more data before it got its quota."""
+    """A state can exceed the quota if the quota was set later."""
     arguments = tuple(command.split())
     effect, result = apply(state, arguments)
 
@@ -94,7 +98,7 @@ def test_commands_that_do_not_grow_the_state_still_run(command: str, state: Stat
 
 
 def test_the_commands_of_a_pipeline_are_refused_one_by_one() -> None:
-    """They may be different clients'. Watchers hear only of those that were applied."""
+    """The commands may come from different clients."""
     commands: list[Command] = [("SET", "n", "1" * 9), ("DEL", "k"), ("SET", "m", "1"), ("GET", "n")]
 
     effect, results = apply(FULL_STATE, pack(commands, reads=False))
@@ -106,20 +110,19 @@ def test_the_commands_of_a_pipeline_are_refused_one_by_one() -> None:
 
 
 def test_a_transaction_is_refused_as_a_whole() -> None:
-    """What counts is the state after it."""
-    moving: list[Command] = [("SET", "n", "12"), ("DEL", "k")]
+    move_commands: list[Command] = [("SET", "n", "12"), ("DEL", "k")]
 
-    effect, result = apply(FULL_STATE, pack_conditional([], [*moving, ("SET", "m", "1")]))
+    effect, result = apply(FULL_STATE, pack_conditional([], [*move_commands, ("SET", "m", "1")]))
 
     assert is_over_quota(result)
     assert effect.snapshot.value is FULL_STATE
-    assert apply(FULL_STATE, pack_conditional([], moving))[1] == (True, 1)
+    assert apply(FULL_STATE, pack_conditional([], move_commands))[1] == (True, 1)
 
 
-@pytest.mark.parametrize("words", [("SETRANGE", "2000000", "x"), ("INCRBYFLOAT", "1e4900")])
-def test_a_transaction_far_beyond_the_quota_is_not_attempted(words: Command) -> None:
-    """These would take 40 GB and 100 MB."""
-    commands = [(words[0], str(number), *words[1:]) for number in range(20_000)]
+@pytest.mark.parametrize("template", [("SETRANGE", "2000000", "x"), ("INCRBYFLOAT", "1e4900")])
+def test_a_transaction_far_beyond_the_quota_is_not_attempted(template: Command) -> None:
+    """These transactions would need 40 GB and 100 MB."""
+    commands = [(template[0], str(number), *template[1:]) for number in range(20_000)]
 
     assert is_over_quota(apply(Map(), pack_conditional([], commands))[1])
 
@@ -128,7 +131,7 @@ def test_a_transaction_far_beyond_the_quota_is_not_attempted(words: Command) -> 
     "quota_mib, remembered", [(2, (13, RESULT_TOO_LARGE)), (0, RESULT_TOO_LARGE)]
 )
 def test_a_transactions_short_results_are_remembered(quota_mib: int, remembered: Result) -> None:
-    """Not in a chain of the second release, whose servers keep less."""
+    """A chain without a quota must behave like the second release, which keeps no such results."""
     effect, _ = apply(FULL_STATE, pack_conditional([], [("INCR", "k"), ("GET", "big")]), quota_mib)
 
     assert effect.snapshot.sessions["client"].result == remembered
@@ -144,13 +147,13 @@ commands = st.one_of(
 )
 
 
-@pytest.mark.uncounted
+@pytest.mark.uncounted  # Runs without coverage tracing.
 @given(
     st.sampled_from(["dictionary", "register"]),
     st.lists(st.lists(commands, min_size=1, max_size=3), max_size=6),
 )
 def test_the_size_depends_only_on_the_state(kind: str, pipelines: list[list[Command]]) -> None:
-    """A server that has just loaded it refuses the same writes as one that applied all links."""
+    """A server that has just loaded the state must refuse the same writes as its peers."""
     machine = find_machine(kind)
     measured = measure_state(machine.initial())
 
@@ -169,7 +172,8 @@ def test_writes_within_the_quota_do_what_the_machine_does(
     kind: str, entries: dict[str, State], commands: list[Command]
 ) -> None:
     """Plain SETs take a shortcut, alone or in a pipeline."""
-    machine, state = find_machine(kind), Map(entries)
+    machine = find_machine(kind)
+    state = Map(entries)
 
     for command in (commands[0], pack(commands[:2], reads=False), pack(commands, reads=False)):
         after, result, _, _ = apply_within_quota(1, machine, measure_state(state), command, time=0)
@@ -184,18 +188,16 @@ class Log(StateMachine):
 
     @override
     def initial(self) -> Any:
-        """Return no entries."""
         return ()
 
     @override
     def apply(self, state: Any, command: Command) -> tuple[Any, Result]:
-        """Add an entry."""
         return (*state, Map({"text": command[1], "seen": None})), True
 
 
 def test_a_custom_machine_has_a_quota_too() -> None:
-    """Its whole state is measured."""
-    machine, add = PipelinedMachine(Log()), ("ADD", "x" * (MIB // 2))
+    machine = PipelinedMachine(Log())
+    add = ("ADD", "x" * (MIB // 2))
 
     state, result, _, _ = apply_within_quota(1, machine, measure_state(()), add, time=0)
 
@@ -212,7 +214,7 @@ def test_a_custom_machine_has_a_quota_too() -> None:
     ],
 )
 def test_a_string_counts_as_the_manual_says(command: Command, size: int) -> None:
-    """In UTF-8, without its expiry, and four bytes for an invalid one in a key."""
+    """Sizes are in UTF-8, without the expiry time. An invalid byte in a key counts as four."""
     assert size_of(MACHINE.apply(Map(), command)[0]) == size
 
 
@@ -221,7 +223,6 @@ def test_a_string_counts_as_the_manual_says(command: Command, size: int) -> None
     [("RPUSH", "{}", 13), ("SADD", "{}", 22), ("HSET", "{} v", 23), ("ZADD", "1 {}", 70)],
 )
 def test_an_element_counts_about_as_the_manual_says(name: str, element: str, size: int) -> None:
-    """Each has ten bytes of its own."""
     arguments = " ".join(element.format(f"{number:010}") for number in range(1000)).split()
 
     state, _ = MACHINE.apply(Map(), (name, "k", *arguments))
@@ -230,5 +231,4 @@ def test_an_element_counts_about_as_the_manual_says(name: str, element: str, siz
 
 
 def test_an_item_of_a_tuple_counts_eight_bytes_beside_its_text() -> None:
-    """So numbers are not free in a custom machine's state."""
     assert size_of(("ab", "é", 7)) - size_of(("ab",)) == 2 + 2 * 8

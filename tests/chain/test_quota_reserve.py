@@ -1,4 +1,13 @@
-"""Workers go on in the reserve of a full store, where producers cannot follow."""
+"""
+Tests the reserve: space beyond the storage quota that lets workers drain a full job queue.
+
+Workers must write before they can delete, so they may use the reserve, while producers may not.
+Version 7 of the state machine classifies requests itself. In later versions, the receiving server
+does so in a dry run, and injects the allowed bytes into the request as an argument.
+
+``pack`` builds a pipeline, ``pack_conditional`` builds a transaction, and a snapshot's ``tally``
+returns the state with its size.
+"""
 
 import pickle
 import re
@@ -26,12 +35,14 @@ from multipaxos.runtime.node.quota_reserve import annotate_with_reserve
 
 MACHINE = find_machine("dictionary")
 RESERVE_BYTES = MIB // 8
-NONE, HALF, ALL = 0, RESERVE_BYTES // 2, RESERVE_BYTES
+NONE = 0
+HALF = RESERVE_BYTES // 2
+ALL = RESERVE_BYTES
 LONG_VALUE = "x" * 500
 
 
 def parse_commands(line: str) -> list[Command]:
-    """Return the commands between the semicolons of *line*; X stands for a long word."""
+    """Split *line* into commands at semicolons, and replace X by LONG_VALUE."""
     return [tuple(re.sub(r"\bX\b", LONG_VALUE, command).split()) for command in line.split(";")]
 
 
@@ -43,7 +54,7 @@ class Store:
         self.measured = measure_state(self.machine.initial())
 
     def apply(self, request: Command, quota_mib: int = 1) -> Result:
-        """Return the result of *request*, with the reserve that today's server would give it."""
+        """Apply *request* with the part of the reserve that a server would grant it."""
         snapshot = SimpleNamespace(tally=lambda: self.measured)
         replica: Any = SimpleNamespace(machine=self.machine, snapshot=snapshot, time_to_read_at=int)
         estimate = prepare_dry_run(
@@ -58,7 +69,7 @@ class Store:
         return result
 
     def try_write(self, line: str) -> bool:
-        """Apply *line*, as a transaction if it has several commands; tell whether it has fitted."""
+        """Apply *line*, as a transaction if it has several commands; return whether it fit."""
         first, *more = commands = parse_commands(line)
         return not is_over_quota(self.apply(pack_conditional([], commands) if more else first))
 
@@ -110,7 +121,7 @@ def store_with_tasks(size: int, version: int = 7) -> Store:
     ],
 )
 def test_a_request_gets_its_part_of_the_reserve(line: str, reserve: int) -> None:
-    """To the byte. In version 7 it is small for unknown queues, and before that there is none."""
+    """Version 7 has a small reserve for unrecognized queues, and version 6 has no reserve."""
     half_full = store_with_tasks(MIB // 2)
     assert half_full.try_write(line)
     size_max = MIB + reserve - (half_full.measured.bytes - MIB // 2)
@@ -123,9 +134,8 @@ def test_a_request_gets_its_part_of_the_reserve(line: str, reserve: int) -> None
             size_max - reserve + reserve * 64 * MIB // RESERVE_BYTES + excess
         )
         assert current_version.try_write(line) == (not excess)
-    if not any(
-        command[0].startswith("X") for command in parse_commands(line)
-    ):  # It has no streams.
+    uses_streams = any(command[0].startswith("X") for command in parse_commands(line))
+    if not uses_streams:  # Version 6 has no streams.
         assert store_with_tasks(size_max, 6).try_write(line) == (reserve == NONE)
 
 
@@ -139,7 +149,8 @@ HUEY = (
     b"\x8c\x02id\x94\x8c\x08app.task\x94%bK\0K\0N\x8c\x08datetime\x94"
 )
 """The start of a pickled task, whose first argument is a time."""
-HUEY_NOW, HUEY_LATER = HUEY % b"N", HUEY % b"\x8c\x08datetime\x94"
+HUEY_NOW = HUEY % b"N"
+HUEY_LATER = HUEY % b"\x8c\x08datetime\x94"
 DIGEST = "0123456789abcdef" * 2
 SETUP_COMMANDS = (
     "HSET rq:job:old data x; XADD jobs 1 a X; XGROUP CREATE jobs g 0; RPUSH queue a b;"
@@ -149,7 +160,7 @@ SETUP_COMMANDS = (
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "line, message, eighths",
+    "line, message, reserve_eighths",
     [
         ("SETEX cached 9 X", "", 0),
         ("LPUSH celery M", CELERY % (0, "null"), 0),
@@ -208,9 +219,9 @@ SETUP_COMMANDS = (
 )
 @pytest.mark.parametrize("quota_mib, reserve_mib, database", [(1, 64, 0), (2048, 2048, 3)])
 def test_a_job_queue_may_use_the_reserve_for_existing_tasks_but_not_for_new_ones(
-    line: str, message: str, eighths: int, quota_mib: int, reserve_mib: int, database: int
+    line: str, message: str, reserve_eighths: int, quota_mib: int, reserve_mib: int, database: int
 ) -> None:
-    """M stands for the *message*. The general reserve is used up."""
+    """M stands for *message*. The reserve for unrecognized queues is used up."""
     commands = [
         tuple(message if argument == "M" else argument for argument in command)
         for command in parse_commands(line)
@@ -219,28 +230,28 @@ def test_a_job_queue_may_use_the_reserve_for_existing_tasks_but_not_for_new_ones
 
     def fits(size: int, version: int = 7) -> bool:
         store = Store(version)
-        store.apply(
-            bind_to_database(
-                MACHINE, pack_conditional([], parse_commands(SETUP_COMMANDS)), database
-            )
-        )
+        setup = pack_conditional([], parse_commands(SETUP_COMMANDS))
+        store.apply(bind_to_database(MACHINE, setup, database))
         store.measured.bytes = size
         return not is_over_quota(store.apply(request, quota_mib))
 
-    ceiling = MIB * (quota_mib + reserve_mib * eighths // 8)
+    ceiling = MIB * (quota_mib + reserve_mib * reserve_eighths // 8)
     assert fits(ceiling - 2000)
     assert not fits(max(ceiling, quota_mib * (MIB + RESERVE_BYTES)))
-    with_full_reserve, with_half_reserve = (
-        MIB * (quota_mib + reserve_mib // parts) for parts in (1, 2)
+    with_full_reserve = MIB * (quota_mib + reserve_mib)
+    with_half_reserve = MIB * (quota_mib + reserve_mib // 2)
+    assert fits((with_full_reserve if reserve_eighths > 4 else ceiling) - 2000, MACHINE.version)
+    assert not fits(
+        with_full_reserve if reserve_eighths > 4 else with_half_reserve, MACHINE.version
     )
-    assert fits((with_full_reserve if eighths > 4 else ceiling) - 2000, MACHINE.version)
-    assert not fits(with_full_reserve if eighths > 4 else with_half_reserve, MACHINE.version)
 
 
 @pytest.mark.slow
 def test_a_consumer_group_drains_a_stream_that_has_filled_the_store() -> None:
-    """It is created only then, a consumer dies, and a cache takes what it can of the reserve."""
-    store, added, done = Store(), 0, list[str]()
+    """The group is created late, a consumer dies, and a cache competes for the reserve."""
+    store = Store()
+    added = 0
+    done: list[str] = []
     while store.try_write("XADD jobs 1-* a X b X c X d X"):
         added += 1
     while store.try_write(f"SETEX {store.measured.bytes} 9 X"):
@@ -260,7 +271,6 @@ def test_a_consumer_group_drains_a_stream_that_has_filled_the_store() -> None:
 
 
 def test_the_current_machine_grants_only_the_reserve_that_a_request_states() -> None:
-    """It knows no library."""
     store = store_with_tasks(MIB, MACHINE.version)
     result = "SETEX", "celery-task-meta-a", "9", LONG_VALUE
 
@@ -274,7 +284,7 @@ def test_the_current_machine_grants_only_the_reserve_that_a_request_states() -> 
 
 @pytest.mark.parametrize("version", [7, MACHINE.version])
 def test_a_push_gains_nothing_from_a_pop_in_the_same_pipeline(version: int) -> None:
-    """They may be different clients'."""
+    """The commands may come from different clients."""
     store = store_with_tasks(MIB, version)
     commands = parse_commands("LPOP queue; LPUSH queue X; SETEX result 9 X")
 
@@ -285,10 +295,11 @@ def test_a_push_gains_nothing_from_a_pop_in_the_same_pipeline(version: int) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.uncounted  # Runs without coverage tracing.
 def test_workers_record_every_task_while_others_take_all_free_space() -> None:
-    """Producers and a cache write whatever fits, also between a pop and its record."""
-    store, rng, taken = Store(), Random(0), list[str]()
+    store = Store()
+    rng = Random(0)
+    taken: list[str] = []
     payload = "x" * 8000
 
     def compete() -> None:
@@ -311,7 +322,7 @@ def test_workers_record_every_task_while_others_take_all_free_space() -> None:
 
 
 @pytest.mark.parametrize(
-    "additions",
+    "injected",
     [
         InjectedArguments(),
         InjectedArguments(database=3),
@@ -320,9 +331,8 @@ def test_workers_record_every_task_while_others_take_all_free_space() -> None:
     ],
 )
 def test_injected_arguments_round_trip(
-    additions: InjectedArguments,
+    injected: InjectedArguments,
 ) -> None:
-    """Each of the three is optional."""
     command = "APPEND", "key", "text"
 
-    assert split_injected(inject_arguments(command, additions)) == (command, additions)
+    assert split_injected(inject_arguments(command, injected)) == (command, injected)

@@ -1,4 +1,10 @@
-"""A register keeps one text without a key, and others by key."""
+"""
+Tests the register: a state machine with one value that needs no key, plus a key-value store.
+
+``FirstRegister`` and ``FirstDictionary`` are the machines of the first release. A chain of that
+release is upgraded when it gets its first charter: the members and replicated settings (rules).
+``founding`` is link 0. ``refusal`` returns a validation error, and ``forms`` is the command table.
+"""
 
 import pytest
 from hypothesis import given
@@ -40,7 +46,6 @@ KEYED_COMMANDS = st.sampled_from(
 
 
 def results_of(machine: StateMachine, commands: list[Command]) -> list[object]:
-    """Return the results of *commands*, one after the other."""
     state = machine.initial()
     results: list[object] = []
     for command in commands:
@@ -51,25 +56,22 @@ def results_of(machine: StateMachine, commands: list[Command]) -> list[object]:
 
 @given(st.lists(st.one_of(KEYLESS_COMMANDS, KEYED_COMMANDS)))
 def test_the_register_also_holds_values_by_key(commands: list[Command]) -> None:
-    """No command with a key has to do with the text without one."""
     by_key = [command for command in commands if len(MACHINE.keys(command)[0])]
     keyless = [command for command in commands if command not in by_key]
 
     results = dict(enumerate(results_of(MACHINE, commands)))
 
-    assert [results[n] for n, c in enumerate(commands) if c in keyless] == results_of(
-        FirstRegister(), keyless
-    )
-    assert [results[n] for n, c in enumerate(commands) if c in by_key] == results_of(
-        Dictionary(), by_key
-    )
+    keyless_results = [results[i] for i, command in enumerate(commands) if command in keyless]
+    keyed_results = [results[i] for i, command in enumerate(commands) if command in by_key]
+    assert keyless_results == results_of(FirstRegister(), keyless)
+    assert keyed_results == results_of(Dictionary(), by_key)
 
 
-@pytest.mark.uncounted
+@pytest.mark.uncounted  # Runs without coverage tracing.
 @given(st.lists(st.one_of(KEYLESS_COMMANDS, KEYED_COMMANDS)))
 def test_apply_all_equals_applying_each_command(commands: list[Command]) -> None:
-    """A pipeline has a quicker way, to the same state."""
-    state, results = MACHINE.initial(), []
+    state = MACHINE.initial()
+    results = []
     for command in commands:
         state, result = apply_safely(MACHINE, state, command)
         results.append(result)
@@ -78,7 +80,6 @@ def test_apply_all_equals_applying_each_command(commands: list[Command]) -> None
 
 
 def test_a_lone_value_is_stored_as_a_plain_string() -> None:
-    """A state file shows it as it is; only keys make a map of it."""
     one_value, _ = MACHINE.apply(None, ("SET", "hello"))
     two_values, _ = MACHINE.apply(one_value, ("SET", "greeting", "hi"))
     after_delete, _ = MACHINE.apply(two_values, ("DEL", "greeting"))
@@ -96,7 +97,7 @@ def test_a_lone_value_is_stored_as_a_plain_string() -> None:
 
 
 @pytest.mark.parametrize(
-    "command, fault",
+    "command, expected_error",
     [
         (("SET",), "ERR wrong number of arguments for 'set' command"),
         (("SET", "a", "b", "c"), "ERR syntax error"),
@@ -105,13 +106,11 @@ def test_a_lone_value_is_stored_as_a_plain_string() -> None:
         (("FCALL", "a", "b"), "ERR unknown command 'FCALL'"),
     ],
 )
-def test_a_malformed_command_is_refused(command: Command, fault: str) -> None:
-    """With a key or without."""
-    assert MACHINE.refusal(command) == fault
+def test_a_malformed_command_is_refused(command: Command, expected_error: str) -> None:
+    assert MACHINE.refusal(command) == expected_error
 
 
 def test_watchers_see_changes_with_and_without_a_key() -> None:
-    """A change of the text without a key names none."""
     for before, command, changes in (
         (None, ("SET", "x"), ((None, "x"),)),
         ("x", ("SET", "a", "1"), (("a", "1"),)),
@@ -136,7 +135,7 @@ def _updates(*commands: Command) -> list[Update]:
 def test_an_old_chain_upgrades_its_machine_with_its_first_configuration(
     machine: StateMachine, before: object, keyed: Command
 ) -> None:
-    """By then all servers are of this release, and until then none does what others cannot."""
+    """Until then, some servers may still run a release that lacks the new commands."""
     server = ManualReplica(
         state=stored_state(founding=LEGACY_LINK_0, snapshot=Snapshot(value=before)),
         machine=PipelinedMachine(machine),
@@ -154,8 +153,6 @@ def test_an_old_chain_upgrades_its_machine_with_its_first_configuration(
 
 
 def test_a_subclass_of_a_built_in_machine_has_its_own_versions() -> None:
-    """Its chain began with the first, which does its own commands."""
-
     class Mine(Dictionary):
         kind = "mine"
         forms = {**Dictionary.forms, "SING": CommandForm(usage="SING")}  # noqa: RUF012
@@ -165,7 +162,6 @@ def test_a_subclass_of_a_built_in_machine_has_its_own_versions() -> None:
 
 
 def test_dictionary_version_1_knows_only_its_own_commands() -> None:
-    """A server of the first release would not understand the rest."""
     first = Dictionary().of_version(1)
 
     assert isinstance(first, FirstDictionary)

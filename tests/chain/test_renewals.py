@@ -1,4 +1,9 @@
-"""Further back in the history, a lease and its renewals in a row are one link."""
+"""
+Tests how the stored log saves space by merging consecutive renewals of the master's lease.
+
+A lease's ``bid`` is normally a random id. In a merged link, it holds the number of renewals.
+``Nothing`` is a no-op link.
+"""
 
 import pytest
 
@@ -7,12 +12,10 @@ from multipaxos.runtime.storage.history import merge_renewals, unmerged_max
 
 
 def lease(number: int, *, uid: str = "A", seconds: float = 2.0, bid: str = "b") -> DecidedLink:
-    """Return a lease, or a renewal, at link *number*."""
     return DecidedLink(number=number, link=NewMaster(uid=uid, lease_seconds=seconds, bid=bid))
 
 
 def test_a_lease_and_its_renewals_become_one_link() -> None:
-    """It has the number of the last, and says how many it stands for; joined again, of them all."""
     merged = merge_renewals([lease(3), lease(4), lease(5)])
 
     assert merged == [lease(5, bid="renewals:2")]
@@ -32,18 +35,15 @@ def test_a_lease_and_its_renewals_become_one_link() -> None:
     ids=["another master", "another lease", "a gap", "a gap before several", "no lease"],
 )
 def test_links_other_than_renewals_are_not_merged(after: DecidedLink) -> None:
-    """It says something that the link before does not."""
     assert merge_renewals([lease(3), after]) == [lease(3), after]
     assert merge_renewals([after, lease(after.number + 2)]) == [after, lease(after.number + 2)]
 
 
 @pytest.mark.parametrize("bid", ["4f1c88aa01d2e6b7", "renewals:", "renewals:x", None])
 def test_an_unmerged_lease_counts_no_renewals(bid: str | None) -> None:
-    """As what has none, and what nobody writes."""
     assert merged_renewal_count(bid) == 0
 
 
 def test_the_newer_half_of_the_history_is_not_merged() -> None:
-    """Only what lies further back is joined."""
     assert unmerged_max(1_000) == 500
     assert unmerged_max(1) == 0

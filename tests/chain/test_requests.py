@@ -1,4 +1,8 @@
-"""Requests, the state machine that serves them, and the state that outlives a crash."""
+"""
+Tests request ids, the register (a state machine for one value), and the stored chain id.
+
+A ``birth`` is a server's incarnation id.
+"""
 
 from tests.chain.support import CHAIN_ID, stored_state
 
@@ -7,34 +11,28 @@ from multipaxos.machines.register import Register
 
 
 def test_a_request_is_written_as_client_and_sequence() -> None:
-    """A person reads a request as ``client/7``."""
     assert str(RequestID("client", 7)) == "client/7"
 
 
 def test_a_register_begins_without_a_value() -> None:
-    """Nobody set anything: the value is None."""
     register = Register()
 
     assert register.apply(register.initial(), ("GET",)) == (None, None)
 
 
 def test_a_set_replaces_the_value_and_returns_true() -> None:
-    """The register keeps the newest value only."""
     assert Register().apply("old", ("SET", "new")) == ("new", True)
 
 
 def test_a_get_answers_the_value_and_changes_nothing() -> None:
-    """Reading leaves the register as it is."""
     assert Register().apply("x", ("GET",)) == ("x", "x")
 
 
 def test_only_a_get_is_a_read() -> None:
-    """What may be answered without a link is a command that changes no state."""
     assert Register().is_read(("GET",))
     assert not Register().is_read(("SET", "x"))
 
 
 def test_a_chain_gets_its_id_from_link_0() -> None:
-    """Before link 0 is known the chain has no name."""
     assert DurableState(birth="b").chain_id == ""
     assert stored_state().chain_id == CHAIN_ID

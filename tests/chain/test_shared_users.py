@@ -1,4 +1,9 @@
-"""The charter stores the users' file that the servers share."""
+"""
+Tests how the file of user accounts is stored in the charter, the replicated configuration.
+
+``since`` is the link of the charter's last change, ``Rules`` are the replicated settings, and a
+``birth`` is an incarnation id.
+"""
 
 from multipaxos.machines.charter import (
     Charter,
@@ -17,7 +22,7 @@ USERS = UsersFile(digest="0a0a0a0a", number=7, changed_at=8, replaced=("0b0b0b0b
 
 
 def test_a_users_file_is_stored_only_if_the_configuration_is_unchanged() -> None:
-    """Another server may have stored a newer one meanwhile."""
+    """Another server may have stored a newer file meanwhile."""
     command = users_command(CLUSTER_CONFIG, USERS)
 
     stored, _ = apply_charter_command(CLUSTER_CONFIG, 5, command)

@@ -1,4 +1,9 @@
-"""Sizes in a message, and the limit on results."""
+"""
+Tests the size limits on results and values, which must fit into a message.
+
+``pack`` builds a pipeline. A session keeps a client's last result for retries. The charter is the
+replicated cluster configuration.
+"""
 
 import json
 from collections.abc import Sequence
@@ -36,7 +41,6 @@ results = st.recursive(
 @pytest.mark.slow
 @given(results)
 def test_a_result_fits_exactly_if_its_json_does(result: Result) -> None:
-    """Escapes, numbers and punctuation all count."""
     text = json.dumps(result_to_json(result), ensure_ascii=False, separators=(",", ":"))
 
     assert fits_message(result, len(text.encode()))
@@ -56,7 +60,6 @@ def test_mget_is_refused_if_its_reply_would_be_too_long() -> None:
 
 
 def test_a_long_transaction_drops_its_results_but_applies_its_writes() -> None:
-    """If it has only reads, it is refused."""
     reads: list[Command] = [("GET", "k")] * 200
 
     state, result = MACHINE.apply(STATE, pack([*reads, ("INCR", "n")], reads=False))
@@ -79,7 +82,7 @@ def test_a_long_transaction_drops_its_results_but_applies_its_writes() -> None:
 def test_sessions_remember_what_they_did_before_results_had_a_limit(
     commands: Sequence[Command], remembered: Result
 ) -> None:
-    """So old links lead to the same state."""
+    """Old links must replay to the same state."""
     update = Update(request_id=request(), command=pack(commands, reads=False), since=1)
     before = Snapshot(value=STATE, charter=CLUSTER_CONFIG)
 
@@ -88,13 +91,14 @@ def test_sessions_remember_what_they_did_before_results_had_a_limit(
     assert after.sessions["client"].result == remembered
 
 
-@pytest.mark.uncounted
+@pytest.mark.uncounted  # Runs without coverage tracing.
 @given(st.lists(st.tuples(st.none() | st.integers(0, 40), st.text('x"\0é', max_size=4))))
 def test_a_batch_of_changes_is_bounded_like_each_one_alone(
     changes: list[tuple[int | None, str]],
 ) -> None:
-    """A server that has just loaded the value refuses the same ones."""
-    machine, size_limit = MACHINE, "60"
+    """A server that has just loaded the value must refuse the same commands."""
+    machine = MACHINE
+    size_limit = "60"
     commands = [
         ("APPEND", "k", text, size_limit)
         if offset is None

@@ -1,4 +1,11 @@
-"""What every state machine offers, and how states and results are written down."""
+"""
+Tests the state machine interface, its JSON encoding, and the wrapper for users' machines.
+
+The wrapper, ``GuardedMachine``, turns exceptions and invalid return values into error results. A
+machine's ``forms`` are its command table, ``refusal`` returns a validation error, ``bounded`` adds
+a size limit to a command, and ``changes`` lists what to report to watchers. A keyed machine's state
+is a map, of which only the keys that a command names are saved.
+"""
 
 from collections.abc import Callable
 from enum import StrEnum
@@ -31,7 +38,7 @@ from multipaxos.machines.state_machine import (
 
 
 class Divider(StateMachine):
-    """Divides a number; by zero, it fails as Python does."""
+    """Divides its state by a number, and lets ZeroDivisionError escape."""
 
     kind = "divider"
     forms: ClassVar = {"BY": CommandForm(usage="BY number", arguments_min=1, arguments_max=1)}
@@ -58,7 +65,7 @@ def test_an_exception_in_apply_becomes_a_failure_result() -> None:
 
 
 def test_an_exception_is_logged_once_with_its_text_and_traceback() -> None:
-    """What a client has put into the text cannot control the operator's terminal."""
+    """Control characters from a client must not reach the operator's terminal."""
 
     class FailingSummary(Divider):
         @override
@@ -79,8 +86,6 @@ def test_an_exception_is_logged_once_with_its_text_and_traceback() -> None:
 
 
 def test_the_part_of_a_state_that_cannot_be_stored_is_logged() -> None:
-    """The result names only the type of the whole."""
-
     class ListInState(Divider):
         @override
         def apply(self, state: State, command: Command) -> tuple[State, Result]:
@@ -96,7 +101,7 @@ def test_the_part_of_a_state_that_cannot_be_stored_is_logged() -> None:
 def test_a_memory_error_stops_the_server_instead_of_becoming_a_result(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Servers must not disagree on a result because one of them lacks memory: that one stops."""
+    """Servers must not disagree on a result because one of them lacks memory."""
     monkeypatch.setattr(Divider, "error", MemoryError)
 
     with pytest.raises(MemoryError):
@@ -104,7 +109,6 @@ def test_a_memory_error_stops_the_server_instead_of_becoming_a_result(
 
 
 def test_a_machine_without_keys_changes_as_a_whole() -> None:
-    """Who watches it is told the new state."""
     assert Divider().changes(100, 50, ("BY", "2")) == ((None, 50),)
     assert Divider().changes(0, 0, ("BY", "2")) == ()
     assert Divider().keys(("BY", "2")) == ()
@@ -115,7 +119,6 @@ def test_a_machine_without_keys_changes_as_a_whole() -> None:
     "state, summary", [(None, None), ("x", "x"), (7, "7"), (("a", "b"), "('a', 'b')")]
 )
 def test_a_state_has_a_short_summary(state: State, summary: str | None) -> None:
-    """For a table of servers."""
     assert Divider().summary(state) == summary
 
 
@@ -133,12 +136,11 @@ def test_a_state_has_a_short_summary(state: State, summary: str | None) -> None:
 def test_a_command_form_says_which_arguments_are_keys(
     form: CommandForm, keys: tuple[str, ...]
 ) -> None:
-    """Counted from the front or from the end, as in Redis' table of commands."""
     assert form.keys(("X", "a", "b", "c", "a")[: 4 if form.key_step == 1 else 5]) == keys
 
 
 @pytest.mark.parametrize(
-    "result, plain",
+    "result, json_value",
     [
         (None, None),
         (True, True),
@@ -148,10 +150,9 @@ def test_a_command_form_says_which_arguments_are_keys(
         (("a", None, (1, Failure("E"))), ["a", None, [1, {"error": "E"}]]),
     ],
 )
-def test_a_result_round_trips_through_json(result: Result, plain: Any) -> None:
-    """Each kind keeps its kind: OK as a text is not OK as a success."""
-    assert result_to_json(result) == plain
-    assert result_from_json(plain) == result
+def test_a_result_round_trips_through_json(result: Result, json_value: Any) -> None:
+    assert result_to_json(result) == json_value
+    assert result_from_json(json_value) == result
 
 
 INVALID_RESULTS: tuple[object, ...] = (
@@ -164,21 +165,19 @@ INVALID_RESULTS: tuple[object, ...] = (
 )
 
 
-@pytest.mark.parametrize("plain", INVALID_RESULTS)
-def test_other_json_values_are_not_valid_results(plain: object) -> None:
-    """It is refused with a sentence."""
+@pytest.mark.parametrize("json_value", INVALID_RESULTS)
+def test_other_json_values_are_not_valid_results(json_value: object) -> None:
     with pytest.raises(ValueError, match="is not a valid result"):
-        result_from_json(plain)
+        result_from_json(json_value)
 
 
 def test_a_state_round_trips_through_json() -> None:
-    """Lists and objects become what cannot be changed in place."""
-    plain = {"a": [1, {"b": None}], "c": "x"}
+    json_value = {"a": [1, {"b": None}], "c": "x"}
 
-    frozen = freeze(plain)
+    frozen = freeze(json_value)
 
     assert frozen == Map({"a": (1, Map({"b": None})), "c": "x"})
-    assert thaw(frozen) == plain
+    assert thaw(frozen) == json_value
 
 
 @pytest.mark.parametrize(
@@ -195,7 +194,6 @@ def test_a_state_round_trips_through_json() -> None:
 def test_a_register_compares_and_sets(
     before: str | None, command: Command, after: str | None, result: Result
 ) -> None:
-    """With one argument it sets what was never set; nothing is not the same as an empty text."""
     assert Register().apply(before, command) == (after, result)
 
 
@@ -210,14 +208,14 @@ class StubMachine(Divider):
         return self.state, self.result  # type: ignore[return-value]
 
 
-def is_refused(outcome: tuple[State, Result], what: str) -> bool:
-    """Tell whether nothing was changed, and the client is told why."""
+def is_refused(outcome: tuple[State, Result], part: str) -> bool:
+    """Return whether the state is unchanged, and the error blames *part*: "state" or "result"."""
     state, result = outcome
     return (
         state == "old"
         and isinstance(result, Failure)
         and result.text.startswith(
-            f"ERR the state machine returns a {what} that cannot be kept: its type is "
+            f"ERR the state machine returns a {part} that cannot be kept: its type is "
         )
     )
 
@@ -237,7 +235,7 @@ for _ in range(70):
 def test_an_unstorable_state_changes_nothing(
     state: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It could be neither saved nor sent; a server that tried would stop, and so would all."""
+    """Every server would stop when it tried to save or send such a state."""
     monkeypatch.setattr(StubMachine, "state", state)
 
     assert is_refused(apply_safely(GuardedMachine(StubMachine()), "old", ("BY", "1")), "state")
@@ -247,7 +245,6 @@ def test_an_unstorable_state_changes_nothing(
     "state", [None, True, 2**63 - 1, -(2**63), 1.5, "x", (1, ("y",)), Map({"a": Map({"b": ()})})]
 )
 def test_a_storable_state_is_accepted(state: object, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All that JSON can write."""
     monkeypatch.setattr(StubMachine, "state", state)
 
     assert apply_safely(GuardedMachine(StubMachine()), "old", ("BY", "1")) == (state, None)
@@ -266,7 +263,6 @@ def test_a_storable_state_is_accepted(state: object, monkeypatch: pytest.MonkeyP
 def test_a_machine_may_limit_the_size_that_a_command_produces(
     answer: object, proposed: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It adds to the command how large a value may become; what is no command is not proposed."""
     monkeypatch.setattr(StubMachine, "bounded", lambda *_: answer)
 
     assert GuardedMachine(StubMachine()).bounded(("BY", "1"), 100) == proposed
@@ -277,7 +273,6 @@ def test_a_machine_may_limit_the_size_that_a_command_produces(
 def test_a_command_may_be_delayed_only_if_the_machine_says_so(
     divisor: str, monkeypatch: pytest.MonkeyPatch, *, can_wait: bool
 ) -> None:
-    """If the machine fails to say, the command is proposed at once."""
     monkeypatch.setattr(StubMachine, "can_wait", lambda _, state, command: state // int(command[1]))
 
     assert GuardedMachine(StubMachine()).can_wait(1, ("BY", divisor)) is can_wait
@@ -289,7 +284,6 @@ def test_a_command_may_be_delayed_only_if_the_machine_says_so(
 def test_an_unsendable_result_changes_nothing(
     result: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its client is told an error, on every server the same."""
     monkeypatch.setattr(StubMachine, "state", "new")
     monkeypatch.setattr(StubMachine, "result", result)
 
@@ -297,13 +291,13 @@ def test_an_unsendable_result_changes_nothing(
 
 
 class Named(NamedTuple):
-    """A tuple that would come back from a disk as a plain one."""
+    """A tuple subclass, which would be loaded from disk as a plain tuple."""
 
     votes: int
 
 
 class Colour(StrEnum):
-    """A text that would come back as a plain one."""
+    """A string subclass, which would be loaded from disk as a plain string."""
 
     RED = "red"
 
@@ -319,7 +313,7 @@ def test_a_state_that_would_not_round_trip_is_refused(
 
 
 class Failing(Divider):
-    """Fails at everything that it is asked beside its commands."""
+    """Raises an exception in each method other than ``apply`` that the tests call."""
 
     @override
     def refusal(self, command: Command) -> str | None:
@@ -335,12 +329,11 @@ class Failing(Divider):
 
 
 def test_an_exception_in_another_method_does_not_stop_the_server() -> None:
-    """Each has an answer that is good enough."""
     guarded = GuardedMachine(Failing())
 
-    fault = guarded.refusal(("BY", "2"))
-    assert fault is not None
-    assert fault.startswith("ERR the state machine fails to say")
+    error = guarded.refusal(("BY", "2"))
+    assert error is not None
+    assert error.startswith("ERR the state machine fails to say")
     assert guarded.refusal(("SING",)) == "ERR unknown command 'SING'"
     assert guarded.changes(1, 2, ("BY", "2")) == ((None, 2),)
     assert guarded.summary(1) == "divider"
@@ -351,14 +344,12 @@ def test_an_exception_in_another_method_does_not_stop_the_server() -> None:
 def test_invalid_changes_are_reported_as_one_whole_change(
     changes: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Who watches is told the state as a whole."""
     monkeypatch.setattr(Divider, "changes", lambda *_: changes)
 
     assert GuardedMachine(Divider()).changes(1, 2, ("BY", "2")) == ((None, 2),)
 
 
 def test_a_guarded_machine_does_what_the_machine_does() -> None:
-    """The guard is in nobody's way."""
     guarded = GuardedMachine(Dictionary())
     state, result = guarded.apply(guarded.initial(), ("SET", "k", "v"))
 
@@ -374,8 +365,6 @@ def test_a_guarded_machine_does_what_the_machine_does() -> None:
 def test_a_memory_error_in_another_method_also_stops_the_server(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It stops that server, and no other."""
-
     def fail(*_: object) -> None:
         raise MemoryError
 
@@ -386,7 +375,6 @@ def test_a_memory_error_in_another_method_also_stops_the_server(
 
 
 def test_an_unstorable_initial_state_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Before anything runs."""
     monkeypatch.setattr(Divider, "initial", lambda _: {1})
 
     with pytest.raises(ValueError, match="the first state of divider cannot be saved"):
@@ -394,7 +382,7 @@ def test_an_unstorable_initial_state_is_refused(monkeypatch: pytest.MonkeyPatch)
 
 
 class KeyedStub(StateMachine):
-    """Keeps texts by key, and returns whatever the test wants."""
+    """A keyed machine that returns the state that the test has set."""
 
     kind = "shelves"
     is_keyed = True
@@ -422,7 +410,7 @@ class KeyedStub(StateMachine):
 def test_a_keyed_machine_may_not_change_other_keys(
     after: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A storage would not save it; a server that was restarted would differ from the others."""
+    """The change would not be saved, so a restarted server would diverge."""
     monkeypatch.setattr(KeyedStub, "state", after)
     before = Map({"a": "1", "b": 1})
 
@@ -438,7 +426,6 @@ def test_a_keyed_machine_may_not_change_other_keys(
 def test_a_keyed_machine_may_change_the_keys_it_names(
     after: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whether it changes the state that it was given, or makes one anew."""
     monkeypatch.setattr(KeyedStub, "state", after)
     before = Map({"a": "1", "b": 1, "k": "w"})
 
@@ -449,7 +436,6 @@ def test_a_keyed_machine_may_change_the_keys_it_names(
 
 
 def test_the_first_state_of_a_keyed_machine_is_a_map(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Before anything runs."""
     monkeypatch.setattr(KeyedStub, "initial", lambda _: ())
 
     with pytest.raises(ValueError, match="shelves is keyed, so its first state must be a Map"):
@@ -457,17 +443,17 @@ def test_the_first_state_of_a_keyed_machine_is_a_map(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.parametrize(
-    "one, other",
+    "first, second",
     [
         *((1, True), (1, 1.0), (0.0, -0.0), ("1", 1), (None, False), ((1,), (True,))),
         *((Map({"a": 1}), Map({"a": 1.0})), (Map({"a": 1}), Map({"b": 1})), ((1,), (1, 2))),
     ],
 )
-def test_states_with_different_encodings_differ(one: State, other: State) -> None:
-    """Though Python takes many of them for equal."""
-    assert not is_same(one, other)
-    assert is_same(one, one)
-    assert not is_same((one,), (other,))
+def test_states_with_different_encodings_differ(first: State, second: State) -> None:
+    """Python considers many of these pairs equal."""
+    assert not is_same(first, second)
+    assert is_same(first, first)
+    assert not is_same((first,), (second,))
 
 
 @pytest.mark.parametrize(
@@ -475,12 +461,10 @@ def test_states_with_different_encodings_differ(one: State, other: State) -> Non
     [lambda: "ab" * 9, lambda: (1, "a" * 9), lambda: Map({"a": (0.5,)}), lambda: int("9" * 9)],
 )
 def test_states_with_equal_encodings_are_the_same(make: Callable[[], State]) -> None:
-    """Wherever they lie in memory."""
     assert is_same(make(), make())
 
 
 def test_a_list_is_as_good_as_a_tuple_in_a_result(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Lists in lists, too."""
     monkeypatch.setattr(StubMachine, "state", "new")
     monkeypatch.setattr(StubMachine, "result", ["a", [1, None]])
 
@@ -504,7 +488,6 @@ class ReturnsNoPair(Divider):
 
 @pytest.mark.parametrize("returned", [None, "ab", (1,), (1, 2, 3), [1, 2], SystemExit])
 def test_apply_must_return_a_pair(returned: object, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not even a text of two letters, which Python would take apart."""
     monkeypatch.setattr(ReturnsNoPair, "returned", returned)
 
     state, result = apply_safely(GuardedMachine(ReturnsNoPair()), "old", ("BY", "1"))

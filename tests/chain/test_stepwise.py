@@ -1,4 +1,4 @@
-"""A transaction may ask that watchers see each of its writes."""
+"""Tests stepwise transactions, whose watchers see every write and not only the final value."""
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import PipelinedMachine
@@ -8,9 +8,10 @@ from multipaxos.machines.version_gates import SinceVersion
 
 
 def test_only_a_marked_transaction_of_a_new_enough_machine_shows_its_steps() -> None:
-    """Servers of an older release must number the changes alike. A failed one shows nothing."""
+    """In an older version, all releases must number the changes in the same way."""
     writes = [("SET", "k", "1"), ("SET", "k", "2")]
-    marked, plain = pack_conditional((), mark_stepwise(writes)), pack_conditional((), writes)
+    marked = pack_conditional((), mark_stepwise(writes))
+    plain = pack_conditional((), writes)
     failed = pack_conditional([("WATCHED", "k", "0")], mark_stepwise(writes))
     new = PipelinedMachine(Dictionary())
     old = new.of_version(SinceVersion.STEPWISE_CHANGES - 1)

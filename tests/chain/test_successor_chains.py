@@ -1,4 +1,12 @@
-"""The first link and the name of a chain that succeeds another."""
+"""
+Tests the id and first link number of a successor: a chain that replaces a lost chain.
+
+A recovery or a restore creates a successor. Its link numbers start at the time in microseconds, and
+its id keeps the original's prefix, the origin. A copy gets a new origin, and replaces nothing.
+
+``Founding`` is link 0. ``IAmAt`` is a peer's position report: ``birth`` and ``asked_in`` are
+incarnation ids, and ``newborn`` means that the peer knows no chain.
+"""
 
 import re
 from dataclasses import replace
@@ -24,7 +32,7 @@ SECOND = 10**6
 
 
 def test_each_successor_begins_above_all_earlier_links() -> None:
-    """The same backup twice, a recovery, an older backup: a second apart, with busy chains."""
+    """The cases are one backup restored twice, a recovery, and an older backup, a second apart."""
     newest = 5000
     for seconds, known_link in enumerate((100, 100, NOW_MICROSECONDS + SECOND + 3, 7)):
         first = first_link_after(known_link, NOW_MICROSECONDS + seconds * SECOND)
@@ -39,7 +47,7 @@ def test_successor_goes_forward_even_if_its_clock_is_behind() -> None:
 
 
 def test_all_successors_share_the_origin_and_have_valid_names() -> None:
-    """So backups and older versions carry the origin without a new field."""
+    """Backups and older releases thus carry the origin without a new field."""
     first = "0123456789abcdef"
 
     third = successor_name(successor_name(first, "b" * 16), "c" * 16)
@@ -49,7 +57,7 @@ def test_all_successors_share_the_origin_and_have_valid_names() -> None:
 
 
 @pytest.mark.parametrize(
-    "theirs, succeeds, ours, is_later",
+    "peer_chain_id, succeeds, local_chain_id, is_later",
     [
         ("first.third", "first", "first.second", True),
         ("first", "", "first.second", False),
@@ -57,33 +65,33 @@ def test_all_successors_share_the_origin_and_have_valid_names() -> None:
     ],
 )
 def test_only_another_successor_supersedes_a_chain_by_being_ahead(
-    theirs: str, succeeds: str, ours: str, is_later: bool
+    peer_chain_id: str, succeeds: str, local_chain_id: str, is_later: bool
 ) -> None:
-    """Not the original chain, and not a server of the same one."""
-    founding = Founding(chain_id=theirs, machine_kind="register", founders=(), succeeds=succeeds)
+    founding = Founding(
+        chain_id=peer_chain_id, machine_kind="register", founders=(), succeeds=succeeds
+    )
     ahead = IAmAt(
         asked_in="", birth="b", newborn=False, may_have_voted_on=9, founders=(), founding=founding
     )
-    from_disk = ours.encode().decode()
+    from_disk = local_chain_id.encode().decode()
 
     assert is_superseded(from_disk, 5, by=ahead) is is_later
 
 
 @pytest.mark.parametrize("links", [(5, 5), (5, 6), (6, 5)])
 def test_exactly_one_of_two_successors_is_superseded(links: tuple[int, int]) -> None:
-    """Wrong clocks may give both the same link."""
+    """Wrong clocks may give both successors the same link number."""
     first, second = (
         SuccessorChain(f"first.{name}", "first", link)
         for name, link in zip("ab", links, strict=True)
     )
 
-    assert first.supersedes(second.chain_id, second.link) != second.supersedes(
-        first.chain_id, first.link
-    )
+    first_wins = first.supersedes(second.chain_id, second.link)
+    second_wins = second.supersedes(first.chain_id, first.link)
+    assert first_wins != second_wins
 
 
 def test_a_copy_succeeds_no_chain_but_can_be_succeeded() -> None:
-    """A staging cluster may need a recovery of its own, which leaves the original alone too."""
     origin = origin_of_copy("0123456789abcdef")
     copy = Founding(
         chain_id=successor_name(origin, "b" * 16), machine_kind="", founders=(), succeeds=origin

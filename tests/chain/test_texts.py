@@ -1,4 +1,10 @@
-"""Any bytes have a text that stands for them, and only them."""
+"""
+Tests the lossless encoding of clients' bytes as strings, which states and messages hold.
+
+``text_of`` escapes each invalid UTF-8 byte as a private-use character. ``value_from_bytes`` uses
+base64 for binary data. ``as_text`` and ``as_value`` convert between the two forms, and ``bytes_of``
+decodes both.
+"""
 
 import json
 
@@ -34,7 +40,6 @@ BYTE_STRINGS = st.one_of(st.binary(), st.lists(BYTE_FRAGMENTS).map(b"".join))
 @example("\U0010ff80".encode())
 @example(b"\xed\xa0\x80")
 def test_any_bytes_round_trip_through_a_string(data: bytes) -> None:
-    """Nor on any of the ways on which texts travel and are kept."""
     text = text_of(data)
 
     assert bytes_of(text) == data
@@ -43,17 +48,16 @@ def test_any_bytes_round_trip_through_a_string(data: bytes) -> None:
     assert text.encode().decode() == text
 
 
-@pytest.mark.uncounted
+@pytest.mark.uncounted  # Runs without coverage tracing.
 @given(BYTE_STRINGS, BYTE_STRINGS)
-def test_different_bytes_give_different_strings(one: bytes, other: bytes) -> None:
-    """So whoever compares texts compares what was sent."""
-    assert (text_of(one) == text_of(other)) is (one == other)
+def test_different_bytes_give_different_strings(first: bytes, second: bytes) -> None:
+    assert (text_of(first) == text_of(second)) is (first == second)
 
 
 @given(st.text())
 @pytest.mark.uncounted
 def test_valid_utf_8_is_unchanged(text: str) -> None:
-    """All but the 128 characters that nobody uses."""
+    """The last 128 code points are excluded, because they serve as escapes."""
     plain = "".join(character for character in text if character < "\U0010ff80")
 
     assert text_of(plain.encode()) == plain
@@ -61,7 +65,6 @@ def test_valid_utf_8_is_unchanged(text: str) -> None:
 
 @given(BYTE_STRINGS)
 def test_undecodable_bytes_round_trip_as_surrogates(data: bytes) -> None:
-    """What cannot be decoded is a lone surrogate, and comes back."""
     python_string = data.decode(errors="surrogateescape")
 
     assert from_python_string(python_string) == text_of(data)
@@ -72,15 +75,15 @@ def test_undecodable_bytes_round_trip_as_surrogates(data: bytes) -> None:
 
 
 def test_any_other_surrogate_is_an_error() -> None:
-    """It stands for no bytes at all."""
     with pytest.raises(UnicodeEncodeError):
         from_python_string("\ud800")
 
 
 @given(BYTE_STRINGS)
 def test_equal_bytes_are_one_value_in_whatever_form_they_came(data: bytes) -> None:
-    """CAS and WATCH compare texts."""
-    value, text = value_from_bytes(data), text_of(data)
+    """CAS and WATCH compare the encoded strings."""
+    value = value_from_bytes(data)
+    text = text_of(data)
 
     assert bytes_of(value) == data
     assert as_value(text) == value
@@ -92,12 +95,10 @@ def test_equal_bytes_are_one_value_in_whatever_form_they_came(data: bytes) -> No
 
 @given(BYTE_STRINGS)
 def test_a_value_that_fitted_with_escapes_also_fits_as_base64(data: bytes) -> None:
-    """Base64 is longer than a text with few escapes, but does not count."""
     assert legacy_value_size(value_from_bytes(data)) <= json_string_bytes(escapes.text_of(data))
 
 
 def test_random_bytes_take_a_third_more_than_text() -> None:
-    """In a message, and in memory, where a text that is ASCII takes one byte a character."""
     value = value_from_bytes(bytes(range(256)) * 3)
 
     assert value.isascii()
@@ -105,7 +106,6 @@ def test_random_bytes_take_a_third_more_than_text() -> None:
 
 
 def test_escapes_are_those_of_the_stored_links() -> None:
-    """A broken sequence is escaped byte by byte, and so is a character that is an escape."""
     data = b"\xc3\xa9\xc3 \xed\xb2\x80" + "\U0010ff80\U0010ff7f".encode()
 
     assert escapes.text_of(data) == (
@@ -115,5 +115,5 @@ def test_escapes_are_those_of_the_stored_links() -> None:
 
 
 def test_a_stored_string_that_only_looks_like_base64_is_read_as_it_is() -> None:
-    """Earlier releases stored it."""
+    """Earlier releases may have stored such a string."""
     assert bytes_of(BASE64_PREFIX + "é?") == (BASE64_PREFIX + "é?").encode()

@@ -1,4 +1,10 @@
-"""Versions of a state machine: all servers change over at the same link."""
+"""
+Tests upgrades of a state machine: all servers switch to the new version at the same link.
+
+The version is a replicated setting (a rule) in the cluster's configuration (the charter). A
+machine's ``earlier`` is its previous version, ``upgraded`` converts that version's state, and
+``forms`` is its command table. ``founding`` is link 0.
+"""
 
 from typing import ClassVar
 
@@ -35,45 +41,40 @@ class Counter(StateMachine):
 
     @override
     def initial(self) -> State:
-        """Begin at 0."""
         return 0
 
     @override
     def apply(self, state: State, command: Command) -> tuple[State, Result]:
-        """Add one."""
         return (state + 1, state + 1) if command == ("ADD",) else (state, state)
 
 
 class CounterByTen(Counter):
-    """Counts by ten, and keeps a text."""
+    """Counts by ten, and stores the count as a string."""
 
     version = 2
     earlier = Counter
 
     @override
     def upgraded(self, state: State) -> State:
-        """Write the number down."""
         return str(state)
 
     @override
     def apply(self, state: State, command: Command) -> tuple[State, Result]:
-        """Add ten."""
         return (str(int(state) + 10), int(state) + 10) if command == ("ADD",) else (state, state)
 
 
 class OnlyTheNewest(CounterByTen):
-    """Has no earlier version with it."""
+    """Lacks version 1."""
 
     earlier = None  # type: ignore[assignment]
 
 
 def update(number: int, *command: str) -> Update:
-    """Make an update."""
     return Update(request_id=request(number), command=command, since=1)
 
 
 def server_with(machine: StateMachine) -> ManualReplica:
-    """Return a server with *machine*, of a chain that goes by its first version."""
+    """Return a server with *machine*, in a chain that still uses version 1."""
     state = stored_state(snapshot=Snapshot(value=3, charter=CLUSTER_CONFIG))
     return ManualReplica(state=state, machine=PipelinedMachine(GuardedMachine(machine)))
 
@@ -82,7 +83,6 @@ SWITCH_TO_VERSION_2 = update(1, "MULTIPAXOS", "RULES", "SET", "0", "machine_vers
 
 
 def test_all_servers_switch_versions_at_the_same_link() -> None:
-    """Until then a program with both versions goes by the first."""
     server = server_with(CounterByTen())
 
     server.decide(link_of(update(1, "ADD")))
@@ -112,7 +112,6 @@ def test_replay_uses_the_version_in_force() -> None:
 
 
 def test_a_program_without_the_new_version_halts_at_the_switch() -> None:
-    """It has not applied that link, and may be started with another program."""
     server = server_with(Counter())
 
     outbox = server.decide(link_of(SWITCH_TO_VERSION_2))
@@ -125,13 +124,11 @@ def test_a_program_without_the_new_version_halts_at_the_switch() -> None:
 
 
 def test_a_program_without_the_version_in_force_does_not_start() -> None:
-    """It could not apply a single link."""
     with pytest.raises(UnknownVersionError, match="needs version 1 of its counter, and this"):
         server_with(OnlyTheNewest())
 
 
 def test_a_chain_without_replicated_settings_uses_version_1() -> None:
-    """There were no others then."""
     server = ManualReplica(
         state=stored_state(founding=LEGACY_LINK_0, snapshot=Snapshot(value=3)),
         machine=GuardedMachine(CounterByTen()),
@@ -143,20 +140,17 @@ def test_a_chain_without_replicated_settings_uses_version_1() -> None:
 
 
 def test_a_version_may_keep_the_state_as_it_was() -> None:
-    """Where only a command changed."""
     assert GuardedMachine(Counter()).upgraded(3) == 3
 
 
 class Broken(CounterByTen):
-    """Makes of a state what cannot be kept."""
+    """Upgrades the state to a set, which cannot be saved."""
 
     @override
     def upgraded(self, state: State) -> State:
-        """Return a set."""
         return {state}
 
 
 def test_an_upgraded_state_must_be_valid() -> None:
-    """It is saved and sent like any other."""
     with pytest.raises(ValueError, match="the upgraded state of counter cannot be saved"):
         GuardedMachine(Broken()).upgraded(3)

@@ -1,4 +1,9 @@
-"""The acceptor in the chain: what it answers to whom, and what it does not vote on at all."""
+"""
+Tests a replica as a Paxos acceptor: its replies, and when it must not vote.
+
+Each event returns an outbox of effects. A server that has lost its disk votes only from link
+``votes_from`` on. Proposal number 1 is reserved for the master, which may skip phase 1 with it.
+"""
 
 import pytest
 from tests.chain.support import (
@@ -31,7 +36,6 @@ C2 = ProposalID(2, "C")
 
 
 def test_a_promise_goes_to_the_proposer() -> None:
-    """Who asked is told what was promised and accepted before."""
     outbox = ManualReplica().receive(Prepare(proposal_id=B2))
 
     assert sent(outbox) == [
@@ -43,7 +47,6 @@ def test_a_promise_goes_to_the_proposer() -> None:
 
 
 def test_an_acceptance_goes_to_all_learners() -> None:
-    """Every server learns of every acceptance; this one without a message."""
     outbox = ManualReplica().receive(Accept(proposal_id=B2, value=VALUE))
 
     accepted = Accepted(acceptor="A", proposal_id=B2, value=VALUE)
@@ -57,7 +60,6 @@ def test_an_acceptance_goes_to_all_learners() -> None:
     "message", [Prepare(proposal_id=B2), Accept(proposal_id=B2, value=VALUE)], ids=type
 )
 def test_a_proposal_below_the_promise_gets_a_nack(message: Prepare | Accept) -> None:
-    """The proposer is told what was promised instead, and the trace too."""
     server = ManualReplica()
     server.receive(Prepare(proposal_id=C2), sender="C")
 
@@ -77,7 +79,6 @@ def test_a_proposal_below_the_promise_gets_a_nack(message: Prepare | Accept) -> 
 def test_a_server_does_not_vote_where_it_may_have_forgotten_votes(
     message: Prepare | Accept,
 ) -> None:
-    """It may have forgotten a vote there: it neither answers nor changes, and tells the trace."""
     server = ManualReplica(state=stored_state(votes_from=2))
 
     outbox = server.receive(message)
@@ -88,14 +89,13 @@ def test_a_server_does_not_vote_where_it_may_have_forgotten_votes(
 
 
 def test_a_server_votes_on_the_first_link_without_forgotten_votes() -> None:
-    """On the link *votes_from* itself it votes."""
     server = ManualReplica(state=stored_state(votes_from=2, instance=2))
 
-    assert [type(m) for _, m in sent(server.receive(Prepare(proposal_id=B2)))] == [Promise]
+    outbox = server.receive(Prepare(proposal_id=B2))
+    assert [type(message) for _, message in sent(outbox)] == [Promise]
 
 
 def test_a_server_learns_links_that_it_may_not_vote_on() -> None:
-    """To count the others' acceptances is no vote."""
     server = ManualReplica(state=stored_state(votes_from=3))
 
     server.decide(VALUE)
@@ -110,7 +110,6 @@ def test_a_server_learns_links_that_it_may_not_vote_on() -> None:
 def test_proposal_number_1_is_refused_from_anyone_but_the_master(
     snapshot: Snapshot, owner: str
 ) -> None:
-    """In every instance number 1 belongs to the master that the links before it name."""
     server = ManualReplica(state=stored_state(snapshot=snapshot))
 
     outbox = server.receive(Accept(proposal_id=ProposalID(1, "C"), value=VALUE), sender="C")
@@ -121,7 +120,6 @@ def test_proposal_number_1_is_refused_from_anyone_but_the_master(
 
 
 def test_proposal_number_1_is_accepted_from_the_master() -> None:
-    """Its owner may go straight to accept."""
     server = ManualReplica(state=stored_state(snapshot=Snapshot(master=MASTER_B)))
 
     server.receive(Accept(proposal_id=ProposalID(1, "B"), value=VALUE))
@@ -132,8 +130,9 @@ def test_proposal_number_1_is_accepted_from_the_master() -> None:
 
 
 def test_the_master_may_use_other_numbers_too() -> None:
-    """Only number 1 has an owner, and ownership takes no other number away."""
     server = ManualReplica(state=stored_state(snapshot=Snapshot(master=MASTER_B)))
 
-    assert [type(m) for _, m in sent(server.receive(Prepare(proposal_id=B2)))] == [Promise]
-    assert [type(m) for _, m in sent(server.receive(Prepare(proposal_id=C2)))] == [Promise]
+    outbox = server.receive(Prepare(proposal_id=B2))
+    assert [type(message) for _, message in sent(outbox)] == [Promise]
+    outbox = server.receive(Prepare(proposal_id=C2))
+    assert [type(message) for _, message in sent(outbox)] == [Promise]

@@ -1,4 +1,10 @@
-"""An update that waits in a queue is not forgotten, and is still applied at most once."""
+"""
+Tests that a queued request (update) survives session evictions, and is applied at most once.
+
+Sessions detect duplicates, but those below link ``forgotten_before`` may have been evicted. An
+update's ``since`` is the earliest link that could hold it. If that is too old, the outcome is
+FORGOTTEN (unknown). ``mark_held`` marks updates as blocked by a Lua script.
+"""
 
 from tests.chain.support import ManualReplica, link_of, request, write
 
@@ -8,7 +14,6 @@ from multipaxos.chain.settings import Settings
 
 
 def server_with_queued_write() -> ManualReplica:
-    """Return a server whose chain remembers two clients, and whose own client waits."""
     server = ManualReplica(settings=Settings(sessions_max=2))
     server.start()
     server.write("mine")
@@ -16,7 +21,7 @@ def server_with_queued_write() -> ManualReplica:
 
 
 def decide_other_clients_writes(server: ManualReplica, count: int) -> list[Outcome]:
-    """Decide a write of each of *count* new clients; return what the own client is told."""
+    """Decide a write for each of *count* new clients; return the queued write's outcomes."""
     answers = []
     for _ in range(count):
         number = server.replica.instance
@@ -25,12 +30,11 @@ def decide_other_clients_writes(server: ManualReplica, count: int) -> list[Outco
 
 
 def outcomes(outbox: Outbox) -> list[Outcome]:
-    """Return what the server answers."""
     return [answer.outcome for answer in outbox.answers]
 
 
 def test_a_queued_update_survives_any_number_of_session_evictions() -> None:
-    """The update's first link moves on, just before the chain forgets that far."""
+    """The server advances the update's ``since`` just before the evictions reach it."""
     server = server_with_queued_write()
 
     assert decide_other_clients_writes(server, 10) == []
@@ -54,7 +58,7 @@ def test_an_older_copy_of_a_queued_update_changes_nothing() -> None:
 
 
 def test_an_update_is_not_applied_after_a_later_one_of_its_client() -> None:
-    """It must not be renewed when the chain forgets that later one."""
+    """The update's ``since`` must not advance when the later request's session is evicted."""
     server = server_with_queued_write()
     server.decide(link_of(write("later", 2)))
 
@@ -65,7 +69,7 @@ def test_an_update_is_not_applied_after_a_later_one_of_its_client() -> None:
 
 
 def test_an_update_is_dropped_if_one_link_applies_and_evicts_a_later_request() -> None:
-    """The sessions show it neither before nor after that link."""
+    """The later request is in the sessions neither before nor after that link."""
     server = server_with_queued_write()
     others = (write("x", client=name) for name in "ab")
 
@@ -73,7 +77,6 @@ def test_an_update_is_dropped_if_one_link_applies_and_evicts_a_later_request() -
 
 
 def test_updates_blocked_by_a_script_do_not_count_against_the_queue_limit() -> None:
-    """An id that is not queued gains no room."""
     server = server_with_queued_write()
     server.replica.mark_held([request(client="stranger")])
     assert not server.replica.has_room()

@@ -1,4 +1,9 @@
-"""The history of writes never says that a key is older than it is."""
+"""
+Tests conflict detection for Redis's WATCH, which uses a bounded history of writes.
+
+The history may overestimate the link in which a key was last written, but never underestimate it.
+``skip_to`` skips links, as after a snapshot.
+"""
 
 from random import Random
 
@@ -17,14 +22,11 @@ KEYS = [f"key {number}" for number in range(30)]
 def test_the_history_is_exact_for_watched_keys_and_safe_for_all_others(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is compared with one that forgets nothing, and stays small."""
     monkeypatch.setattr(watches, "RECENT_KEYS_MAX", 5)
     monkeypatch.setattr(watches, "WATCHED_KEYS_MAX", 4)
-    rng, history, last_writes = (
-        Random(seed),
-        WriteHistory(forgotten_until=0),
-        dict.fromkeys(KEYS, 0),
-    )
+    rng = Random(seed)
+    history = WriteHistory(forgotten_until=0)
+    last_writes = dict.fromkeys(KEYS, 0)
     watched_since: dict[str, int] = {}
 
     for link in range(1, 200):
@@ -36,7 +38,8 @@ def test_the_history_is_exact_for_watched_keys_and_safe_for_all_others(
             watched_since = dict.fromkeys(watched_since, link)
         last_writes |= dict.fromkeys(written, link)
         if rng.random() < 0.2:
-            history.watch([key := rng.choice(KEYS)])
+            key = rng.choice(KEYS)
+            history.watch([key])
             watched_since[key] = watched_since.pop(key, link)
             watched_since = dict([*watched_since.items()][-4:])
 

@@ -1,4 +1,4 @@
-"""Servers that answer as they are told, for the commands of clients."""
+"""Fake clusters on loopback for the command-line tests, one for each built-in state machine."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,7 +12,7 @@ from multipaxos.machines.register import FirstRegister
 
 @pytest.fixture
 def register(tmp_path: Path) -> Iterator[LoopbackCluster]:
-    """Return servers that keep a register."""
+    """Yield a cluster that stores one value without a key, and other values by key."""
     cluster = LoopbackCluster(tmp_path)
     yield cluster
     cluster.close()
@@ -20,7 +20,7 @@ def register(tmp_path: Path) -> Iterator[LoopbackCluster]:
 
 @pytest.fixture
 def first_register(tmp_path: Path) -> Iterator[LoopbackCluster]:
-    """Return servers that keep a register, in a chain that the first release began."""
+    """Yield a cluster with the first release's state machine, which has no keys."""
     directory = tmp_path / "first"
     directory.mkdir()
     cluster = LoopbackCluster(directory, FirstRegister())
@@ -30,7 +30,7 @@ def first_register(tmp_path: Path) -> Iterator[LoopbackCluster]:
 
 @pytest.fixture
 def dictionary(tmp_path: Path) -> Iterator[LoopbackCluster]:
-    """Return servers that keep a dictionary."""
+    """Yield a cluster that stores values only by key."""
     cluster = LoopbackCluster(tmp_path, Dictionary())
     yield cluster
     cluster.close()

@@ -1,4 +1,4 @@
-"""The scripted cluster of the client library's tests, at addresses of this machine."""
+"""Serves the client tests' fake cluster on loopback ports, for tests of the command line."""
 
 import socket
 import threading
@@ -18,7 +18,7 @@ UIDS = ("A", "B", "C")
 
 
 class LoopbackCluster(SocketCluster):
-    """Servers A, B and C behind real listeners, and the configuration that tells of them."""
+    """Fake servers A, B and C behind real sockets, with a configuration file that lists them."""
 
     def __init__(self, directory: Path, machine: StateMachine | None = None) -> None:
         machine = machine or Register()
@@ -35,7 +35,7 @@ class LoopbackCluster(SocketCluster):
             self._threads.append(thread)
 
     def has_received(self, uid: str, *prefix: str) -> bool:
-        """Tell whether *uid* was asked something that begins with *words*."""
+        """Return whether server *uid* has received a request that begins with *prefix*."""
         return any(tuple(request[: len(prefix)]) == prefix for request in self.by_uid[uid].received)
 
     @override

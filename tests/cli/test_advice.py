@@ -1,4 +1,10 @@
-"""The commands that messages recommend work as they are printed."""
+"""
+Tests that the commands which our messages recommend work as they are printed.
+
+``multipaxos.join`` starts servers from an application, with a list of replicas and a shared secret,
+so its clusters need different advice. ``rules set`` changes a replicated setting. ``keygen
+--running`` adds a key to a running cluster, and ``--next`` advances the key rotation.
+"""
 
 import re
 import shlex
@@ -22,7 +28,6 @@ def suggested_arguments(message: str) -> list[str]:
 
 
 def test_suggested_command_quotes_a_path_with_spaces_and_quotes() -> None:
-    """And the advice at the quota shows that a number is needed."""
     path = 'my "main" cluster.toml'
 
     message = with_options("raise it with 'multipaxos rules set quota_mib'", {"--config": path})
@@ -31,14 +36,14 @@ def test_suggested_command_quotes_a_path_with_spaces_and_quotes() -> None:
 
 
 def test_keygen_suggests_next_in_place_of_the_running_option(tmp_path: Path) -> None:
-    """The first command with --next added would be refused."""
+    """The two options cannot be combined."""
     result = CliRunner().invoke(main, ["keygen", "--running", str(tmp_path / "key")])
 
     assert "with --next in place of --running" in result.output
 
 
 def test_recovery_advice_for_join_says_to_change_the_secret_not_run_keygen(tmp_path: Path) -> None:
-    """The next start would replace the key with the one that follows from the secret."""
+    """The next start would overwrite the new key with the key derived from the secret."""
     write_files(read_settings("localhost", directory=tmp_path), None)
 
     advice = _next_steps(load_config(tmp_path / "cluster.toml").cluster, "B")
@@ -49,7 +54,6 @@ def test_recovery_advice_for_join_says_to_change_the_secret_not_run_keygen(tmp_p
 
 
 def test_bootstrap_advice_for_join_mentions_the_replica_list() -> None:
-    """Its list of replicas takes the place of a set-up."""
     unreachable = NotReachableError("no answer")
 
     assert "setup" in why_not_bootstrapped({"A": {"cluster": "main"}, "B": unreachable})

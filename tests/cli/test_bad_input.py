@@ -1,4 +1,9 @@
-"""Whatever a person types: a sentence and an exit code, never a traceback."""
+"""
+Tests that bad input and I/O errors give a clear message and an exit code, never a traceback.
+
+``client A v`` writes v through server A. ``--via`` selects the servers to contact, ``--without``
+disables a protocol feature (a strategy), and ``--lab`` serves the web viewer.
+"""
 
 import os
 import shlex
@@ -19,7 +24,7 @@ from multipaxos.instruments.cli.processes import loopback_servers, write_config
 
 @pytest.fixture(scope="module")
 def config_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Describe a cluster of which no server runs."""
+    """Return the configuration file of a cluster in which no server is running."""
     path = tmp_path_factory.mktemp("config") / "cluster.toml"
     write_config(path, Config(cluster="main", servers=loopback_servers(["A", "B"])))
     return path
@@ -48,7 +53,6 @@ COMMANDS = (
 
 
 def test_help_lists_all_commands() -> None:
-    """``multipaxos --help`` names each command, and each explains itself."""
     help_result = run("--help")
     assert help_result.exit_code == 0
     for command in COMMANDS:
@@ -57,7 +61,7 @@ def test_help_lists_all_commands() -> None:
 
 
 @pytest.mark.parametrize(
-    "arguments, sentence",
+    "arguments, expected_error",
     [
         (["server", "A", "--transport", "udp"], "'udp' is not one of 'auto', 'tcp'"),
         (["cluster", "--transport", ""], "'' is not one of 'auto', 'tcp'"),
@@ -127,17 +131,15 @@ def test_help_lists_all_commands() -> None:
         (["fly"], "No such command"),
     ],
 )
-def test_bad_input_gets_a_clear_error(arguments: list[str], sentence: str) -> None:
-    """Exit code 2, and what is wrong."""
+def test_bad_input_gets_a_clear_error(arguments: list[str], expected_error: str) -> None:
     result = run(*arguments)
 
-    assert sentence.lower() in result.output.lower()
+    assert expected_error.lower() in result.output.lower()
     assert result.exit_code == 2
     assert isinstance(result.exception, SystemExit)
 
 
 def test_invalid_config_error_names_the_file_and_the_key(tmp_path: Path) -> None:
-    """A mistake in the configuration gets a sentence naming the file and the key."""
     path = tmp_path / "cluster.toml"
     path.write_text('cluster = "main"\n[servers.A]\npeer = "nowhere"\nclient = "h:1"\n')
 
@@ -149,7 +151,7 @@ def test_invalid_config_error_names_the_file_and_the_key(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize(
-    "content, sentence",
+    "content, expected_error",
     [
         (b"cluster = main", "Error: The file low.toml is not TOML: "),
         (
@@ -161,20 +163,19 @@ def test_invalid_config_error_names_the_file_and_the_key(tmp_path: Path) -> None
     ],
 )
 def test_an_error_does_not_capitalize_a_file_name(
-    content: bytes | None, sentence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    content: bytes | None, expected_error: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The message starts with a capital letter, but the name keeps its case."""
     monkeypatch.chdir(tmp_path)
     if content is None:
         Path("low.toml").mkdir()
     else:
         Path("low.toml").write_bytes(content)
 
-    assert run("status", "--config", "low.toml").output.startswith(sentence)
+    assert run("status", "--config", "low.toml").output.startswith(expected_error)
 
 
 @pytest.mark.parametrize(
-    "name, sentence",
+    "name, expected_error",
     [
         (
             "json:loads",
@@ -184,16 +185,14 @@ def test_an_error_does_not_capitalize_a_file_name(
         ("nowhere:Mine", "Error: Cannot import nowhere: No module named 'nowhere'."),
     ],
 )
-def test_an_error_does_not_capitalize_a_class_name(name: str, sentence: str) -> None:
-    """A Python name with another first letter is another name."""
+def test_an_error_does_not_capitalize_a_class_name(name: str, expected_error: str) -> None:
     result = run("server", "A", "--state", name)
 
-    assert result.output.splitlines()[-1] == sentence
+    assert result.output.splitlines()[-1] == expected_error
     assert result.exit_code == 2
 
 
 def test_config_may_begin_with_a_byte_order_mark(config_path: Path, tmp_path: Path) -> None:
-    """Some editors begin a UTF-8 file with a mark; it is no mistake."""
     path = tmp_path / "marked.toml"
     path.write_bytes(b"\xef\xbb\xbf" + config_path.read_bytes())
 
@@ -201,7 +200,6 @@ def test_config_may_begin_with_a_byte_order_mark(config_path: Path, tmp_path: Pa
 
 
 def test_servers_and_config_cannot_be_combined(config_path: Path) -> None:
-    """The configuration says how many servers there are."""
     result = run("cluster", "--servers", "3", "--config", config_path)
     assert result.exit_code == 2
     assert "leave out --servers" in result.output
@@ -222,7 +220,6 @@ def test_servers_and_config_cannot_be_combined(config_path: Path) -> None:
     ],
 )
 def test_an_unreachable_server_is_reported(config_path: Path, command: list[str]) -> None:
-    """Without a server: exit code 1 and which address did not answer."""
     result = run(*command, "--config", config_path)
 
     assert result.exit_code == 1
@@ -234,7 +231,6 @@ def test_an_unreachable_server_is_reported(config_path: Path, command: list[str]
 
 
 def test_status_reports_each_unreachable_server_and_exits_with_1(config_path: Path) -> None:
-    """With no server reachable the table says so for each, and the exit code is 1."""
     result = run("status", "--config", config_path)
     assert result.exit_code == 1
     assert result.output.count("not reachable") == 2
@@ -245,7 +241,6 @@ def test_status_reports_each_unreachable_server_and_exits_with_1(config_path: Pa
 
 
 def run_process(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
-    """Run a command in a process of its own."""
     return subprocess.run(
         [sys.executable, "-m", "multipaxos", *map(str, arguments)],
         capture_output=True,
@@ -257,7 +252,6 @@ def run_process(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.slow
 def test_server_refuses_an_impossible_state_directory(config_path: Path) -> None:
-    """A state that cannot be kept stops the start with a sentence that names the directory."""
     result = run_process("server", "A", "--config", config_path, "--data", "/dev/null/state")
 
     assert result.returncode == 2
@@ -268,7 +262,6 @@ def test_server_refuses_an_impossible_state_directory(config_path: Path) -> None
 
 @pytest.mark.slow
 def test_server_refuses_an_unwritable_trace(config_path: Path, tmp_path: Path) -> None:
-    """A trace that cannot be written stops the start, not the trace alone."""
     trace = "/dev/null/trace"
     result = run_process(
         "server", "A", "--config", config_path, "--data", tmp_path, "--trace", trace
@@ -297,7 +290,6 @@ def run_in_shell(command: str) -> subprocess.CompletedProcess[str]:
     ["status", "get", "set v", "shell", "client A v", "cluster", "demo", "server A", "--help"],
 )
 def test_closed_output_is_refused_before_anything_is_done(command: str) -> None:
-    """``>&-`` leaves nothing to print to: a sentence, and exit code 2."""
     result = run_in_shell(f"multipaxos {command} >&-")
 
     assert result.stderr.startswith("Standard output is closed, so nothing was done")
@@ -305,7 +297,6 @@ def test_closed_output_is_refused_before_anything_is_done(command: str) -> None:
 
 
 def test_exit_code_is_2_if_stdout_and_stderr_are_closed() -> None:
-    """Standard error is closed too."""
     assert run_in_shell("multipaxos status >&- 2>&-").returncode == 2
 
 
@@ -313,7 +304,6 @@ def test_exit_code_is_2_if_stdout_and_stderr_are_closed() -> None:
 @pytest.mark.parametrize("command", ["status", "status --json", "--help"])
 @pytest.mark.skipif(sys.platform != "linux", reason="/dev/full needs Linux")
 def test_a_full_output_device_is_reported(config_path: Path, command: str) -> None:
-    """A full disk behind the output: a sentence and exit code 1, no traceback."""
     options = "" if command == "--help" else f"--config {config_path}"
     result = run_in_shell(f"multipaxos {command} {options} > /dev/full")
 
@@ -327,7 +317,6 @@ def test_a_full_output_device_is_reported(config_path: Path, command: str) -> No
 def test_a_chosen_value_is_reported_even_if_printing_fails(
     tmp_path: Path,
 ) -> None:
-    """The write was done; only the line about it is lost, and the sentence says so."""
     config = Config(cluster="main", servers=loopback_servers(["A"]))
     path = tmp_path / "cluster.toml"
     write_config(path, config)
@@ -352,7 +341,7 @@ def test_a_chosen_value_is_reported_even_if_printing_fails(
 
 
 def test_a_negative_number_is_not_parsed_as_an_option() -> None:
-    """Ranges of lists and scores need them, and options may still follow."""
+    """List ranges and scores can be negative."""
     arguments = ["ZRANGE", "z", "-inf", "-1.5", "--json", "BYSCORE"]
 
     parameters = execute.make_context("execute", arguments).params
@@ -364,7 +353,6 @@ def test_a_negative_number_is_not_parsed_as_an_option() -> None:
 
 
 def test_a_broken_pipe_exits_with_141_without_a_traceback() -> None:
-    """``multipaxos ... | head`` gives no traceback, and exit code 141."""
     reader, writer = os.pipe()
     os.close(reader)
     result = subprocess.run(
@@ -382,7 +370,6 @@ def test_a_broken_pipe_exits_with_141_without_a_traceback() -> None:
 
 @pytest.mark.slow
 def test_an_interrupted_write_reports_an_unknown_outcome(tmp_path: Path) -> None:
-    """Ctrl+C while a command waits: exit code 130, and a sentence that says what is not known."""
     config = Config(cluster="main", servers=loopback_servers(["A"]))
     path = tmp_path / "cluster.toml"
     write_config(path, config)
@@ -392,7 +379,7 @@ def test_an_interrupted_write_reports_an_unknown_outcome(tmp_path: Path) -> None
             [sys.executable, "-m", "multipaxos", "client", "A", "v", "--config", str(path)],
             stderr=subprocess.PIPE,
             text=True,
-            # Who is run in the background ignores SIGINT, and so would its child.
+            # A background process ignores SIGINT, and its child would inherit that.
             preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
         )
         connection, _ = listener.accept()

@@ -1,4 +1,8 @@
-"""``multipaxos bench`` refuses what makes no sense, before it starts anything."""
+"""
+Tests that ``multipaxos bench``, the load generator, rejects bad options before it starts.
+
+It starts its own servers, unless ``--via`` gives the addresses of running servers.
+"""
 
 import socket
 from pathlib import Path
@@ -11,12 +15,11 @@ from multipaxos.instruments.cli.processes import free_ports
 
 
 def run(*arguments: str) -> Result:
-    """Run the benchmark inside this process."""
     return CliRunner().invoke(main, ["bench", *arguments])
 
 
 @pytest.mark.parametrize(
-    "arguments, sentence",
+    "arguments, expected_error",
     [
         (["--clients", "0"], '--clients must be a whole number from 1 to 10000, not "0"'),
         (["--clients", "1,,2"], '--clients must be a whole number from 1 to 10000, not ""'),
@@ -59,19 +62,17 @@ def run(*arguments: str) -> Result:
         (["--output", ""], "--output is empty: name a directory"),
     ],
 )
-def test_bad_options_are_refused(arguments: list[str], sentence: str) -> None:
-    """A sentence, exit code 2, and no server was started."""
+def test_bad_options_are_refused(arguments: list[str], expected_error: str) -> None:
     result = run(*arguments)
 
     assert result.exit_code == 2, result.output
-    assert sentence in result.output
+    assert expected_error in result.output
     assert "Traceback" not in result.output
 
 
 def test_an_unusable_output_directory_is_refused_before_measuring(
     tmp_path: Path,
 ) -> None:
-    """So is one that holds a foreign results file."""
     (tmp_path / "file").touch()
     (tmp_path / "results.json").write_text("{}[", encoding="utf-8")
 
@@ -85,7 +86,6 @@ def test_an_unusable_output_directory_is_refused_before_measuring(
 
 
 def test_unreachable_servers_are_reported() -> None:
-    """The error names the address."""
     [port] = free_ports(1, socket.SOCK_STREAM)
 
     result = run("--via", f"127.0.0.1:{port}")

@@ -1,4 +1,4 @@
-"""The browser is opened where there is one, and only if it has windows."""
+"""Tests when the lab, our web viewer, opens a browser. A GenericBrowser runs in the terminal."""
 
 import webbrowser
 
@@ -8,7 +8,7 @@ from multipaxos.instruments.cli.lab_launcher import open_browser
 
 
 @pytest.mark.parametrize(
-    "browser, chosen, opened",
+    "browser, is_chosen_by_user, expected_opens",
     [
         (webbrowser.GenericBrowser("w3m"), False, 0),
         (webbrowser.GenericBrowser("mine"), True, 1),
@@ -19,10 +19,9 @@ from multipaxos.instruments.cli.lab_launcher import open_browser
 def test_a_text_mode_browser_is_opened_only_if_the_user_chose_it(
     monkeypatch: pytest.MonkeyPatch,
     browser: webbrowser.GenericBrowser | None,
-    chosen: bool,
-    opened: int,
+    is_chosen_by_user: bool,
+    expected_opens: int,
 ) -> None:
-    """The link is printed in any case."""
     opened_urls: list[str] = []
 
     def get() -> webbrowser.BaseBrowser:
@@ -32,11 +31,11 @@ def test_a_text_mode_browser_is_opened_only_if_the_user_chose_it(
 
     monkeypatch.setattr(webbrowser, "get", get)
     monkeypatch.delenv("BROWSER", raising=False)
-    if chosen:
+    if is_chosen_by_user:
         monkeypatch.setenv("BROWSER", "mine %s")
     for browser_class in (webbrowser.GenericBrowser, webbrowser.BackgroundBrowser):
         monkeypatch.setattr(browser_class, "open", lambda _, url: opened_urls.append(url))
 
     open_browser("http://127.0.0.1:1/")
 
-    assert opened_urls == ["http://127.0.0.1:1/"] * opened
+    assert opened_urls == ["http://127.0.0.1:1/"] * expected_opens

@@ -1,4 +1,10 @@
-"""``multipaxos bugs``: the list, and the story of each bug."""
+"""
+Tests ``multipaxos bugs``, which describes the deliberate bugs that can be injected for teaching.
+
+``simulate`` finds them by random simulation, and ``explore`` by model checking. I1, I4 and so on
+number the invariants. A bug's ``met`` says where it occurs in practice. ``Stage`` runs a script on
+a simulated cluster; if ``tolerant``, it records violations instead of raising them.
+"""
 
 import json
 import re
@@ -21,12 +27,10 @@ ALL_BUGS = [pytest.param(bug, id=bug.name) for bug in BUGS.values()]
 
 
 def run(*arguments: str) -> Result:
-    """Run the command inside this process."""
     return CliRunner().invoke(main, ["bugs", *arguments])
 
 
 def test_the_list_has_a_line_for_each_bug() -> None:
-    """Its name, the numbers of what it breaks, and what the server does; 80 columns suffice."""
     result = run()
 
     header, *lines = result.output.splitlines()
@@ -41,7 +45,6 @@ def test_the_list_has_a_line_for_each_bug() -> None:
 
 
 def test_the_list_wraps_on_a_narrow_screen(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What does not fit stands below, under its column."""
     monkeypatch.setattr("multipaxos.cli.framework.output.PIPE_WIDTH", 50)
 
     lines = run().output.splitlines()
@@ -53,7 +56,6 @@ def test_the_list_wraps_on_a_narrow_screen(monkeypatch: pytest.MonkeyPatch) -> N
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", ALL_BUGS)
 def test_the_description_of_a_bug_is_complete(bug: Bug) -> None:
-    """It has the mistake, the rule, where it occurs, what breaks, what finds it, and the code."""
     lines = run(bug.name).output.splitlines()
     text = " ".join(" ".join(lines).split())
 
@@ -68,7 +70,7 @@ def test_the_description_of_a_bug_is_complete(bug: Bug) -> None:
 
 @pytest.mark.parametrize("name", BEGINNER_DEMOS)
 def test_a_beginner_bug_shows_its_violation_before_its_description(name: str) -> None:
-    """In at most 40 lines, in which nobody uses the master's number."""
+    """Proposal number 1 is reserved for the master, so a demo must not use it."""
     ending = {
         "resolved-at-once": r'client-1: ok, link 1(.|\n)*link 1 is chosen: "y".*\n.*link 1 = "y"',
         "retry-without-id": r"ok 2, link 2",
@@ -86,16 +88,18 @@ def test_a_beginner_bug_shows_its_violation_before_its_description(name: str) ->
 
 @pytest.mark.parametrize("name", BEGINNER_DEMOS)
 def test_a_beginner_demo_has_no_violation_without_its_bug(name: str) -> None:
-    """Correct servers send other messages, or wait."""
-    stage = Stage(tolerant=True)
+    """Correct servers may never send a message that the script wants to deliver."""
+    script_runner = Stage(tolerant=True)
 
     with suppress(NoSuchMessageError):
         for command in BEGINNER_DEMOS[name].script.splitlines():
-            stage.perform(command.strip())
+            script_runner.perform(command.strip())
 
-    assert not stage.cluster.violations
+    assert not script_runner.cluster.violations
     assert not [
-        e for e in stage.events if e.kind == "returned" and e.fields["client"] == "client-3"
+        event
+        for event in script_runner.events
+        if event.kind == "returned" and event.fields["client"] == "client-3"
     ]
 
 
@@ -115,7 +119,6 @@ def test_a_shrunk_run_keeps_three_servers_and_refers_to_the_bugs_command() -> No
     [("doubled-promise", "self.promises += 1"), ("stale-last-id", "def answer_from_own_state(")],
 )
 def test_the_shown_source_includes_the_faulty_line(name: str, line: str) -> None:
-    """If a helper makes the mistake, the helper is shown too."""
     assert line in CliRunner().invoke(main, ["bugs", name]).output
 
 
@@ -128,7 +131,6 @@ def test_the_explorer_reserves_proposal_number_one_for_the_master() -> None:
 
 
 def test_the_code_is_shown_without_its_docstring() -> None:
-    """The description already includes it."""
     source = bug_source(BUGS["forgetful-acceptor"])
 
     assert source.startswith("class PromisesWithoutRecord(PaxosInstance):\n    @override\n")
@@ -136,8 +138,6 @@ def test_the_code_is_shown_without_its_docstring() -> None:
 
 
 def test_a_bug_is_described_without_its_source(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An installation without sources is no reason to fail."""
-
     def fail_to_get_source(_: object) -> str:
         raise OSError("source code not available")
 
@@ -147,7 +147,6 @@ def test_a_bug_is_described_without_its_source(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_bugs_are_available_as_json() -> None:
-    """The list, or one bug, with all that is known."""
     listed = json.loads(run("--json").output)
     single_bug = json.loads(run("forgetful-acceptor", "--json").output)
 
@@ -162,7 +161,6 @@ def test_bugs_are_available_as_json() -> None:
     "name, hint", [("any_value", "did you mean 'any-value'?"), ("x", "multipaxos bugs lists them.")]
 )
 def test_the_error_for_an_unknown_bug_suggests_a_similar_one(name: str, hint: str) -> None:
-    """A sentence, and exit code 2."""
     result = run(name)
 
     assert result.exit_code == 2
@@ -171,7 +169,6 @@ def test_the_error_for_an_unknown_bug_suggests_a_similar_one(name: str, hint: st
 
 @pytest.mark.parametrize("command", ["simulate", "explore"])
 def test_a_command_that_cannot_find_a_bug_says_so(command: str, tmp_path: Path) -> None:
-    """It gives the reason, and names the command that can."""
     for bug in BUGS.values():
         reason = bug.not_explored if command == "explore" else bug.not_simulated
         if reason:

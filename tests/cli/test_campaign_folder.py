@@ -1,4 +1,9 @@
-"""``multipaxos simulate --keep``: a campaign that goes on where it stopped."""
+"""
+Tests ``multipaxos simulate --keep``, which saves a campaign's progress so that it can resume.
+
+A campaign is a series of seeded simulation runs. ``--faults calm`` selects a mild fault profile,
+and ``--bug`` injects a bug. I8 is the invariant that state is saved before messages are sent.
+"""
 
 import json
 import shlex
@@ -12,7 +17,6 @@ SHORT_RUN_OPTIONS = ("--seconds", "2", "--faults", "calm", "--jobs", "1")
 
 
 def run_campaign(folder: Path, runs: int, *options: str) -> Result:
-    """Play a campaign of short runs that is kept in *folder*."""
     arguments = [
         "simulate",
         "--keep",
@@ -26,7 +30,6 @@ def run_campaign(folder: Path, runs: int, *options: str) -> Result:
 
 
 def test_a_campaign_resumes_where_it_stopped(tmp_path: Path) -> None:
-    """With the seed that it had, and only the runs that are left."""
     first = run_campaign(tmp_path / "night", 2)
     second = run_campaign(tmp_path / "night", 5)
 
@@ -39,7 +42,6 @@ def test_a_campaign_resumes_where_it_stopped(tmp_path: Path) -> None:
 
 
 def test_each_violation_is_saved_with_the_command_that_reproduces_it(tmp_path: Path) -> None:
-    """And the campaign goes on past it."""
     result = run_campaign(tmp_path, 3, "--bug", "saved-after-sent", "--seed", "1")
 
     assert result.exit_code == 1
@@ -51,7 +53,6 @@ def test_each_violation_is_saved_with_the_command_that_reproduces_it(tmp_path: P
 
 
 def test_a_folder_of_another_campaign_is_refused(tmp_path: Path) -> None:
-    """Its runs would be others than those that are done."""
     run_campaign(tmp_path, 1)
     progress_path = tmp_path / "campaign.json"
     valid_json = progress_path.read_text()
@@ -69,7 +70,6 @@ def test_a_folder_of_another_campaign_is_refused(tmp_path: Path) -> None:
 
 
 def test_keep_requires_runs(tmp_path: Path) -> None:
-    """A single run has nothing to resume."""
     result = CliRunner().invoke(main, ["simulate", "--keep", str(tmp_path)])
 
     assert result.exit_code == 2

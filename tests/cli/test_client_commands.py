@@ -1,4 +1,10 @@
-"""The commands for clients: what they ask, what they print, and how they end."""
+"""
+Tests the requests, output and exit codes of ``multipaxos get``, ``set``, ``watch`` and the like.
+
+The fixtures are fake clusters, named after their state machines. ``dictionary`` stores values by
+key, ``register`` also has one value without a key, and ``first_register`` has only that value.
+``--via`` selects the servers to contact, and ``rules set`` changes a replicated setting.
+"""
 
 import json
 import signal
@@ -25,7 +31,6 @@ SHORT_TIMEOUT = ("--timeout", "0.3")
 
 
 def run(cluster: LoopbackCluster, *arguments: str) -> Result:
-    """Run a command on *cluster*; its options go before what the test gives it."""
     name, *rest = arguments
     return CliRunner().invoke(main, [name, "--config", str(cluster.config_path), *rest])
 
@@ -33,17 +38,16 @@ def run(cluster: LoopbackCluster, *arguments: str) -> Result:
 def check_output(
     cluster: LoopbackCluster, arguments: Sequence[str], expected_output: str, code: int = 0
 ) -> None:
-    """Run a command and compare what it prints, errors after all else."""
+    """Run a command, and check its exit code and its stdout followed by its stderr."""
     result = run(cluster, *arguments)
     assert result.stdout + result.stderr == expected_output
     assert result.exit_code == code
 
 
-# -- what they do ----------------------------------------------------------------------------------
+# -- results ---------------------------------------------------------------------------------------
 
 
 def test_a_register_is_set_read_and_compared(register: LoopbackCluster) -> None:
-    """Without a key the commands are about the one value that there is."""
     check_output(register, ["get"], "no value has been set yet\n")
     check_output(register, ["cas", "--absent", "first"], "done: link 2\n")
     check_output(
@@ -59,7 +63,6 @@ def test_a_register_is_set_read_and_compared(register: LoopbackCluster) -> None:
 
 
 def test_a_dictionary_is_set_read_and_compared(dictionary: LoopbackCluster) -> None:
-    """With a key they are about that key."""
     check_output(dictionary, ["get", "k"], 'there is no key "k"\n')
     check_output(
         dictionary, ["set", "k", "v", "--xx"], "not done: the key does not exist, as of link 2\n", 3
@@ -79,7 +82,6 @@ def test_a_dictionary_is_set_read_and_compared(dictionary: LoopbackCluster) -> N
 
 
 def test_any_command_is_executed(dictionary: LoopbackCluster) -> None:
-    """What has no command of its own is executed by its name, in any case, and shown readably."""
     check_output(dictionary, ["execute", "incr", "n"], "(integer) 1\n")
     check_output(dictionary, ["execute", "--", "INCRBY", "n", "-3"], "(integer) -2\n")
     check_output(dictionary, ["execute", "mget", "n", "no"], '1) "-2"\n2) (nil)\n')
@@ -110,7 +112,6 @@ def test_the_error_for_an_unknown_command_lists_the_known_ones(register: Loopbac
 
 
 def test_results_are_available_as_json(dictionary: LoopbackCluster) -> None:
-    """With --json each result is one object on one line, whatever the exit code says."""
     check_output(
         dictionary, ["set", "--json", "k", "v"], '{"link": 1, "key": "k", "result": true}\n'
     )
@@ -129,7 +130,6 @@ def test_results_are_available_as_json(dictionary: LoopbackCluster) -> None:
 
 
 def test_a_stale_read_is_labelled(register: LoopbackCluster) -> None:
-    """It needs no quorum. The output names the server and the link."""
     register.run_as_other_client("SET", "old")
     register.by_uid["B"].partitioned_at_link = 2
     register.run_as_other_client("SET", "new")
@@ -147,11 +147,10 @@ def test_a_stale_read_is_labelled(register: LoopbackCluster) -> None:
     assert len(register.links) == 3
 
 
-# -- keys that there are not -----------------------------------------------------------------------
+# -- commands with and without keys ----------------------------------------------------------------
 
 
 def test_the_lack_of_keys_in_an_old_chain_is_explained(first_register: LoopbackCluster) -> None:
-    """Nobody is left to guess what the servers' error means."""
     message = (
         "This chain has no keys yet. Once all servers run this version, add them with: "
         f"'multipaxos rules set machine_version 2 --config {first_register.config_path}'\n"
@@ -164,16 +163,14 @@ def test_the_lack_of_keys_in_an_old_chain_is_explained(first_register: LoopbackC
     "arguments", [["get"], ["set", "v"], ["cas", "a", "b"], ["get", "--stale"]]
 )
 def test_a_dictionary_requires_a_key(dictionary: LoopbackCluster, arguments: list[str]) -> None:
-    """Every command on a dictionary needs one."""
     message = "These servers hold a dictionary: give the key first.\n"
     check_output(dictionary, arguments, message, 2)
 
 
-# -- whom they ask ---------------------------------------------------------------------------------
+# -- choice of servers -----------------------------------------------------------------------------
 
 
 def test_the_keyless_client_command_is_refused_on_a_dictionary(dictionary: LoopbackCluster) -> None:
-    """The command of the ancestor is for the register; it says what to use instead."""
     result = run(dictionary, "client", "A", "v")
 
     assert result.stderr.startswith("refused: wrong number of arguments for 'set' command. These")
@@ -182,7 +179,6 @@ def test_the_keyless_client_command_is_refused_on_a_dictionary(dictionary: Loopb
 
 
 def test_the_servers_are_asked_in_the_order_given(register: LoopbackCluster) -> None:
-    """--via names servers of the configuration; one that is dead leaves the request to the next."""
     register.kill(register.by_uid["C"].endpoint)
 
     check_output(register, ["set", "v", "--via", "C,B"], "done: link 1\n")
@@ -192,7 +188,6 @@ def test_the_servers_are_asked_in_the_order_given(register: LoopbackCluster) -> 
 
 
 def test_a_server_given_by_address_may_have_any_name(register: LoopbackCluster) -> None:
-    """It is not checked against the configuration."""
     host, port = register.by_uid["B"].endpoint
 
     check_output(register, ["set", "v", "--via", f"{host}:{port}"], "done: link 1\n")
@@ -201,7 +196,6 @@ def test_a_server_given_by_address_may_have_any_name(register: LoopbackCluster) 
 
 
 def test_servers_of_another_cluster_get_no_request(register: LoopbackCluster) -> None:
-    """A configuration of another cluster is a mistake: exit code 2, at once."""
     for uid, server in register.by_uid.items():
         server.hello_reply = resp.error(f"OTHER server {uid} of cluster other")
 
@@ -215,31 +209,31 @@ def test_servers_of_another_cluster_get_no_request(register: LoopbackCluster) ->
     assert len(register.links) == 1
 
 
-@pytest.mark.parametrize("words", [["handover", "B"], ["recover"], ["upgrade"]])
+@pytest.mark.parametrize("arguments", [["handover", "B"], ["recover"], ["upgrade"]])
 def test_admin_commands_report_a_missing_password(
-    register: LoopbackCluster, words: list[str]
+    register: LoopbackCluster, arguments: list[str]
 ) -> None:
     """The servers run, so "none answers" would mislead."""
     for server in register.by_uid.values():
         server.password = "secret"
 
-    result = run(register, *words)
+    result = run(register, *arguments)
 
     assert (result.exit_code, "requires a password" in result.output) == (2, True), result.output
 
 
 def test_a_server_error_keeps_its_question_mark() -> None:
-    """Redis's error for an unneeded password ends with one."""
+    """Redis's error for an unneeded password ends with a question mark."""
     error = to_cli_error(AuthenticationError("are you sure?"), is_read=True).format_message()
 
     assert error.startswith("Are you sure? Nothing was done.")
 
 
 def test_the_password_comes_from_a_file(register: LoopbackCluster, tmp_path: Path) -> None:
-    """A file on the command line overrides the configured one. A missing one is reported."""
     for server in register.by_uid.values():
         server.password = "secret"
-    right, wrong = tmp_path / "right", tmp_path / "wrong"
+    right = tmp_path / "right"
+    wrong = tmp_path / "wrong"
     right.write_text("secret\n")
     wrong.write_text("guess\n")
     for path in (right, wrong):
@@ -260,19 +254,18 @@ def test_the_password_comes_from_a_file(register: LoopbackCluster, tmp_path: Pat
     assert run(register, "get").exit_code == 2
 
 
-# -- what is not known -----------------------------------------------------------------------------
+# -- errors and unknown outcomes -------------------------------------------------------------------
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "plan", [HANG, DROP_REQUEST, LOSE_REPLY, resp.error("UNKNOWN the server stops")]
+    "scripted_reply", [HANG, DROP_REQUEST, LOSE_REPLY, resp.error("UNKNOWN the server stops")]
 )
 def test_a_write_without_a_reply_reports_an_unknown_outcome(
-    register: LoopbackCluster, plan: bytes
+    register: LoopbackCluster, scripted_reply: bytes
 ) -> None:
-    """Neither success nor failure is claimed, and the sentence says what to do."""
     for server in register.by_uid.values():
-        server.scripted_replies.extend([plan] * 200)
+        server.scripted_replies.extend([scripted_reply] * 200)
 
     result = run(register, "set", "v", *SHORT_TIMEOUT)
 
@@ -283,7 +276,6 @@ def test_a_write_without_a_reply_reports_an_unknown_outcome(
 
 
 def test_a_read_without_an_answer_changed_nothing(register: LoopbackCluster) -> None:
-    """A read may be tried again."""
     for server in register.by_uid.values():
         server.scripted_replies.extend([HANG] * 200)
 
@@ -295,7 +287,7 @@ def test_a_read_without_an_answer_changed_nothing(register: LoopbackCluster) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "arguments, said",
+    "arguments, expected_warning",
     [
         (["set", "v"], "interrupted before the outcome was known: the change may still"),
         (["execute", "SET", "v"], "interrupted before the outcome was known: the change may"),
@@ -303,9 +295,8 @@ def test_a_read_without_an_answer_changed_nothing(register: LoopbackCluster) -> 
     ],
 )
 def test_ctrl_c_warns_that_a_write_may_still_be_applied(
-    register: LoopbackCluster, arguments: list[str], said: str
+    register: LoopbackCluster, arguments: list[str], expected_warning: str
 ) -> None:
-    """An interrupted read changed nothing."""
     for server in register.by_uid.values():
         server.scripted_replies.extend([HANG] * 200)
     name, *rest = arguments
@@ -313,7 +304,7 @@ def test_ctrl_c_warns_that_a_write_may_still_be_applied(
         [sys.executable, "-m", "multipaxos", name, "--config", str(register.config_path), *rest],
         stderr=subprocess.PIPE,
         text=True,
-        # Who is run in the background ignores SIGINT, and so would its child.
+        # A background process ignores SIGINT, and its child would inherit that.
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
     ) as process:
         is_received = wait_until(
@@ -323,18 +314,17 @@ def test_ctrl_c_warns_that_a_write_may_still_be_applied(
         _, error = process.communicate(timeout=30)
 
     assert is_received
-    assert error.strip().startswith(said)
-    assert bool(error.strip()) == bool(said)
+    assert error.strip().startswith(expected_warning)
+    assert bool(error.strip()) == bool(expected_warning)
     assert process.returncode == 130
 
 
 def test_a_refused_write_is_reported_as_not_applied(
     register: LoopbackCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A busy server is skipped; if all are busy, the error says so."""
     for server in register.by_uid.values():
         server.scripted_replies.append(resp.error("REFUSED busy: 7 updates wait already"))
-    # There would be no time left for a second round.
+    # Make the backoff longer than the timeout, so that the client does not retry.
     for name in ("BACKOFF_SECONDS", "REST_SECONDS_MAX"):
         monkeypatch.setattr(f"multipaxos.client.servers.{name}", 1000.0)
 
@@ -348,8 +338,6 @@ def test_a_refused_write_is_reported_as_not_applied(
 
 @pytest.mark.slow
 def test_errors_are_available_as_json(register: LoopbackCluster) -> None:
-    """A field gives the kind of error, so programs need not parse the message."""
-
     def error_kind(*arguments: str, timeout: tuple[str, str] = ("--timeout", "600")) -> str:
         result = run(register, *arguments, "--json", *timeout)
         assert result.stdout == ""
@@ -382,11 +370,11 @@ def test_errors_are_available_as_json(register: LoopbackCluster) -> None:
     assert error_kind("set", "v", timeout=SHORT_TIMEOUT) == "unreachable"
 
 
-# -- to watch --------------------------------------------------------------------------------------
+# -- watch -----------------------------------------------------------------------------------------
 
 
 def watch(cluster: LoopbackCluster, *arguments: str, writes: Sequence[tuple[str, ...]]) -> Result:
-    """Watch, and let somebody do something as soon as the watch has begun."""
+    """Run ``watch``, and let another client make *writes* once the watch has begun."""
     results: list[Result] = []
     requests = cluster.by_uid["A"].received
     requests.clear()
@@ -403,7 +391,6 @@ def watch(cluster: LoopbackCluster, *arguments: str, writes: Sequence[tuple[str,
 
 
 def test_each_new_value_is_printed_once(register: LoopbackCluster) -> None:
-    """A line for each change, in order; after the last one that was asked for, it ends."""
     writes = [("SET", "a\n"), ("SET", "a\n"), ("SET", "b"), ("SET", "c")]
 
     result = watch(register, "--count", "2", writes=writes)
@@ -416,7 +403,6 @@ def test_each_new_value_is_printed_once(register: LoopbackCluster) -> None:
 def test_watch_reports_writes_and_deletions_of_all_keys_or_one_key(
     dictionary: LoopbackCluster,
 ) -> None:
-    """All keys, or one of them; that a key was deleted is a change."""
     writes = [("MSET", "k", "1", "other", "2"), ("DEL", "k")]
 
     all_keys = watch(dictionary, "--count", "3", writes=writes)
@@ -430,7 +416,6 @@ def test_watch_reports_writes_and_deletions_of_all_keys_or_one_key(
 
 
 def test_a_prefix_is_watched(dictionary: LoopbackCluster) -> None:
-    """Other keys are left out."""
     writes = [("MSET", "other", "1", "jobs/a", "2")]
 
     result = watch(dictionary, "--prefix", "jobs/", "--count", "1", writes=writes)
@@ -440,7 +425,6 @@ def test_a_prefix_is_watched(dictionary: LoopbackCluster) -> None:
 
 
 def test_advice_shows_no_password(first_register: LoopbackCluster) -> None:
-    """It repeats --via, unless that holds one."""
     address = "{}:{}".format(*first_register.by_uid["A"].endpoint)
     assert f" --via {address}'" in run(first_register, "get", "k", "--via", address).stderr
     first_register.by_uid["A"].password = "sesame"
@@ -451,7 +435,6 @@ def test_advice_shows_no_password(first_register: LoopbackCluster) -> None:
 
 
 def test_missed_changes_are_reported(register: LoopbackCluster) -> None:
-    """If no server has all changes any more, that is said, and what is there now is printed."""
     for server in register.by_uid.values():
         server.first_retained_link = 5
     writes = [("SET", "1"), ("SET", "2")]
@@ -463,7 +446,6 @@ def test_missed_changes_are_reported(register: LoopbackCluster) -> None:
 
 
 def test_missed_changes_of_a_dictionary_have_no_value(dictionary: LoopbackCluster) -> None:
-    """What a whole dictionary holds now is no value to print: the sentence must do."""
     dictionary.run_as_other_client("SET", "k", "v")
     for server in dictionary.by_uid.values():
         server.first_retained_link = 50

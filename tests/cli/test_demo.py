@@ -1,4 +1,4 @@
-"""What the demo names as the next thing to type."""
+"""Tests how ``multipaxos demo`` spells the program's name in the commands that it suggests."""
 
 import sys
 from pathlib import Path

@@ -1,4 +1,9 @@
-"""``multipaxos diagram``: what it reads, what it refuses and where it writes."""
+"""
+Tests ``multipaxos diagram``, which draws traces (event logs) as a space-time diagram.
+
+The traces come from a simulated cluster; ``founded`` skips its bootstrap. "2.A" is proposal number
+2 of server A.
+"""
 
 import json
 from collections.abc import Callable
@@ -14,7 +19,6 @@ from multipaxos.trace import TraceEvent, read_trace, write_trace
 
 
 def draw(*arguments: object) -> Result:
-    """Run ``multipaxos diagram`` with *arguments*."""
     return CliRunner().invoke(main, ["diagram", *map(str, arguments)])
 
 
@@ -30,7 +34,7 @@ def record_trace(path: Path) -> list[TraceEvent]:
 
 
 def single_server_trace(server: str, events: list[TraceEvent], **header: Any) -> list[TraceEvent]:
-    """Return what real *server* would have traced of *events*: no network and no choice."""
+    """Return what a real *server* would trace: it cannot see drops, or when a value is chosen."""
     (head,) = (event for event in events if event.kind == "trace")
     fields = {**head.fields, "engine": "server", "clock": "boot", **header}
     server_events = [TraceEvent(seconds=head.seconds, server=server, kind="trace", fields=fields)]
@@ -64,7 +68,7 @@ def test_a_trace_is_drawn_in_80_columns(tmp_path: Path) -> None:
 
 
 def test_traces_of_several_servers_make_one_diagram(tmp_path: Path) -> None:
-    """Their times compare; and who chose is found from the votes, before anybody resolves it."""
+    """The diagram infers from the votes that a value is chosen, before any server learns it."""
     events = record_trace(tmp_path / "run.ndjson")
     for server in "ABC":
         write_trace(tmp_path / f"{server}.ndjson", single_server_trace(server, events))
@@ -80,7 +84,6 @@ def test_traces_of_several_servers_make_one_diagram(tmp_path: Path) -> None:
 
 
 def test_a_single_trace_marks_arrivals_as_unseen(tmp_path: Path) -> None:
-    """A's trace tells what it sent; nobody traced the others."""
     events = record_trace(tmp_path / "run.ndjson")
     write_trace(tmp_path / "A.ndjson", single_server_trace("A", events))
 
@@ -97,7 +100,6 @@ def test_a_single_trace_marks_arrivals_as_unseen(tmp_path: Path) -> None:
 def test_traces_with_incomparable_clocks_are_refused(
     tmp_path: Path, header: dict[str, str]
 ) -> None:
-    """An order by times of two clocks would be invented."""
     events = record_trace(tmp_path / "run.ndjson")
     write_trace(tmp_path / "A.ndjson", single_server_trace("A", events))
     write_trace(tmp_path / "B.ndjson", single_server_trace("B", events, **header))
@@ -109,7 +111,6 @@ def test_traces_with_incomparable_clocks_are_refused(
 
 
 def test_mermaid_and_svg_are_written_to_files(tmp_path: Path) -> None:
-    """Only their paths are printed."""
     record_trace(tmp_path / "run.ndjson")
 
     result = draw(
@@ -123,7 +124,6 @@ def test_mermaid_and_svg_are_written_to_files(tmp_path: Path) -> None:
 
 
 def test_an_unwritable_file_is_reported(tmp_path: Path) -> None:
-    """Exit code 1: what was asked for did not happen."""
     record_trace(tmp_path / "run.ndjson")
 
     result = draw(tmp_path / "run.ndjson", "--svg", tmp_path / "missing" / "run.svg")
@@ -133,7 +133,6 @@ def test_an_unwritable_file_is_reported(tmp_path: Path) -> None:
 
 
 def with_unknown_version(text: str) -> str:
-    """Return the trace *text* as one of version 99."""
     head, end, rest = text.partition("\n")
     return json.dumps({**json.loads(head), "version": 99}) + end + rest
 
@@ -150,12 +149,11 @@ CORRUPTIONS: dict[str, tuple[Callable[[str], str], str]] = {
 }
 
 
-@pytest.mark.parametrize("how", sorted(CORRUPTIONS))
-def test_an_invalid_trace_gets_a_clear_error(tmp_path: Path, how: str) -> None:
-    """Each names the file and says what is wrong with it: exit code 2."""
+@pytest.mark.parametrize("corruption", sorted(CORRUPTIONS))
+def test_an_invalid_trace_gets_a_clear_error(tmp_path: Path, corruption: str) -> None:
     path = tmp_path / "run.ndjson"
     record_trace(path)
-    corrupt, message = CORRUPTIONS[how]
+    corrupt, message = CORRUPTIONS[corruption]
     path.write_text(corrupt(path.read_text(encoding="ascii")), encoding="ascii")
 
     result = draw(path)
@@ -167,7 +165,7 @@ def test_an_invalid_trace_gets_a_clear_error(tmp_path: Path, how: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "arguments, says",
+    "arguments, expected_error",
     [
         (["missing.ndjson"], "missing.ndjson cannot be read"),
         (["."], "is a directory"),
@@ -190,15 +188,14 @@ def test_an_invalid_trace_gets_a_clear_error(tmp_path: Path, how: str) -> None:
     ],
 )
 def test_invalid_arguments_are_refused(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arguments: list[str], says: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arguments: list[str], expected_error: str
 ) -> None:
-    """Exit code 2, and the sentence says what is wrong."""
     monkeypatch.chdir(tmp_path)
     record_trace(Path("run.ndjson"))
 
     result = draw(*arguments)
 
     assert result.exit_code == 2
-    assert says in result.output
+    assert expected_error in result.output
     assert not Path("x").exists()
     assert Path("run.ndjson").read_text(encoding="ascii").startswith("{")

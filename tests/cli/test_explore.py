@@ -1,4 +1,9 @@
-"""``multipaxos explore``: what it prints, what it refuses, and what a disaster looks like."""
+"""
+Tests the output and the errors of ``multipaxos explore``, the model checker.
+
+The roles model is single-decree Paxos, and the chain model covers several links. ``--bug`` injects
+a deliberate bug. I1 and I10 number invariants, and "2.A" is proposal number 2 of server A.
+"""
 
 import re
 from pathlib import Path
@@ -14,12 +19,10 @@ WIDTH_MAX = 80
 
 
 def explore(*arguments: str | Path) -> Result:
-    """Run the command inside this process."""
     return CliRunner().invoke(main, ["explore", *map(str, arguments)])
 
 
 def test_the_counts_and_the_verdict_are_printed() -> None:
-    """All of it fits a narrow screen; the exit code is 0."""
     result = explore("--servers", "2")
 
     assert result.exit_code == 0
@@ -31,7 +34,6 @@ def test_the_counts_and_the_verdict_are_printed() -> None:
 
 @pytest.mark.slow
 def test_a_violation_is_reported_drawn_and_saved(tmp_path: Path) -> None:
-    """Which invariant broke, for which link, in how many steps; which quorums conflict; exit 1."""
     path = tmp_path / "disaster.ndjson"
 
     result = explore("--bug", "forgetful-acceptor", "--trace", path)
@@ -70,7 +72,6 @@ def test_the_diagram_shows_two_servers_resolving_different_values() -> None:
 
 
 def test_states_max_stops_the_search() -> None:
-    """A warning says that the bounds are large, and the output says what was covered."""
     result = explore("--rounds", "3", "--states-max", "2000")
 
     assert result.exit_code == 0
@@ -79,7 +80,6 @@ def test_states_max_stops_the_search() -> None:
 
 
 def test_an_interruption_reports_what_was_covered(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ctrl+C ends the search, prints the counts so far, and gives exit code 130."""
     successors = RolesModel.successors
     calls = iter(range(100))
 
@@ -99,7 +99,6 @@ def test_an_interruption_reports_what_was_covered(monkeypatch: pytest.MonkeyPatc
 
 @pytest.mark.slow
 def test_the_chain_model_is_explored_with_master_election() -> None:
-    """With masters: every order of an election."""
     result = explore("--model", "chain", "--master", "--links", "1", "--writes", "0")
 
     assert result.exit_code == 0
@@ -109,7 +108,6 @@ def test_the_chain_model_is_explored_with_master_election() -> None:
 
 @pytest.mark.slow
 def test_a_chain_without_bounds_is_explored_in_parts() -> None:
-    """Each part is shown with its bounds; one that stopped early is not called complete."""
     result = explore("--model", "chain", "--states-max", "20")
 
     assert result.exit_code == 0
@@ -122,7 +120,6 @@ def test_a_chain_without_bounds_is_explored_in_parts() -> None:
 
 @pytest.mark.slow
 def test_a_violation_in_the_chain_model_is_drawn() -> None:
-    """Two leases that overlap, from the election on."""
     result = explore("--bug", "lease-from-learning")
 
     assert result.exit_code == 1
@@ -132,7 +129,7 @@ def test_a_violation_in_the_chain_model_is_drawn() -> None:
 
 
 def test_the_diagram_has_as_many_steps_as_the_verdict() -> None:
-    """What the learners hear belongs to the last step. The lowest number is put in words."""
+    """Messages to learners count as part of the last step."""
     result = explore("--bug", "forgotten-numbers")
 
     assert "after 11 steps" in result.stdout
@@ -141,7 +138,7 @@ def test_the_diagram_has_as_many_steps_as_the_verdict() -> None:
 
 
 @pytest.mark.parametrize(
-    "arguments, sentence",
+    "arguments, expected_error",
     [
         (["--bug", "nonsense"], "There is no bug called 'nonsense'"),
         (["--servers", "0"], "Servers must be from 1 to 7 here, not 0."),
@@ -156,17 +153,15 @@ def test_the_diagram_has_as_many_steps_as_the_verdict() -> None:
         (["--trace", "/nowhere/at/all"], "/nowhere/at/all cannot be written"),
     ],
 )
-def test_bad_input_gets_a_clear_error(arguments: list[str], sentence: str) -> None:
-    """Exit code 2, and nothing is explored."""
+def test_bad_input_gets_a_clear_error(arguments: list[str], expected_error: str) -> None:
     result = explore(*arguments)
 
     assert result.exit_code == 2
-    assert sentence in result.stderr
+    assert expected_error in result.stderr
     assert result.stdout == ""
 
 
 def test_an_unrelated_file_is_not_overwritten_by_the_trace(tmp_path: Path) -> None:
-    """Nothing is lost by a mistyped name."""
     path = tmp_path / "thesis.txt"
     path.write_text("years of work\n")
 

@@ -1,4 +1,9 @@
-"""How ``multipaxos history`` looks."""
+"""
+Tests the output of ``multipaxos history``, which lists the decided links.
+
+``NewMaster`` grants or renews a lease. Its ``bid`` is a random id, or else the number of renewals
+that storage has merged into it. ``Nothing`` is a no-op. ``plain`` converts a link to JSON data.
+"""
 
 from multipaxos.chain.links import Link, NewMaster, Nothing
 from multipaxos.cli.history import format_history
@@ -20,7 +25,6 @@ def _lease(uid: str, bid: str) -> NewMaster:
 
 
 def test_renewals_in_a_row_share_a_line() -> None:
-    """A master's lease and its renewals are one line; another master's are another."""
     links: dict[int, Link] = {number: _lease("C", str(number)) for number in range(18, 38)}
     links |= {38: Nothing(), 39: _lease("C", "x"), 40: _lease("C", "y"), 41: _lease("A", "z")}
 
@@ -33,7 +37,6 @@ def test_renewals_in_a_row_share_a_line() -> None:
 
 
 def test_merged_renewals_are_not_shown_as_a_gap() -> None:
-    """The server keeps one link for older renewals, with their count."""
     links: dict[int, Link] = {
         3: Nothing(),
         90: _lease("A", "renewals:86"),
@@ -52,7 +55,6 @@ def test_merged_renewals_are_not_shown_as_a_gap() -> None:
 
 
 def test_a_gap_gets_its_own_line() -> None:
-    """Links that the server skipped by a catch-up are missing, and the history says why."""
     links: dict[int, Link] = {
         3: Nothing(),
         5: _lease("A", "a"),
@@ -69,7 +71,6 @@ def test_a_gap_gets_its_own_line() -> None:
 
 
 def test_noop_links_stay_separate() -> None:
-    """Links that close an instance are decided one by one, and shown so."""
     assert format_history(_history({1: Nothing(), 2: Nothing()})) == [
         "link 1  nothing",
         "link 2  nothing",

@@ -1,4 +1,13 @@
-"""``multipaxos install``, and its script. ``tools/hosts`` runs both under a real systemd."""
+"""
+Tests ``multipaxos install``, which deploys a folder made by ``multipaxos setup`` to the hosts.
+
+The first part checks the order of restarts. The second runs a host's ``install.sh`` against fake
+system programs; ``tools/hosts`` uses a real systemd. ``run`` runs a ``multipaxos`` command, and the
+fixture ``in_a_folder`` changes to an empty directory.
+
+In a status, "rules" are the replicated settings, and "hears" lists the peers in contact. After a
+recovery, the new chain "succeeds" the old chain, which is "given up for" the new chain.
+"""
 
 import json
 import os
@@ -23,11 +32,11 @@ from multipaxos.configuration import certificates
 from multipaxos.machines.versions.definitions import NEWEST_VERSION
 from multipaxos.runtime.node.operator_log import release
 
-# ---------------------------------------------------------------------------------------- the order
+# -- order of restarts -----------------------------------------------------------------------------
 
 
 def fake_statuses(members: str, serving: str, **overrides: object) -> StatusResponses:
-    """Return what the *members* say, of which only some are *serving*."""
+    """Return the statuses of a cluster of *members*, in which only those in *serving* reply."""
     chain = {
         "chain": "9c61",
         "link": 1,
@@ -45,12 +54,13 @@ def simulate_install(
     exit_codes: Mapping[str, int] = {},
 ) -> tuple[str, Result]:
     """
-    Install the set-up ``main``; return the visits, and the result.
+    Install the folder ``main`` on fake hosts; return the steps taken and the command's result.
 
-    A small letter is a visit to a host that keeps running, and a capital one a restart. A host's
-    script exits with its entry in *exit_codes*, where ``?a`` stands for the check of A, and ``!a`` for
-    the question whether A has data. ``(A)`` installs A without starting it. *statuses_after* returns the
-    statuses after the visits so far.
+    The step ``a`` updates host A while it keeps running, ``A`` restarts it, and ``(A)`` installs it
+    without starting it. *statuses_after* maps the steps so far to the servers' statuses.
+
+    *exit_codes* maps steps to the script's exit codes: 2 for an error, 4 for an outdated folder,
+    255 if ssh fails. The key ``?a`` stands for ``--check`` on A, and ``!a`` for ``--has-data``.
     """
     steps: list[str] = []
 
@@ -76,7 +86,7 @@ def simulate_install(
 
 
 @pytest.mark.parametrize(
-    "words, found, codes, order, said",
+    "arguments, statuses, exit_codes, expected_steps, expected_error",
     [
         ("", fake_statuses("ABC", "ABC"), {}, "abcABC", ""),
         ("", fake_statuses("ABC", "ABC"), {"b": 0}, "abcAC", ""),
@@ -127,20 +137,23 @@ def simulate_install(
     ],
 )
 def test_servers_restart_last_and_only_if_a_quorum_remains(
-    words: str, found: StatusResponses, codes: dict[str, int], order: str, said: str
+    arguments: str,
+    statuses: StatusResponses,
+    exit_codes: dict[str, int],
+    expected_steps: str,
+    expected_error: str,
 ) -> None:
-    """It succeeds only if all of them serve afterwards."""
     run(f"setup main {THREE_HOSTS}")
 
-    steps, result = simulate_install(words, lambda _: found, codes)
+    steps, result = simulate_install(arguments, lambda _: statuses, exit_codes)
 
-    assert steps == order
-    assert said in result.output
-    assert result.exit_code == bool(said)
+    assert steps == expected_steps
+    assert expected_error in result.output
+    assert result.exit_code == bool(expected_error)
 
 
 def test_a_server_that_does_not_stay_up_ends_the_restarts() -> None:
-    """It served when it had just started. The others would fail alike."""
+    """The other servers would fail in the same way."""
     run(f"setup main {THREE_HOSTS}")
     serving_after_restart = iter(["ABC"])
 
@@ -156,7 +169,7 @@ def test_a_server_that_does_not_stay_up_ends_the_restarts() -> None:
 
 
 @pytest.mark.parametrize(
-    "release, more, is_refused",
+    "release, status_overrides, is_refused",
     [
         ("0.5.0", {}, True),
         ("0.6.0", {}, False),
@@ -165,20 +178,23 @@ def test_a_server_that_does_not_stay_up_ends_the_restarts() -> None:
     ],
 )
 def test_a_release_that_cannot_read_the_state_reaches_no_host(
-    release: str, more: dict[str, str], is_refused: bool
+    release: str, status_overrides: dict[str, str], is_refused: bool
 ) -> None:
-    """Not even with --force: its server could never start."""
-    ZipFile(wheel := f"multipaxos-{release}-py3-none-any.whl", "w").close()
+    """Even --force is refused, because the server could never start."""
+    wheel = f"multipaxos-{release}-py3-none-any.whl"
+    ZipFile(wheel, "w").close()
     run(f"setup main {THREE_HOSTS} --wheel {wheel}")
 
-    steps, result = simulate_install("--force", lambda _: fake_statuses("ABC", "ABC", **more))
+    steps, result = simulate_install(
+        "--force", lambda _: fake_statuses("ABC", "ABC", **status_overrides)
+    )
 
     assert steps == ("" if is_refused else "abcABC")
     assert ("cannot read the cluster's state" in result.output) == is_refused
 
 
 def test_the_machine_version_of_this_release_is_known() -> None:
-    """Each new release needs its entry, or the next one could not refuse to go back to it."""
+    """Without this entry, a later release could not refuse a downgrade to this release."""
     major, minor, *_ = map(int, release().split(".")[:2])
 
     assert checks.MACHINE_VERSIONS.get((major, minor)) == NEWEST_VERSION, (
@@ -186,13 +202,12 @@ def test_the_machine_version_of_this_release_is_known() -> None:
     )
 
 
-@pytest.mark.parametrize("codes, order", [({}, "abcABCP"), ({"B": 2}, "abcABp")])
-def test_proxies_restart_after_the_servers(codes: dict[str, int], order: str) -> None:
-    """They get their files in any case, and with them the name of a recovered chain."""
+@pytest.mark.parametrize("exit_codes, expected_steps", [({}, "abcABCP"), ({"B": 2}, "abcABp")])
+def test_proxies_restart_after_the_servers(exit_codes: dict[str, int], expected_steps: str) -> None:
     run(f"setup main {THREE_HOSTS} --proxy P=10.0.0.7")
     recovered = fake_statuses("ABC", "ABC", chain="9c61.2", succeeds="9c61")
 
-    assert simulate_install("", lambda _: recovered, codes)[0] == order
+    assert simulate_install("", lambda _: recovered, exit_codes)[0] == expected_steps
 
     assert b"9c61.2" in read_all_files()["main/P/cluster.chain"]
     assert (
@@ -202,13 +217,13 @@ def test_proxies_restart_after_the_servers(codes: dict[str, int], order: str) ->
 
 
 @pytest.mark.parametrize(
-    "source, said",
+    "source, expected_error",
     [("main/A", "not valid for '10.0.0.2'"), ("other/B", "issuer"), ("old/B", "expired")],
 )
 def test_a_certificate_that_clients_would_refuse_reaches_no_host(
-    source: str, said: str, monkeypatch: pytest.MonkeyPatch
+    source: str, expected_error: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All servers would load theirs at once, and no client could connect."""
+    """All servers would load their certificates at once, and no client could connect."""
     run(f"setup main {THREE_HOSTS}")
     run(f"setup other {THREE_HOSTS}")
     with monkeypatch.context() as patch:
@@ -224,17 +239,17 @@ def test_a_certificate_that_clients_would_refuse_reaches_no_host(
     result = run("install main --force")
 
     assert result.exit_code == 2
-    assert said in result.stderr
-    assert said in run("setup main").stderr
+    assert expected_error in result.stderr
+    assert expected_error in run("setup main").stderr
     assert not run("setup main --renew").stderr
 
 
 def test_the_real_hosts_tool_finds_the_install_command_in_the_manual() -> None:
-    """It is not part of these tests, so a renamed heading would break it unnoticed."""
+    """The test suite does not run that tool, so a renamed heading would break it unnoticed."""
     assert runpy.run_module("tools.hosts.steps")["INSTALL"] == ["multipaxos install ~/main"]
 
 
-# --------------------------------------------------------------------------------------- the script
+# -- install.sh ------------------------------------------------------------------------------------
 
 FAKE_PROGRAMS = {
     "bin/id": "echo 0",
@@ -282,7 +297,7 @@ def host(tmp_path: Path) -> Path:
 
 
 def run_install_script(root: Path, *options: str, folder: str = "main/A") -> tuple[int, str]:
-    """Bring the host at *root* its *folder* and run the script; return exit code and output."""
+    """Copy *folder* to the host at *root* and run its script; return exit code and output."""
     run("setup main")
     path = Path(shutil.copytree(folder, root / "copy"), "install.sh")
     text = path.read_text().replace(" -g multipaxos", "").replace("_max=1800", "_max=3")
@@ -298,14 +313,14 @@ def run_install_script(root: Path, *options: str, folder: str = "main/A") -> tup
 
 
 def test_only_a_new_configuration_restarts_the_server(host: Path) -> None:
-    """The users arrive even while that restart must wait."""
     assert run_install_script(host) == (0, "A: is up to date\n")
     run("setup main --renew")
     assert run_install_script(host) == (0, "A: updated server.crt server.key\n")
     run("users main/users.toml remove app")
     run("setup main D=10.0.0.4")
 
-    waiting, (code, output) = run_install_script(host, "--keep-running"), run_install_script(host)
+    waiting = run_install_script(host, "--keep-running")
+    code, output = run_install_script(host)
 
     assert waiting == (install.EXIT_NEEDS_RESTART, "A: updated users.toml\n")
     assert code == 0
@@ -315,7 +330,7 @@ def test_only_a_new_configuration_restarts_the_server(host: Path) -> None:
 
 
 def test_what_an_earlier_installation_left_behind_is_deleted(host: Path) -> None:
-    """Release 0.5.0 kept its copy, and a second scp put another inside it."""
+    """Release 0.5.0 left its folder on the host, and a second scp nested a copy inside it."""
     for copy in ("multipaxos-A", "multipaxos-A/A"):
         shutil.copy("main/admin.password", shutil.copytree("main/A", host / copy))
     shutil.copy("main/admin.password", host / "etc/multipaxos")
@@ -328,7 +343,7 @@ def test_what_an_earlier_installation_left_behind_is_deleted(host: Path) -> None
 
 
 def test_the_host_of_another_server_or_cluster_is_left_alone(host: Path) -> None:
-    """A mistyped address must not cost a server."""
+    """A mistyped address must not destroy a server."""
     run(f"setup other {THREE_HOSTS}")
     (host / "etc/systemd/system/multi-user.target.wants/multipaxos@A.service").symlink_to("unit")
     before = read_all_files()
@@ -340,7 +355,7 @@ def test_the_host_of_another_server_or_cluster_is_left_alone(host: Path) -> None
 
 @pytest.mark.parametrize("name", ["users.toml", "cluster.toml"])
 def test_a_file_that_the_host_s_release_refuses_is_not_installed(host: Path, name: str) -> None:
-    """The server would go on with the old one, and then fail at its next start."""
+    """The server would keep its old settings, and then fail at its next start."""
     (host / "opt/multipaxos/.venv/bin/python").write_text(f'exec "{sys.executable}" "$@"')
     path = Path(shutil.copytree("main/A", "later"), name)
     path.write_text(path.read_text() + "colour = 1\n")
@@ -354,7 +369,6 @@ def test_a_file_that_the_host_s_release_refuses_is_not_installed(host: Path, nam
 
 @pytest.mark.parametrize("signal", ["HUP", "PIPE"])
 def test_a_lost_connection_does_not_leave_the_server_stopped(host: Path, signal: str) -> None:
-    """The script goes on until it has started the server again."""
     systemctl = host / "bin/systemctl"
     systemctl.write_text(systemctl.read_text().replace("stop*)", f"stop*) kill -{signal} $PPID;"))
     run("setup main D=10.0.0.4")
@@ -365,8 +379,9 @@ def test_a_lost_connection_does_not_leave_the_server_stopped(host: Path, signal:
 
 
 def test_a_new_state_directory_is_refused_until_the_state_is_moved(host: Path) -> None:
-    """A server that is alone would begin again with no data, and a copy may lack votes."""
-    config, old = Path("main/cluster.toml"), host / "var"
+    """A single server would restart without data, and a copy of the state may lack votes."""
+    config = Path("main/cluster.toml")
+    old = host / "var"
     config.write_text(config.read_text().replace(str(old), str(host / "new")))
 
     assert f"its state is in {old}" in run_install_script(host)[1]
@@ -377,7 +392,7 @@ def test_a_new_state_directory_is_refused_until_the_state_is_moved(host: Path) -
 
 
 def test_a_halted_server_is_not_started_until_its_state_is_removed(host: Path) -> None:
-    """Its state may differ from the others'."""
+    """The halted server's state may have diverged."""
     (host / "state").write_text("failed\n")
 
     assert run_install_script(host)[0] == 2
@@ -387,7 +402,7 @@ def test_a_halted_server_is_not_started_until_its_state_is_removed(host: Path) -
 
 
 def test_a_new_configuration_does_not_start_a_halted_server(host: Path) -> None:
-    """It is installed, since it may be the remedy. But only the operator can know that."""
+    """The new configuration may fix the problem, but only the operator can know that."""
     (host / "state").write_text("failed\n")
     run("setup main D=10.0.0.4")
 
@@ -397,14 +412,17 @@ def test_a_new_configuration_does_not_start_a_halted_server(host: Path) -> None:
     assert (host / "state").read_text() == "failed\n"
 
 
-@pytest.mark.parametrize("state, why", [("failed", "does not start"), ("start", "is not ready")])
-def test_a_failed_installation_can_be_rolled_back(host: Path, state: str, why: str) -> None:
-    """It does not wait for ever, and the next one starts the server again."""
+@pytest.mark.parametrize(
+    "state, expected_error", [("failed", "does not start"), ("start", "is not ready")]
+)
+def test_a_failed_installation_can_be_rolled_back(
+    host: Path, state: str, expected_error: str
+) -> None:
     systemctl = host / "bin/systemctl"
     original = systemctl.read_text()
     systemctl.write_text(original.replace("echo running", f"echo {state}"))
     run("setup main D=10.0.0.4")
-    assert why in run_install_script(host)[1]
+    assert expected_error in run_install_script(host)[1]
 
     systemctl.write_text(original.replace("s/running/active/", "s/start/activating/"))
     run("setup main --remove D")
@@ -415,7 +433,6 @@ def test_a_failed_installation_can_be_rolled_back(host: Path, state: str, why: s
 
 @pytest.mark.parametrize("is_edited", [False, True])
 def test_an_older_copy_of_the_folder_is_refused(host: Path, is_edited: bool) -> None:
-    """A later edit does not make it current. After --force, the other copy is refused."""
     shutil.copytree("main", "old")
     run("users main/users.toml remove app")
     run_install_script(host)
@@ -423,15 +440,17 @@ def test_an_older_copy_of_the_folder_is_refused(host: Path, is_edited: bool) -> 
         run("setup old --renew")
     before = read_all_files()
 
-    codes = [run_install_script(host, *options, folder="old/A")[0] for options in (["--check"], [])]
+    exit_codes = [
+        run_install_script(host, *options, folder="old/A")[0] for options in (["--check"], [])
+    ]
 
-    assert (codes, read_all_files()) == ([install.EXIT_OLD_FOLDER] * 2, before)
+    assert (exit_codes, read_all_files()) == ([install.EXIT_OLD_FOLDER] * 2, before)
     assert run_install_script(host, "--force", folder="old/A")[0] == 0
     assert run_install_script(host)[0] == (install.EXIT_OLD_FOLDER if is_edited else 0)
 
 
 def test_a_folder_with_a_reverted_change_is_not_outdated(host: Path) -> None:
-    """And a host that has missed some revisions, or has none from release 0.6.0, catches up."""
+    """A host may also have missed revisions, or have none because release 0.6.0 installed it."""
     users = Path("main/users.toml").read_bytes()
     run("users main/users.toml remove app")
     run_install_script(host)
@@ -446,7 +465,6 @@ def test_a_folder_with_a_reverted_change_is_not_outdated(host: Path) -> None:
 
 
 def test_the_users_that_change_are_named(host: Path) -> None:
-    """Without their hashes."""
     (host / "opt/multipaxos/.venv/bin/python").write_text(f'exec "{sys.executable}" "$@"')
     for change in ("remove app", "add new --certificate new", "grant admin --read logs/"):
         run(f"users main/users.toml {change}")
@@ -458,11 +476,12 @@ def test_the_users_that_change_are_named(host: Path) -> None:
 
 
 def test_a_downgrade_needs_confirmation_that_the_state_is_readable(host: Path) -> None:
-    """They may all be down, and the chain may have switched."""
+    """All servers may be down, and the state may already be in a newer format."""
     (host / "opt/multipaxos/.venv/bin/python").write_text(
         "case $2 in *metadata*) echo 0.10.0; esac"
     )
-    ZipFile(wheel := "multipaxos-0.9.0-py3-none-any.whl", "w").close()
+    wheel = "multipaxos-0.9.0-py3-none-any.whl"
+    ZipFile(wheel, "w").close()
     run(f"setup main --wheel {wheel}")
 
     assert "may be unable to read the state of 0.10.0" in run_install_script(host)[1]
@@ -486,13 +505,13 @@ esac
 def test_a_new_release_is_installed_atomically_while_the_old_one_runs(
     host: Path, is_interrupted: bool
 ) -> None:
-    """The host has a whole program at any time, and keeps the packages that an operator added."""
     venv = host / "opt/multipaxos/.venv"
     (venv / "bin/python").write_text(FAKE_PYTHON.format(python=sys.executable))
     shutil.copy(venv / "bin/multipaxos", venv / "bin/pip")
     (venv / "own_machine.py").touch()
     old = (venv / "bin/multipaxos").read_text()
-    ZipFile(wheel := "multipaxos-9.0.0-py3-none-any.whl", "w").close()
+    wheel = "multipaxos-9.0.0-py3-none-any.whl"
+    ZipFile(wheel, "w").close()
     run(f"setup main --wheel {wheel}")
     if is_interrupted:
         (host / "cut").touch()
@@ -510,7 +529,7 @@ def test_a_new_release_is_installed_atomically_while_the_old_one_runs(
 
 
 def test_a_restore_drill_does_not_redirect_production_proxies(host: Path) -> None:
-    """Its folder is a copy of the set-up, and lists them. A restore that replaces takes them."""
+    """The drill's copied folder lists these proxies, but only a real restore may move them."""
     run("setup main --proxy shop=10.0.0.7")
     (host / "status").write_text("Serving.")
     run_install_script(host, folder="main/shop")
@@ -526,7 +545,6 @@ def test_a_restore_drill_does_not_redirect_production_proxies(host: Path) -> Non
 
 
 def test_a_proxy_gets_new_files_without_a_restart(host: Path) -> None:
-    """It shares its host with a server, and gets none of the servers' secrets."""
     run("setup main --proxy shop=10.0.0.1")
     (host / "etc/systemd/system/multi-user.target.wants/multipaxos@A.service").symlink_to("unit")
     (host / "status").write_text("Serving.")
@@ -549,11 +567,10 @@ def test_a_proxy_gets_new_files_without_a_restart(host: Path) -> None:
     assert "the proxy does not serve. Not ready" in run_install_script(host, folder="main/shop")[1]
 
 
-# --------------------------------------------------------------------------------------------- pods
+# -- Kubernetes ------------------------------------------------------------------------------------
 
 
 def test_kubernetes_install_refuses_an_outdated_folder(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Their secret has the revisions, and the users to compare with."""
     applied: dict[str, object] = {}
 
     def kubectl(arguments: list[str], **_: object) -> subprocess.CompletedProcess[bytes]:

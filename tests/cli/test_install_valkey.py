@@ -1,4 +1,12 @@
-"""``setup`` and ``install`` for the hosts of a Valkey."""
+"""
+Tests ``multipaxos setup`` and ``install`` for hosts that run a Valkey replicated by our cluster.
+
+``setup`` writes a deployment folder, and ``install`` copies it to the hosts. A forwarder runs no
+Valkey, and only passes connections on. The fixture ``host`` is the root directory of a fake host.
+
+``simulate_install`` returns the steps taken: ``V`` restarts host V, and ``v`` updates it while it
+keeps running. It takes the exit codes of steps, where ``?v`` is the preliminary check of V.
+"""
 # ruff: noqa: F811 - fixtures
 
 import re
@@ -19,7 +27,6 @@ HOSTS = "--valkey V=10.0.0.1,v.example.org --valkey W=10.0.0.2 --forwarder F=10.
 
 @pytest.mark.slow
 def test_valkey_gets_a_login_for_its_own_keys_only() -> None:
-    """Each host has its certificate. The application's host gets none of Valkey's secrets."""
     run(f"setup main {THREE_HOSTS} {HOSTS}")
     before = read_all_files()
 
@@ -42,7 +49,6 @@ def test_valkey_gets_a_login_for_its_own_keys_only() -> None:
 
 @pytest.mark.slow
 def test_operators_own_settings_are_kept() -> None:
-    """A valkey.conf that is in the folder already goes to the hosts."""
     run(f"setup main {THREE_HOSTS}")
     Path("main/valkey.conf").write_text("maxmemory 1gb\n")
 
@@ -59,17 +65,18 @@ def test_a_host_cannot_run_both_a_proxy_and_valkey() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("codes, order", [({}, "abcABCVWF"), ({"V": 2}, "abcABCVwF")])
-def test_valkeys_restart_one_at_a_time(codes: dict[str, int], order: str) -> None:
-    """If one does not come back, the next keeps running."""
+@pytest.mark.parametrize("exit_codes, expected_steps", [({}, "abcABCVWF"), ({"V": 2}, "abcABCVwF")])
+def test_valkeys_restart_one_at_a_time(exit_codes: dict[str, int], expected_steps: str) -> None:
+    """If a Valkey does not come back, the next Valkey keeps running."""
     run(f"setup main {THREE_HOSTS} {HOSTS}")
 
-    assert simulate_install("", lambda _: fake_statuses("ABC", "ABC"), codes)[0] == order
+    assert (
+        simulate_install("", lambda _: fake_statuses("ABC", "ABC"), exit_codes)[0] == expected_steps
+    )
 
 
 @pytest.mark.slow
 def test_only_new_settings_restart_valkey(host: Path) -> None:
-    """It shares its host with a server, and takes a new certificate while it runs."""
     run(f"setup main {HOSTS}")
     (host / "opt/multipaxos-proxy").rename(host / "opt/multipaxos-valkey")
     (host / "etc/systemd/system/multi-user.target.wants/multipaxos@A.service").symlink_to("unit")
@@ -84,17 +91,23 @@ def test_only_new_settings_restart_valkey(host: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("words, order", [("V W", "Wv"), ("V", "v"), ("V --force", "V")])
-def test_the_last_serving_valkey_host_is_stopped_only_by_force(words: str, order: str) -> None:
-    """The keeper that is down comes first. While it stays down, the other needs --force."""
+@pytest.mark.parametrize(
+    "arguments, expected_steps", [("V W", "Wv"), ("V", "v"), ("V --force", "V")]
+)
+def test_the_last_serving_valkey_host_is_stopped_only_by_force(
+    arguments: str, expected_steps: str
+) -> None:
+    """Valkey is down on W, so W is installed first."""
     run(f"setup main {THREE_HOSTS} {HOSTS}")
 
-    assert simulate_install(words, lambda _: fake_statuses("ABC", "ABC"), {"?w": 5})[0] == order
+    assert (
+        simulate_install(arguments, lambda _: fake_statuses("ABC", "ABC"), {"?w": 5})[0]
+        == expected_steps
+    )
 
 
 @pytest.mark.slow
 def test_hosts_get_the_files_that_the_settings_name() -> None:
-    """An error on a host still names the operator's own file and line."""
     run(f"setup main {THREE_HOSTS} {HOSTS}")
     Path("main/conf.d").mkdir()
     Path("main/conf.d/my own.conf").write_text("\nmaxmemory 1gb\naclfile users.acl\n")
@@ -123,7 +136,7 @@ def test_a_relative_dir_hides_no_included_file() -> None:
 
 
 def test_removing_a_valkey_host_prints_how_to_disable_its_service() -> None:
-    """It would otherwise go on, and could become the primary."""
+    """Otherwise that Valkey would keep running, and could become the primary."""
     run(f"setup main {THREE_HOSTS} {HOSTS}")
 
     assert (
@@ -134,15 +147,17 @@ def test_removing_a_valkey_host_prints_how_to_disable_its_service() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["V", "F", "P"])
-@pytest.mark.parametrize("first", [["--origin=9c"], []], ids=["known", "installed by 0.8.0"])
+@pytest.mark.parametrize(
+    "first_options", [["--origin=9c"], []], ids=["known", "installed by 0.8.0"]
+)
 def test_a_host_moves_to_another_cluster_only_by_force(
-    host: Path, name: str, first: list[str]
+    host: Path, name: str, first_options: list[str]
 ) -> None:
-    """A copy that was itself restored has a successor's record too, but another origin."""
+    """The origin is the id prefix that a chain keeps through restores. A copy has a new origin."""
     run(f"setup main {HOSTS} --proxy P=10.0.0.8")
     shutil.copytree(host / "opt/multipaxos-proxy", host / "opt/multipaxos-valkey")
     (host / "status").write_text("Serving.")
-    run_install_script(host, *first, folder=f"main/{name}")
+    run_install_script(host, *first_options, folder=f"main/{name}")
     run(f"setup {shutil.copytree('main', 'drill')} D=10.0.0.4 --remove A --remove B --remove C")
     Path("drill/cluster.chain").write_text(
         '{"chain_id": "copy-1.3", "succeeds": "copy-1.2", "link": 5}'

@@ -1,4 +1,9 @@
-"""When the commands take their cluster from the variables of ``join``."""
+"""
+Tests when the command line finds its cluster through the environment variables of ``join``.
+
+``multipaxos.join`` starts a server beside each replica of an application, and reads the peers and
+the secret from these variables. ``--via`` selects the servers to contact.
+"""
 
 import os
 from pathlib import Path
@@ -31,7 +36,7 @@ def show(targets: Targets) -> None:
 
 
 def run(*arguments: str, **variables: str) -> Result:
-    """Run that command with the variables of a replica."""
+    """Run ``show`` in the environment of a replica."""
     return CliRunner().invoke(show, arguments, env=VARIABLES | variables)
 
 
@@ -63,7 +68,6 @@ def test_a_missing_config_file_does_not_fall_back_to_the_variables() -> None:
 
 
 def test_a_missing_variable_is_named() -> None:
-    """The command does not fall back to the built-in cluster."""
     result = run(MULTIPAXOS_SECRET="")
 
     assert "MULTIPAXOS_SECRET" in result.output
@@ -73,7 +77,7 @@ def test_a_missing_variable_is_named() -> None:
 def test_temporary_key_files_are_deleted_on_a_system_without_memfd(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They give all rights in the cluster."""
+    """The keys grant full access to the cluster."""
     monkeypatch.delattr(os, "memfd_create", raising=False)
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
 

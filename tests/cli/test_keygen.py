@@ -1,4 +1,10 @@
-"""``multipaxos keygen``: a key in a file that only its owner can read, and its changes."""
+"""
+Tests ``multipaxos keygen``, which creates and rotates the key that encrypts peer messages.
+
+Each ``--next`` either adds a new key or drops the old key. ``--running`` adds the first key to a
+running cluster: the file then also has the entry None ("unsealed" in a status), which allows
+unencrypted messages. The fixture ``register`` is a cluster of fake servers.
+"""
 
 import os
 from pathlib import Path
@@ -17,16 +23,15 @@ from multipaxos.configuration.cluster_key import (
     read_keys,
 )
 
-OLD_KEY, NEW_KEY = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
+OLD_KEY = ClusterKey(b"o" * 32)
+NEW_KEY = ClusterKey(b"n" * 32)
 
 
 def keygen(*arguments: object) -> Any:
-    """Run the command."""
     return CliRunner().invoke(main, ["keygen", *map(str, arguments)])
 
 
 def write_key_file(directory: Path, *keys: ClusterKey | None) -> Path:
-    """Return a file with *keys*."""
     path = directory / "cluster.key"
     path.write_text(format_key_file(keys))
     path.chmod(0o640)
@@ -35,7 +40,6 @@ def write_key_file(directory: Path, *keys: ClusterKey | None) -> Path:
 
 @pytest.mark.parametrize("is_running", [False, True], ids=["new", "running"])
 def test_a_new_key_file_is_private_to_its_owner(tmp_path: Path, *, is_running: bool) -> None:
-    """Whatever the umask; only the key's name is printed."""
     path = tmp_path / "cluster.key"
 
     result = keygen(path, *["--running"] * is_running)
@@ -63,7 +67,6 @@ def test_an_existing_file_is_never_overwritten(tmp_path: Path) -> None:
 
 
 def test_an_unwritable_path_gets_a_clear_error(tmp_path: Path) -> None:
-    """It includes the system's reason."""
     result = keygen(tmp_path / "none" / "cluster.key")
 
     assert result.exit_code == 2
@@ -77,7 +80,6 @@ def test_an_unwritable_path_gets_a_clear_error(tmp_path: Path) -> None:
 def test_rotation_proceeds_once_all_servers_have_the_newest_key(
     register: LoopbackCluster, tmp_path: Path, before: ClusterKeys
 ) -> None:
-    """First a key comes, then the old one goes; the file stays readable for the same users."""
     path = write_key_file(tmp_path, *before)
     rotate_options = ("--next", "--config", register.config_path)
     for server in register.by_uid.values():
@@ -105,7 +107,6 @@ def test_rotation_proceeds_once_all_servers_have_the_newest_key(
 def test_an_unreachable_server_blocks_the_rotation_unless_forced(
     register: LoopbackCluster, tmp_path: Path
 ) -> None:
-    """Unless it is forced."""
     path = write_key_file(tmp_path, OLD_KEY, NEW_KEY)
     for server in register.by_uid.values():
         server.status["cluster_keys"] = fingerprints_of((OLD_KEY, NEW_KEY))
@@ -121,7 +122,6 @@ def test_an_unreachable_server_blocks_the_rotation_unless_forced(
 
 
 def test_next_requires_an_existing_key_file(tmp_path: Path) -> None:
-    """It cannot be combined with --running."""
     path = tmp_path / "cluster.key"
 
     missing = keygen(path, "--next")

@@ -1,4 +1,10 @@
-"""``multipaxos lab``: what it opens, what it refuses, and what it writes."""
+"""
+Tests ``multipaxos lab``, which serves a web viewer for Paxos runs, or saves a run as HTML.
+
+A run comes from a trace (an event log) or from a script of commands for a simulated cluster. A
+scenario is a script, followed by ``----`` and its expected trace. ``founded`` skips the simulated
+cluster's bootstrap.
+"""
 
 import json
 import socket
@@ -19,30 +25,25 @@ SCRIPT = "# A run of two\npropose A <b>x\ndeliver all\n"
 
 
 @pytest.fixture(autouse=True)
-def small_page(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the page be a small one."""
+def fake_static_files(monkeypatch: pytest.MonkeyPatch) -> None:
     use_fake_static_files(monkeypatch)
 
 
 def run_lab(*arguments: object) -> Result:
-    """Run ``multipaxos lab`` with *arguments*."""
     return CliRunner().invoke(main, ["lab", *map(str, arguments)])
 
 
 def read_saved_run(path: Path) -> Any:
-    """Return the run in the page at *path*."""
     return json.loads(ParsedPage(path.read_text(encoding="utf-8")).scripts[0][1])
 
 
 @pytest.fixture
 def taken_port() -> Iterator[int]:
-    """Return a port on which somebody listens."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield listener.getsockname()[1]
 
 
 def test_a_script_is_saved_as_a_page(tmp_path: Path) -> None:
-    """Without a server or a browser."""
     (tmp_path / "mine.txt").write_text(SCRIPT, encoding="utf-8")
 
     result = run_lab("--script", tmp_path / "mine.txt", "--save", tmp_path / "run.html")
@@ -55,7 +56,7 @@ def test_a_script_is_saved_as_a_page(tmp_path: Path) -> None:
 
 
 def test_a_scenario_file_with_its_golden_trace_is_a_script(tmp_path: Path) -> None:
-    """What `Copy as scenario` gave is opened again."""
+    """The page's "Copy as scenario" button produces this format."""
     (tmp_path / "mine.txt").write_text(f"{SCRIPT}----\n> propose A x\n", encoding="utf-8")
 
     run_lab("--script", tmp_path / "mine.txt", "--save", tmp_path / "run.html")
@@ -64,14 +65,12 @@ def test_a_scenario_file_with_its_golden_trace_is_a_script(tmp_path: Path) -> No
 
 
 def test_without_a_trace_and_a_script_the_first_scenario_is_saved(tmp_path: Path) -> None:
-    """It is what the lab opens with."""
     run_lab("--save", tmp_path / "run.html")
 
     assert read_saved_run(tmp_path / "run.html")["scenario"]["name"] == "01_happy_path"
 
 
 def test_a_trace_is_saved_as_a_page(tmp_path: Path) -> None:
-    """It has no script, and nobody can change it."""
     cluster = SimulatedCluster(seed=1, founded=True)
     cluster.start()
     call = cluster.submit("A", ("SET", "hello"))
@@ -87,7 +86,7 @@ def test_a_trace_is_saved_as_a_page(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "content, sentence",
+    "content, expected_error",
     [
         (b"jump\n", "mine.txt, line 1, jump: 'jump' is not a command"),
         (b"\0" * 1000, r"mine.txt, line 1, \x00\x00\x00"),
@@ -97,20 +96,18 @@ def test_a_trace_is_saved_as_a_page(tmp_path: Path) -> None:
     ],
 )
 def test_an_invalid_script_gets_a_clear_error(
-    tmp_path: Path, content: bytes, sentence: str
+    tmp_path: Path, content: bytes, expected_error: str
 ) -> None:
-    """And nothing is written."""
     (tmp_path / "mine.txt").write_bytes(content)
 
     result = run_lab("--script", tmp_path / "mine.txt", "--save", tmp_path / "run.html")
 
     assert result.exit_code == 2
-    assert sentence in result.output
+    assert expected_error in result.output
     assert not (tmp_path / "run.html").exists()
 
 
 def test_a_script_is_not_overwritten_by_its_page(tmp_path: Path) -> None:
-    """A slip of the hand must not cost what somebody wrote."""
     (tmp_path / "mine.txt").write_text(SCRIPT, encoding="utf-8")
 
     result = run_lab("--script", tmp_path / "mine.txt", "--save", tmp_path / "mine.txt")
@@ -121,7 +118,6 @@ def test_a_script_is_not_overwritten_by_its_page(tmp_path: Path) -> None:
 
 
 def test_an_endless_script_file_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Such as a device."""
     monkeypatch.setattr(command, "SCRIPT_LENGTH_MAX", 1000)
 
     result = run_lab("--script", "/dev/zero")
@@ -132,7 +128,6 @@ def test_an_endless_script_file_is_refused(monkeypatch: pytest.MonkeyPatch) -> N
 
 @pytest.mark.parametrize("text", ["", "no trace\n", '{"kind": "trace"}\n', "[" * 100_000])
 def test_an_invalid_trace_gets_a_clear_error(tmp_path: Path, text: str) -> None:
-    """Whatever stands in it."""
     (tmp_path / "run.ndjson").write_text(text, encoding="utf-8")
 
     result = run_lab(tmp_path / "run.ndjson")
@@ -143,7 +138,7 @@ def test_an_invalid_trace_gets_a_clear_error(tmp_path: Path, text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "arguments, sentence",
+    "arguments, expected_error",
     [
         (["none.ndjson"], "none.ndjson cannot be read: No such file or directory."),
         (["--script", "none.txt"], "none.txt cannot be read: No such file or directory."),
@@ -155,17 +150,15 @@ def test_an_invalid_trace_gets_a_clear_error(tmp_path: Path, text: str) -> None:
         (["--save", "run.html", "--no-browser"], "--no-browser is for the lab's server"),
     ],
 )
-def test_invalid_arguments_get_a_clear_error(arguments: list[str], sentence: str) -> None:
-    """Before anything is played or listened on."""
+def test_invalid_arguments_get_a_clear_error(arguments: list[str], expected_error: str) -> None:
     result = run_lab(*arguments)
 
     assert result.exit_code == 2
-    assert sentence in result.output
+    assert expected_error in result.output
     assert "Traceback" not in result.output
 
 
 def test_an_unwritable_page_gets_a_clear_error(tmp_path: Path) -> None:
-    """The exit code is 1."""
     result = run_lab("--save", tmp_path / "none" / "run.html")
 
     assert result.exit_code == 1
@@ -175,7 +168,6 @@ def test_an_unwritable_page_gets_a_clear_error(tmp_path: Path) -> None:
 # Twisted 24.10 leaves the socket open when it cannot bind it.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_a_port_in_use_gets_a_clear_error(taken_port: int) -> None:
-    """It suggests --port 0."""
     result = run_lab("--no-browser", "--port", taken_port)
 
     assert result.exit_code == 1
