@@ -1,4 +1,4 @@
-"""A small page in place of the lab's own, and HTML files taken apart as a browser would."""
+"""A small fake of the lab's web page (the Paxos visualizer), and an HTML parser for tests."""
 
 from html.parser import HTMLParser
 
@@ -31,7 +31,7 @@ FILES = {
 
 
 def use_fake_static_files(monkeypatch: pytest.MonkeyPatch, **changed: str | None) -> None:
-    """Let the exported page be made of these files; ``a_js`` changes ``a.js``."""
+    """Build exported pages from ``FILES``. A keyword such as ``a_js`` replaces ``a.js``."""
     pages = FILES | {
         name.replace("_", "."): text for name, text in changed.items() if text is not None
     }
@@ -39,15 +39,9 @@ def use_fake_static_files(monkeypatch: pytest.MonkeyPatch, **changed: str | None
 
 
 class ParsedPage(HTMLParser):
-    """
-    A page as a browser reads it.
-
-    State: the *scripts* in it, each with its attributes and text; its *styles*; what it *fetches*
-    from elsewhere; its *policy*.
-    """
+    """A page's scripts, styles, frames, external URLs and Content-Security-Policy."""
 
     def __init__(self, page: str) -> None:
-        """Read *page*."""
         super().__init__()
         self.scripts: list[tuple[dict[str, str | None], str]] = []
         self.styles: list[str] = []

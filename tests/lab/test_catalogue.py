@@ -1,4 +1,9 @@
-"""What the page is told that it can switch."""
+"""
+Tests of the catalogue: the options offered by the lab, the web page that visualizes Paxos.
+
+The options are strategies (protocol mixins), deliberate bugs, and fault levels. ``run_script`` runs
+a simulator script, and its result's ``stage`` is the simulated cluster.
+"""
 
 import json
 
@@ -9,7 +14,6 @@ from multipaxos.instruments.lab.script_runner import run_script
 
 
 def test_the_catalogue_is_json_and_lists_all_strategies_and_bugs() -> None:
-    """Everything that has a switch is in it, and it travels as JSON."""
     catalogue = build_catalogue()
 
     assert json.loads(json.dumps(catalogue)) == catalogue
@@ -22,13 +26,13 @@ def test_the_catalogue_is_json_and_lists_all_strategies_and_bugs() -> None:
     )
     slow_command_bugs = ("patient-by-the-clock", "held-keeps-its-place", "forgotten-in-queue")
     hidden = (*operations_bugs, *slow_command_bugs)
+    # Bugs that are injected by patching a server or proxy (`plant`) are not listed either.
     listed = [name for name in BUGS if not (BUGS[name].plant or name in hidden)]
     assert [bug["name"] for bug in catalogue["bugs"]] == listed
     assert all(bug["rule"] and bug["mistake"] and bug["met"] for bug in catalogue["bugs"])
 
 
 def test_each_option_in_the_catalogue_can_be_run() -> None:
-    """A script with it is played: a strategy left out, a bug, a level of faults."""
     catalogue = build_catalogue()
 
     for strategy in catalogue["strategies"]:

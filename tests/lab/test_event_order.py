@@ -1,4 +1,8 @@
-"""In the lab a vote stands before what it decides."""
+"""
+The lab, the web page that visualizes simulator runs, shows a vote before its consequences.
+
+Invariant I1 is Agreement: at most one value is chosen for each link.
+"""
 
 from multipaxos.instruments.lab.run_json import script_run_to_json
 from multipaxos.instruments.lab.script_runner import run_script
@@ -9,7 +13,7 @@ DECISION_SCRIPT = (
 
 
 def test_a_value_is_chosen_after_the_vote_that_chose_it() -> None:
-    """The engine notices it as soon as the disk is written; the reader sees cause before effect."""
+    """The simulator detects the choice at the disk write, before the "accepted" event."""
     run = script_run_to_json(run_script(DECISION_SCRIPT))
 
     kinds = [event["kind"] for event in run["events"]]
@@ -20,7 +24,6 @@ def test_a_value_is_chosen_after_the_vote_that_chose_it() -> None:
 
 
 def test_an_invariant_breaks_after_the_vote_that_breaks_it() -> None:
-    """Also where two verdicts follow from one vote."""
     run = script_run_to_json(
         run_script(f"bug no-phase-one\npropose A x\npropose B y\n{CONFLICTING_ACCEPTS}")
     )

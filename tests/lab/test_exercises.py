@@ -1,4 +1,10 @@
-"""Exercises for a page: checked in its own Python, with the run that shows a mistake."""
+"""
+Tests of the programming exercises in the lab, the web page that visualizes Paxos.
+
+A student's solution is checked in the same process or in a sandboxed subprocess. The verdict has a
+message ("said"), and may have a counterexample run. To fork a run is to continue it differently
+from one of its events.
+"""
 
 from pathlib import Path
 
@@ -26,7 +32,6 @@ def receive_prepare(acceptor, message):
 def test_a_wrong_solution_yields_a_counterexample_that_can_be_forked(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A rule is broken in it, and it can go on like any other."""
     monkeypatch.chdir(tmp_path)
     service = LabService(check_solution=check_in_process)
 
@@ -42,7 +47,6 @@ def test_a_wrong_solution_yields_a_counterexample_that_can_be_forked(
 
 
 def test_endless_printing_is_stopped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Long before it fills the memory."""
     monkeypatch.chdir(tmp_path)
 
     verdict = check_in_process("quorum", "for _ in range(2_000): print('x' * 1_000)")
@@ -51,7 +55,6 @@ def test_endless_printing_is_stopped(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 
 def test_the_exercises_are_listed() -> None:
-    """With what a reader begins with."""
     listed = LabService(check_solution=check_in_process).call("exercises", {})
 
     assert isinstance(listed, list)
@@ -60,7 +63,6 @@ def test_the_exercises_are_listed() -> None:
 
 
 def test_the_lab_s_server_checks_a_solution_in_a_subprocess() -> None:
-    """What a solution does to Python there, the lab does not notice."""
     exiting_solution = FORGETFUL_SOLUTION.replace('print("asked")', "import os; os._exit(1)")
 
     verdict = check_in_sandbox("promise", exiting_solution)
@@ -72,6 +74,6 @@ def test_the_lab_s_server_checks_a_solution_in_a_subprocess() -> None:
 
 
 def test_without_a_checker_no_code_of_a_page_is_run() -> None:
-    """As in the lab of a running cluster."""
+    """A lab that is attached to a running cluster has no checker."""
     with pytest.raises(UnknownEndpointError):
         LabService().call("check", {"name": "promise", "source": "print(1)"})

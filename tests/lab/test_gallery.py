@@ -1,4 +1,10 @@
-"""The gallery: what each scenario tells of itself."""
+"""
+Tests of the gallery: the annotated simulator scripts that the Paxos visualizer offers.
+
+A scenario's opening comments give its title, an explanation (``why``), what to watch for
+(``look``), and a question with its answer. Later comments are captions, and ``expect`` commands are
+assertions.
+"""
 
 import pytest
 
@@ -12,7 +18,6 @@ from multipaxos.instruments.lab.script import parse_script
 
 
 def test_every_scenario_has_an_introduction() -> None:
-    """A title, why it is so, and what to look at."""
     for scenario in scenarios():
         assert scenario.title
         assert scenario.why, scenario.name
@@ -24,7 +29,6 @@ def test_every_scenario_has_an_introduction() -> None:
 
 
 def test_every_caption_is_backed_by_a_check() -> None:
-    """A scenario claims nothing that no line of its script checks: most captions, and each end."""
     for scenario in scenarios():
         captions = [line.caption for line in parse_script(scenario.script) if line.caption]
         expectations = [
@@ -38,7 +42,6 @@ def test_every_caption_is_backed_by_a_check() -> None:
 
 
 def test_a_section_may_span_several_lines() -> None:
-    """Until another one begins; a colon elsewhere begins none."""
     scenario = parse_scenario(
         "07b_why",
         "# Why the highest: A or B.\n# It is told here.\n# Why: one\n# two: three\n"
@@ -54,6 +57,5 @@ def test_a_section_may_span_several_lines() -> None:
 
 
 def test_an_unknown_scenario_gives_a_clear_error() -> None:
-    """It says which there are."""
     with pytest.raises(UnknownScenarioError, match="these are: 01_happy_path, 02_lost"):
         find_scenario("lunch")

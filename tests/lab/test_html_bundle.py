@@ -1,4 +1,9 @@
-"""A run as one HTML file: whole, fetching nothing, running no script but the page's own."""
+"""
+Tests of exporting a simulator run as one self-contained HTML file.
+
+The file bundles the JavaScript modules and styles of the lab, the web page that visualizes Paxos.
+It must fetch nothing, and execute only its own script. Most tests bundle small fake files.
+"""
 
 import json
 import re
@@ -36,20 +41,18 @@ HOSTILE_SCRIPT = (
 
 @pytest.fixture(autouse=True)
 def small_page(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the page be a small one."""
     use_fake_static_files(monkeypatch)
 
 
 def csp_hash(text: str) -> str:
-    """Return how a policy names *text*."""
+    """Return the hash by which a Content-Security-Policy allows *text*."""
     return f"'sha256-{b64encode(sha256(text.encode()).digest()).decode()}'"
 
 
-# ---------------------------------------------------------------------------------------- the file
+# -- the HTML file ---------------------------------------------------------------------------------
 
 
 def test_the_run_is_in_the_file_and_nothing_is_fetched() -> None:
-    """It opens from a disk, with the network off."""
     run = script_run_to_json(run_script("propose A x\ndeliver all\n"))
 
     page = ParsedPage(render_page(run))
@@ -63,7 +66,6 @@ def test_the_run_is_in_the_file_and_nothing_is_fetched() -> None:
 
 
 def test_only_the_pages_own_script_and_styles_may_be_used() -> None:
-    """The policy names them by their hashes, and allows nothing else."""
     page = ParsedPage(render_page(script_run_to_json(run_script("propose A x\n"))))
     directives = dict(rule.split(" ", 1) for rule in page.policy.split("; "))
 
@@ -85,7 +87,6 @@ def test_markup_in_a_run_stays_text() -> None:
 
 
 def test_any_run_can_be_inserted_into_the_page_template() -> None:
-    """The page asks for it, and puts in the run that it shows."""
     before, after = page_template()
 
     assert before.endswith('<script type="application/json" id="run">')
@@ -93,11 +94,10 @@ def test_any_run_can_be_inserted_into_the_page_template() -> None:
     assert ParsedPage(f"{before}[7]{after}").scripts[0][1] == "[7]"
 
 
-# -------------------------------------------------------------------------------------- the modules
+# -- the JavaScript modules ------------------------------------------------------------------------
 
 
 def test_modules_are_bundled_after_their_imports() -> None:
-    """Each once, without its imports and exports."""
     script = bundle_scripts("main.js")
 
     assert script.count("const b = 1;") == 1
@@ -119,7 +119,8 @@ def bundling_problems(name: str) -> Iterator[str]:
     for module in modules:
         for names, other in IMPORT.findall(read(module)):
             order.add(module, other)
-            modules += [other] * (other not in modules)
+            if other not in modules:
+                modules.append(other)  # The outer loop will visit it.
             imported = {identifier.strip() for identifier in names.split(",")} - {""}
             for missing in imported.difference(EXPORTED.findall(read(other))):
                 yield f"{module} imports {missing}, and {other} exports no such name"
@@ -141,7 +142,7 @@ def bundling_problems(name: str) -> Iterator[str]:
 
 
 @pytest.mark.parametrize(
-    "changed, sentence",
+    "changed, error_text",
     [
         ({"a_js": "export const b = 2;\n"}, "b is given twice"),
         (
@@ -161,15 +162,14 @@ def bundling_problems(name: str) -> Iterator[str]:
     ],
 )
 def test_files_that_cannot_be_bundled_are_noticed(
-    monkeypatch: pytest.MonkeyPatch, changed: dict[str, str], sentence: str
+    monkeypatch: pytest.MonkeyPatch, changed: dict[str, str], error_text: str
 ) -> None:
-    """Or the exported page would break in silence."""
     use_fake_static_files(monkeypatch, **changed)
 
-    assert sentence in "; ".join(bundling_problems("index.html"))
+    assert error_text in "; ".join(bundling_problems("index.html"))
 
 
-# ------------------------------------------------------------------------------------ the lab's own
+# -- the real static files -------------------------------------------------------------------------
 
 
 STATIC = Path(html_bundle.__file__).with_name("static")
@@ -177,7 +177,6 @@ STATIC_FILE_NAMES = [path.name for path in STATIC.iterdir()]
 
 
 def read_real_file(name: str) -> str:
-    """Return the page's file *name*."""
     return (STATIC / name).read_text(encoding="utf-8")
 
 
@@ -187,14 +186,13 @@ def read_real_file(name: str) -> str:
 def test_the_lab_s_static_files_follow_the_bundling_rules(
     monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    """Bundling relies on them, and does not check them again."""
+    """The bundler relies on these rules without checking them."""
     monkeypatch.setattr(html_bundle, "_read_static_file", read_real_file)
 
     assert [*bundling_problems(name)] == []
 
 
 def test_the_labs_own_files_can_be_bundled(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With every module that the page begins with, and all that they import."""
     monkeypatch.setattr(html_bundle, "_read_static_file", read_real_file)
 
     before, after = page_template()
@@ -205,7 +203,7 @@ def test_the_labs_own_files_can_be_bundled(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_every_module_of_the_lab_is_one_that_the_page_imports() -> None:
-    """One that nothing imports is left over, but for those that the three pages begin with."""
+    """The exceptions are the entry points of the three pages."""
     used = set(re.findall(r'"\./([\w-]+\.js)"', "".join(map(read_real_file, STATIC_FILE_NAMES))))
 
     assert {name for name in STATIC_FILE_NAMES if name.endswith(".js")} - used == {
@@ -216,7 +214,6 @@ def test_every_module_of_the_lab_is_one_that_the_page_imports() -> None:
 
 
 def test_the_page_never_parses_text_as_html_or_code() -> None:
-    """What a trace holds is shown as text, whatever it looks like."""
     risky = re.compile(
         r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\(|new Function|DOMParser"
         r"|srcdoc|setTimeout\(\s*[\"'`]|javascript:|\bstyle=\"|https?://(?!127\.0\.0\.1|www\.w3\.org)"

@@ -1,4 +1,9 @@
-"""For how long a lease is drawn: as long as the server that has it believes."""
+"""
+The Paxos visualizer draws a master's lease for as long as its holder believes it valid.
+
+A correct master counts its lease from its bid, the request to become master. Scenario 14b has a
+deliberate bug: the master counts from when it learns that it has won.
+"""
 
 from typing import Any
 
@@ -15,14 +20,13 @@ def first_lease(name: str) -> dict[str, Any]:
 
 
 def test_a_correct_lease_starts_when_it_is_requested() -> None:
-    """As the server says."""
     lease = first_lease("14_lease_counts_from_the_bid")
 
     assert (lease["from"], round(lease["until"], 2), lease["time"]) == (0.0, 9.8, 0.8)
 
 
 def test_a_lease_counted_from_learning_lasts_longer() -> None:
-    """The picture must show what the server believes, or nobody would see the two masters."""
+    """The picture must show what the server believes, or the two masters would not overlap."""
     lease = first_lease("14b_lease_from_learning")
 
     assert (lease["from"], round(lease["until"], 2)) == (0.8, 10.6)

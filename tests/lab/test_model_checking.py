@@ -1,4 +1,9 @@
-"""The page explores as the command does."""
+"""
+The model checker in the lab (the Paxos visualizer) agrees with ``multipaxos explore``.
+
+Both search for a safety violation caused by a named, deliberate bug. A result has a summary message
+("said") and the counterexample ("run").
+"""
 
 import pytest
 from click.testing import CliRunner
@@ -9,7 +14,6 @@ from multipaxos.instruments.lab.model_checking import explore_bug
 
 @pytest.mark.parametrize("bug", ["no-phase-one", "read-from-anybody"])
 def test_the_page_finds_what_the_command_finds(bug: str) -> None:
-    """In both models: the same invariant, after as many steps, among as many states."""
     printed = " ".join(CliRunner().invoke(main, ["explore", "--bug", bug]).output.split())
 
     result = explore_bug(bug)
@@ -21,7 +25,6 @@ def test_the_page_finds_what_the_command_finds(bug: str) -> None:
 
 
 def test_a_truncated_search_is_reported_as_incomplete() -> None:
-    """It claims nothing about the states that it has not seen."""
     result = explore_bug("", states_max=100)
 
     assert result["run"] is None
@@ -29,9 +32,8 @@ def test_a_truncated_search_is_reported_as_incomplete() -> None:
 
 
 @pytest.mark.parametrize(
-    "bug, sentence", [("no-retransmission", "cannot find the bug"), ("no-such", "no-such")]
+    "bug, error_text", [("no-retransmission", "cannot find the bug"), ("no-such", "no-such")]
 )
-def test_a_bug_that_cannot_be_explored_is_refused(bug: str, sentence: str) -> None:
-    """With the reason."""
-    with pytest.raises(ValueError, match=sentence):
+def test_a_bug_that_cannot_be_explored_is_refused(bug: str, error_text: str) -> None:
+    with pytest.raises(ValueError, match=error_text):
         explore_bug(bug)

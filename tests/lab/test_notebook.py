@@ -1,4 +1,11 @@
-"""A simulation in a notebook: it runs, tells what came of it, and shows itself."""
+"""
+Tests of ``Simulation``, which runs a simulated cluster and displays it in a Jupyter notebook.
+
+Its arguments become a simulator script. "rough" and "cruel" are fault levels. ``extra`` and
+``without`` add and remove strategies (protocol mixins), such as "thrifty" (send to a quorum only)
+and "brevity" (a distinguished learner). ``explained`` is the run as annotated JSON, and a script
+run's ``stage`` is its simulated cluster.
+"""
 
 import json
 from collections.abc import Callable
@@ -16,12 +23,10 @@ from multipaxos.instruments.lab.script_runner import run_script
 
 @pytest.fixture(autouse=True)
 def small_page(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the page be a small one."""
     use_fake_static_files(monkeypatch)
 
 
 def test_a_simulation_is_a_script_that_gives_the_same_run_again() -> None:
-    """It can be shared, kept, and changed."""
     simulation = Simulation(servers=5, seed=7, master=True, faults="rough", seconds=3)
 
     run = simulation.run()
@@ -35,7 +40,6 @@ def test_a_simulation_is_a_script_that_gives_the_same_run_again() -> None:
 
 
 def test_a_simulation_reports_decisions_and_violations() -> None:
-    """Without a bug, nothing breaks."""
     correct_run = Simulation(seconds=5).run()
     buggy_run = Simulation(
         bug="forgetful-acceptor", faults="cruel", seed=3, seconds=20, rate=5.0
@@ -50,7 +54,6 @@ def test_a_simulation_reports_decisions_and_violations() -> None:
 
 
 def test_numbers_are_written_exactly() -> None:
-    """A script must give the very run that was asked for."""
     simulation = Simulation(seconds=1.23456789, rate=0.015625, settings={"lease_seconds": 2.0})
 
     assert simulation.script.splitlines()[3:] == [
@@ -62,7 +65,6 @@ def test_numbers_are_written_exactly() -> None:
 
 
 def test_settings_strategies_and_commands_appear_in_the_script() -> None:
-    """Whatever a script can say."""
     simulation = Simulation(
         clients=0,
         seconds=1,
@@ -88,7 +90,7 @@ def test_settings_strategies_and_commands_appear_in_the_script() -> None:
 
 
 @pytest.mark.parametrize(
-    "make, sentence",
+    "make, error_text",
     [
         (lambda: Simulation(servers=0), "1 to 9 servers, not 0"),
         (lambda: Simulation(servers=10), "1 to 9 servers, not 10"),
@@ -105,15 +107,14 @@ def test_settings_strategies_and_commands_appear_in_the_script() -> None:
     ],
 )
 def test_invalid_arguments_give_a_clear_error(
-    make: Callable[[], Simulation], sentence: str
+    make: Callable[[], Simulation], error_text: str
 ) -> None:
-    """Before anything is shown."""
-    with pytest.raises(ScriptError, match=sentence):
+    with pytest.raises(ScriptError, match=error_text):
         make().run()
 
 
 @pytest.mark.parametrize(
-    "arguments, sentence",
+    "arguments, error_text",
     [
         ({"servers": None}, "servers must be a whole number, not None"),
         ({"servers": 3.0}, "servers must be a whole number, not 3.0"),
@@ -137,15 +138,14 @@ def test_invalid_arguments_give_a_clear_error(
     ],
 )
 def test_arguments_of_the_wrong_type_give_a_clear_error(
-    arguments: dict[str, Any], sentence: str
+    arguments: dict[str, Any], error_text: str
 ) -> None:
-    """Where it is written, before anything is run; a text is no list of its letters."""
-    with pytest.raises(ScriptError, match=sentence):
+    with pytest.raises(ScriptError, match=error_text):
         Simulation(**arguments)
 
 
 def test_numbers_may_come_from_another_library() -> None:
-    """Such as those of numpy, which write their type around themselves."""
+    """The repr of a numpy number includes its type, which is not valid in a script."""
 
     class Foreign(float):
         @override
@@ -158,7 +158,6 @@ def test_numbers_may_come_from_another_library() -> None:
 
 
 def test_a_notebook_shows_the_run_in_a_sandboxed_frame() -> None:
-    """The frame holds the whole page; what is in it can neither leave it nor break out of it."""
     run = Simulation(clients=0, seconds=0.1, commands=["propose A </iframe><b>"]).run()
 
     cell_output = ParsedPage(run._repr_html_())
@@ -172,7 +171,6 @@ def test_a_notebook_shows_the_run_in_a_sandboxed_frame() -> None:
 
 
 def test_a_run_is_saved_as_a_page(tmp_path: Path) -> None:
-    """The one that the lab saves."""
     run = Simulation(seconds=1).run()
 
     run.save_html(tmp_path / "run.html")

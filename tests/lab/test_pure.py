@@ -1,4 +1,10 @@
-"""The Python side of the lab can run where there are no sockets: in a browser, one day."""
+"""
+The lab (the Paxos visualizer) needs no Twisted or C extensions, so it can run in a browser.
+
+The programs below run simulator scripts, fork them (continue differently from an event), and
+explain them (annotate events with the protocol's rules). A run's ``stage`` is its simulated
+cluster.
+"""
 
 import subprocess
 import sys
@@ -29,14 +35,12 @@ def run_with_imports_blocked(program: str) -> str:
 
 
 def test_the_import_blocker_works() -> None:
-    """Or the tests below would show nothing."""
     program = "try:\n    import twisted\nexcept ImportError as error:\n    print(error)\n"
 
     assert run_with_imports_blocked(program) == "twisted is blocked here\n"
 
 
 def test_a_script_is_run_and_forked_without_twisted_and_msgspec() -> None:
-    """The simulator, the strategies, the chain and the roles need neither."""
     program = """
 import composable_paxos
 import multipaxos.chain, multipaxos.strategies, multipaxos.instruments.simulation
@@ -51,7 +55,6 @@ print(len(forked.script_run.stage.events) > 100, len(build_catalogue()["bugs"]) 
 
 
 def test_a_run_is_explained_without_twisted_and_msgspec() -> None:
-    """Also the rules, which show the code of the driver that real servers run."""
     program = """
 from multipaxos.instruments.lab.explain import RULES, explain
 from multipaxos.instruments.lab.script_runner import run_script
@@ -64,7 +67,6 @@ print(len(plain["why"]) > 100, all(rule.code.source for rule in RULES.values()))
 
 
 def test_a_run_is_explained_and_made_into_a_test_without_twisted_and_msgspec() -> None:
-    """All that the page shows and hands out comes from there."""
     program = """
 from multipaxos.instruments.lab.regression_export import generate_scenario_file
 from multipaxos.instruments.lab.regression_export import generate_test_source
@@ -72,7 +74,8 @@ from multipaxos.instruments.lab.gallery import scenarios
 from multipaxos.instruments.lab.notebook import Simulation
 story = scenarios()[0]
 run = Simulation(seconds=2).run()
-print(len(run.explained["said"]) == len(run.events), "def test_" in generate_test_source(story.script))
+test_source = generate_test_source(story.script)
+print(len(run.explained["said"]) == len(run.events), "def test_" in test_source)
 print("----" in generate_scenario_file(story.script))
 """
 

@@ -1,4 +1,9 @@
-"""A run becomes a test: it passes as it stands, and fails when the run goes otherwise."""
+"""
+Tests of exporting a simulator script as a pytest test, which fails if the run ever changes.
+
+``scenario_files`` has the scripts of all built-in scenarios. In a trace, "!!!" marks a violated
+invariant.
+"""
 
 from typing import Any
 
@@ -19,19 +24,17 @@ deliver A->C Accept, B->C Accept
 def run_generated_test(source: str) -> None:
     """Run the one test in *source*."""
     namespace: dict[str, Any] = {}
-    exec(compile(source, "made.py", "exec"), namespace)  # noqa: S102 - it is what was made
+    exec(compile(source, "made.py", "exec"), namespace)  # noqa: S102 - our own generated code
     (test,) = [value for name, value in namespace.items() if name.startswith("test_")]
     test()
 
 
 def test_the_test_of_every_scenario_passes(scenario_files: list[str]) -> None:
-    """As it stands."""
     for script in scenario_files:
         run_generated_test(generate_test_source(script))
 
 
 def test_a_run_with_a_bug_becomes_a_test_that_finds_it() -> None:
-    """What broke is part of what it asserts; the title cannot break out of its docstring."""
     source = generate_test_source(SCRIPT_WITH_BUG)
 
     assert "!!! I1 Agreement" in source
@@ -40,7 +43,6 @@ def test_a_run_with_a_bug_becomes_a_test_that_finds_it() -> None:
 
 
 def test_the_generated_test_fails_if_the_run_changes() -> None:
-    """Or it would hold nothing."""
     source = generate_test_source(SCRIPT_WITH_BUG)
 
     with pytest.raises(AssertionError):

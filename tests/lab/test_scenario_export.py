@@ -1,4 +1,4 @@
-"""A run becomes a scenario file: the one that it came from, or one that holds it from now on."""
+"""Tests of exporting a simulator script as a scenario file: the script and its golden trace."""
 
 from pathlib import Path
 
@@ -19,7 +19,6 @@ show
 
 
 def test_a_scenario_is_written_back_unchanged(scenario_paths: list[Path]) -> None:
-    """Its script and its golden trace, to the letter; also where the golden trace came along."""
     for path in scenario_paths:
         text = path.read_text(encoding="utf-8")
 
@@ -28,7 +27,6 @@ def test_a_scenario_is_written_back_unchanged(scenario_paths: list[Path]) -> Non
 
 
 def test_a_custom_script_is_exported_as_a_passing_scenario(tmp_path: Path) -> None:
-    """The tests of the scenarios play it, and find the same."""
     path = tmp_path / "mine.txt"
     path.write_text(generate_scenario_file(SCRIPT), encoding="utf-8")
 
@@ -40,6 +38,5 @@ def test_a_custom_script_is_exported_as_a_passing_scenario(tmp_path: Path) -> No
 
 
 def test_an_invalid_script_gives_no_scenario() -> None:
-    """The sentence says which line it is."""
     with pytest.raises(ScriptError, match="line 1, jump"):
         generate_scenario_file("jump\n")

@@ -1,16 +1,23 @@
-"""A script in the lab: played, or refused with a sentence; and cut, to go on otherwise."""
+"""
+Tests of running and forking simulator scripts in the lab, the web page that visualizes Paxos.
+
+A script has one command per line, which drives a simulated cluster (the run's ``stage``). Messages
+wait for ``deliver`` commands, unless delivery is ``automatic``. "calm" and "cruel" are fault
+levels. A fork replays a run's first events, and continues with other commands. In a run's JSON,
+"judged" lists the invariants that were checked.
+"""
 
 from itertools import count
 
 import pytest
 
-import multipaxos.instruments.lab.script_runner as playing
 from multipaxos.instruments.invariants.names import (
     INVARIANT_NAMES,
     LINEARIZABLE,
     PROGRESS,
     STEPS_ALLOWED,
 )
+from multipaxos.instruments.lab import script_runner
 from multipaxos.instruments.lab.final_checks import CALLS_MAX
 from multipaxos.instruments.lab.forking import fork
 from multipaxos.instruments.lab.run_json import script_run_to_json
@@ -34,12 +41,10 @@ UNCHECKED_INVARIANTS = (PROGRESS, STEPS_ALLOWED)
 
 
 def event_kinds(script: str) -> list[str]:
-    """Return the kinds of the events of *script*'s run."""
     return [event.kind for event in run_script(script).stage.events]
 
 
 def test_a_comment_above_a_command_is_its_caption() -> None:
-    """Those at the top tell of the whole; the others of what comes next."""
     lines = run_script(AUTOMATIC_DELIVERY_SCRIPT).lines
 
     assert [line.caption for line in lines if line.caption] == ["Now the network delivers."]
@@ -48,18 +53,16 @@ def test_a_comment_above_a_command_is_its_caption() -> None:
 
 
 def test_the_golden_trace_is_not_executed() -> None:
-    """A scenario file can be played as it is."""
     assert event_kinds("propose A x\n----\n> propose A x\n") == event_kinds("propose A x\n")
 
 
 def test_an_empty_script_starts_an_idle_cluster() -> None:
-    """There is something to draw, and to change."""
     assert "started" in event_kinds("")
     assert "started" in event_kinds("# Nothing yet.\nseed 3\n")
 
 
 @pytest.mark.parametrize(
-    "script, sentence",
+    "script, error_text",
     [
         ("jump", "line 1, jump: 'jump' is not a command"),
         ("# Why\n\npropose Z x", "line 3, propose Z x: 'Z' is not a server"),
@@ -72,12 +75,11 @@ def test_an_empty_script_starts_an_idle_cluster() -> None:
         ("# Why\nquorums 1 1\n", "line 2, quorums 1 1: 1 promises and 1 acceptances of 3"),
     ],
 )
-def test_an_invalid_script_gives_a_clear_error(script: str, sentence: str) -> None:
-    """It says which line, and what to do."""
+def test_an_invalid_script_gives_a_clear_error(script: str, error_text: str) -> None:
     with pytest.raises(ScriptError) as error:
         run_script(script)
 
-    assert sentence in str(error.value)
+    assert error_text in str(error.value)
     assert len(str(error.value)) < 2_000
 
 
@@ -90,16 +92,15 @@ def test_an_invalid_script_gives_a_clear_error(script: str, sentence: str) -> No
     ],
 )
 def test_every_run_is_bounded(script: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whichever bound a run meets first. They are a tenth here: so it soon does."""
-    monkeypatch.setattr(playing, "EVENTS_MAX", playing.EVENTS_MAX // 10)
-    monkeypatch.setattr(playing, "STEPS_MAX", playing.STEPS_MAX // 10)
+    """The limits are lowered to a tenth to keep the test fast."""
+    monkeypatch.setattr(script_runner, "EVENTS_MAX", script_runner.EVENTS_MAX // 10)
+    monkeypatch.setattr(script_runner, "STEPS_MAX", script_runner.STEPS_MAX // 10)
 
     with pytest.raises(ScriptError, match=r"line \d, .*: the run is too long for the lab: "):
         run_script(script)
 
 
 def test_a_run_that_times_out_gives_a_clear_error() -> None:
-    """However slow the machine is."""
     ticks = count(0, RUN_SECONDS_MAX / 4)
 
     with pytest.raises(ScriptError, match="playing it takes more than 15 s"):
@@ -107,7 +108,6 @@ def test_a_run_that_times_out_gives_a_clear_error() -> None:
 
 
 def test_linearizability_is_checked_at_the_end() -> None:
-    """I11, with a bug that lets anybody read."""
     script = """\
 bug read-from-anybody
 propose A x
@@ -121,7 +121,6 @@ deliver all
 
 
 def test_a_run_with_too_many_requests_is_not_said_to_be_linearizable() -> None:
-    """The order of so many is not searched for, so nothing is claimed of I11."""
     few = run_script("faults none 5s\nclients 2 4 5s\nadvance 5s\n")
     many = run_script("faults none 20s\nclients 2 6 20s\nadvance 20s\n")
 
@@ -136,7 +135,6 @@ def test_a_run_with_too_many_requests_is_not_said_to_be_linearizable() -> None:
 
 @pytest.mark.usefixtures("search_gives_up")
 def test_a_run_whose_search_gave_up_is_not_said_to_be_linearizable() -> None:
-    """Nobody knows whether it is, so the page shows neither a violation nor I11 as judged."""
     run = script_run_to_json(run_script(AUTOMATIC_DELIVERY_SCRIPT))
 
     assert run["judged"] == [
@@ -146,7 +144,6 @@ def test_a_run_whose_search_gave_up_is_not_said_to_be_linearizable() -> None:
 
 
 def test_a_fork_shares_its_past_and_then_diverges() -> None:
-    """The common part is the same, event by event; then comes what was asked for."""
     run = run_script(AUTOMATIC_DELIVERY_SCRIPT)
     sent = [e for e in run.stage.events if e.kind == "sent" and e.fields["instance"] == 1]
     number = sent[0].fields["id"]
@@ -167,7 +164,6 @@ def test_a_fork_shares_its_past_and_then_diverges() -> None:
 
 
 def test_a_fork_s_script_reproduces_the_fork() -> None:
-    """The run is its script: a link to it holds all of it."""
     forked = fork(
         AUTOMATIC_DELIVERY_SCRIPT, event_count=60, commands=["crash B"], keep_duration=True
     ).script_run
@@ -176,7 +172,7 @@ def test_a_fork_s_script_reproduces_the_fork() -> None:
 
 
 def test_linearizability_is_checked_at_the_end_of_a_fork() -> None:
-    """Not before the time is kept: the script would give another trace."""
+    """Checking before the remaining time has passed would give another trace than the script."""
     script = "seed 861\nmaster\nbug resolved-at-once\nfaults calm 3s\nclients 2 4 3s\nadvance 3s\n"
 
     forked = fork(script, event_count=537, commands=[], keep_duration=True).script_run
@@ -186,7 +182,6 @@ def test_linearizability_is_checked_at_the_end_of_a_fork() -> None:
 
 
 def test_a_fork_at_the_end_does_not_inherit_the_linearizability_verdict() -> None:
-    """What the clients saw is judged anew in the fork: that event is not among the common ones."""
     script = (
         "bug read-from-anybody\npropose A x\ndeliver A->B Prepare, B->A Promise, A->B Accept, B->A "
         "Accepted\nread C\n"
@@ -203,12 +198,13 @@ def test_a_fork_at_the_end_does_not_inherit_the_linearizability_verdict() -> Non
     )
 
 
-@pytest.mark.parametrize("keep_time", [True, False])
-def test_a_fork_under_manual_delivery_does_not_advance_time(keep_time: bool) -> None:
-    """A person goes on there."""
+@pytest.mark.parametrize("keep_duration", [True, False])
+def test_a_fork_under_manual_delivery_does_not_advance_time(keep_duration: bool) -> None:
     script = "propose A x\ndeliver all\n"
 
-    forked = fork(script, event_count=0, commands=["crash C"], keep_duration=keep_time).script_run
+    forked = fork(
+        script, event_count=0, commands=["crash C"], keep_duration=keep_duration
+    ).script_run
 
     assert "advance" not in forked.script
     assert forked.stage.events[-1].kind == "crashed"
@@ -218,7 +214,7 @@ def test_a_fork_under_manual_delivery_does_not_advance_time(keep_time: bool) -> 
     "command", ["delay #7 100ms", "flow", "hold", "crash B before save", "advance 1ms"]
 )
 def test_trailing_commands_without_events_are_kept(command: str) -> None:
-    """It changes what comes next, though the trace does not show it yet."""
+    """Such a command affects later events, although the trace does not show it yet."""
     script = f"propose A x\n{command}\n"
     end = len(run_script(script).stage.events)
     assert end == len(run_script("propose A x\n").stage.events)
@@ -229,7 +225,6 @@ def test_trailing_commands_without_events_are_kept(command: str) -> None:
 
 
 def test_every_scenario_can_be_forked_anywhere(scenario_files: list[str]) -> None:
-    """Nothing a script does keeps a person from taking over in the middle of it."""
     for script in scenario_files:
         events = len(run_script(script).stage.events)
         for event_count in range(0, events, 101):
@@ -238,7 +233,7 @@ def test_every_scenario_can_be_forked_anywhere(scenario_files: list[str]) -> Non
 
 
 @pytest.mark.parametrize(
-    "at, commands, sentence",
+    "event_count, commands, error_text",
     [
         (-1, [], "they count from 0"),
         (5, ["heal"] * 101, "at most 100 commands"),
@@ -247,14 +242,19 @@ def test_every_scenario_can_be_forked_anywhere(scenario_files: list[str]) -> Non
         (5, ["seed 3"], "'seed' must come before all events"),
     ],
 )
-def test_a_bad_fork_gives_a_clear_error(at: int, commands: list[str], sentence: str) -> None:
-    """It says what is wrong."""
-    with pytest.raises(ScriptError, match=sentence):
-        fork(AUTOMATIC_DELIVERY_SCRIPT, event_count=at, commands=commands, keep_duration=False)
+def test_a_bad_fork_gives_a_clear_error(
+    event_count: int, commands: list[str], error_text: str
+) -> None:
+    with pytest.raises(ScriptError, match=error_text):
+        fork(
+            AUTOMATIC_DELIVERY_SCRIPT,
+            event_count=event_count,
+            commands=commands,
+            keep_duration=False,
+        )
 
 
 def test_a_membership_change_is_ignored_by_the_linearizability_check() -> None:
-    """What clients saw of the state is explained without it."""
     script = "newcomers D\npropose A x\ndeliver all\nadd D\ndeliver all\nread B\ndeliver all\n"
 
     events = run_script(script).stage.events

@@ -1,4 +1,4 @@
-"""Traces as servers would have written them, from runs in the simulator."""
+"""Converts the events of a simulator run into the trace files that real servers would write."""
 
 import json
 from collections.abc import Sequence

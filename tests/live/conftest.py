@@ -1,4 +1,4 @@
-"""What the tests of real servers share."""
+"""Fixtures for the tests that start real server processes."""
 
 import socket
 import subprocess
@@ -12,15 +12,15 @@ from multipaxos.instruments.cli import processes
 
 REAL_POPEN = subprocess.Popen
 PORTS_PER_TEST_RUN = 1000
-"""So many ports are for one run of these tests."""
 
 
 @pytest.fixture(scope="session", autouse=True)
 def own_ports() -> Iterator[None]:
     """
-    Take ports from a share that no other run of these tests has.
+    Reserve a range of ports that no concurrent test run uses.
 
-    While a server is down, nobody else may get its port. Whoever has a share's first port has it.
+    Otherwise another run could take the port of a server that is down. Binding the first port of a
+    range reserves the whole range.
     """
     with socket.socket() as reservation, pytest.MonkeyPatch.context() as patch:
         for first_port in range(processes.PORTS.start, processes.PORTS.stop, PORTS_PER_TEST_RUN):
@@ -35,14 +35,14 @@ def own_ports() -> Iterator[None]:
 
 @pytest.fixture(scope="session")
 def forked_popen() -> Iterator[type[ForkedPopen]]:
-    """Keep a process that has imported the program; return what starts forks of it."""
+    """Run a fork server that has imported multipaxos, and yield the Popen class that uses it."""
     with running_fork_server():
         yield ForkedPopen
 
 
 @pytest.fixture(scope="module")
 def forked(forked_popen: type[ForkedPopen]) -> Iterator[None]:
-    """Import the program for none that this module's tests start: :mod:`tests.live.fork_server`."""
+    """Speed up this module's subprocesses by forking them from :mod:`tests.live.fork_server`."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(subprocess, "Popen", forked_popen)
         yield
@@ -50,5 +50,5 @@ def forked(forked_popen: type[ForkedPopen]) -> Iterator[None]:
 
 @pytest.fixture
 def unforked(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Start each program as people do, in a test of its parent, its imports or its encoding."""
+    """Start subprocesses normally, for tests that depend on their parent, imports or encoding."""
     monkeypatch.setattr(subprocess, "Popen", REAL_POPEN)

@@ -1,4 +1,4 @@
-"""Servers that answer as they are told, in the protocol of Redis."""
+"""Fake Redis servers whose replies the test supplies."""
 
 import socket
 import threading
@@ -10,18 +10,13 @@ import hiredis
 from multipaxos.instruments.bench.plan import Endpoint
 
 ReplyFunction = Callable[[list[bytes]], list[bytes]]
-"""What a server sends, piece by piece, to a command; nothing at all means that it hangs up."""
+"""Maps a command to the chunks of its reply. An empty list closes the connection."""
 
 
 class FakeRedis:
-    """
-    A server that gives *reply_function* to every command, to each client in a thread of its own.
-
-    State: how many *commands* it had.
-    """
+    """A server that answers each command by calling *reply_function*, with a thread per client."""
 
     def __init__(self, reply_function: ReplyFunction) -> None:
-        """Listen, and serve."""
         self.command_count = 0
         self._reply_function = reply_function
         self._lock = threading.Lock()
@@ -30,12 +25,10 @@ class FakeRedis:
 
     @property
     def endpoint(self) -> Endpoint:
-        """Where it listens."""
         host, port = self._listener.getsockname()
         return host, port
 
     def close(self) -> None:
-        """Take no more clients."""
         self._listener.close()
 
     def _accept(self) -> None:
@@ -64,7 +57,7 @@ class FakeRedis:
 
 @contextmanager
 def running_fake_servers(*reply_functions: ReplyFunction) -> Iterator[list[FakeRedis]]:
-    """Run servers, and close them in the end."""
+    """Run one server for each reply function."""
     with ExitStack() as stack:
         servers = [FakeRedis(reply_function) for reply_function in reply_functions]
         for server in servers:

@@ -1,14 +1,14 @@
 """
-``python -m multipaxos`` without the wait: a fork of a process that has imported everything.
+A fork server, which starts ``python -m multipaxos`` without the cost of its imports.
 
-To import what a server needs keeps a core busy for most of a second, several times as long as all
-else that a test asks of it, and the tests start hundreds of servers and commands. The *source* is a
-Python that imported the whole program once. Each fork of it takes the arguments, the environment,
-the standard streams and the directory that it was to start with, and runs the program from its
-first line to its end as a process of its own, which can be killed like any other.
+A server's imports take most of a second of CPU time, several times more than the rest of a typical
+test, and the tests start hundreds of processes. The fork server imports everything once. Each fork
+adopts the requested arguments, environment, standard streams and directory, and runs the program as
+a separate process that can be killed like any other.
 
-Any other script is forked if it is run by one of two Pythons below, whose option Python itself
-ignores. A test that looks at who is whose parent does without.
+There are two fork servers: "libraries" preloads only the dependencies, and "program" also
+multipaxos. Other scripts select one with a ``PYTHON_PRELOADING_*`` command prefix, whose ``-X``
+option Python ignores. Tests that depend on a process's parent cannot use a fork server.
 """
 
 import atexit
@@ -35,7 +35,7 @@ from weakref import finalize
 from typing_extensions import override
 
 PYTHON_PRELOADING_MULTIPAXOS = (sys.executable, "-X", "program")
-"""For a script that changes something in the program, and then runs it."""
+"""For a script that patches multipaxos, and then runs it."""
 PYTHON_PRELOADING_LIBRARIES = (sys.executable, "-X", "libraries")
 """For a script that brings its own code, as the example and old releases do."""
 
@@ -51,22 +51,22 @@ PRELOADED_MODULES = (
     "multipaxos.instruments.diagram",
     *(f"multipaxos.instruments.cli.{name}" for name in ("cluster", "conform", "simulate_campaign")),
 )
-"""What the source of the program imports on top of the libraries."""
+"""Further imports of the "program" fork server."""
 PROCESSES_MODULE = "multipaxos.instruments.cli.processes"
 
 
 class ForkedPopen(subprocess.Popen[Any]):
-    """A process like any other that was started, but for who started it: not this process."""
+    """A Popen whose process is started by a fork server, if possible."""
 
     socket_directory = Path()
-    """Where the two sources are asked."""
+    """The directory of the two fork servers' Unix sockets."""
     _connection: socket.socket | None = None
 
     def _execute_child(self, *arguments: Any) -> None:
         start = super()._execute_child  # type: ignore[misc]
         parameters = signature(start).bind(*arguments).arguments
         server_name, python_arguments = _choose_fork_server(parameters["args"])
-        # Whoever asks for more than a process gets it from the system.
+        # The fork servers do not support these cases, so start the process normally.
         if parameters["preexec_fn"] or parameters["pass_fds"] or not server_name:
             start(*arguments)
             return
@@ -95,16 +95,12 @@ class ForkedPopen(subprocess.Popen[Any]):
 
     @override
     def poll(self) -> int | None:
-        """Return how it ended; None while it runs."""
-        return (
-            super().poll()
-            if self._connection is None
-            else self._read_exit_code(self._connection, 0)
-        )
+        if self._connection is None:
+            return super().poll()
+        return self._read_exit_code(self._connection, 0)
 
     @override
     def wait(self, timeout: float | None = None) -> int:
-        """Wait until it has ended, and return how."""
         if self._connection is None:
             return super().wait(timeout)
         exit_code = self._read_exit_code(self._connection, timeout)
@@ -115,14 +111,16 @@ class ForkedPopen(subprocess.Popen[Any]):
 
     def _read_exit_code(self, connection: socket.socket, seconds: float | None) -> int | None:
         if self.returncode is None and select.select([connection], [], [], seconds)[0]:
-            # Several threads may look at once: what is there stays there.
+            # Only peek, because several threads may read the exit code at once.
             self.returncode = _decode_int(connection.recv(8, socket.MSG_PEEK))
         return self.returncode
 
 
 def _choose_fork_server(command: object) -> tuple[str, list[str]]:
-    """Return the source that can run *command*, if there is one, and the arguments for Python."""
-    match [*map(os.fsdecode, command)] if isinstance(command, list | tuple) else []:
+    """Return the name of the fork server for *command* ("" if none), and Python's arguments."""
+    if not isinstance(command, list | tuple):
+        return "", []
+    match [*map(os.fsdecode, command)]:
         case [sys.executable, "-X", "program" | "libraries" as server_name, *python_arguments]:
             return server_name, python_arguments
         case [sys.executable, "-m", name, *python_arguments] if (
@@ -134,15 +132,13 @@ def _choose_fork_server(command: object) -> tuple[str, list[str]]:
 
 @contextmanager
 def running_fork_server(*modules: str) -> Iterator[None]:
-    """
-    Keep a source for the :class:`ForkedPopen` of this process and of those that it starts.
-
-    It imports these *modules*, too.
-    """
-    previous_directory, ports = ForkedPopen.socket_directory, import_module(PROCESSES_MODULE).PORTS
+    """Run the fork servers for this process and its descendants, preloading *modules* too."""
+    previous_directory = ForkedPopen.socket_directory
+    ports = import_module(PROCESSES_MODULE).PORTS
     with tempfile.TemporaryDirectory() as directory:
         ForkedPopen.socket_directory = Path(directory)
-        # If the source fails, as when a dependency is missing, nobody may wait for these.
+        # Close our copies of the listeners, so that clients do not hang if the fork server fails,
+        # for example on a missing dependency.
         with _create_listener("libraries") as libraries, _create_listener("program") as program:
             descriptors = [libraries.fileno(), program.fileno()]
             numbers = map(str, [*descriptors, ports.start, ports.stop])
@@ -165,7 +161,7 @@ def _create_listener(server_name: str) -> socket.socket:
 
 @contextmanager
 def sighup_disposition(disposition: signal.Handlers) -> Iterator[None]:
-    """Let the processes that start meanwhile inherit this *disposition* of SIGHUP, as nohup does."""
+    """Let processes started in this block inherit this *disposition* of SIGHUP, as nohup does."""
     previous = signal.signal(signal.SIGHUP, disposition)
     try:
         yield
@@ -174,7 +170,7 @@ def sighup_disposition(disposition: signal.Handlers) -> Iterator[None]:
 
 
 def _decode_int(message: bytes) -> int:
-    assert len(message) == 8, "the source has ended"
+    assert len(message) == 8, "the fork server has exited"
     return int.from_bytes(message, signed=True)
 
 
@@ -182,13 +178,13 @@ def _encode_int(number: int) -> bytes:
     return number.to_bytes(8, signed=True)
 
 
-# -- in the source -------------------------------------------------------------------------------
+# -- in the fork server ----------------------------------------------------------------------------
 
 
 def _preload_and_split(
     libraries_fd: int, program_fd: int, ports: range, modules: Sequence[str]
 ) -> int:
-    """Split into two sources, and return in each of them where it listens."""
+    """Fork into the two fork servers. In each, return the descriptor of its listener."""
     for name in PRELOADED_LIBRARIES:
         import_module(name)
     if not os.fork():
@@ -201,9 +197,10 @@ def _preload_and_split(
             import_module(module.name)
     for name in (*PRELOADED_MODULES, *modules):
         import_module(name)
-    import_module("multipaxos.runtime.node.operator_log").release()  # It searches all packages.
+    # Look up the release number now, because that searches all installed packages.
+    import_module("multipaxos.runtime.node.operator_log").release()
     codec = import_module("multipaxos.runtime.codec.envelopes")
-    codec._decoder(())  # noqa: SLF001 - to derive the formats takes a fifth of a server's start
+    codec._decoder(())  # noqa: SLF001 - building it takes a fifth of a server's start-up
     # Some programs start servers themselves.
     vars(import_module(PROCESSES_MODULE))["PORTS"] = ports
     subprocess.Popen = ForkedPopen  # type: ignore[misc]
@@ -211,9 +208,9 @@ def _preload_and_split(
 
 
 def _serve_fork_requests(listener: socket.socket) -> list[str]:
-    """Fork whenever somebody asks; return in each fork, with the arguments that it is to run."""
+    """Fork for each request. Return only in the forked child, with its Python arguments."""
     while True:
-        # Standard input ends with whoever started the source.
+        # Standard input closes when the fork server's parent exits.
         has_request = listener in select.select([listener, sys.stdin], [], [])[0]
         _reap_children()
         if not has_request:
@@ -227,7 +224,7 @@ def _serve_fork_requests(listener: socket.socket) -> list[str]:
             request = json.loads(lines.readline())
         child_pid = os.fork()
         if child_pid:
-            # The one in between only waits, for the program's end.
+            # This intermediate process only reports the child's pid and exit code.
             os.closerange(0, 3)
             for stream in streams:
                 os.close(stream)
@@ -251,7 +248,8 @@ def _set_up_child(request: dict[str, Any], streams: list[int]) -> None:
     for number, stream in enumerate(streams):
         os.dup2(stream, number)
         os.close(stream)
-    # Those that there are know of the source's whether it can be sought in, and is a terminal.
+    # The inherited stream objects have cached whether the fork server's streams are seekable or
+    # terminals.
     sys.stdin = os.fdopen(0, closefd=False)
     sys.stdout = os.fdopen(1, "w", closefd=False)
     sys.stderr = os.fdopen(2, "w", buffering=1, errors="backslashreplace", closefd=False)
@@ -276,12 +274,13 @@ def _run(arguments: list[str]) -> None:
         exec(arguments[1], {"__name__": "__main__"})  # noqa: S102
     else:
         script = Path(arguments[0]).absolute()
-        sys.argv, sys.path[0] = arguments, str(script.parent)
+        sys.argv = arguments
+        sys.path[0] = str(script.parent)
         runpy.run_path(str(script), run_name="__main__")
 
 
 def _exit_without_teardown(code: str | int | None) -> None:
-    """End as Python does, without taking apart a memory that is shared until it is touched."""
+    """Exit as Python does, but skip the teardown, which would touch copy-on-write memory."""
     if isinstance(code, str):
         sys.stderr.write(f"{code}\n")
     threading._shutdown()  # type: ignore[attr-defined]  # noqa: SLF001
@@ -298,7 +297,7 @@ if __name__ == "__main__":
     listening = socket.socket(fileno=descriptor)
     assert "twisted.internet.reactor" not in sys.modules, "each process needs its own"
     ForkedPopen.socket_directory = Path(listening.getsockname()).parent
-    gc.freeze()  # What the collector does not touch stays shared.
+    gc.freeze()  # Keep the collector from touching copy-on-write memory.
     gc.enable()
     arguments = _serve_fork_requests(listening)
     try:

@@ -1,4 +1,10 @@
-"""Programs that use ``join``, as processes on loopback."""
+"""
+Runs test programs that call ``multipaxos.join``, as processes on loopback.
+
+``join`` starts a background server (and possibly a proxy) for the application, and connects to it.
+In the server's state directory, ``OWNER_FILE`` names the server, and ``ByteLocks`` show whether it
+is running.
+"""
 
 import os
 import signal
@@ -28,15 +34,15 @@ class Program:
     """A process in a session of its own, which prints into the file *path*."""
 
     def __init__(self, process: subprocess.Popen[bytes], path: Path) -> None:
-        self.process, self._path = process, path
+        self.process = process
+        self._path = path
 
     @property
     def printed(self) -> str:
-        """All that it has printed."""
         return self._path.read_text(errors="replace")
 
     def wait_for(self, text: str, times: int = 1) -> None:
-        """Wait until it has printed *text* so many *times*."""
+        """Wait until *text* occurs at least *times* times in the output."""
         processes.wait_until(
             lambda: self.process.poll() is not None or self.printed.count(text) >= times,
             seconds=WAIT_SECONDS_MAX,
@@ -54,7 +60,7 @@ class Program:
         self.process.wait(WAIT_SECONDS_MAX)
 
     def kill(self) -> None:
-        """End all its processes, except for a server."""
+        """Kill the process group. A background server survives, because it has its own session."""
         with suppress(ProcessLookupError):
             os.killpg(self.process.pid, signal.SIGKILL)
         self.process.wait()
@@ -64,7 +70,8 @@ class Host:
     """Runs programs in *folder*, and ends them and their servers with the test."""
 
     def __init__(self, folder: Path, stack: ExitStack) -> None:
-        self.folder, self._stack = folder, stack
+        self.folder = folder
+        self._stack = stack
         self._taken_ports: set[int] = set()
         self._started_count = 0
         stack.callback(self._kill_servers)
@@ -74,11 +81,12 @@ class Host:
         kinds = socket.SOCK_STREAM, socket.SOCK_DGRAM
         free = set(processes.free_ports(len(processes.PORTS) // 2, *kinds)) - self._taken_ports
         triples = ({port, port + PEER_PORT_OFFSET, port + PROXY_PORT_OFFSET} for port in free)
-        self._taken_ports |= (ports := next(filter(free.issuperset, triples)))
+        ports = next(filter(free.issuperset, triples))
+        self._taken_ports |= ports
         return min(ports)
 
     def start(self, *arguments: str, **variables: str) -> Program:
-        """Start Python with these arguments. Variables in lower case are those of ``join``."""
+        """Start Python. A lower-case keyword ``x`` sets the variable ``MULTIPAXOS_X``."""
         self._started_count += 1
         path = self.folder / f"program-{self._started_count}.log"
         with path.open("w") as log:
@@ -93,7 +101,8 @@ class Host:
                 stderr=log,
                 start_new_session=True,
             )
-        self._stack.callback((program := Program(process, path)).kill)
+        program = Program(process, path)
+        self._stack.callback(program.kill)
         return program
 
     def server_pid(self, directory: str = ".multipaxos") -> int | None:
@@ -101,21 +110,21 @@ class Host:
         path = self.folder / directory
         if not (owner := read_text_or_empty(path / OWNER_FILE)):
             return None
-        (locks := ByteLocks(path)).open()
+        locks = ByteLocks(path)
+        locks.open()
         has_server = locks.has_server()
         os.close(locks.descriptor)
-        lock_fields = read_text_or_empty(
-            path / f"{parse_entry(owner, OWNER_FILE).uid}.lock"
-        ).split()
-        return (
-            int(lock_fields[0])
-            if has_server and lock_fields and _process_exists(int(lock_fields[0]))
-            else None
-        )
+        uid = parse_entry(owner, OWNER_FILE).uid
+        lock_fields = read_text_or_empty(path / f"{uid}.lock").split()
+        if not has_server or not lock_fields:
+            return None
+        pid = int(lock_fields[0])
+        return pid if _process_exists(pid) else None
 
     def kill_server(self, directory: str = ".multipaxos") -> int:
         """Kill the server of *directory*, once there is one, and return its id."""
-        os.kill(pid := poll_until(lambda: self.server_pid(directory)), signal.SIGKILL)
+        pid = poll_until(lambda: self.server_pid(directory))
+        os.kill(pid, signal.SIGKILL)
         poll_until(lambda: self.server_pid(directory) != pid)
         return pid
 
@@ -125,9 +134,8 @@ class Host:
         for path in Path("/proc").glob("[0-9]*/cmdline"):
             with suppress(OSError):
                 command_line = os.fsdecode(path.read_bytes())
-                if f"background\0{self.folder}/" in command_line and command_line.endswith(
-                    "\0proxy\0"
-                ):
+                is_in_folder = f"background\0{self.folder}/" in command_line
+                if is_in_folder and command_line.endswith("\0proxy\0"):
                     pids.append(int(path.parent.name))
         return pids
 

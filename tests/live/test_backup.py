@@ -1,4 +1,11 @@
-"""Backups of real servers, by the commands that an operator types."""
+"""
+Tests of ``multipaxos backup``, ``inspect`` and ``restore``, against real servers.
+
+The cluster is named "live", and runs "dictionary", the key-value state machine. In the output of
+``inspect``, "ending" counts the keys with a TTL.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import json
 import shutil
@@ -23,7 +30,6 @@ KEYS = [f"key-{number}" for number in range(20)]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    """Three servers with a dictionary."""
     with running_quiet_cluster(tmp_path_factory.mktemp("backups"), "dictionary") as cluster:
         yield cluster
 
@@ -40,8 +46,9 @@ def parse_backup_entries(text: str) -> dict[str, str]:
 
 
 def test_a_backup_is_consistent_during_writes(cluster: LiveCluster, tmp_path: Path) -> None:
-    """All keys are always written together, so a copy with two of their states would show."""
-    done, acknowledged = threading.Event(), 0
+    """All keys are written together, so an inconsistent backup would have two different values."""
+    done = threading.Event()
+    acknowledged = 0
 
     def write() -> None:
         nonlocal acknowledged
@@ -69,7 +76,6 @@ def test_a_backup_is_consistent_during_writes(cluster: LiveCluster, tmp_path: Pa
 
 
 def test_a_backup_can_be_written_and_inspected(cluster: LiveCluster, tmp_path: Path) -> None:
-    """It overwrites nothing unasked, prints only errors if quiet, and can go to a pipe."""
     path = tmp_path / "copy"
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
         store.set("ending", "soon", expires_seconds=3600)
@@ -97,8 +103,8 @@ def test_a_backup_can_be_written_and_inspected(cluster: LiveCluster, tmp_path: P
 def test_clients_cli_and_backups_keep_databases_separate(
     cluster: LiveCluster, tmp_path: Path
 ) -> None:
-    """A URL names one. Locks and watches of the same name in two of them do not meet."""
-    url, path = f"redis://{cluster.addresses.split(',')[0]}", str(tmp_path / "copy")
+    url = f"redis://{cluster.addresses.split(',')[0]}"
+    path = str(tmp_path / "copy")
     connect_to = partial(connect, timeout_seconds=WAIT_SECONDS_MAX)
     with (
         connect_to(f"{url}/1") as database_1,
@@ -121,7 +127,6 @@ def test_clients_cli_and_backups_keep_databases_separate(
 
 
 def test_inspect_distinguishes_a_state_file_from_a_backup(cluster: LiveCluster) -> None:
-    """People copy these files by habit; the error says what to do instead."""
     result = CliRunner().invoke(main, ["inspect", str(cluster.state_directory / "A.state")])
 
     assert result.exit_code == 1
@@ -132,7 +137,6 @@ def test_inspect_distinguishes_a_state_file_from_a_backup(cluster: LiveCluster) 
 def test_a_backup_restores_into_a_new_cluster_but_not_one_with_data(
     cluster: LiveCluster, tmp_path: Path
 ) -> None:
-    """One server is given it, and all have it; a cluster that has data refuses it."""
     path = tmp_path / "copy"
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
         old_write = store.execute("SET", "greeting", "hello")
@@ -144,7 +148,8 @@ def test_a_backup_restores_into_a_new_cluster_but_not_one_with_data(
     assert refused.exit_code == 2
     assert "Cluster live already has data" in refused.output
 
-    new_cluster, restored_at = LiveCluster(tmp_path, master=True), time.time_ns() // 1000
+    new_cluster = LiveCluster(tmp_path, master=True)
+    restored_at = time.time_ns() // 1000
     restored = run_cli(
         new_cluster, "restore", str(path), "B", "--state-dir", str(new_cluster.state_directory)
     )
@@ -167,11 +172,10 @@ def test_a_backup_restores_into_a_new_cluster_but_not_one_with_data(
         new_cluster.close()
 
 
-@pytest.mark.parametrize("is_told", [False, True], ids=["by the alarm", "by --restored"])
+@pytest.mark.parametrize("has_restored_flag", [False, True], ids=["by detection", "by --restored"])
 def test_a_server_whose_disk_was_rolled_back_logs_it_and_rejoins(
-    cluster: LiveCluster, tmp_path: Path, is_told: bool
+    cluster: LiveCluster, tmp_path: Path, has_restored_flag: bool
 ) -> None:
-    """It joins anew, and says so on standard error, though it was to be quiet."""
     options = ["--state", "dictionary", "--quiet"]
     cluster.kill("C")
     copies = [
@@ -185,15 +189,17 @@ def test_a_server_whose_disk_was_rolled_back_logs_it_and_rejoins(
         cluster.wait_for_status("C", lambda status: status.get("link", 0) >= link)
         cluster.kill("C")
         for copy in copies:
-            # With the option, even the lock file's objection does not count.
-            if not (is_told and Path(copy).suffix == ".lock"):
+            # Keep the newer lock file, which reveals the rollback: --restored must override it.
+            if not (has_restored_flag and Path(copy).suffix == ".lock"):
                 shutil.copy(copy, cluster.state_directory)
 
-        cluster.start("C", options=[*options, *["--restored"] * is_told])
+        if has_restored_flag:
+            cluster.start("C", options=[*options, "--restored"])
+            expected_log_text = "it was started with --restored"
+        else:
+            cluster.start("C", options=options)
+            expected_log_text = "has heard of a later save"
 
-        expected_log_text = (
-            "it was started with --restored" if is_told else "has heard of a later save"
-        )
         assert wait_until(
             lambda: any(expected_log_text in line for line in cluster.processes["C"].lines),
             seconds=WAIT_SECONDS_MAX,

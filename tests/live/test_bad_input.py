@@ -1,4 +1,11 @@
-"""Garbage, mistakes and sudden ends from outside: the servers refuse them and go on."""
+"""
+Real servers reject malformed datagrams and requests, survive disconnects, and keep serving.
+
+``propose`` and ``get`` write and read one replicated value through the named server. The cluster is
+named "live".
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import random
 import socket
@@ -18,7 +25,6 @@ NESTING_DEPTH = 20_000
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    """Three servers, for all tests of this file."""
     with running_cluster(tmp_path_factory.mktemp("abuse"), master=False) as cluster:
         cluster.propose("A", "first")
         yield cluster
@@ -57,12 +63,11 @@ GARBAGE = {
 
 
 def count_logged_drops(cluster: LiveCluster) -> int:
-    """Return how many datagrams A said that it refused, as far as that was read."""
+    """Return how many dropped datagrams A's output has reported so far."""
     return sum("dropped traffic" in line for line in cluster.processes["A"].lines)
 
 
 def test_garbage_datagrams_are_counted_and_change_nothing(cluster: LiveCluster) -> None:
-    """Whatever arrives in a datagram, the server counts it, names the reason, and serves on."""
     peer = cluster.config.servers["A"].peer
     before = cluster.status("A")
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
@@ -80,7 +85,6 @@ def test_garbage_datagrams_are_counted_and_change_nothing(cluster: LiveCluster) 
 
 
 def test_a_flood_of_garbage_does_not_stop_writes(cluster: LiveCluster) -> None:
-    """Thousands of random datagrams while a client writes: every value is chosen."""
     rng = random.Random(11)
     peer = cluster.config.servers["B"].peer
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
@@ -93,7 +97,6 @@ def test_a_flood_of_garbage_does_not_stop_writes(cluster: LiveCluster) -> None:
 
 
 def test_too_large_value_is_refused(cluster: LiveCluster) -> None:
-    """The refusal names both sizes. test_large_values.py has the largest value that passes."""
     limit = cluster.config.value_bytes_max
     with cluster.client("A") as client:
         refused = client.propose("v" * (limit + 1), timeout_seconds=WAIT_SECONDS_MAX)
@@ -105,7 +108,6 @@ def test_too_large_value_is_refused(cluster: LiveCluster) -> None:
 
 
 def test_control_characters_are_stored_unchanged_and_logged_escaped(cluster: LiveCluster) -> None:
-    """A value with terminal commands arrives as it is; in the output they are escapes."""
     value = "\x1b[2J\r\n\u202e[red]\U0001f600"
     link = cluster.propose("A", value).link
 
@@ -133,7 +135,6 @@ def test_control_characters_are_stored_unchanged_and_logged_escaped(cluster: Liv
 def test_a_vanishing_client_does_not_affect_others(
     cluster: LiveCluster, request_bytes: bytes
 ) -> None:
-    """A client may end its connection at any byte: others are served as before."""
     address = cluster.config.servers["A"].client
     for _ in range(3):
         with socket.create_connection((address.host, address.port)) as connection:
@@ -144,7 +145,6 @@ def test_a_vanishing_client_does_not_affect_others(
 
 
 def test_protocol_error_closes_only_its_connection(cluster: LiveCluster) -> None:
-    """The client gets an error and is disconnected; another connection keeps working."""
     address = cluster.config.servers["A"].client
     with cluster.client("A") as other:
         other.status()
@@ -159,7 +159,6 @@ def test_protocol_error_closes_only_its_connection(cluster: LiveCluster) -> None
 
 
 def test_an_unknown_command_is_refused(cluster: LiveCluster) -> None:
-    """It is not proposed, and the reason is the same as Redis's."""
     with cluster.client("A") as client:
         outcome = client.execute("NONSENSE")
 

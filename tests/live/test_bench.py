@@ -1,4 +1,12 @@
-"""The benchmark on real servers, and its load on servers that answer as they are told."""
+"""
+Tests of ``multipaxos bench`` against real servers, and of its load generator against fakes.
+
+In a measurement, "seen" is the number of replies that clients received, "counted" the number that
+servers report, "uses" each server's resource usage, and "faults" the failed correctness checks. A
+request is "unknown" if it got no reply.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import csv
 import json
@@ -36,7 +44,7 @@ def run_load(
     data_set: DataSet | None = None,
     think_seconds: float = 0.0,
 ) -> LoadResult:
-    """Let a load process send so many *requests*; return what it saw."""
+    """Send *requests* requests from a load generator process, and return its statistics."""
     plan = LoadPlan(
         addresses=endpoints,
         load=load,
@@ -55,12 +63,10 @@ def run_load(
 
 
 def reply_ok(_: list[bytes]) -> list[bytes]:
-    """Answer OK."""
     return [b"+OK\r\n"]
 
 
 def test_every_answer_is_counted() -> None:
-    """As many as the server gave, whether they come one by one or in a pipeline."""
     for load in (Load(clients=3), Load(clients=3, pipeline=16)):
         with running_fake_servers(reply_ok) as [server]:
             result = run_load(server.endpoint, load=load, requests=480)
@@ -70,7 +76,6 @@ def test_every_answer_is_counted() -> None:
 
 
 def test_clients_with_think_time_send_all_their_requests() -> None:
-    """Every request is sent and answered."""
     with running_fake_servers(reply_ok) as [server]:
         result = run_load(server.endpoint, load=Load(clients=3), requests=30, think_seconds=0.005)
 
@@ -78,7 +83,6 @@ def test_clients_with_think_time_send_all_their_requests() -> None:
 
 
 def test_fragmented_replies_are_reassembled() -> None:
-    """TCP keeps no borders between replies."""
     with running_fake_servers(lambda _: [b"+O", b"K\r", b"\n"]) as [server]:
         result = run_load(server.endpoint, load=Load(clients=2, pipeline=4), requests=80)
 
@@ -86,7 +90,6 @@ def test_fragmented_replies_are_reassembled() -> None:
 
 
 def test_errors_and_wrong_replies_do_not_count_as_answers() -> None:
-    """They are counted by their text, and left out of the throughput."""
     replies = iter([b"-REFUSED busy\r\n", b"+OK\r\n", b"+KO\r\n", b"+OK\r\n"] * 5)
     with running_fake_servers(lambda _: [next(replies)]) as [server]:
         result = run_load(server.endpoint, load=Load(), requests=20)
@@ -96,7 +99,6 @@ def test_errors_and_wrong_replies_do_not_count_as_answers() -> None:
 
 
 def test_a_wrong_value_is_noticed() -> None:
-    """Each read knows what it must see."""
     data_set = DataSet(keys=1, value_bytes=8)
     correct_reply = b"$8\r\n" + data_set.value(0) + b"\r\n"
     with running_fake_servers(
@@ -110,7 +112,6 @@ def test_a_wrong_value_is_noticed() -> None:
 
 
 def test_a_disconnected_client_continues_at_the_next_server() -> None:
-    """Only the request in flight is unknown."""
     received = []
 
     def reply_then_disconnect(command: list[bytes]) -> list[bytes]:
@@ -126,7 +127,6 @@ def test_a_disconnected_client_continues_at_the_next_server() -> None:
 
 
 def test_increments_are_counted_per_client() -> None:
-    """Each client has a key of its own."""
     with running_fake_servers(lambda _: [b":1\r\n"]) as [server]:
         data_set = DataSet(counting=True)
         result = run_load(server.endpoint, load=Load(clients=4), requests=40, data_set=data_set)
@@ -136,7 +136,6 @@ def test_increments_are_counted_per_client() -> None:
 
 
 def test_unreachable_servers_are_reported() -> None:
-    """The load does not begin, and says why."""
     [port] = free_ports(1, socket.SOCK_STREAM)
     plan = LoadPlan(
         addresses=(("host.invalid", port),),
@@ -153,7 +152,7 @@ def test_unreachable_servers_are_reported() -> None:
 
 
 def run_bench(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run the benchmark as a person does."""
+    """Run ``multipaxos bench`` in a subprocess."""
     return subprocess.run(
         [sys.executable, "-m", "multipaxos", "bench", *arguments],
         capture_output=True,
@@ -168,7 +167,7 @@ def without_tmpfs_warning(stderr: str) -> str:
 
 
 class BenchRun(NamedTuple):
-    """What a run of the benchmark printed and plotted; where its figures are, and its state was."""
+    """The output, directories and plotted measurements of one benchmark run."""
 
     printed: str
     output: Path
@@ -177,14 +176,13 @@ class BenchRun(NamedTuple):
 
     @property
     def measurements(self) -> list[dict[str, Any]]:
-        """All that it measured."""
         document = json.loads((self.output / "results.json").read_bytes())
         return list(document["measurements"])
 
 
 @pytest.fixture(scope="module")
-def measured(tmp_path_factory: pytest.TempPathFactory) -> BenchRun:
-    """Run the benchmark once, here: four loads, and then the master is killed, soon."""
+def benchmark_run(tmp_path_factory: pytest.TempPathFactory) -> BenchRun:
+    """Run the benchmark once in this process: four loads, and then a shortened failover."""
     directory = tmp_path_factory.mktemp("bench")
     output, state_directory = directory / "output", directory / "data"
     arguments = [
@@ -196,18 +194,17 @@ def measured(tmp_path_factory: pytest.TempPathFactory) -> BenchRun:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(bench_run, "KILL_AFTER_SECONDS", 0.5)
         patch.setattr(bench_run, "FAILOVER_SECONDS", 4.0)
-        # To draw them takes longer than to measure, and is tested without servers.
+        # Plotting takes longer than measuring, and is tested without servers.
         patch.setattr(figures, "write_plots", lambda _, drawn: plotted.extend(drawn))
-        # Ctrl+C stays with the tests.
+        # Leave the handling of Ctrl+C to pytest.
         patch.setattr(bench_run, "interrupt_on_first_signal", lambda: None)
         result = CliRunner().invoke(main, ["bench", *arguments])
     assert (result.exit_code, without_tmpfs_warning(result.stderr)) == (0, ""), result
     return BenchRun(result.stdout, output, state_directory, plotted)
 
 
-def test_the_figures_of_a_run_are_consistent(measured: BenchRun) -> None:
-    """What the servers counted is what the clients saw, for every load; files hold the same."""
-    *measurements, _ = measured.measurements
+def test_the_figures_of_a_run_are_consistent(benchmark_run: BenchRun) -> None:
+    *measurements, _ = benchmark_run.measurements
     assert len(measurements) == 4
     for measurement in measurements:
         assert measurement["failover"] is None
@@ -224,37 +221,35 @@ def test_the_figures_of_a_run_are_consistent(measured: BenchRun) -> None:
         assert 0 < latency["p50"] <= latency["p99"] <= latency["p999"] <= latency["longest"]
         assert [usage["is_master"] for usage in measurement["uses"]].count(True) == 1
         assert all(usage["memory_bytes"] > 1_000_000 for usage in measurement["uses"])
-        # A majority of three saves each link, and each message is one of an accepted link's.
+        # Each link needs saves by a majority, and messages between the servers.
         assert measurement["saves_per_write"] > 0
         assert measurement["messages_per_write"] > 0
-    with (measured.output / "loads.csv").open(encoding="utf-8") as lines:
+    with (benchmark_run.output / "loads.csv").open(encoding="utf-8") as lines:
         assert [line["counted"] for line in csv.DictReader(lines)] == [
             *(str(measurement["counted"]) for measurement in measurements),
-            "",  # A dead server tells nobody what it counted.
+            "",  # The failover has no count, because a killed server cannot report.
         ]
     seen = sum(measurement["seen"] for measurement in measurements)
-    assert f"The servers counted the same {seen:,} answers as the clients." in measured.printed
-    assert [measurement.seen for measurement in measured.plotted[:4]] == [
+    assert f"The servers counted the same {seen:,} answers as the clients." in benchmark_run.printed
+    assert [measurement.seen for measurement in benchmark_run.plotted[:4]] == [
         measurement["seen"] for measurement in measurements
     ]
-    assert list(measured.state_directory.iterdir()) == []
+    assert list(benchmark_run.state_directory.iterdir()) == []
 
 
-def test_a_failover_loses_nothing(measured: BenchRun) -> None:
-    """The master dies while clients count: what was acknowledged is there."""
-    failover = measured.measurements[-1]
+def test_a_failover_loses_nothing(benchmark_run: BenchRun) -> None:
+    failover = benchmark_run.measurements[-1]
     assert failover["faults"] == []
     assert failover["seen"] > 0
     details = failover["failover"]
     assert details["killed"] in {"A", "B", "C"}
     assert details["gap_began_seconds"] + details["gap_seconds"] > details["killed_seconds"]
     assert len(failover["uses"]) == 2
-    assert f"{details['killed']}, the master, was killed after" in measured.printed
-    assert measured.plotted[-1].failover is not None
+    assert f"{details['killed']}, the master, was killed after" in benchmark_run.printed
+    assert benchmark_run.plotted[-1].failover is not None
 
 
 def test_an_interruption_leaves_nothing_behind(tmp_path: Path) -> None:
-    """Ctrl+C, twice: servers, load and files are gone, and the exit code says so."""
     state_directory = tmp_path / "data"
     arguments = [
         "--clients",
@@ -287,13 +282,13 @@ def test_an_interruption_leaves_nothing_behind(tmp_path: Path) -> None:
 
 SIGNAL_IN_FINALIZER_PROGRAM = """
 import signal, time
-from multipaxos.instruments.cli.processes import {taken}
+from multipaxos.instruments.cli.processes import {installer}
 
 class Forgetful:
     def __del__(self):
         signal.raise_signal(signal.{signal})
 
-{taken}()
+{installer}()
 try:
     Forgetful()
     time.sleep(30)
@@ -303,12 +298,12 @@ except KeyboardInterrupt:
 
 
 @pytest.mark.parametrize(
-    "taken, number",
+    "installer, signal_name",
     [("interrupt_on_first_signal", "SIGINT"), ("interrupt_on_termination", "SIGTERM")],
 )
-def test_a_swallowed_interruption_is_raised_again(taken: str, number: str) -> None:
+def test_a_swallowed_interruption_is_raised_again(installer: str, signal_name: str) -> None:
     """Python drops exceptions raised in a finalizer, and a signal can come at any time."""
-    program = SIGNAL_IN_FINALIZER_PROGRAM.format(taken=taken, signal=number)
+    program = SIGNAL_IN_FINALIZER_PROGRAM.format(installer=installer, signal=signal_name)
 
     result = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, check=False
@@ -318,7 +313,6 @@ def test_a_swallowed_interruption_is_raised_again(taken: str, number: str) -> No
 
 
 def test_existing_servers_are_measured_and_left_unchanged(tmp_path: Path) -> None:
-    """What they keep stays; the keys of the benchmark are gone when it ends."""
     with running_quiet_cluster(tmp_path, "dictionary") as cluster:
         with cluster.client("A") as client:
             client.execute("SET", "mine", "1")
@@ -336,7 +330,7 @@ def test_existing_servers_are_measured_and_left_unchanged(tmp_path: Path) -> Non
 
 
 def test_an_incompatible_state_machine_is_reported(tmp_path: Path) -> None:
-    """It keeps bids and takes no keys: a sentence, and nothing is changed."""
+    """``Bids`` is an auction state machine without key commands."""
     with running_quiet_cluster(tmp_path, "tests.simulation.machines:Bids") as cluster:
         with cluster.client("A") as client:
             client.execute("BID", "5", "Ada")

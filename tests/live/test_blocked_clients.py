@@ -1,4 +1,10 @@
-"""Waiters and subscribers on real sockets: a killed master breaks no other server's connection."""
+"""
+Clients that wait in BLPOP or SUBSCRIBE at a follower survive the master's crash.
+
+Without TLS, a server hands busy connections off to its I/O worker, so both paths are tested.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 from contextlib import ExitStack
 from pathlib import Path
@@ -24,7 +30,7 @@ def execute(connection: Any, *command: object) -> Any:
 
 
 def wait_for_blocked_clients(connection: Any, count: int) -> None:
-    """Return once so many clients wait at the server of *connection*."""
+    """Wait until the server of *connection* has *count* blocked clients."""
     line = f"blocked_clients:{count}\r"
     assert wait_until(
         lambda: line in execute(connection, "INFO", "clients"), seconds=WAIT_SECONDS_MAX
@@ -35,13 +41,15 @@ def wait_for_blocked_clients(connection: Any, count: int) -> None:
 def test_blocked_clients_and_subscribers_survive_a_master_crash(
     tmp_path: Path, has_tls: bool, protocol: int
 ) -> None:
-    """The caller that was first in line has left, and takes nothing."""
+    """The first waiter disconnects, so it must not consume an element."""
     connection_class: Any = redis.Connection
-    cluster, options = LiveCluster(tmp_path, master=True), {}
+    cluster = LiveCluster(tmp_path, master=True)
+    options = {}
     if has_tls:
         CertificateAuthority(tmp_path).issue("server")
         cluster.config_path.write_text(cluster.config_path.read_text() + TLS_CONFIG)
-        connection_class, options = redis.SSLConnection, {"ssl_ca_certs": str(tmp_path / "ca.crt")}
+        connection_class = redis.SSLConnection
+        options = {"ssl_ca_certs": str(tmp_path / "ca.crt")}
 
     def connect(uid: str) -> Any:
         address = cluster.config.servers[uid].client
@@ -54,9 +62,8 @@ def test_blocked_clients_and_subscribers_survive_a_master_crash(
             host=address.host, port=address.port, **defaults, **options
         )
         stack.callback(connection.disconnect)
-        for _ in range(
-            UNPIPELINED_BEFORE_HAND_OFF + 1
-        ):  # The I/O worker takes it over, if there is one.
+        # After these requests the I/O worker, if there is one, takes over the connection.
+        for _ in range(UNPIPELINED_BEFORE_HAND_OFF + 1):
             execute(connection, "INCR", "n")
         return connection
 
@@ -71,7 +78,9 @@ def test_blocked_clients_and_subscribers_survive_a_master_crash(
         assert wait_until(lambda: bool(masters()), seconds=WAIT_SECONDS_MAX)
         master, *_ = masters() or UIDS
         follower, other_follower = (uid for uid in UIDS if uid != master)
-        leaving_waiter, waiter, subscriber = connect(follower), connect(follower), connect(follower)
+        leaving_waiter = connect(follower)
+        waiter = connect(follower)
+        subscriber = connect(follower)
         assert execute(subscriber, "SUBSCRIBE", "news") == ["subscribe", "news", 1]
         for count, client in enumerate((leaving_waiter, waiter), 1):
             client.send_command("BLPOP", "q", 0)

@@ -1,4 +1,10 @@
-"""Servers inside an ordinary program, each in a thread of its own."""
+"""
+Tests of ``BlockingReplicatedValue``, which runs a server in a thread of the application.
+
+``state`` selects the state machine, whose ``forms`` declare its commands. ``set_rule`` changes a
+replicated setting. A change marked ``missed`` means that the watcher may have missed earlier
+changes.
+"""
 
 import doctest
 import os
@@ -77,15 +83,15 @@ def make_server(
 
 
 @pytest.fixture
-def one(tmp_path: Path) -> Iterator[BlockingReplicatedValue]:
-    """Give a running cluster of one."""
+def single_server(tmp_path: Path) -> Iterator[BlockingReplicatedValue]:
+    """Yield the running server of a one-server cluster."""
     with make_server(tmp_path, "A", make_config("A")) as store:
         yield store
 
 
 def test_three_servers_share_a_dict_among_threads(tmp_path: Path) -> None:
-    """A client finds them by their configuration. No thread is left afterwards."""
-    cluster_config, threads = make_config(), set(threading.enumerate())
+    cluster_config = make_config()
+    threads = set(threading.enumerate())
     with ExitStack() as stack:
         a, b, c = (stack.enter_context(make_server(tmp_path, uid, cluster_config)) for uid in "ABC")
         a.wait_until_ready()
@@ -103,7 +109,6 @@ def test_three_servers_share_a_dict_among_threads(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("is_embedded", [True, False])
 def test_a_watch_from_a_snapshot_has_no_gap(tmp_path: Path, is_embedded: bool) -> None:
-    """What changed between the read and the watch is reported; an expired key is not read."""
     cluster_config = make_config("A")
     with (
         make_server(tmp_path, "A", cluster_config) as embedded,
@@ -126,28 +131,30 @@ def test_a_watch_from_a_snapshot_has_no_gap(tmp_path: Path, is_embedded: bool) -
                 if view["s/a"] is None:
                     break
 
-        assert {key: store for key, store in view.items() if store} == {"s/b": "2"}
+        assert {key: value for key, value in view.items() if value} == {"s/b": "2"}
 
 
-def test_a_watch_from_a_discarded_link_reports_missed_changes(one: BlockingReplicatedValue) -> None:
+def test_a_watch_from_a_discarded_link_reports_missed_changes(
+    single_server: BlockingReplicatedValue,
+) -> None:
     """After a restart, the server no longer has the changes."""
-    one.set("k", "v")
-    one.set("k", "w")
-    one.stop()
-    one.start()
+    single_server.set("k", "v")
+    single_server.set("k", "w")
+    single_server.stop()
+    single_server.start()
 
-    (change,) = islice(one.watch("k", from_link=1), 1)
+    (change,) = islice(single_server.watch("k", from_link=1), 1)
 
     assert (change.missed, change.value) == (True, "w")
 
 
 def test_stopping_ends_watches_and_pending_requests(tmp_path: Path) -> None:
-    """Nobody waits for a thread that is gone."""
     lone_server = make_server(tmp_path, "A", make_config())
     lone_server.start()
     watch = lone_server.watch()
     with ThreadPoolExecutor() as pool:
-        watching, writing = pool.submit(list, watch), pool.submit(lone_server.set, "k", "v")
+        watching = pool.submit(list, watch)
+        writing = pool.submit(lone_server.set, "k", "v")
         waiting = pool.submit(lone_server.wait_until_ready)
 
         lone_server.stop()
@@ -161,19 +168,19 @@ def test_stopping_ends_watches_and_pending_requests(tmp_path: Path) -> None:
 
 
 def test_a_failed_start_leaves_nothing_running(
-    one: BlockingReplicatedValue, tmp_path: Path
+    single_server: BlockingReplicatedValue, tmp_path: Path
 ) -> None:
-    """A second start, or a second server on the same state, is refused."""
-    threads, descriptors = threading.active_count(), len(os.listdir("/dev/fd"))  # noqa: PTH208
+    threads = threading.active_count()
+    descriptors = len(os.listdir("/dev/fd"))  # noqa: PTH208
 
     with pytest.raises(NotStartedError, match="already running"):
-        one.start()
+        single_server.start()
     with pytest.raises(StorageError):
         make_server(tmp_path, "A", make_config("A")).start()
 
     assert threading.active_count() <= threads
     assert len(os.listdir("/dev/fd")) <= descriptors  # noqa: PTH208
-    assert one.set("k", "v")
+    assert single_server.set("k", "v")
 
 
 OLD_WORKER_PROGRAM = """
@@ -190,7 +197,7 @@ sys.stdin.read()
 def test_a_start_waits_for_the_process_that_it_replaces(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As at a web server's reload. If the other one stays, the start fails in the end."""
+    """Old and new processes overlap like this when a web server reloads."""
     write_config(tmp_path / "cluster.toml", make_config("A"), FAST_SETTINGS)
     new = make_server(tmp_path, "A", tmp_path / "cluster.toml")
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
@@ -249,7 +256,6 @@ class RefusingMachine(RaisingMachine):
 
 
 def test_a_command_that_the_state_machine_refuses_is_not_proposed(tmp_path: Path) -> None:
-    """Neither from the program itself nor from a client."""
     cluster_config = make_config("A")
     refusals = {"PAY": "not today", "PAY 1": "wrong number", "SING": "unknown command"}
     with (
@@ -266,7 +272,7 @@ def test_a_command_that_the_state_machine_refuses_is_not_proposed(tmp_path: Path
 
 
 def test_an_old_state_machine_version_is_not_needed_after_the_upgrade(tmp_path: Path) -> None:
-    """A restart applies no link from before it."""
+    """``CounterByTen`` is version 2 of ``Counter``. ``OnlyTheNewest`` no longer has version 1."""
     start = partial(make_server, tmp_path, "A", make_config("A"))
     with start(state=Counter) as counter:
         counter.call("ADD")
@@ -279,11 +285,9 @@ def test_an_old_state_machine_version_is_not_needed_after_the_upgrade(tmp_path: 
 
 
 def test_on_change_reports_missed_changes_after_a_snapshot_catch_up(tmp_path: Path) -> None:
-    """The others have restarted, so they can only send their state."""
-    start, seen = (
-        partial(make_server, tmp_path, cluster_config=make_config(), state="dictionary"),
-        list[Change](),
-    )
+    """A and B have restarted, so they can only send C a snapshot."""
+    start = partial(make_server, tmp_path, cluster_config=make_config(), state="dictionary")
+    seen = list[Change]()
     with start("A") as a, start("B"):
         with start("C") as c:
             c.set("k", "old")
@@ -297,7 +301,7 @@ def test_on_change_reports_missed_changes_after_a_snapshot_catch_up(tmp_path: Pa
 
 
 def test_a_callback_that_calls_the_server_is_refused(tmp_path: Path) -> None:
-    """It would wait for its own thread."""
+    """The callback runs in the server's thread, so the call would deadlock."""
     errors: list[Exception] = []
 
     def on_change(_: object) -> None:
@@ -314,7 +318,6 @@ def test_a_callback_that_calls_the_server_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_script_can_define_a_state_machine_fork_and_resume_its_state(tmp_path: Path) -> None:
-    """The child leaves the server to the parent. The script ends without stop(), and resumes."""
     write_config(tmp_path / "cluster.toml", make_config("A"), FAST_SETTINGS)
     (tmp_path / "bank.py").write_text(BANK_PROGRAM)
 
@@ -328,8 +331,6 @@ def test_a_script_can_define_a_state_machine_fork_and_resume_its_state(tmp_path:
 
 
 def test_a_state_machine_that_cannot_be_imported_is_refused() -> None:
-    """With a sentence that says what to do."""
-
     class Local(StateMachine):
         pass
 
@@ -340,7 +341,6 @@ def test_a_state_machine_that_cannot_be_imported_is_refused() -> None:
 
 
 def test_the_docstring_example_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is run as it stands, on a cluster of one."""
     monkeypatch.chdir(tmp_path)
     write_config(tmp_path / "cluster.toml", make_config("A"), FAST_SETTINGS)
 

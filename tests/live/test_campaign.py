@@ -1,4 +1,11 @@
-"""Campaigns in several processes and on a Dask cluster: the same table, whoever plays the runs."""
+"""
+A campaign (a batch of seeded simulator runs) prints the same results however it is parallelized.
+
+These tests run ``multipaxos simulate`` in one process, in several, and on a Dask cluster. ``--bug``
+injects a deliberate protocol bug, which must violate an invariant.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import os
 import re
@@ -18,7 +25,7 @@ from multipaxos.instruments.cli.processes import wait_until
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 CAMPAIGN_ARGUMENTS = ("simulate", "--seed", "4", "--seconds", "1", "--runs", "32")
-"""From run 29 on, runs take after others: that, too, must be the same whoever plays them."""
+"""From run 29 on, runs are derived from earlier runs. That must be deterministic too."""
 BUGGY_CAMPAIGN_ARGUMENTS = (
     "simulate",
     "--runs",
@@ -32,7 +39,6 @@ WAIT_SECONDS_MAX = 300.0
 
 
 def cli_command(*arguments: str) -> list[str]:
-    """Return how *arguments* are given to the command in a process of its own."""
     return [sys.executable, "-m", "multipaxos", *arguments]
 
 
@@ -57,7 +63,7 @@ def without_speed(output: str) -> str:
 
 @pytest.fixture(scope="module")
 def table() -> str:
-    """Return what is printed when one process plays the whole campaign."""
+    """Return the campaign's output with a single process."""
     serial = run_cli(*CAMPAIGN_ARGUMENTS, "--jobs", "1")
     assert (serial.returncode, serial.stderr) == (0, "")
     return without_speed(serial.stdout)
@@ -65,7 +71,7 @@ def table() -> str:
 
 @pytest.fixture(scope="module")
 def violation() -> str:
-    """Return what is printed when one process plays a campaign with a bug."""
+    """Return the buggy campaign's output with a single process."""
     serial = run_cli(*BUGGY_CAMPAIGN_ARGUMENTS, "--jobs", "1")
     assert serial.returncode == 1
     assert "I3 PromiseKept was broken" in serial.stdout
@@ -73,7 +79,6 @@ def violation() -> str:
 
 
 def test_several_processes_give_the_same_table(table: str) -> None:
-    """However many processes play a campaign, it is the same one."""
     parallel = run_cli(*CAMPAIGN_ARGUMENTS, "--jobs", "3")
 
     assert (parallel.returncode, parallel.stderr) == (0, "")
@@ -81,7 +86,7 @@ def test_several_processes_give_the_same_table(table: str) -> None:
 
 
 def test_several_processes_report_the_same_first_violation(violation: str) -> None:
-    """It is that of the lowest run number, even if another finished earlier."""
+    """The lowest run number wins, even if another run finished earlier."""
     parallel = run_cli(*BUGGY_CAMPAIGN_ARGUMENTS, "--jobs", "3")
 
     assert (parallel.returncode, parallel.stdout) == (1, violation)
@@ -89,7 +94,6 @@ def test_several_processes_report_the_same_first_violation(violation: str) -> No
 
 @pytest.mark.parametrize("jobs", ["1", "2"])
 def test_ctrl_c_prints_what_was_covered(jobs: str, tmp_path: Path) -> None:
-    """The whole group of processes gets the signal, as from a terminal: the table, exit 130."""
     output = tmp_path / "output"
     with output.open("w") as file:
         process = subprocess.Popen(
@@ -112,7 +116,6 @@ def test_ctrl_c_prints_what_was_covered(jobs: str, tmp_path: Path) -> None:
 
 
 def test_a_killed_worker_is_reported_with_its_run() -> None:
-    """The output says what was covered and how to repeat the run. No process is left."""
     process = subprocess.Popen(
         cli_command("simulate", "--seed", "1", "--runs", "1000000", "--jobs", "2"),
         stdout=subprocess.PIPE,
@@ -133,7 +136,6 @@ def test_a_killed_worker_is_reported_with_its_run() -> None:
 
 
 def wait_for(condition: Callable[[], bool]) -> None:
-    """Wait until *condition* holds."""
     assert wait_until(condition, seconds=WAIT_SECONDS_MAX), "waited too long"
 
 
@@ -146,7 +148,7 @@ def child_pids(pid: int) -> list[int]:
 
 
 def worker_pids(pid: int) -> list[int]:
-    """Return those children of *pid* that play runs."""
+    """Return the children of *pid* that are multiprocessing workers."""
     return [
         child
         for child in child_pids(pid)
@@ -167,7 +169,7 @@ with LocalCluster(
     print(cluster.scheduler_address, flush=True)
     sys.stdin.read()
 """
-"""A scheduler and two workers, in one process: to import Dask takes longer than all the runs."""
+"""A scheduler and two workers share a process, because importing Dask is slower than the runs."""
 
 
 @pytest.fixture(scope="module")
@@ -190,12 +192,12 @@ def dask_address(_dask_is_imported: None) -> Iterator[str]:
         try:
             yield cluster.stdout.readline().strip()
         finally:
-            # Not gently: a worker that loses its scheduler while it ends may wait for it for ever.
+            # Skip the graceful shutdown: a worker that loses its scheduler meanwhile may hang
+            # forever.
             cluster.kill()
 
 
 def test_a_dask_cluster_gives_the_same_table(table: str, dask_address: str) -> None:
-    """Runs that two other processes played add up as if they had been played here."""
     on_dask = run_cli(*CAMPAIGN_ARGUMENTS, "--dask", dask_address)
 
     assert on_dask.returncode == 0, on_dask.stderr
@@ -203,7 +205,7 @@ def test_a_dask_cluster_gives_the_same_table(table: str, dask_address: str) -> N
 
 
 def test_a_dask_cluster_runs_a_custom_strategy(dask_address: str) -> None:
-    """Its workers import it as this machine does."""
+    """A strategy is a protocol mixin. The Dask workers must import it by name."""
     arguments = (
         "simulate",
         "--runs",
@@ -220,7 +222,6 @@ def test_a_dask_cluster_runs_a_custom_strategy(dask_address: str) -> None:
 
 
 def test_a_dask_cluster_finds_the_same_violation(violation: str, dask_address: str) -> None:
-    """A violation travels back whole: the diagram and the command are the same."""
     on_dask = run_cli(*BUGGY_CAMPAIGN_ARGUMENTS, "--dask", dask_address)
 
     assert (on_dask.returncode, on_dask.stdout) == (1, violation), on_dask.stderr
@@ -229,7 +230,6 @@ def test_a_dask_cluster_finds_the_same_violation(violation: str, dask_address: s
 @pytest.mark.usefixtures("_dask_is_imported")
 @pytest.mark.parametrize("form", ["127.0.0.1:{port}", "nonsense://127.0.0.1:{port}"])
 def test_an_unreachable_dask_cluster_is_reported(form: str) -> None:
-    """A sentence with the address, and exit 2; nothing was run."""
     with socket.socket() as not_listening:
         not_listening.bind(("127.0.0.1", 0))
         address = form.format(port=not_listening.getsockname()[1])

@@ -1,4 +1,12 @@
-"""Celery on real servers, as docs/celery.md describes it."""
+"""
+Tests of Celery with real multipaxos servers as its Redis broker (see docs/celery.md).
+
+Celery connects through our proxy, or through the adapter ``celery_multipaxos``. The adapter extends
+Celery's Sentinel transport, and keeps a fetched task in the list "taken" until it is recorded as
+unacknowledged.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import subprocess
 from collections.abc import Iterator
@@ -34,7 +42,7 @@ PREFIX = "shop/"
 
 @pytest.mark.parametrize("has_proxy", [True, False], ids=["proxy", "adapter"])
 def test_no_task_is_lost_when_the_master_is_killed(tmp_path: Path, has_proxy: bool) -> None:
-    """It runs ``make celery``, with fewer tasks, on the ports of this run."""
+    """The program does what ``make celery`` does, with fewer tasks."""
     program = FAILOVER_PROGRAM.format(
         ports=processes.PORTS, directory=str(tmp_path), has_proxy=has_proxy
     )
@@ -54,7 +62,7 @@ def test_no_task_is_lost_when_the_master_is_killed(tmp_path: Path, has_proxy: bo
 
 @pytest.fixture(scope="module")
 def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    """Give the port of a lone server."""
+    """Yield the client port of a one-server cluster."""
     with Processes(tmp_path_factory.mktemp("celery")) as started:
         servers = Multipaxos(started, processes.loopback_servers("A"))
         servers.start_all()
@@ -63,7 +71,7 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
 
 @pytest.fixture
 def store(port: int) -> Iterator[redis.Redis]:
-    """Give a client of the server, which is empty."""
+    """Flush the server, and yield a client."""
     with redis.Redis("127.0.0.1", port) as client:
         client.flushall()
         yield client
@@ -79,7 +87,6 @@ def connect(port: int, transport: Any = celery_multipaxos.Transport) -> Any:
 def test_the_adapter_fetches_by_priority_and_round_robin_across_queues(
     port: int, store: redis.Redis, no_ack: bool
 ) -> None:
-    """The order is kombu's own, and nothing stays behind."""
     queues = [kombu.Queue(name, routing_key=name) for name in ("a", "b")]
     bodies: list[str] = []
 
@@ -102,7 +109,7 @@ def test_the_adapter_fetches_by_priority_and_round_robin_across_queues(
 def test_only_the_adapter_keeps_a_task_whose_reply_is_lost(
     port: int, store: redis.Redis, monkeypatch: pytest.MonkeyPatch, transport: Any, kept: int
 ) -> None:
-    """If Celery's own transport ever keeps it too, the adapter can do without its fetch."""
+    """If Celery's own transport ever keeps the task too, the adapter's fetch can be removed."""
     monkeypatch.setattr(celery_multipaxos, "ABANDONED_SECONDS", -1)
     with connect(port, transport) as worker:
         worker.Producer().publish("task", routing_key="a")
@@ -123,7 +130,8 @@ def test_the_adapter_retries_storing_a_result_while_over_quota(
     port: int, store: redis.Redis, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An error would make the worker run the task again."""
-    for _ in range(34):  # A result of an unknown name may use half of the reserve of 64 MiB.
+    # Writes to unrecognized keys may use half of the 64 MiB reserve above the quota. Exceed that.
+    for _ in range(34):
         store.rpush("large", "x" * 2**20)
     with multipaxos.connect(f"127.0.0.1:{port}") as admin:
         admin.set_rule("quota_mib", 1)

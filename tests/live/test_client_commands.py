@@ -1,4 +1,11 @@
-"""The commands for clients, and the shell, against three real servers."""
+"""
+Tests of the CLI's client commands (get, set, watch, shell and others) on three real servers.
+
+The cluster is named "live". Its state machine is "register" (one value that needs no key) or
+"dictionary" (key-value).
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import json
 import os
@@ -27,13 +34,12 @@ pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 @pytest.fixture(scope="module")
 def dictionary(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    """Three servers that keep a dictionary, for the tests of this file that end none of them."""
     with running_quiet_cluster(tmp_path_factory.mktemp("dictionary"), "dictionary") as cluster:
         yield cluster
 
 
 def cli_command(cluster: LiveCluster, name: str, *arguments: str) -> list[str]:
-    """Return the words of a command on *cluster*."""
+    """Return the argv that runs the subcommand *name* against *cluster*."""
     options = ["--config", str(cluster.config_path), "--timeout", str(WAIT_SECONDS_MAX)]
     return [sys.executable, "-m", "multipaxos", name, *options, *arguments]
 
@@ -60,7 +66,6 @@ def output_and_exit_code(cluster: LiveCluster, *arguments: str) -> tuple[str, in
 
 
 def test_the_commands_work_on_a_register(tmp_path: Path) -> None:
-    """Each command, on servers as they are by default."""
     with running_quiet_cluster(tmp_path, "register") as cluster:
         assert output_and_exit_code(cluster, "get") == ("no value has been set yet", 0)
         assert output_and_exit_code(cluster, "cas", "--absent", "one") == ("done", 0)
@@ -86,7 +91,6 @@ def test_the_commands_work_on_a_register(tmp_path: Path) -> None:
 
 
 def test_the_commands_work_on_a_dictionary(dictionary: LiveCluster) -> None:
-    """Each command, on servers that keep texts by key."""
     assert output_and_exit_code(dictionary, "set", "k", "v", "--nx") == ("done", 0)
     assert output_and_exit_code(dictionary, "set", "k", "w", "--nx") == (
         "not done: the key exists",
@@ -117,7 +121,6 @@ def test_the_commands_work_on_a_dictionary(dictionary: LiveCluster) -> None:
 
 
 def test_the_shell_reads_from_a_pipe(dictionary: LiveCluster) -> None:
-    """Commands in, results out; ``status`` and ``help`` are there, too."""
     stdin = "set p 1\nincr p\nincr q r\nstatus\nhelp incr\ndel p\n"
 
     result = run_cli(dictionary, "shell", stdin=stdin)
@@ -136,10 +139,9 @@ def test_the_shell_reads_from_a_pipe(dictionary: LiveCluster) -> None:
 
 
 class BackgroundCommand:
-    """A command that runs beside the test; what it printed is read by a thread."""
+    """A background process whose output a thread collects in ``lines``."""
 
     def __init__(self, argv: list[str]) -> None:
-        """Start it."""
         self.lines: list[str] = []
         self.process = subprocess.Popen(
             argv,
@@ -147,7 +149,6 @@ class BackgroundCommand:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            # Who is run in the background ignores SIGINT, and so would its child.
         )
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
@@ -172,7 +173,6 @@ class BackgroundCommand:
         return code
 
     def kill(self) -> None:
-        """End it, if it has not ended."""
         self.process.kill()
         self.wait_for_exit()
 
@@ -184,7 +184,6 @@ class BackgroundCommand:
 
 
 def test_a_watch_and_a_shell_outlive_their_server(tmp_path: Path) -> None:
-    """When the server that they ask gets kill -9, the watch misses nothing, the shell goes on."""
     with running_quiet_cluster(tmp_path, "register") as cluster:
         cluster.propose("A", "before")
         watch = BackgroundCommand(cli_command(cluster, "watch", "--count", "4"))
@@ -217,7 +216,6 @@ def test_a_watch_and_a_shell_outlive_their_server(tmp_path: Path) -> None:
 
 
 def test_an_interrupted_watch_ends_quietly(dictionary: LiveCluster) -> None:
-    """Ctrl+C: exit code 130, and no traceback."""
     watch = BackgroundCommand(cli_command(dictionary, "watch"))
     try:
         watch.wait_for("until Ctrl+C")
@@ -237,22 +235,21 @@ class Terminal:
     """The shell on a pseudo-terminal, and what is on its screen so far."""
 
     def __init__(self, cluster: LiveCluster, home: Path, *, columns: int = 100) -> None:
-        """Start it; its history lies below *home*."""
         self.screen = ""
         self._controller_fd, terminal_fd = pty.openpty()
         termios.tcsetwinsize(terminal_fd, (30, columns))
-        # The other end of a real terminal would say where the cursor is.
+        # Disable cursor position requests (CPR), which only a real terminal would answer.
         variables = {"TERM": "xterm", "XDG_STATE_HOME": str(home), "PROMPT_TOOLKIT_NO_CPR": "1"}
         self.process = subprocess.Popen(
             cli_command(cluster, "shell"),
             env={**os.environ, **variables},
-            # Ctrl+C is a signal for those whose terminal it is.
+            # Ctrl+C sends SIGINT only if this is the process's controlling terminal.
             preexec_fn=lambda: os.login_tty(terminal_fd),  # noqa: PLW1509
         )
         os.close(terminal_fd)
 
     def type(self, text: str) -> None:
-        """Press keys; what was on the screen before is forgotten."""
+        """Clear the recorded screen, and type *text*."""
         self.screen = ""
         os.write(self._controller_fd, text.encode())
 
@@ -266,7 +263,7 @@ class Terminal:
 
     def wait_for_exit(self) -> int:
         """Wait for the end, and return the exit code."""
-        # What it still writes must be read, or it could not end.
+        # Drain the output, or the shell could block before it exits.
         with suppress(OSError):
             while os.read(self._controller_fd, 65_536):
                 pass
@@ -284,7 +281,6 @@ class Terminal:
 def test_the_prompt_has_completion_hints_and_history(
     dictionary: LiveCluster, tmp_path: Path
 ) -> None:
-    """Names are completed from what the servers can do; Ctrl+C gives a line up, Ctrl+D ends."""
     with Terminal(dictionary, tmp_path) as terminal:
         terminal.wait_for("cluster live: dictionary")
         terminal.wait_for("live>")
@@ -321,7 +317,6 @@ def test_the_prompt_has_completion_hints_and_history(
 def test_the_shell_works_if_its_history_cannot_be_saved(
     dictionary: LiveCluster, tmp_path: Path
 ) -> None:
-    """Where the history cannot be kept, that is said, and no more than that is lost."""
     home = tmp_path / "file"
     home.write_text("no directory")
     with Terminal(dictionary, home, columns=40) as terminal:
@@ -333,7 +328,6 @@ def test_the_shell_works_if_its_history_cannot_be_saved(
 
 @pytest.mark.parametrize("options", [(), ("--stale",)])
 def test_get_raw_prints_the_exact_bytes(dictionary: LiveCluster, options: tuple[str, ...]) -> None:
-    """So a value can be piped into a file."""
     value = bytes(range(256)) + "é\n".encode()
     with connect(dictionary.config_path, timeout_seconds=WAIT_SECONDS_MAX) as store:
         store.set("raw", value)
@@ -349,7 +343,6 @@ def test_get_raw_prints_the_exact_bytes(dictionary: LiveCluster, options: tuple[
 def test_the_locks_command_tolerates_malformed_lock_values(
     dictionary: LiveCluster, options: tuple[str, ...]
 ) -> None:
-    """Values that only resemble a lock's are shown as far as they make sense."""
     lock_template = '{"holder": "ann\\ud800", "hold": "1", "since": %s}'
     malformed_values: list[str | bytes] = [
         "[" * 100_000,

@@ -1,4 +1,11 @@
-"""The client library with real servers: failover, retries, watches."""
+"""
+Tests of the Python client against real servers: failover, retries and watches.
+
+``Value`` and ``AsyncValue`` are the client classes, and ``Chosen`` is the outcome of a committed
+command. The state machine is "register" (one value that needs no key) or "dictionary" (key-value).
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import asyncio
 import threading
@@ -24,7 +31,7 @@ def _connect(cluster: LiveCluster) -> Value:
 
 
 def _wait_for_master(cluster: LiveCluster) -> str:
-    """Return who holds a master's lease, as soon as somebody does."""
+    """Wait until a server holds the master lease, and return its id."""
     masters: list[str] = []
 
     def has_master() -> bool:
@@ -39,7 +46,6 @@ def _wait_for_master(cluster: LiveCluster) -> str:
 
 
 def test_register_is_set_read_and_compared(tmp_path: Path) -> None:
-    """The methods of a register do what they say, and the outcomes have links."""
     with running_quiet_cluster(tmp_path, "register") as cluster, _connect(cluster) as store:
         assert store.get() is None
         assert store.compare_and_set(None, "first")
@@ -56,7 +62,6 @@ def test_register_is_set_read_and_compared(tmp_path: Path) -> None:
 
 
 def test_dictionary_is_used_through_its_methods(tmp_path: Path) -> None:
-    """The methods of a dictionary do what they say."""
     with running_quiet_cluster(tmp_path, "dictionary") as cluster, _connect(cluster) as store:
         assert store.set("k", "v", nx=True)
         assert not store.set("k", "w", nx=True)
@@ -71,11 +76,7 @@ def test_dictionary_is_used_through_its_methods(tmp_path: Path) -> None:
 
 
 def test_a_failover_under_threads_applies_each_request_once(tmp_path: Path) -> None:
-    """
-    Under load from several threads the master dies: every request is done, and once.
-
-    An increment that was lost, or was done twice by a retry, would show in the sum.
-    """
+    """A lost increment, or one that a retry applied twice, would change the sum."""
     with running_quiet_cluster(tmp_path, "dictionary") as cluster, _connect(cluster) as store:
         store.set("n", "0")
         master = _wait_for_master(cluster)
@@ -103,8 +104,6 @@ def test_a_failover_under_threads_applies_each_request_once(tmp_path: Path) -> N
 def test_a_failover_applies_each_coalesced_call_once(
     tmp_path: Path,
 ) -> None:
-    """Each caller gets a distinct sum, and the total is exact."""
-
     async def main(cluster: LiveCluster, master: str) -> tuple[list[int], str | None]:
         sums: list[int] = []
         halfway = asyncio.Event()
@@ -130,7 +129,6 @@ def test_a_failover_applies_each_coalesced_call_once(
 
 
 def test_watch_sees_each_value_once_through_a_failover(tmp_path: Path) -> None:
-    """The server that tells the changes is killed: the watch goes on, in order, without a gap."""
     with running_quiet_cluster(tmp_path, "register") as cluster, _connect(cluster) as store:
         store.set("before")
         changes = store.watch()
@@ -162,8 +160,6 @@ def test_watch_sees_each_value_once_through_a_failover(tmp_path: Path) -> None:
 
 
 def test_the_asyncio_client_survives_a_failover(tmp_path: Path) -> None:
-    """A watch beside it sees every change."""
-
     async def main(cluster: LiveCluster) -> tuple[list[int], list[str | None]]:
         seen: list[str | None] = []
         async with (

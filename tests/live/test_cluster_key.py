@@ -1,4 +1,11 @@
-"""Servers that run without a key get their first one, and another one, without a restart."""
+"""
+Tests of adding and rotating the cluster key, the shared secret that protects peer traffic.
+
+``keygen --running`` creates the first key for a running cluster, and each ``--next`` advances the
+key file by one step. After each step, the operator copies the file to every host.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import shutil
 from pathlib import Path
@@ -16,7 +23,6 @@ pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
 def test_a_cluster_key_is_added_and_rotated_without_restarts_or_lost_writes(tmp_path: Path) -> None:
-    """As an operator does it: a step at a time, and after each a copy to one host after another."""
     cluster = LiveCluster(tmp_path, master=True)
     hosts = {uid: tmp_path / f"host {uid}" for uid in UIDS}
     key_file = tmp_path / "cluster.key"

@@ -1,4 +1,11 @@
-"""A real cluster behind the lab: it takes faults from the page, and ends with the lab."""
+"""
+Tests of ``multipaxos cluster --lab``: real servers, with a web page (the lab) to inject faults.
+
+The tests call the page's HTTP API. "live" polls for trace events, and "live/freeze" turns them into
+a replayable run. A "wires" event lists the blocked network paths.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import json
 import os
@@ -25,10 +32,9 @@ URL_PATTERN = re.compile(r"(http://127\.0\.0\.1:\d+)/\?token=(\S+)\n")
 
 
 class LabProcess:
-    """A cluster that was started with ``--lab``, and what its page can ask for."""
+    """A ``multipaxos cluster --lab`` process with three servers, and a client for its API."""
 
     def __init__(self, directory: Path) -> None:
-        """Start three servers on free ports, and wait for the link."""
         config = Config(cluster="lab", servers=loopback_servers("ABC"))
         path = directory / "cluster.toml"
         write_config(path, config)
@@ -53,8 +59,8 @@ class LabProcess:
 
     @property
     def printed(self) -> str:
-        """What was printed so far."""
-        # Opened anew: a seek in the file that the lab inherited would make it overwrite its lines.
+        # Reopen the file: a seek on the descriptor that the lab inherited would make it overwrite
+        # its output.
         return self.output_path.read_text(encoding="utf-8")
 
     @property
@@ -65,7 +71,7 @@ class LabProcess:
         ]
 
     def call_api(self, name: str, **body: Any) -> Any:
-        """Ask as the page does."""
+        """Post *body* to the API endpoint *name*, and return the reply."""
         request = urllib.request.Request(  # noqa: S310 - of the test's own server
             f"{self.address}/api/{name}",
             data=json.dumps(body).encode(),
@@ -75,12 +81,12 @@ class LabProcess:
             return json.load(reply)
 
     def perform(self, **body: Any) -> str:
-        """Ask for a fault, and return what is said of it."""
+        """Request a fault or a write, and return the reply's message."""
         message: str = self.call_api("live/fault", **body)["text"]
         return message
 
     def wait_for(self, condition: Callable[[Mapping[str, Any]], bool]) -> None:
-        """Look at the cluster until *condition* holds of what is told."""
+        """Poll the cluster's state, collecting its events, until *condition* holds."""
 
         def poll() -> bool:
             state = self.call_api("live", since=self.next_event_index)
@@ -91,14 +97,13 @@ class LabProcess:
         assert wait_until(poll, seconds=WAIT_SECONDS), self.printed
 
     def set(self, server: str, value: str) -> None:
-        """Have *server* set *value*, however often it must be asked."""
+        """Write *value* through *server*, retrying until it succeeds."""
         assert wait_until(
             lambda: "has set" in self.perform(action="propose", server=server, value=value),
             seconds=WAIT_SECONDS,
         ), self.printed
 
     def stop(self) -> None:
-        """End it, if it has not ended."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGINT)
             self.process.wait(WAIT_SECONDS)
@@ -106,14 +111,13 @@ class LabProcess:
 
 @pytest.fixture
 def lab(tmp_path: Path) -> Iterator[LabProcess]:
-    """Start a lab, and end it in any case."""
     lab = LabProcess(tmp_path)
     yield lab
     lab.stop()
 
 
 def is_running(pid: int) -> bool:
-    """Tell whether the process *pid* exists, and is no zombie that nobody has waited for."""
+    """Return whether the process *pid* exists and is not a zombie."""
     try:
         state = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()[0]
     except OSError:
@@ -122,9 +126,8 @@ def is_running(pid: int) -> bool:
 
 
 def test_a_real_cluster_recovers_from_faults_injected_by_the_page(lab: LabProcess) -> None:
-    """Kills, restarts, pauses and partitions are all reported, and can be replayed as a run."""
     lab.set("A", "first")
-    # Killed without a state to come back to, it would need both others; one will stand still.
+    # Without saved state, B would need both other servers to rejoin, and C will be paused.
     lab.wait_for(lambda _: any(_is_saved(event, "B") for event in lab.events))
 
     lab.perform(action="kill", server="B")
@@ -164,7 +167,6 @@ def _is_healed_value_chosen(event: Mapping[str, Any]) -> bool:
 
 
 def test_an_invalid_action_is_refused_and_the_cluster_continues(lab: LabProcess) -> None:
-    """The error says why."""
     with pytest.raises(urllib.error.HTTPError) as error:
         lab.perform(action="restart", server="A")
 
@@ -173,7 +175,6 @@ def test_an_invalid_action_is_refused_and_the_cluster_continues(lab: LabProcess)
 
 
 def test_the_page_keeps_updating_while_a_request_is_unanswered(lab: LabProcess) -> None:
-    """Without a quorum no answer comes, so the lab does not wait for one."""
     lab.set("A", "x")
     for server in "BC":
         lab.perform(action="kill", server=server)
@@ -185,7 +186,7 @@ def test_the_page_keeps_updating_while_a_request_is_unanswered(lab: LabProcess) 
 
 
 def test_a_paused_server_does_not_block_the_lab(lab: LabProcess) -> None:
-    """However often the network changes meanwhile; it learns of the last change in the end."""
+    """The many network changes would fill the pipe to the paused server."""
     lab.perform(action="pause", server="C")
     blocked = [[sender, receiver] for sender in "ABC" for receiver in "ABC" if sender != receiver]
 
@@ -205,7 +206,6 @@ def _is_dropped_between(event: Mapping[str, Any], sender: str, receiver: str) ->
 
 
 def test_ctrl_c_ends_all_servers_even_a_paused_one(lab: LabProcess) -> None:
-    """Nothing is left behind."""
     lab.set("A", "x")
     lab.perform(action="pause", server="B")
 
@@ -216,7 +216,6 @@ def test_ctrl_c_ends_all_servers_even_a_paused_one(lab: LabProcess) -> None:
 
 
 def test_a_lab_under_nohup_outlives_its_terminal(tmp_path: Path) -> None:
-    """As a cluster without a page does."""
     with sighup_disposition(signal.SIG_IGN):
         lab = LabProcess(tmp_path)
     try:
@@ -229,7 +228,6 @@ def test_a_lab_under_nohup_outlives_its_terminal(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("unforked")
 def test_no_server_outlives_a_lab_that_is_killed(lab: LabProcess) -> None:
-    """Each sees the end of its standard input; even a paused one exits."""
     lab.set("A", "x")
     lab.perform(action="pause", server="B")
     pids = lab.pids
@@ -242,7 +240,6 @@ def test_no_server_outlives_a_lab_that_is_killed(lab: LabProcess) -> None:
 
 
 def test_a_port_in_use_is_reported_and_no_server_is_left(lab: LabProcess, tmp_path: Path) -> None:
-    """The second lab ends with a sentence and an exit code."""
     port = lab.address.rpartition(":")[2]
     config = Config(cluster="other", servers=loopback_servers("ABC"))
     write_config(tmp_path / "other.toml", config)

@@ -1,4 +1,12 @@
-"""The commands against real servers."""
+"""
+Tests of the CLI (client, status, history, cluster, demo) against real servers.
+
+The cluster is named "live", and ``propose`` writes its one replicated value. The root scripts are
+server.py and client.py in the repository's root, which learners may mistake for the teaching
+implementation in example/.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import json
 import os
@@ -20,7 +28,7 @@ pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    """Three servers with master leases, for the tests of this file that end none of them."""
+    """Yield three servers with master leases, shared by the tests that kill no server."""
     with running_cluster(tmp_path_factory.mktemp("commands"), master=True) as cluster:
         cluster.propose("A", "first")
         yield cluster
@@ -41,7 +49,6 @@ def run_cli(
 
 
 def test_client_prints_the_link_that_holds_its_value(cluster: LiveCluster) -> None:
-    """``client`` prints where the value is, and ``get`` and ``history`` find it there."""
     proposed = run_cli(cluster, "client", "B", "hello world")
 
     assert proposed.returncode == 0
@@ -56,7 +63,6 @@ def test_client_prints_the_link_that_holds_its_value(cluster: LiveCluster) -> No
 
 
 def test_commands_for_another_cluster_touch_nothing(cluster: LiveCluster, tmp_path: Path) -> None:
-    """With the configuration of another cluster nothing is written or read: exit code 2."""
     wrong_config = tmp_path / "wrong.toml"
     write_config(wrong_config, replace(cluster.config, cluster="wrong"))
     before = cluster.status("A")["value"]
@@ -83,7 +89,6 @@ def test_commands_for_another_cluster_touch_nothing(cluster: LiveCluster, tmp_pa
 
 
 def test_history_fails_over_from_an_unresponsive_server(cluster: LiveCluster) -> None:
-    """A server that takes connections and answers nothing leaves time to ask the next one."""
     os.kill(cluster.processes["A"].pid, signal.SIGSTOP)
     try:
         result = run_cli(cluster, "history", "--timeout", "3")
@@ -91,12 +96,11 @@ def test_history_fails_over_from_an_unresponsive_server(cluster: LiveCluster) ->
         os.kill(cluster.processes["A"].pid, signal.SIGCONT)
 
     assert result.returncode == 0
-    # Which links the next one has depends on how early it was there.
+    # Which links the next server has depends on when it joined.
     assert result.stdout.startswith("link")
 
 
 def test_status_shows_one_master(cluster: LiveCluster) -> None:
-    """``status`` shows each server, and one of them holds the lease that the others respect."""
     cluster.propose("A", "a long value that has its room")
     cluster.wait_for_status("A", lambda status: bool(status["lease"]))
 
@@ -111,7 +115,6 @@ def test_status_shows_one_master(cluster: LiveCluster) -> None:
 
 
 def test_no_wait_sends_and_exits(cluster: LiveCluster) -> None:
-    """``client --no-wait`` ends at once; the value is chosen all the same."""
     result = run_cli(cluster, "client", "A", "fire and forget", "--no-wait")
 
     assert result.returncode == 0
@@ -119,7 +122,6 @@ def test_no_wait_sends_and_exits(cluster: LiveCluster) -> None:
 
 
 def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
-    """With two of three servers dead nothing can be chosen: the client says that it cannot know."""
     with running_cluster(tmp_path, master=False) as cluster:
         cluster.propose("A", "before")
         cluster.kill("B", "C")
@@ -134,7 +136,7 @@ def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
         assert "Nothing was sent" in unreached.stderr
         assert status.returncode == 0
         assert status.stdout.count("not reachable") == 2
-        # What could not be known comes to pass when the others return.
+        # The write with the unknown outcome is chosen when the other servers return.
         cluster.start("B", "C")
         cluster.wait_for_status("B", lambda server_status: server_status.get("value") == "perhaps")
         cluster.kill(*UIDS)
@@ -142,7 +144,6 @@ def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
 
 
 def test_a_client_reports_that_bootstrap_waits_for_a_missing_server(tmp_path: Path) -> None:
-    """A new cluster needs all its servers once. When the last one comes, the value is chosen."""
     cluster = LiveCluster(tmp_path, master=False)
     command = [sys.executable, "-m", "multipaxos", "client", "A", "early", "--timeout", "600"]
     command += ["--config", str(cluster.config_path)]
@@ -166,7 +167,6 @@ def test_a_client_reports_that_bootstrap_waits_for_a_missing_server(tmp_path: Pa
 
 
 def test_cluster_runs_servers_and_ends_them(tmp_path: Path) -> None:
-    """``cluster`` starts its servers, tells whose each line is, and ends them all with itself."""
     setup = LiveCluster(tmp_path, master=False)
     output = tmp_path / "output"
     options = [*setup.options[:4], "--master", "--verbose"]
@@ -209,7 +209,6 @@ def test_cluster_runs_servers_and_ends_them(tmp_path: Path) -> None:
 
 
 def test_demo_passes() -> None:
-    """The demo verifies all its steps, however busy the machine is."""
     demo = subprocess.run(
         [sys.executable, "-m", "multipaxos", "demo"],
         capture_output=True,
@@ -227,7 +226,6 @@ def test_demo_passes() -> None:
 
 
 def test_sighup_stops_the_demo_and_removes_its_servers_and_files(tmp_path: Path) -> None:
-    """SIGHUP ends the demo as Ctrl+C does: its servers end, and its directory is removed."""
     with sighup_disposition(signal.SIG_DFL):  # The tests themselves may run under nohup.
         demo = subprocess.Popen(
             [sys.executable, "-m", "multipaxos", "demo"],
@@ -254,7 +252,6 @@ def test_sighup_stops_the_demo_and_removes_its_servers_and_files(tmp_path: Path)
 
 @pytest.mark.parametrize("command", ["server", "client"])
 def test_the_help_of_a_root_script_points_to_the_example(command: str) -> None:
-    """A learner who comes for the example finds these two files first."""
     script = Path(__file__).parents[2] / f"{command}.py"
 
     printed = subprocess.check_output([sys.executable, script, "--help"], text=True, timeout=60)
@@ -264,7 +261,6 @@ def test_the_help_of_a_root_script_points_to_the_example(command: str) -> None:
 
 
 def test_the_root_server_script_first_prints_where_the_example_is() -> None:
-    """On standard error, whatever becomes of its start."""
     command = [sys.executable, str(Path(__file__).parents[2] / "server.py"), "--no-such-option"]
 
     result = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -273,7 +269,6 @@ def test_the_root_server_script_first_prints_where_the_example_is() -> None:
 
 
 def test_the_root_script_is_the_client_command(cluster: LiveCluster) -> None:
-    """``python client.py`` is ``multipaxos client``."""
     client = subprocess.run(
         [sys.executable, "client.py", "A", "short", "--config", str(cluster.config_path)],
         capture_output=True,

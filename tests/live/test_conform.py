@@ -1,4 +1,13 @@
-"""The traces of real servers, killed and started again, are held against the invariants."""
+"""
+Tests of ``multipaxos conform``, which checks real servers' traces against the invariants.
+
+Its report numbers the invariants (I9, I10, ...), and says "not judged" for those it could not
+check. OneReader means that at most one server at a time serves reads under a lease. ``--edn``
+exports a Jepsen history. A server hands busy connections off to its I/O worker, which batches their
+requests.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import socket
 import subprocess
@@ -32,19 +41,17 @@ class TracedCluster(LiveCluster):
     """Three servers, each with a trace of its own."""
 
     def trace_path(self, uid: str) -> Path:
-        """Return the file of *uid*."""
         return self.directory / f"{uid}.ndjson"
 
     @override
     def start(self, *uids: str, options: Sequence[str] = (), **process_options: Any) -> None:
-        """Start servers that trace."""
         for uid in uids:
             tracing = [*options, "--quiet", "--trace", str(self.trace_path(uid))]
             super().start(uid, options=tracing, **process_options)
 
 
 def write_and_read(client: Client, name: str, count: int) -> None:
-    """Write and read by turns; a write that nobody answers is left as it is."""
+    """Alternate writes and reads, ignoring their outcomes."""
     for number in range(count):
         client.propose(f"{name}-{number}", timeout_seconds=10.0)
         client.get(timeout_seconds=10.0)
@@ -54,7 +61,6 @@ def write_and_read(client: Client, name: str, count: int) -> None:
 def test_killed_servers_and_their_clients_keep_every_invariant(
     tmp_path: Path, *, master: bool
 ) -> None:
-    """Each server is killed and started again under load; then the traces are judged."""
     cluster = TracedCluster(tmp_path, master=master)
     try:
         cluster.start(*UIDS)
@@ -97,7 +103,6 @@ def test_killed_servers_and_their_clients_keep_every_invariant(
 
 @pytest.mark.skipif(sys.platform != "linux", reason="workers need Linux")
 def test_a_traced_server_batches_writes_and_reads_and_stays_linearizable(tmp_path: Path) -> None:
-    """It coalesces the writes and the reads of its I/O worker, and the trace shows both."""
     cluster = TracedCluster(tmp_path, master=True)
     with ExitStack() as stack:
         stack.callback(cluster.close)
@@ -113,10 +118,8 @@ def test_a_traced_server_batches_writes_and_reads_and_stays_linearizable(tmp_pat
             return any(text in cluster.trace_path(uid).read_bytes() for uid in UIDS)
 
         def has_traced_batches() -> bool:
-            for command in (
-                ("SET", "key", "value"),
-                ("EXISTS", "key"),
-            ) * UNPIPELINED_BEFORE_HAND_OFF:
+            commands = (("SET", "key", "value"), ("EXISTS", "key"))
+            for command in commands * UNPIPELINED_BEFORE_HAND_OFF:
                 for client in clients:
                     client.sendall(request(*command))
                 assert {reader.readline() for reader in replies} <= {b"+OK\r\n", b":1\r\n"}
@@ -131,7 +134,7 @@ def test_a_traced_server_batches_writes_and_reads_and_stays_linearizable(tmp_pat
 
 
 def test_a_pipeline_is_checked_as_one_operation(tmp_path: Path) -> None:
-    """They went through the chain together: nobody's command may lie between their commands."""
+    """A pipeline is replicated as a unit, so no other command may run between its commands."""
     cluster = TracedCluster(tmp_path, master=True)
     try:
         cluster.start(*UIDS)
@@ -178,7 +181,6 @@ def send_pipelines(cluster: LiveCluster, uid: str, number: int) -> None:
 
 
 def test_the_verdict_names_a_missing_trace(tmp_path: Path) -> None:
-    """The votes of that server are taken on trust."""
     cluster = TracedCluster(tmp_path, master=False)
     try:
         cluster.start(*UIDS)

@@ -1,7 +1,8 @@
-"""A server in a container, as far as the system's own tools can make one."""
+"""Tests a server as PID 1 of a minimal container, built with unshare."""
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -14,7 +15,7 @@ from multipaxos.instruments.cli.processes import ServerProcess, wait_until
 pytestmark = [pytest.mark.live]
 
 TOOLS = ("unshare", "nsenter", "mount", "sh")
-# All but the directory of the state is read-only.
+# Everything except the state directory is read-only.
 CONTAINER_COMMAND = (
     *("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-ec"),
     'mount --bind "$0" "$0"; mount -o remount,bind,ro /; exec "$@"',
@@ -22,7 +23,7 @@ CONTAINER_COMMAND = (
 
 
 def child_pids(pid: int) -> list[int]:
-    """Return the processes whose parent is *pid*, also those that have ended and are not buried."""
+    """Return the children of *pid*, including zombies."""
     text = Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="ascii")
     return [int(child) for child in text.split()]
 
@@ -32,7 +33,7 @@ def child_pids(pid: int) -> list[int]:
     reason="only root can make a container, with unshare and nsenter",
 )
 def test_a_server_can_be_the_first_process_of_a_container(tmp_path: Path) -> None:
-    """It needs no file but its state, reaps orphans, and exits on SIGTERM."""
+    """The server must write only to its state directory, reap orphans, and exit on SIGTERM."""
     cluster = LiveCluster(tmp_path, master=False)
     cluster.state_directory.mkdir(mode=0o700)
     program = (*CONTAINER_COMMAND, str(cluster.state_directory), sys.executable, "-m", "multipaxos")
@@ -46,7 +47,7 @@ def test_a_server_can_be_the_first_process_of_a_container(tmp_path: Path) -> Non
         subprocess.run([*enter, "sh", "-c", "(sleep 0 &)"], check=True)
         assert wait_until(lambda: child_pids(init_pid) == [], seconds=WAIT_SECONDS_MAX)
 
-        os.kill(init_pid, 15)
+        os.kill(init_pid, signal.SIGTERM)
         assert wait_until(lambda: server.exit_code is not None, seconds=WAIT_SECONDS_MAX)
         assert server.exit_code == 0
     finally:

@@ -1,4 +1,11 @@
-"""Real servers are killed and started again: nothing that was acknowledged is lost."""
+"""
+Real servers lose no acknowledged write when they are killed and restarted.
+
+``propose`` and ``get`` write and read one replicated value through the named server. ``Chosen`` is
+the outcome of a committed write. A server logs "no memory" if it starts without saved state.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import threading
 from pathlib import Path
@@ -14,7 +21,6 @@ with_and_without_master = pytest.mark.parametrize("master", [False, True], ids=[
 
 @with_and_without_master
 def test_every_server_sets_and_gets(tmp_path: Path, *, master: bool) -> None:
-    """A value set through any server is read through every server."""
     with running_cluster(tmp_path, master=master) as cluster:
         for uid in UIDS:
             cluster.propose(uid, f"from {uid}")
@@ -31,7 +37,6 @@ for_each_storage = pytest.mark.parametrize(
 def test_killed_server_returns_and_catches_up(
     tmp_path: Path, *, master: bool, storage: str
 ) -> None:
-    """The others go on without a killed server; it keeps its votes and learns what it missed."""
     with running_cluster(tmp_path, master=master, storage=storage) as cluster:
         cluster.propose("B", "before")
         cluster.kill("A")
@@ -49,7 +54,6 @@ def test_killed_server_returns_and_catches_up(
 def test_a_value_survives_a_crash_of_all_servers(
     tmp_path: Path, *, master: bool, storage: str
 ) -> None:
-    """All servers are killed at once; started again, they have the value and take the next."""
     with running_cluster(tmp_path, master=master, storage=storage) as cluster:
         first = cluster.propose("A", "survivor")
         cluster.kill(*UIDS)
@@ -60,7 +64,6 @@ def test_a_value_survives_a_crash_of_all_servers(
 
 
 def test_master_leases_can_be_switched_on_and_off(tmp_path: Path) -> None:
-    """A chain goes on when its servers are started with --master, and without it again."""
     cluster = LiveCluster(tmp_path, master=False)
     try:
         for number, options in enumerate([[], ["--master"], []]):
@@ -73,7 +76,7 @@ def test_master_leases_can_be_switched_on_and_off(tmp_path: Path) -> None:
 
 
 def test_servers_keep_their_storage_format_until_they_are_told_to_convert(tmp_path: Path) -> None:
-    """A killed server's newest saves are in SQLite's own log; they are converted, too."""
+    """A killed server's newest saves are in SQLite's write-ahead log, and must be converted too."""
     cluster = LiveCluster(tmp_path, master=False)
     runs = [(["--storage", "sqlite"], "sqlite3"), ([], "sqlite3"), (["--storage", "log"], "state")]
     try:
@@ -90,7 +93,6 @@ def test_servers_keep_their_storage_format_until_they_are_told_to_convert(tmp_pa
 
 
 def test_another_master_takes_over(tmp_path: Path) -> None:
-    """When the master is killed, another is elected once its lease is over."""
     with running_cluster(tmp_path, master=True) as cluster:
         cluster.propose("A", "old")
         cluster.wait_for_status("A", lambda status: bool(status.get("lease")))
@@ -106,7 +108,6 @@ def test_another_master_takes_over(tmp_path: Path) -> None:
 
 @with_and_without_master
 def test_restart_under_load_loses_nothing(tmp_path: Path, *, master: bool) -> None:
-    """While clients write, a server is killed and started: each acknowledged value has its link."""
     with running_cluster(tmp_path, master=master, options=["--quiet"]) as cluster:
         acknowledged: list[tuple[int, str]] = []
         unexpected: list[object] = []
@@ -169,6 +170,6 @@ def _assert_all_in_history(cluster: LiveCluster, acknowledged: list[tuple[int, s
             f"{value} is in {links_by_value.get(value)}, not in {number}"
         )
     last_set = max(number for numbers in links_by_value.values() for number in numbers)
-    # A link may hold several: the last of them stays.
+    # A link may contain several writes, and the last one wins.
     *_, newest = (value for value, numbers in links_by_value.items() if last_set in numbers)
     assert {cluster.get(uid) for uid in UIDS} == {newest}

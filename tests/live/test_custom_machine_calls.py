@@ -1,4 +1,10 @@
-"""On a user's own state machine, each call works, or says that it needs the built-in one."""
+"""
+With a custom state machine, each client method works or says that it needs the built-in one.
+
+``Seats`` is a custom state machine that books seats. Recipes are locks, queues and the like, and
+rules are replicated settings. ``ReplicatedValue`` and ``BlockingReplicatedValue`` are servers
+embedded in the application.
+"""
 
 import inspect
 from collections.abc import Callable, Iterator
@@ -53,8 +59,8 @@ def store(
 
 
 def test_key_methods_and_recipes_require_the_built_in_state_machine(store: Any) -> None:
-    """None of them waits, or returns a made-up answer."""
-    counts, queue = ReplicatedDict(store, type=int), recipes.Queue(store, key="k")
+    counts = ReplicatedDict(store, type=int)
+    queue = recipes.Queue(store, key="k")
     lock_classes = recipes.Lock, recipes.ReadLock, recipes.WriteLock, recipes.Election
     calls: list[Callable[[], Any]] = [
         *(
@@ -83,7 +89,6 @@ def test_key_methods_and_recipes_require_the_built_in_state_machine(store: Any) 
 def test_watches_and_admin_calls_work_with_a_custom_state_machine(
     store: Any, watched: dict[str, str]
 ) -> None:
-    """A watch gets what the machine's ``changes`` returns."""
     with store.watch(**watched) as changes:
         store.call("BOOK", "1A", str(watched))
         assert changes.next(WAIT_SECONDS_MAX).value == str(watched)
@@ -94,7 +99,6 @@ def test_watches_and_admin_calls_work_with_a_custom_state_machine(
 
 
 def test_a_key_watch_is_refused_if_the_state_machine_has_no_changes_method(tmp_path: Path) -> None:
-    """Without ``changes``, a machine names no key. Its whole state can be watched."""
     config = Config(cluster="main", servers=loopback_servers("A"), settings=SINGLE_SERVER_SETTINGS)
     with BlockingReplicatedValue("A", config, directory=tmp_path, state=WithoutChanges) as server:
         server.wait_until_ready()
@@ -106,9 +110,8 @@ def test_a_key_watch_is_refused_if_the_state_machine_has_no_changes_method(tmp_p
 
 
 def test_both_embedded_servers_declare_the_same_arguments() -> None:
-    """So mypy refuses only the misspelt ones."""
+    """Otherwise mypy would reject valid keyword arguments."""
     _, _, *keywords = inspect.signature(ReplicatedValue).parameters.values()
 
-    assert {
-        parameter.name: parameter.annotation for parameter in keywords
-    } == EmbeddedOptions.__annotations__
+    annotations = {parameter.name: parameter.annotation for parameter in keywords}
+    assert annotations == EmbeddedOptions.__annotations__

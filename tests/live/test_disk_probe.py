@@ -1,4 +1,9 @@
-"""Real servers that nobody asks for anything still find out whether their disks work."""
+"""
+Tests of an idle server's disk work: periodic probe writes, and finishing a checkpoint.
+
+The servers are embedded in the test's process. A server's ``birth`` is its incarnation id, which
+would change if it took its disk for an old copy and rejoined.
+"""
 
 import errno
 from pathlib import Path
@@ -16,7 +21,7 @@ pytestmark = pytest.mark.live
 def test_disk_probes_keep_the_state_and_do_not_trigger_rollback_detection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, storage: str
 ) -> None:
-    """The peers see the count of saves, which a probe raises like any save."""
+    """Peers detect a rollback by the save counter, which a probe increments like any save."""
     monkeypatch.setattr(node, "DISK_PROBE_SECONDS", 0)
 
     async def main() -> None:
@@ -63,7 +68,7 @@ def test_a_disk_failure_stops_an_idle_server(
 def test_an_idle_server_completes_its_unfinished_checkpoint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Until then it holds an old state in memory, and a second file on the disk."""
+    """An unfinished checkpoint keeps an old state in memory, and a second file on disk."""
     monkeypatch.setattr(node, "DISK_PROBE_SECONDS", float("inf"))
     monkeypatch.setattr(LogStorage, "replay_bytes", 1000)
 

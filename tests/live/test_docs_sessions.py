@@ -1,4 +1,11 @@
-"""The sessions that the documents show, typed into real terminals as it were."""
+"""
+Runs the manual's console sessions and Python programs on real servers, and compares the output.
+
+A code block's ``kind`` says how to run it: "console live" and "python live" need server processes,
+and "python embedded" starts its servers in-process.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import re
 import shlex
@@ -43,24 +50,18 @@ NORMALISATIONS = (
     (re.compile(r"told by [A-C]\b"), "told by WHOEVER CAME FIRST"),
     (re.compile(r"\s+"), " "),
 )
-"""
-What differs from run to run: names drawn at random, numbers, and the columns they widen; and which
-of several servers helps first.
-"""
+"""Masks what varies between runs: random ids, numbers, column widths, and who answers first."""
 
 PID_PATTERN = re.compile(r", process (\d+)$", re.MULTILINE)
-"""How a server says its process id."""
-
 LINK_LINE = re.compile(r"link \d+  .*")
 NOOP_LINK_LINE = re.compile(r"link \d+  nothing")
-"""A line of a list of links, and one of a link that a server closed for want of anything else."""
+"""A no-op link in a listing of links."""
 
 
 class Terminal:
     """A server, or a cluster, in a terminal of its own: its process, and what it printed."""
 
     def __init__(self, arguments: Sequence[str], directory: Path) -> None:
-        """Start ``multipaxos`` with *arguments*."""
         self.lines: list[str] = []
         self.process = subprocess.Popen(
             [sys.executable, "-m", "multipaxos", *arguments],
@@ -75,7 +76,7 @@ class Terminal:
         self._reader.start()
 
     def shows(self, expected: Sequence[str]) -> bool:
-        """Tell whether the *expected* lines were printed, in this order, maybe among others."""
+        """Return whether the *expected* lines were printed in order, possibly among others."""
         printed = iter([normalise(line) for line in self.lines])
         return all(normalise(line) in printed for line in expected)
 
@@ -95,19 +96,20 @@ class Terminal:
 
 
 class ConsoleSession:
-    """A person at the keyboard, who follows one document in *directory*."""
+    """Runs the commands and programs of one document in *directory*."""
 
     def __init__(self, directory: Path) -> None:
-        """Take free ports for the servers: the configured ones may be in use here."""
         self.directory = directory
         self.config = directory / "cluster.toml"
+        # Use free ports, because the documented ports may be taken.
         write_config(self.config, Config(cluster="main", servers=loopback_servers("ABC")))
         self.terminals: dict[str, Terminal] = {}
         self._uid_by_documented_pid: dict[str, str] = {}
 
     def type(self, step: ConsoleCommand) -> None:
         """Type the command, and compare what it prints with what the document shows."""
-        kill_match, remove_match = KILL.fullmatch(step.command), REMOVE.fullmatch(step.command)
+        kill_match = KILL.fullmatch(step.command)
+        remove_match = REMOVE.fullmatch(step.command)
         redis = REDIS_CLI.fullmatch(step.command)
         if redis:
             self._run_redis_cli(redis["port"], redis["rest"], step)
@@ -142,14 +144,14 @@ class ConsoleSession:
         return result.stdout.splitlines()
 
     def _port_mapping(self) -> dict[str, str]:
-        """Return the ports for clients of this session, by those that the documents show."""
+        """Map the documented client ports to this session's ports."""
         actual_ports = map(str, client_ports(load_config(self.config)))
         return dict(zip(map(str, client_ports(built_in_config())), actual_ports, strict=True))
 
     def _run_redis_cli(self, port: str, rest: str, step: ConsoleCommand) -> None:
         if shutil.which("redis-cli") is None:
             pytest.skip("needs Debian's redis-tools: apt-get install redis-tools")
-        # On a terminal it writes for people; here it would not.
+        # --no-raw selects the format that redis-cli uses on a terminal.
         command = ["redis-cli", "--no-raw", "-p", self._port_mapping()[port], *shlex.split(rest)]
         result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
         printed = result.stdout.splitlines()
@@ -161,7 +163,7 @@ class ConsoleSession:
         )
 
     def close(self) -> None:
-        """End what still runs."""
+        """Stop the remaining processes, and check that none printed a traceback."""
         for terminal in self.terminals.values():
             terminal.stop(signal.SIGTERM)
             assert not any("Traceback" in line for line in terminal.lines), terminal.lines
@@ -186,7 +188,7 @@ class ConsoleSession:
                 )
 
     def _start(self, name: str, arguments: Sequence[str], *, servers: int) -> Terminal:
-        """Start what runs until it is ended, and wait until its *servers* are ready."""
+        """Start a long-running command, and wait until *servers* servers are ready."""
         terminal = Terminal([*arguments, *self._extra_options(arguments[0])], self.directory)
         self.terminals[name] = terminal
 
@@ -198,7 +200,7 @@ class ConsoleSession:
         return terminal
 
     def _record_pid(self, uid: str, step: ConsoleCommand) -> None:
-        """Remember whose process id the document shows, and look whether it prints its own."""
+        """Map the documented pid to *uid*, and check that the server prints its real pid."""
         for documented_pid in PID_PATTERN.findall("\n".join(step.output)):
             terminal = self.terminals[uid]
             self._uid_by_documented_pid[documented_pid] = uid
@@ -235,12 +237,11 @@ def normalise(line: str) -> str:
 
 def output_matches(printed: Sequence[str], expected: Sequence[str]) -> bool:
     """
-    Tell whether *printed* is as *expected*, where a line ``...`` stands for any lines.
+    Return whether *printed* matches *expected*, in which a line ``...`` matches any lines.
 
-    Of a list of links, more may be empty than the document shows: on a busy machine a server that
-    waits in vain takes over, and closes what the one before had begun with ``nothing``. How many
-    such links there are is up to chance and says nothing about the commands; so in a list of links
-    a line ``link N  nothing`` too many is passed over. Those that are shown must be there.
+    A listing of links may have extra no-op lines (``link N  nothing``). On a busy machine, a server
+    may time out, take over, and fill an unfinished link with a no-op, so their number varies. The
+    no-op lines in *expected* are still required.
     """
     allows_extra_noops = any(LINK_LINE.fullmatch(line) for line in expected)
     return _lines_match(printed, expected, allows_extra_noops=allows_extra_noops)
@@ -263,7 +264,6 @@ def _lines_match(
 
 @pytest.fixture
 def session(tmp_path: Path) -> Iterator[ConsoleSession]:
-    """Return a person at the keyboard."""
     console = ConsoleSession(tmp_path)
     yield console
     console.close()
@@ -271,7 +271,6 @@ def session(tmp_path: Path) -> Iterator[ConsoleSession]:
 
 @pytest.mark.parametrize("document", DOCUMENTS)
 def test_console_sessions_match_the_documents(document: str, session: ConsoleSession) -> None:
-    """Each command, run in order, prints what the document shows."""
     for block in blocks_in(document):
         if block.kind == "console live":
             for name, text in files_defined_before(block).items():
@@ -301,7 +300,6 @@ def run_python_blocks(document: str, session: ConsoleSession, kind: str) -> None
 
 @pytest.mark.parametrize("document", documents_with("python live"))
 def test_a_program_prints_what_the_document_shows(document: str, session: ConsoleSession) -> None:
-    """A document's programs for clients run against three servers, one after the other."""
     text = "\n".join(block.text for block in blocks_in(document))
     kind = "dictionary" if "--state dictionary" in text else "register"
     for uid in "ABC":
@@ -314,12 +312,10 @@ def test_a_program_prints_what_the_document_shows(document: str, session: Consol
 def test_a_program_with_servers_inside_prints_what_the_document_shows(
     document: str, session: ConsoleSession
 ) -> None:
-    """Its configuration lies beside it, in cluster.toml."""
     run_python_blocks(document, session, "embedded")
 
 
 def test_output_matching_ignores_numbers_but_not_words_or_missing_lines() -> None:
-    """Numbers and random names may differ; words may not, and no line may be missing."""
     assert output_matches(["link 7  nothing"], ["link 4  nothing"])
     assert output_matches(["a", "b", "c"], ["a", "...", "c"])
     assert not output_matches(["a", "b"], ["a"])
@@ -328,7 +324,6 @@ def test_output_matching_ignores_numbers_but_not_words_or_missing_lines() -> Non
 
 
 def test_the_comparison_ignores_noop_links_only_in_a_list_of_links() -> None:
-    """They may be anywhere in it; but nothing else may be too many, or missing."""
     shown = ['link 3  "x"', "link 4  nothing", "link 5  a read"]
 
     assert output_matches(shown, shown)

@@ -1,4 +1,9 @@
-"""An embedded server's configuration, its patience, and the recipes on it through a restart."""
+"""
+Tests of an embedded server's configuration, timeouts and automatic restart.
+
+``BlockingReplicatedValue`` runs the server in a thread of the application. Recipes are the locks,
+elections, queues and cached configuration built on it.
+"""
 
 import socket
 import threading
@@ -35,7 +40,7 @@ A, B, _ = built_in_config().servers.values()
 
 
 @pytest.mark.parametrize(
-    "wrong, said",
+    "overrides, expected_text",
     [
         ({"cluster": "my shop"}, "cluster must be 1 to 32 letters"),
         ({"servers": {"A": A, "web-1.web": B}}, "not a valid server name"),
@@ -44,14 +49,16 @@ A, B, _ = built_in_config().servers.values()
         ({"settings": Settings(lease_seconds="2")}, "lease_seconds must be a number"),  # type: ignore[arg-type]
     ],
 )
-def test_a_configuration_that_cannot_work_is_refused(wrong: dict[str, Any], said: str) -> None:
-    """Its servers would wait for each other for ever, or crash later."""
-    with pytest.raises(ConfigError, match=said):
-        BlockingReplicatedValue("A", replace(built_in_config(), **wrong))
+def test_a_configuration_that_cannot_work_is_refused(
+    overrides: dict[str, Any], expected_text: str
+) -> None:
+    """Otherwise the servers would wait for each other forever, or crash later."""
+    with pytest.raises(ConfigError, match=expected_text):
+        BlockingReplicatedValue("A", replace(built_in_config(), **overrides))
 
 
 @pytest.mark.parametrize(
-    "odd, said",
+    "overrides, expected_text",
     [
         ({"cluster": "my shop", "servers": {"A": A}}, "cluster must be 1 to 32 letters"),
         ({"servers": {"A": B}}, "has the uid 'B'"),
@@ -67,15 +74,14 @@ def test_a_configuration_that_cannot_work_is_refused(wrong: dict[str, Any], said
     ],
 )
 def test_a_configuration_that_may_work_gets_a_warning(
-    odd: dict[str, Any], said: str, caplog: pytest.LogCaptureFixture
+    overrides: dict[str, Any], expected_text: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """An ordinary configuration gets none."""
     BlockingReplicatedValue("A", built_in_config())
     assert not caplog.text
 
-    BlockingReplicatedValue("A", replace(built_in_config(), **odd))
+    BlockingReplicatedValue("A", replace(built_in_config(), **overrides))
 
-    assert said in caplog.text
+    assert expected_text in caplog.text
 
 
 def test_state_dir_is_obeyed_unless_an_earlier_release_has_left_a_state(
@@ -104,7 +110,6 @@ def test_state_dir_is_obeyed_unless_an_earlier_release_has_left_a_state(
 
 
 def test_the_listen_option_overrides_the_configured_address(tmp_path: Path) -> None:
-    """The server listens there instead of at its configured address."""
     server_config = make_config("A").server("A")
     peer, client = (
         replace(address, host="127.0.0.2") for address in (server_config.peer, server_config.client)
@@ -124,7 +129,6 @@ def test_the_listen_option_overrides_the_configured_address(tmp_path: Path) -> N
 
 
 def test_waiting_until_ready_ends_after_its_timeout(tmp_path: Path) -> None:
-    """The error names the missing servers."""
     with (
         make_server(tmp_path, "A", make_config()) as store,
         pytest.raises(NotReachableError, match="is waiting for B, C"),
@@ -133,7 +137,6 @@ def test_waiting_until_ready_ends_after_its_timeout(tmp_path: Path) -> None:
 
 
 def test_recipes_carry_on_after_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A view follows again, and those who wait without a timeout go on waiting."""
     monkeypatch.setattr(supervisor, "RESTART_SECONDS", 0.5)
     halts: SimpleQueue[str] = SimpleQueue()
     seen: SimpleQueue[Any] = SimpleQueue()
@@ -156,6 +159,7 @@ def test_recipes_carry_on_after_a_restart(tmp_path: Path, monkeypatch: pytest.Mo
         ]
         for wait in waits:
             threading.Thread(target=lambda call=wait: seen.put(call()), daemon=True).start()
+        # Wait until each thread has created its recipe's wait queue, a key that ends in "#line".
         while len(store.call("KEYS", "*#line")) < len(waits):
             pass
 

@@ -1,4 +1,10 @@
-"""Servers inside a program: under asyncio, and under Twisted."""
+"""
+Tests of ``ReplicatedValue``, a server embedded in an asyncio or Twisted application.
+
+``state="dictionary"`` selects the key-value state machine, and ``set`` and ``get`` without a key
+use a single register. ``extra`` and ``without`` add and remove strategies (protocol mixins).
+``GATHERED_MAX`` is the most requests in one batch, and a link's "holds" is its content.
+"""
 
 import asyncio
 import doctest
@@ -42,7 +48,7 @@ pytestmark = pytest.mark.live
 
 
 def make_config(uids: str = "ABC") -> Config:
-    """Return a cluster on free ports, with short times."""
+    """Return a cluster configuration with free ports and short timeouts."""
     settings = Settings(**FAST_SETTINGS)  # type: ignore[arg-type]
     return Config(cluster="embedded", servers=loopback_servers(tuple(uids)), settings=settings)
 
@@ -56,7 +62,6 @@ def make_servers(directory: Path, uids: str = "ABC", **options: Any) -> list[Rep
 
 @asynccontextmanager
 async def running_servers(*stores: ReplicatedValue) -> AsyncIterator[None]:
-    """Run the servers."""
     try:
         for store in stores:
             await store.start()
@@ -67,7 +72,6 @@ async def running_servers(*stores: ReplicatedValue) -> AsyncIterator[None]:
 
 
 async def poll_until(condition: Callable[[], bool]) -> None:
-    """Wait for *condition*."""
     deadline = time.monotonic() + WAIT_SECONDS_MAX
     while not condition():
         assert time.monotonic() < deadline, "waited in vain"
@@ -75,8 +79,6 @@ async def poll_until(condition: Callable[[], bool]) -> None:
 
 
 def run_async(main: Awaitable[None]) -> None:
-    """Run *main* under asyncio."""
-
     async def run_it() -> None:
         await main
 
@@ -84,8 +86,6 @@ def run_async(main: Awaitable[None]) -> None:
 
 
 def test_three_servers_in_one_program_agree(tmp_path: Path) -> None:
-    """Each takes what is asked, and each sees what the others set."""
-
     async def main() -> None:
         a, b, c = stores = make_servers(tmp_path)
         async with running_servers(*stores):
@@ -102,7 +102,7 @@ def test_three_servers_in_one_program_agree(tmp_path: Path) -> None:
 
 
 def test_servers_in_a_program_may_have_other_strategies(tmp_path: Path) -> None:
-    """As those that a command starts."""
+    """The strategy ``Favourite`` makes C the leader."""
 
     async def main() -> None:
         strategy_options: dict[str, Any] = {
@@ -121,8 +121,6 @@ def test_servers_in_a_program_may_have_other_strategies(tmp_path: Path) -> None:
 
 
 def test_requests_of_one_event_loop_iteration_are_batched_into_one_link(tmp_path: Path) -> None:
-    """Up to the batch limit. A lone request does not wait."""
-
     async def main() -> None:
         (store,) = make_servers(tmp_path, "A")
         async with running_servers(store):
@@ -141,7 +139,7 @@ def test_requests_of_one_event_loop_iteration_are_batched_into_one_link(tmp_path
 
 
 def test_a_callback_may_submit_again_at_once(tmp_path: Path) -> None:
-    """Twisted runs callbacks within the answer, which may leave before a save."""
+    """Twisted runs callbacks synchronously with the reply, which may precede a save."""
 
     async def main() -> None:
         halted: list[str] = []
@@ -170,7 +168,7 @@ def test_a_callback_may_submit_again_at_once(tmp_path: Path) -> None:
             def has_reached_target() -> bool:
                 return bool(halted) or answers >= target_count
 
-            # On a busy machine all of them may take long; the next part of them does not.
+            # Wait in steps, because on a busy machine the total may exceed one timeout.
             while target_count < 10 * 6 * GATHERED_MAX and not halted:
                 target_count += 6 * GATHERED_MAX
                 await poll_until(has_reached_target)
@@ -182,7 +180,7 @@ def test_a_callback_may_submit_again_at_once(tmp_path: Path) -> None:
 def test_without_on_change_a_large_flush_computes_no_per_key_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With a million keys, that would stop the server for seconds."""
+    """With a million keys, computing the changes would stall the server for seconds."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 2)
     calls: list[object] = []
 
@@ -208,13 +206,11 @@ def test_without_on_change_a_large_flush_computes_no_per_key_changes(
 
 
 def test_a_program_gets_each_change_once_and_in_order(tmp_path: Path) -> None:
-    """By on_change and by watch, whichever server was asked."""
-
     async def main() -> None:
         seen: list[Change] = []
 
         def listen(change: Change) -> None:
-            # Whoever joins late catches up, and says that it cannot tell the changes before it.
+            # A server that joins late catches up, and reports the gap as a `missed` change.
             if not change.missed:
                 seen.append(change)
 
@@ -223,7 +219,7 @@ def test_a_program_gets_each_change_once_and_in_order(tmp_path: Path) -> None:
             for store in stores:
                 await store.get("k")
             await a.set("k", "0")
-            # Each server tells what it has learned itself; B may learn last.
+            # Each server reports a change when it learns it, and B may learn last.
             await poll_until(lambda: len(seen) == 3)
             watch = b.watch("k")
             for number in range(1, 11):
@@ -234,7 +230,7 @@ def test_a_program_gets_each_change_once_and_in_order(tmp_path: Path) -> None:
             await poll_until(lambda: len(seen) == 3 * 21)
 
         assert watched == [str(number) for number in range(1, 11)]
-        assert [store async for store in watch] == []
+        assert [change async for change in watch] == []
         positions = [(change.link, change.index) for change in seen]
         assert {positions.count(position) for position in positions} == {3}
 
@@ -242,7 +238,6 @@ def test_a_program_gets_each_change_once_and_in_order(tmp_path: Path) -> None:
 
 
 def test_a_listener_that_fails_stops_nothing(tmp_path: Path) -> None:
-    """The exception is logged, the next change is delivered, and the server keeps running."""
     logged: list[LogEvent] = []
     observer = cast("ILogObserver", logged.append)
 
@@ -273,8 +268,6 @@ def test_a_listener_that_fails_stops_nothing(tmp_path: Path) -> None:
 
 
 def test_clients_from_outside_are_served_too(tmp_path: Path) -> None:
-    """An embedded server is a server like any other; its addresses are in the configuration."""
-
     async def main() -> None:
         stores = make_servers(tmp_path)
         address = str(stores[1].options.config.server("B").client)
@@ -289,8 +282,6 @@ def test_clients_from_outside_are_served_too(tmp_path: Path) -> None:
 
 
 def test_a_program_may_hold_a_lock(tmp_path: Path) -> None:
-    """What works over the network works here."""
-
     async def main() -> None:
         stores = make_servers(tmp_path, state="dictionary")
         async with running_servers(*stores):
@@ -303,8 +294,6 @@ def test_a_program_may_hold_a_lock(tmp_path: Path) -> None:
 
 
 def test_without_a_majority_the_outcome_is_unknown(tmp_path: Path) -> None:
-    """The write may still be applied when the others return."""
-
     async def main() -> None:
         a, b, c = stores = make_servers(tmp_path, timeout_seconds=WAIT_SECONDS_MAX)
         async with running_servers(*stores):
@@ -330,8 +319,6 @@ def test_without_a_majority_the_outcome_is_unknown(tmp_path: Path) -> None:
 
 
 def test_a_disk_that_fails_stops_the_server_and_tells_the_program(tmp_path: Path) -> None:
-    """Nothing is asked of it any more; the program goes on."""
-
     async def main() -> None:
         halt_reasons: list[str] = []
         (store,) = make_servers(tmp_path, "A", on_halt=halt_reasons.append)
@@ -343,7 +330,8 @@ def test_a_disk_that_fails_stops_the_server_and_tells_the_program(tmp_path: Path
             def fail(_: object) -> None:
                 raise StorageError("the disk is full")
 
-            storage.save, watch = fail, store.watch("k")
+            storage.save = fail
+            watch = store.watch("k")
             with pytest.raises(UnknownOutcomeError, match="the disk is full"):
                 await store.set("y")
             await poll_until(lambda: halt_reasons == ["the disk is full"])
@@ -355,7 +343,6 @@ def test_a_disk_that_fails_stops_the_server_and_tells_the_program(tmp_path: Path
 
 
 def test_a_client_whose_session_was_evicted_can_keep_writing(tmp_path: Path) -> None:
-    """The chain forgets it each time, and takes its next request all the same."""
     small_config = make_config("A")
     small_config = replace(
         small_config, settings=replace(small_config.settings, sessions_max=3, queue_max=2)
@@ -369,7 +356,7 @@ def test_a_client_whose_session_was_evicted_can_keep_writing(tmp_path: Path) -> 
         async with running_servers(embedded), connect_async(address) as store:
             for number in range(10):
                 assert await store.set(f"mine {number}")
-                # At the same time, so each under a name of its own.
+                # Concurrent writes use separate sessions, which evict the client's session.
                 await asyncio.gather(*(embedded.set("theirs") for _ in range(6)))
 
             assert embedded.server is not None
@@ -379,7 +366,7 @@ def test_a_client_whose_session_was_evicted_can_keep_writing(tmp_path: Path) -> 
 
 
 def test_an_unstorable_value_is_refused_before_it_is_proposed(tmp_path: Path) -> None:
-    """It would stop the server at its next save."""
+    """Such a value would stop the server at its next save."""
 
     async def main() -> None:
         (store,) = make_servers(tmp_path, "A")
@@ -399,8 +386,6 @@ def test_an_unstorable_value_is_refused_before_it_is_proposed(tmp_path: Path) ->
 # Twisted leaves the socket that it could not bind to the garbage collector.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_a_failed_start_gets_a_clear_error(tmp_path: Path) -> None:
-    """A taken address, a second start, and an unknown state machine."""
-
     async def main() -> None:
         cluster_config = make_config("A")
         first = ReplicatedValue("A", cluster_config, directory=tmp_path / "1")
@@ -464,7 +449,6 @@ react(lambda reactor: Deferred.fromCoroutine(main(reactor)))
 
 
 def test_embedded_servers_run_under_twisted(tmp_path: Path) -> None:
-    """The same methods, in coroutines that Twisted drives."""
     path = tmp_path / "cluster.toml"
     write_config(path, make_config(), FAST_SETTINGS)
 
@@ -480,7 +464,6 @@ def test_embedded_servers_run_under_twisted(tmp_path: Path) -> None:
 
 
 def test_the_docstring_example_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is run as it stands, on a cluster of one."""
     monkeypatch.chdir(tmp_path)
     write_config(tmp_path / "cluster.toml", make_config("A"), FAST_SETTINGS)
 
@@ -490,8 +473,6 @@ def test_the_docstring_example_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 
 def test_invalid_arguments_are_refused_at_once(tmp_path: Path) -> None:
-    """A server that proposed them could not save them."""
-
     async def main() -> None:
         (store,) = make_servers(tmp_path, "A", state="dictionary")
         async with running_servers(store):
@@ -508,8 +489,6 @@ def test_invalid_arguments_are_refused_at_once(tmp_path: Path) -> None:
 def test_a_bug_stops_the_server_and_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The server can no longer be trusted, and no caller is left waiting."""
-
     async def main() -> None:
         halt_reasons: list[str] = []
         (store,) = make_servers(tmp_path, "A", on_halt=halt_reasons.append)
@@ -528,7 +507,6 @@ def test_a_bug_stops_the_server_and_is_reported(
 def test_a_program_is_warned_where_others_cannot_reach_its_server(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As the command says it on its console: the server itself seems to be well."""
     module = "multipaxos.embedding.replicated_value"
     monkeypatch.setattr(f"{module}.why_unreachable", lambda _, uid: f"{uid} is 127.0.1.1 here")
 
@@ -542,8 +520,6 @@ def test_a_program_is_warned_where_others_cannot_reach_its_server(
 
 
 def test_closing_a_watch_wakes_its_waiter(tmp_path: Path) -> None:
-    """By another task, too."""
-
     async def main() -> None:
         (store,) = make_servers(tmp_path, "A")
         async with running_servers(store):
@@ -557,8 +533,6 @@ def test_closing_a_watch_wakes_its_waiter(tmp_path: Path) -> None:
 
 
 def test_loops_that_are_closed_leave_no_descriptors(tmp_path: Path) -> None:
-    """A program may run asyncio again and again."""
-
     async def main() -> None:
         (store,) = make_servers(tmp_path, "A")
         async with running_servers(store):
@@ -624,7 +598,7 @@ def test_a_new_master_is_elected_after_the_time_of_day_was_set_back(
 def test_a_bug_outside_the_protocol_stops_the_server_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Here it is in the periodic look at its health, which no request would ever notice."""
+    """The bug is in the periodic health check, where no request would notice it."""
 
     async def main() -> None:
         halt_reasons: list[str] = []
@@ -641,7 +615,6 @@ def test_a_bug_outside_the_protocol_stops_the_server_too(
 def test_an_embedded_server_logs_operational_events_through_logging(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It goes through ``logging``, with the name of each event."""
     caplog.set_level("INFO", "multipaxos")
 
     async def main() -> None:
@@ -657,7 +630,6 @@ def test_an_embedded_server_logs_operational_events_through_logging(
 def test_an_embedded_server_warns_that_a_changed_setting_is_ignored(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """For example, that the chain ignores a changed setting."""
     first = make_config("A")
     changed = replace(first, settings=replace(first.settings, sessions_max=77))
 

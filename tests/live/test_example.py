@@ -1,4 +1,12 @@
-"""The example as real processes: its README's sessions, and what its messenger must withstand."""
+"""
+Runs example/, the small teaching implementation of multi-Paxos, as real processes.
+
+The tests follow the console sessions of its guides (READMEs), and inject bad input and I/O
+failures. The store is a key-value store built on the example. "Defect N" is a known bug of the
+original code from "Understanding Paxos", as numbered in tests/defects.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import json
 import os
@@ -19,7 +27,8 @@ from multipaxos.instruments.cli.processes import free_ports, wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 WAIT_SECONDS_MAX = 60
-LONG_TIMEOUT_LINE, SHORT_TIMEOUT_LINE = "WAIT_SECONDS = 50", "WAIT_SECONDS = 0.5"
+LONG_TIMEOUT_LINE = "WAIT_SECONDS = 50"
+SHORT_TIMEOUT_LINE = "WAIT_SECONDS = 0.5"
 
 
 class ExampleCopy:
@@ -121,125 +130,121 @@ class ExampleCopy:
 
 
 @pytest.fixture
-def copy(tmp_path: Path) -> Iterator[ExampleCopy]:
-    """Give a fresh copy, and end its servers afterwards."""
-    copy = ExampleCopy(tmp_path / "my paxos")
-    yield copy
-    copy.kill("".join(copy.servers))
+def example(tmp_path: Path) -> Iterator[ExampleCopy]:
+    """Yield a fresh copy of the example, and kill its servers afterwards."""
+    example = ExampleCopy(tmp_path / "my paxos")
+    yield example
+    example.kill("".join(example.servers))
+
+
+def swap_a_and_b(line: str) -> str:
+    return re.sub(r"\b[AB]\b", lambda match: "AB".replace(match[0], ""), line)
 
 
 @pytest.mark.parametrize(
     "session", blocks("console") + blocks("console", guide=STORE_GUIDE), ids=lambda _: "session"
 )
-def test_a_session_of_the_guide_prints_what_it_says(copy: ExampleCopy, session: str) -> None:
+def test_a_session_of_the_guide_prints_what_it_says(example: ExampleCopy, session: str) -> None:
     """Servers are stopped with kill -9. If B is elected master, A and B swap names."""
     is_swapped = False
     for guide_line, output in re.findall(r"(.+)\n((?:[^$#].*\n)*)", session):
-        line = (
-            re.sub(r"\b[AB]\b", lambda n: "AB".replace(n[0], ""), guide_line)
-            if is_swapped
-            else guide_line
-        )
+        line = swap_a_and_b(guide_line) if is_swapped else guide_line
         command, _, comment = line.removeprefix("$ ").partition("# ")
         match shlex.split(command):
             case ["python", "server.py", *options, uid]:
-                copy.start(uid, *options)
+                example.start(uid, *options)
             case ["python", "client.py", *arguments]:
-                assert copy.run("client.py", *arguments)[0] == 0
+                assert example.run("client.py", *arguments)[0] == 0
             case ["python", "-m", "store.client", *arguments]:
-                copy.run_store_client(*arguments, expected=output)
+                example.run_store_client(*arguments, expected=output)
             case ["python", "-m", step, uid]:
-                copy.program = ["-m", step]
-                copy.start(uid)
+                example.program = ["-m", step]
+                example.start(uid)
             case ["rm", name]:
-                (copy.folder / name).unlink()
+                (example.folder / name).unlink()
             case [] if comment.startswith("Stop"):
-                copy.kill("".join(re.findall(r"\b[ABC]\b", comment.partition(",")[0])))
+                example.kill("".join(re.findall(r"\b[ABC]\b", comment.partition(",")[0])))
             case [] if comment.startswith("Wait"):
-                is_swapped = copy.master() == "B"
+                is_swapped = example.master() == "B"
             case _:
                 pytest.fail(f"unknown step: {line}")
         if command and comment:
             uids, text = re.split(r" prints?: ", comment)
-            copy.wait_for_output(uids.replace(" and ", ""), text)
+            example.wait_for_output(uids.replace(" and ", ""), text)
 
 
-def test_the_store_keeps_text_and_refuses_what_does_not_fit(copy: ExampleCopy) -> None:
-    """It keeps its own state files, and a bare value does not replace it."""
-    copy.program, text = ["-m", "store.step3_reads"], '"é\\' * 200
-    copy.start("AB")
+def test_the_store_keeps_text_and_refuses_what_does_not_fit(example: ExampleCopy) -> None:
+    example.program, text = ["-m", "store.step3_reads"], '"é\\' * 200
+    example.start("AB")
     full_error = "refused: the store would not fit into a datagram\n"
     too_long_error = "Nothing was sent: a command may have at most 1000 characters.\n"
 
-    copy.run_store_client("A", "set", "tag", text, "--id=ann/1", expected="OK\n")
-    copy.run_store_client("A", "set", "more", text, "--id=ann/2", expected=full_error)
-    copy.run_store_client("A", "set", "more", "x" * 1000, expected=too_long_error)
-    copy.propose("A", "bare")
+    example.run_store_client("A", "set", "tag", text, "--id=ann/1", expected="OK\n")
+    example.run_store_client("A", "set", "more", text, "--id=ann/2", expected=full_error)
+    example.run_store_client("A", "set", "more", "x" * 1000, expected=too_long_error)
+    example.propose("A", "bare")
 
-    copy.wait_for_output("A", "the store takes only commands")
-    copy.run_store_client("A", "get", "tag", expected=f"{text}\n")
-    assert [path.parent.name for path in copy.folder.rglob("A.json")] == ["store"]
-
-
-def test_the_console_shows_the_lines_of_the_guide(copy: ExampleCopy) -> None:
-    """And no routine ones; a verbose server shows those too."""
-    copy.start("A", "--verbose")
-    copy.start("B")
-
-    copy.propose("A", "hello")
-    copy.wait_for_output("B", "link 1 = 'hello'")
-    copy.wait_for_output("A", "B -> A  link 2  Sync 2")
-
-    shown, _ = blocks("text")  # The other is a run that the check has drawn.
-    assert set(shown.splitlines()) <= set(copy.console("B").splitlines())
-    assert "Sync" not in copy.console("B")
+    example.wait_for_output("A", "the store takes only commands")
+    example.run_store_client("A", "get", "tag", expected=f"{text}\n")
+    assert [path.parent.name for path in example.folder.rglob("A.json")] == ["store"]
 
 
-def test_the_value_survives_crashes_and_toggling_the_master_option(copy: ExampleCopy) -> None:
-    """Plain, then with a master that is killed and replaced, then plain again."""
-    copy.start("AB")
-    copy.propose("A", "one")
-    copy.wait_for_output("AB", "link 1 = 'one'")
-    copy.kill("AB")
+def test_the_console_shows_the_lines_of_the_guide(example: ExampleCopy) -> None:
+    example.start("A", "--verbose")
+    example.start("B")
 
-    copy.start("ABC", "--master")
-    first = copy.master()
-    copy.wait_for_output("ABC", "= 'one' (master ")
-    copy.kill(first)
-    second = copy.master()
-    copy.propose(second, "two")
-    copy.wait_for_output("".join(copy.servers), f"= 'two' (master {second})")
-    copy.kill("".join(copy.servers))
+    example.propose("A", "hello")
+    example.wait_for_output("B", "link 1 = 'hello'")
+    example.wait_for_output("A", "B -> A  link 2  Sync 2")
 
-    copy.start(first + second)
-    copy.wait_for_output(first, "= 'two'")
-    copy.propose(first, "three")
-    copy.wait_for_output(first + second, "= 'three'\n")
+    shown, _ = blocks("text")  # The second block is a diagram, not console output.
+    assert set(shown.splitlines()) <= set(example.console("B").splitlines())
+    assert "Sync" not in example.console("B")
 
 
-def test_the_solutions_of_the_guide_work_together(copy: ExampleCopy) -> None:
-    """Each is one new file, and is switched on in server.py."""
+def test_the_value_survives_crashes_and_toggling_the_master_option(example: ExampleCopy) -> None:
+    example.start("AB")
+    example.propose("A", "one")
+    example.wait_for_output("AB", "link 1 = 'one'")
+    example.kill("AB")
+
+    example.start("ABC", "--master")
+    first = example.master()
+    example.wait_for_output("ABC", "= 'one' (master ")
+    example.kill(first)
+    second = example.master()
+    example.propose(second, "two")
+    example.wait_for_output("".join(example.servers), f"= 'two' (master {second})")
+    example.kill("".join(example.servers))
+
+    example.start(first + second)
+    example.wait_for_output(first, "= 'two'")
+    example.propose(first, "three")
+    example.wait_for_output(first + second, "= 'three'\n")
+
+
+def test_the_solutions_of_the_guide_work_together(example: ExampleCopy) -> None:
     for name, mixin in (
         ("take_turns", "TakeTurns"),
         ("greeting", "Greeting"),
         ("answering", "Answering"),
     ):
-        (copy.folder / f"{name}.py").write_text(solution(f"{name}.py"), encoding="utf-8")
-        copy.edit("server.py", "class Server(", f"from {name} import *\nclass Server({mixin}, ")
-    last_line = (copy.folder / "client.py").read_text(encoding="utf-8").splitlines()[-1]
+        (example.folder / f"{name}.py").write_text(solution(f"{name}.py"), encoding="utf-8")
+        example.edit("server.py", "class Server(", f"from {name} import *\nclass Server({mixin}, ")
+    last_line = (example.folder / "client.py").read_text(encoding="utf-8").splitlines()[-1]
     waiting = solution("client.py").replace("(5)", f"({WAIT_SECONDS_MAX})")
-    copy.edit("client.py", last_line.strip(), waiting.replace("\n", "\n        "))
+    example.edit("client.py", last_line.strip(), waiting.replace("\n", "\n        "))
 
-    copy.start("A")
-    copy.start("B")
+    example.start("A")
+    example.start("B")
 
-    copy.wait_for_output("A", "B is up, and knows ''")
-    assert copy.run("client.py", "A", "hello") == (0, '[2,"Chosen",{"number":1}]\n')
+    example.wait_for_output("A", "B is up, and knows ''")
+    assert example.run("client.py", "A", "hello") == (0, '[2,"Chosen",{"number":1}]\n')
 
 
-def test_each_bad_datagram_is_logged_and_changes_nothing(copy: ExampleCopy) -> None:
-    """Defect 11: a stranger cannot vote or catch a server up; a peer's garbage is refused too."""
-    copy.start("AB")
+def test_each_bad_datagram_is_logged_and_changes_nothing(example: ExampleCopy) -> None:
+    """Guards against defect 11: an unknown sender must not vote or catch a server up."""
+    example.start("AB")
     catch_up = b'[9, "CatchUp", {"number": 999999999999, "link": {"value": "forged"}}]'
     garbage = [
         *(b"", b"\xff\x00", b"{}", b"[1]", b'[1, "Sync", ' + b"[" * 8000, b'["1", "Sync", {}]'),
@@ -251,71 +256,73 @@ def test_each_bad_datagram_is_logged_and_changes_nothing(copy: ExampleCopy) -> N
         b'[0, "Propose", {"value": "' + b"x" * 1001 + b'"}]',
     ]
 
-    copy.send("A", catch_up)
+    example.send("A", catch_up)
     for datagram in garbage:
-        copy.send("A", datagram, port=copy.ports["C"])
-    copy.propose("A", "x")
+        example.send("A", datagram, port=example.ports["C"])
+    example.propose("A", "x")
 
-    copy.wait_for_output("AB", "link 1 = 'x'")
-    assert copy.console("A").count("ignored a datagram from") == len(garbage) + 1
+    example.wait_for_output("AB", "link 1 = 'x'")
+    assert example.console("A").count("ignored a datagram from") == len(garbage) + 1
 
 
 @pytest.mark.usefixtures("unforked")
-def test_the_longest_value_fits_every_message_and_any_terminal(copy: ExampleCopy) -> None:
-    """Defect 12. JSON needs six bytes for a control character."""
-    copy.start("AB", PYTHONIOENCODING="ascii")
+def test_the_longest_value_fits_every_message_and_any_terminal(example: ExampleCopy) -> None:
+    """Guards against defect 12. JSON needs six bytes for a control character."""
+    example.start("AB", PYTHONIOENCODING="ascii")
 
-    assert copy.run("client.py", "A", "\x1b" * 999 + "é")[0] == 0
-    refused = copy.run("client.py", "A", "x" * 1001)
+    assert example.run("client.py", "A", "\x1b" * 999 + "é")[0] == 0
+    refused = example.run("client.py", "A", "x" * 1001)
 
-    copy.wait_for_output("AB", "link 1 = '" + r"\x1b" * 999 + r"\xe9'")
+    example.wait_for_output("AB", "link 1 = '" + r"\x1b" * 999 + r"\xe9'")
     assert refused == (1, "Nothing was sent: a value may have at most 1000 characters.\n")
 
 
-def test_a_damaged_state_file_stops_the_start(copy: ExampleCopy) -> None:
-    """Defects 8 and 22: it never counts as a missing one, and is left as it is."""
-    copy.start("AB")
-    copy.propose("A", "x")
-    copy.wait_for_output("A", "link 1 = 'x'")
-    copy.kill("AB")
-    file = copy.folder / "A.json"
+def test_a_damaged_state_file_stops_the_start(example: ExampleCopy) -> None:
+    """Guards against defects 8 and 22: a damaged file must not be treated as missing."""
+    example.start("AB")
+    example.propose("A", "x")
+    example.wait_for_output("A", "link 1 = 'x'")
+    example.kill("AB")
+    file = example.folder / "A.json"
     good = file.read_bytes()
 
     for damaged in (b"", good[:40], b"[{}, 0]", good.replace(b'"instance":2', b'"instance":1')):
         file.write_bytes(damaged)
-        code, printed = copy.run("server.py", "A")
+        code, printed = example.run("server.py", "A")
         assert (code, file.read_bytes()) == (1, damaged)
         assert "A.json is damaged" in printed
 
     file.write_bytes(json.dumps(json.loads(good), indent=2).replace("\n", "\r\n").encode())
-    copy.start("A")
-    copy.wait_for_output("A", "resuming from A.json: link 1 = 'x'")
+    example.start("A")
+    example.wait_for_output("A", "resuming from A.json: link 1 = 'x'")
 
 
-def test_a_second_server_on_one_file_or_port_is_refused(copy: ExampleCopy) -> None:
-    """Defect 22."""
-    copy.start("A")
-    copy.edit("config.py", str(copy.ports), str(copy.ports | {"A": 0, "B": copy.ports["A"]}))
+def test_a_second_server_on_one_file_or_port_is_refused(example: ExampleCopy) -> None:
+    """Guards against defect 22."""
+    example.start("A")
+    example.edit(
+        "config.py", str(example.ports), str(example.ports | {"A": 0, "B": example.ports["A"]})
+    )
 
-    on_file, on_port = copy.run("server.py", "A"), copy.run("server.py", "B")
+    on_file = example.run("server.py", "A")
+    on_port = example.run("server.py", "B")
 
     assert (on_file[0], on_port[0]) == (1, 1)
     assert "Is A running already?" in on_file[1]
-    assert f"Cannot listen on 127.0.0.1:{copy.ports['A']}" in on_port[1]
+    assert f"Cannot listen on 127.0.0.1:{example.ports['A']}" in on_port[1]
 
 
-def test_a_host_may_be_given_by_name(copy: ExampleCopy) -> None:
-    """The servers still know each other's datagrams."""
-    copy.edit("config.py", '"127.0.0.1"', '"localhost"')
-    copy.start("AB")
+def test_a_host_may_be_given_by_name(example: ExampleCopy) -> None:
+    example.edit("config.py", '"127.0.0.1"', '"localhost"')
+    example.start("AB")
 
-    assert copy.run("client.py", "A", "x")[0] == 0
+    assert example.run("client.py", "A", "x")[0] == 0
 
-    copy.wait_for_output("AB", "link 1 = 'x'")
+    example.wait_for_output("AB", "link 1 = 'x'")
 
 
 @pytest.mark.parametrize(
-    "old, new, sentence",
+    "old, new, error_text",
     [
         ('"127.0.0.1"', '"a..b"', "A host in config.py has no IPv4 address"),
         ('"7401"', '"many"', "PAXOS_PORT must be a port number"),
@@ -323,51 +330,50 @@ def test_a_host_may_be_given_by_name(copy: ExampleCopy) -> None:
     ],
 )
 def test_a_bad_address_gets_an_error_message(
-    copy: ExampleCopy, old: str, new: str, sentence: str
+    example: ExampleCopy, old: str, new: str, error_text: str
 ) -> None:
-    """From the server and from the client."""
-    copy.edit("config.py", old, new)
+    example.edit("config.py", old, new)
 
-    for code, printed in (copy.run("server.py", "A"), copy.run("client.py", "A", "x")):
-        assert (code, sentence in printed) == (1, True), printed
-
-
-def test_a_failed_save_stops_the_server_before_it_votes(copy: ExampleCopy) -> None:
-    """Defect 7."""
-    (copy.folder / "B.new").mkdir()
-    copy.start("AB")
-
-    copy.propose("A", "x")
-
-    assert copy.servers["B"].wait(WAIT_SECONDS_MAX) == 1
-    assert "Cannot save" in copy.console("B")
-    assert "Promise" not in copy.console("B")
+    for code, printed in (example.run("server.py", "A"), example.run("client.py", "A", "x")):
+        assert (code, error_text in printed) == (1, True), printed
 
 
-def test_a_failed_send_is_a_lost_message(copy: ExampleCopy) -> None:
-    """Defect 21. Nothing can be sent to port 0."""
-    copy.edit("config.py", str(copy.ports), str(copy.ports | {"A": 0}))
-    copy.start("BC")
+def test_a_failed_save_stops_the_server_before_it_votes(example: ExampleCopy) -> None:
+    """Guards against defect 7."""
+    (example.folder / "B.new").mkdir()
+    example.start("AB")
 
-    copy.propose("B", "x")
+    example.propose("A", "x")
 
-    copy.wait_for_output("BC", "link 1 = 'x'")
-    assert "could not send to A" in copy.console("B")
+    assert example.servers["B"].wait(WAIT_SECONDS_MAX) == 1
+    assert "Cannot save" in example.console("B")
+    assert "Promise" not in example.console("B")
 
 
-@pytest.mark.usefixtures("unforked")
-def test_timers_ignore_the_time_of_day(copy: ExampleCopy) -> None:
-    """Defect 9. With a wall clock that stands still, a server keeps sending syncs."""
-    copy.edit("server.py", "import argparse", "import argparse, time\ntime.time = lambda: 0.0")
+def test_a_failed_send_is_a_lost_message(example: ExampleCopy) -> None:
+    """Guards against defect 21. Sending to port 0 always fails."""
+    example.edit("config.py", str(example.ports), str(example.ports | {"A": 0}))
+    example.start("BC")
 
-    copy.start("A", "--verbose")
+    example.propose("B", "x")
 
-    copy.wait(lambda: copy.console("A").count("Sync") >= 2)
+    example.wait_for_output("BC", "link 1 = 'x'")
+    assert "could not send to A" in example.console("B")
 
 
 @pytest.mark.usefixtures("unforked")
-def test_it_uses_only_what_windows_has(copy: ExampleCopy) -> None:
-    """Emulated: no fcntl, no fsync of a folder, and a stand-in for msvcrt."""
+def test_timers_ignore_the_time_of_day(example: ExampleCopy) -> None:
+    """Guards against defect 9: the periodic Sync messages continue with a frozen wall clock."""
+    example.edit("server.py", "import argparse", "import argparse, time\ntime.time = lambda: 0.0")
+
+    example.start("A", "--verbose")
+
+    example.wait(lambda: example.console("A").count("Sync") >= 2)
+
+
+@pytest.mark.usefixtures("unforked")
+def test_it_uses_only_what_windows_has(example: ExampleCopy) -> None:
+    """Windows is emulated: no fcntl, no fsync of a directory, and a fake msvcrt."""
     windows = """
 import argparse, os, sys, types
 import msgspec, twisted.internet.reactor
@@ -376,10 +382,10 @@ sys.modules["msvcrt"] = types.SimpleNamespace(LK_NBLCK=2, locking=lambda *_: pri
 real_open = os.open
 os.open = lambda path, *rest: 1 / 0 if os.path.isdir(path) else real_open(path, *rest)
 """
-    copy.edit("server.py", "import argparse", windows)
-    copy.start("AB")
+    example.edit("server.py", "import argparse", windows)
+    example.start("AB")
 
-    copy.propose("A", "x")
+    example.propose("A", "x")
 
-    copy.wait_for_output("AB", "link 1 = 'x'")
-    copy.wait_for_output("AB", "locked")
+    example.wait_for_output("AB", "link 1 = 'x'")
+    example.wait_for_output("AB", "locked")

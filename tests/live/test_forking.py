@@ -1,4 +1,10 @@
-"""Programs that fork while they use a cluster, as multiprocessing and preloading web servers do."""
+"""
+Tests of programs that fork while using a cluster, as multiprocessing and web servers do.
+
+In the programs, ``value`` is a client, or a ``ReplicatedValue``: a server embedded in the program.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import subprocess
 import sys
@@ -22,7 +28,7 @@ unwind = sys.exit if sys.version_info < (3, 14) else os._exit
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    """Yield a dictionary on three servers."""
+    """Yield three servers with the key-value state machine."""
     with running_quiet_cluster(tmp_path_factory.mktemp("forking"), "dictionary") as cluster:
         yield cluster
 
@@ -74,7 +80,7 @@ print(value.get("done"), int(value.get("beside")) - len(ours))
 
 
 def test_a_pool_of_workers_loses_no_write(cluster: LiveCluster) -> None:
-    """They inherit the value, while threads of their parent use it."""
+    """The workers inherit the client while threads of their parent are using it."""
     assert run_program(POOL_PROGRAM, servers=cluster.addresses) == ["201 0"]
 
 
@@ -117,7 +123,6 @@ asyncio.run(main())
 def test_a_child_forked_under_asyncio_leaves_the_parents_connection_intact(
     cluster: LiveCluster,
 ) -> None:
-    """The parent's connection goes on, however the child ends."""
     # With more addresses, the parent could open a second connection, to the master.
     assert run_program(ASYNCIO_FORK_PROGRAM, servers=cluster.addresses.split(",")[0]) == ["2 1"]
 
@@ -162,7 +167,7 @@ asyncio.run(main())
 
 
 def test_an_embedded_server_stays_with_the_parent(tmp_path: Path) -> None:
-    """A child keeps neither its addresses nor its state from it, even if it starts late."""
+    """A child must release the server's ports and state files, even if it is slow to start."""
     write_config(
         tmp_path / "alone.toml",
         Config(cluster="alone", servers=loopback_servers("A")),

@@ -1,4 +1,8 @@
-"""The fixture, in a project whose tests freeze the time."""
+"""
+Tests the pytest fixture ``multipaxos_store`` under freezegun and time-machine.
+
+The fixture gives a user's tests a client of a temporary server.
+"""
 
 import subprocess
 import sys

@@ -1,4 +1,10 @@
-"""The fuzzer tells the differences from Redis that the manual states from all others."""
+"""
+Tests of the differential fuzzer, which sends the same commands to multipaxos and to Redis.
+
+It only counts differences that the manual documents ("stated"), and reports any other as a finding.
+A step's mode says how its command is sent: alone, in a transaction, in a Lua script, or by another
+client.
+"""
 
 import shutil
 from collections import Counter
@@ -24,7 +30,7 @@ pytestmark = [
 ]
 
 COMMAND_LINES = "SET a 1 EX 9;PTTL a;HGETALL ah;INCR a;APPEND a x;BLPOP q 0"
-"""The second needs a clock that stands still, and the third has another order in Redis."""
+"""PTTL needs a frozen clock, and HGETALL returns its fields in another order in Redis."""
 
 
 @pytest.fixture(scope="module")
@@ -35,33 +41,32 @@ def redis() -> Iterator[real_redis.Redis]:
 
 
 def fuzz_against_redis(mode: str, redis: real_redis.Redis) -> tuple[str, Counter[str]]:
-    """Return the kind of the finding, if any, in a session that sends LINES in that *mode*."""
+    """Send COMMAND_LINES in *mode*. Return the finding's kind ("" if none) and the counters."""
     steps = [Step("alone", command) for command in SETUP_COMMANDS if command[0] == b"HSET"]
-    steps += (
-        Step(mode, tuple(line.encode().split()))
-        for line in COMMAND_LINES.split(";")[: -1 if mode == "script" else None]
-    )
+    lines = COMMAND_LINES.split(";")
+    if mode == "script":
+        lines.pop()  # A script cannot block in BLPOP.
+    steps += (Step(mode, tuple(line.encode().split())) for line in lines)
     steps += [Step("other client", (b"RPUSH", b"q", b"x"))]
     counts = Counter[str]()
     with closing(Servers()) as servers:
         finding = run_session(Session("proxy", "default", tuple(steps)), servers, redis, counts)
-    return "" if finding is None else finding.kind, counts
+    kind = "" if finding is None else finding.kind
+    return kind, counts
 
 
-@pytest.mark.parametrize("way", ["alone", "transaction", "script"])
+@pytest.mark.parametrize("mode", ["alone", "transaction", "script"])
 def test_the_fuzzer_reports_only_undocumented_differences_from_redis(
-    way: str, redis: real_redis.Redis, monkeypatch: pytest.MonkeyPatch
+    mode: str, redis: real_redis.Redis, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whether it is in a reply, or only in the data."""
-
     def append_without_writing(*_: Any) -> int:
         return 2
 
-    kind, counts = fuzz_against_redis(way, redis)
+    kind, counts = fuzz_against_redis(mode, redis)
     assert (kind, counts["stated: Redis returns them in the order of insertion"]) == ("", 2)
 
     monkeypatch.setattr(COMMANDS["APPEND"], "function", append_without_writing)
-    assert fuzz_against_redis(way, redis)[0].startswith("GET differs from Redis")
+    assert fuzz_against_redis(mode, redis)[0].startswith("GET differs from Redis")
 
     monkeypatch.setattr(COMMANDS["PTTL"], "function", lambda *_: 8999)
-    assert fuzz_against_redis(way, redis)[0].startswith("PTTL differs from Redis")
+    assert fuzz_against_redis(mode, redis)[0].startswith("PTTL differs from Redis")

@@ -1,4 +1,10 @@
-"""Real masters hand over, on request and when they stop, while a client writes."""
+"""
+Tests of hand-over (leadership transfer) between real servers, while a client writes.
+
+A master hands over on ``multipaxos handover``, and when it is shut down.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,7 +27,7 @@ LEASE_SECONDS = 20 * WAIT_SECONDS_MAX
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
-    """Return three servers with a dictionary, none of which runs yet."""
+    """Yield three key-value servers that have not started yet."""
     cluster = LiveCluster(
         tmp_path, master=True, settings={**FAST_SETTINGS, "lease_seconds": LEASE_SECONDS}
     )
@@ -48,7 +54,6 @@ def hand_over(cluster: LiveCluster, uid: str) -> tuple[int, str]:
 
 
 def test_hand_overs_and_a_rolling_restart_lose_no_write(cluster: LiveCluster) -> None:
-    """Every write is acknowledged, and all of them can be read afterwards."""
     cluster.start(*UIDS)
     wait_for_master(cluster)
     writer = BackgroundWriter(cluster.addresses)
@@ -67,7 +72,6 @@ def test_hand_overs_and_a_rolling_restart_lose_no_write(cluster: LiveCluster) ->
 
 
 def test_a_hand_over_that_cannot_work_is_refused_with_the_reason(cluster: LiveCluster) -> None:
-    """The master stays where it is."""
     cluster.start(*UIDS)
     master = wait_for_master(cluster)
     follower, down = (uid for uid in UIDS if uid != master)
@@ -92,7 +96,7 @@ def test_a_hand_over_that_cannot_work_is_refused_with_the_reason(cluster: LiveCl
 def test_a_server_of_release_0_2_can_receive_but_not_start_a_hand_over(
     cluster: LiveCluster, tmp_path: Path
 ) -> None:
-    """A hand-over needs nothing new from anyone but the master."""
+    """Only the outgoing master needs to support hand-over."""
     old_program = program_at_commit(RELEASE_0_2_COMMIT, tmp_path)
     cluster.start("A", "B")
     # Without --elect-master, C cannot win the first election.

@@ -1,4 +1,8 @@
-"""Real servers with a master, which nobody asks for anything."""
+"""
+An idle master renews its lease without writing to disk.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 from itertools import pairwise
 from pathlib import Path
@@ -14,7 +18,7 @@ RENEWALS = 4
 
 
 def test_an_idle_cluster_renews_its_lease_without_disk_writes(tmp_path: Path) -> None:
-    """A busy machine may cost a lease, and so a link: then the count begins again."""
+    """On a busy machine the lease may expire, which causes a write. The count then restarts."""
     with running_cluster(tmp_path, master=True, options=["--quiet"]) as cluster:
         cluster.propose("A", "x")
         samples: list[tuple[object, float]] = []

@@ -1,4 +1,11 @@
-"""Real processes that meet a bug, or lack Lua: they go on if they can, and otherwise exit."""
+"""
+Real servers and proxies that hit a bug, or lack Lua, keep serving if they can, or else exit.
+
+The bugs are injected by patching the program before it starts. A busy connection is handed off to
+the I/O worker, a separate fast path.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import subprocess
 import sys
@@ -57,7 +64,7 @@ NO_LUA = "import sys; sys.modules['lupa.lua51'] = None"
 
 
 def patched_program(patch_source: str, directory: Path) -> tuple[str, ...]:
-    """Return how to start the program after the Python statements in *patch_source*."""
+    """Return a command that executes *patch_source*, and then runs multipaxos."""
     program = directory / "changed.py"
     program.write_text(f"{patch_source}\nfrom multipaxos.cli import main\nmain()\n")
     return *PYTHON_PRELOADING_LIBRARIES, str(program)
@@ -91,7 +98,7 @@ def redis_client(address: Address) -> redis.Redis:
 
 
 def trigger_bugs(client: redis.Redis) -> None:
-    """Meet each of BUGS while the I/O worker has the connection."""
+    """Trigger each of INJECTED_BUGS while the I/O worker has the connection."""
     for command in ("DECR n", "LPUSH l a b", "TYPE n"):
         for _ in range(2 * UNPIPELINED_BEFORE_HAND_OFF):
             client.incr("busy")
@@ -102,7 +109,6 @@ def trigger_bugs(client: redis.Redis) -> None:
 def test_servers_and_a_proxy_log_internal_errors_and_keep_serving(
     cluster: LiveCluster, tmp_path: Path
 ) -> None:
-    """Each logs the traceback and counts it."""
     program = patched_program(INJECTED_BUGS, tmp_path)
     cluster.start(*UIDS, options=["--quiet"], program=program)
     cluster.wait_until_serving(*UIDS)
@@ -125,7 +131,8 @@ def test_servers_and_a_proxy_log_internal_errors_and_keep_serving(
 
         assert "bug in multipaxos" in wait_for_log_event(proxy, "internal error")
         with urlopen(f"http://{proxy_addresses.peer}/metrics", timeout=WAIT_SECONDS_MAX) as page:
-            assert b"\nmultipaxos_proxy_internal_errors_total 0" not in (metrics := page.read())
+            metrics = page.read()
+        assert b"\nmultipaxos_proxy_internal_errors_total 0" not in metrics
         assert b"\nmultipaxos_proxy_internal_errors_total " in metrics
     with redis_client(cluster.config.servers["A"].client) as client:
         trigger_bugs(client)
@@ -142,7 +149,7 @@ def test_servers_and_a_proxy_log_internal_errors_and_keep_serving(
 def test_a_fatal_error_exits_the_process_even_if_a_thread_hangs(
     role: str, hangs: bool, cluster: LiveCluster, tmp_path: Path
 ) -> None:
-    """Even if a thread never ends, so that its supervisor can start it again."""
+    """The process must exit so that its supervisor can restart it."""
     seconds = 0.5 if hangs else 2 * WAIT_SECONDS_MAX
     program = patched_program(FATAL_BUG.format(hangs=hangs, seconds=seconds), tmp_path)
     options = {
@@ -160,7 +167,6 @@ def test_a_fatal_error_exits_the_process_even_if_a_thread_hangs(
 def test_a_server_without_lua_says_so_and_refuses_scripts(
     cluster: LiveCluster, tmp_path: Path
 ) -> None:
-    """It serves all other commands."""
     cluster.start("A", program=patched_program(NO_LUA, tmp_path))
     cluster.start("B", "C")
     cluster.wait_until_serving(*UIDS)

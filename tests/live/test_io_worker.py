@@ -1,4 +1,11 @@
-"""A client notices nothing when the I/O worker serves its connection."""
+"""
+A client notices nothing when the server hands its connection off to the I/O worker.
+
+The worker is a fast path with its own epoll instance. It takes over connections that send many
+unpipelined requests.
+
+The fixture ``forked`` speeds up subprocesses by starting them from a fork server.
+"""
 
 import socket
 import sys
@@ -31,30 +38,26 @@ class BusyClient:
         self._descriptors = Path(f"/proc/{cluster.processes['A'].pid}/fdinfo")
 
     def expect(self, sent: bytes, reply: bytes) -> None:
-        """Send bytes, and demand this *reply*."""
+        """Send *sent*, and assert that the server answers with *reply*."""
         self.socket.sendall(sent)
         assert self.replies.read(len(reply)) == reply
 
     def write_until_handed_off(self) -> None:
-        """Write until the worker has the connection: its epoll, too, then watches something."""
+        """Write until the I/O worker has taken over the connection."""
 
         def is_handed_off() -> bool:
             for _ in range(UNPIPELINED_BEFORE_HAND_OFF + 2):
                 self.expect(request("SET", "k", "v"), b"+OK\r\n")
             with suppress(FileNotFoundError):
-                return (
-                    sum(
-                        "tfd:" in descriptor.read_text()
-                        for descriptor in self._descriptors.iterdir()
-                    )
-                    == 2
-                )
+                # fdinfo has "tfd:" for an epoll instance that watches something. The main loop's
+                # always does, and the worker's only once it has a connection.
+                descriptions = (path.read_text() for path in self._descriptors.iterdir())
+                return sum("tfd:" in description for description in descriptions) == 2
             return False
 
         assert wait_until(is_handed_off, seconds=WAIT_SECONDS_MAX)
 
     def close(self) -> None:
-        """Disconnect."""
         self.replies.close()
         self.socket.close()
 
@@ -73,7 +76,6 @@ def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
 
 
 def test_a_handed_off_connection_supports_all_commands(cluster: LiveCluster) -> None:
-    """Pipelines, transactions, any bytes and long replies work; a lost majority is reported."""
     large_value = "x" * 1_000_000
     with closing(BusyClient(cluster)) as client:
         for sent, reply in [

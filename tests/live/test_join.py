@@ -1,4 +1,11 @@
-"""``join`` in the programs that people write, and the life of its server."""
+"""
+Tests of ``multipaxos.join`` in typical applications, and of its server's lifecycle.
+
+``join`` returns a client (a store), and starts one background server that the application's
+processes on a host share. The fixture ``machine`` is such a host. Lower-case keywords of its
+``start`` become ``MULTIPAXOS_*`` environment variables: ``peers`` lists the replicas, and ``me``
+names this one.
+"""
 
 import os
 import signal
@@ -54,13 +61,12 @@ def application(request, respond):
 
 
 def single_peer_list(machine: Host) -> str:
-    """Return the list of a private cluster."""
+    """Return the peer list of a one-server cluster on localhost."""
     return f"localhost:{machine.free_port()}"
 
 
 @pytest.mark.parametrize("block", [it for it in all_blocks() if it.kind == "python join"])
 def test_documented_programs_print_what_their_last_comment_says(machine, block):
-    """Only the port differs, and the patience that a busy machine needs."""
     program = block.text.replace(
         '"localhost"', f'"{single_peer_list(machine)}", timeout_seconds=100'
     )
@@ -75,7 +81,6 @@ def test_documented_programs_print_what_their_last_comment_says(machine, block):
     ["", "--preload", "--worker-class=gevent", "--worker-class=gevent --preload"],
 )
 def test_gunicorn_serves_through_recycling_a_reload_and_a_kill(machine: Host, options: str) -> None:
-    """Every request counts once. The server outlasts the workers, and ends after the last."""
     (machine.folder / "web.py").write_text(WSGI_APP)
     port = machine.free_port()
     arguments = ["-m", "gunicorn", "web", "--workers=3", "--max-requests=4", "--timeout=120"]
@@ -101,7 +106,7 @@ def test_gunicorn_serves_through_recycling_a_reload_and_a_kill(machine: Host, op
 
 
 def test_a_child_that_is_forked_at_once_keeps_the_server_running(machine: Host) -> None:
-    """It has inherited no lock that would keep a new server from starting."""
+    """The child must inherit no lock that would keep a new server from starting."""
     program = """
 store = join(timeout_seconds=100)
 if os.fork():
@@ -121,7 +126,7 @@ while True:
 
 
 def test_the_threads_of_join_and_of_an_election_import_nothing(machine: Host) -> None:
-    """A child that is forked meanwhile would inherit half a module, and wait for the rest."""
+    """A child forked during an import would inherit a half-imported module, and hang."""
     program = """
 import _thread, signal, sys, threading
 from multipaxos import join
@@ -151,7 +156,6 @@ signal.pause()
 
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
 def test_the_processes_of_multiprocessing_share_a_store(machine: Host, method: str) -> None:
-    """Whether they inherit the store, or import the program anew."""
     program = """
 import multiprocessing, sys
 from multipaxos import join
@@ -175,7 +179,6 @@ if __name__ == "__main__":
 def test_rerunning_a_notebook_cell_keeps_the_data_and_may_change_the_secret(
     machine: Host,
 ) -> None:
-    """The asyncio store works in one event loop after another."""
     cell = """
 store = join_async(secret=secret, timeout_seconds=100)
 counts = ReplicatedDict(store, type=int)
@@ -201,7 +204,6 @@ print("count:", asyncio.run(locked()), asyncio.run(locked()))
 
 
 def test_closing_the_last_store_ends_the_server(machine: Host) -> None:
-    """The program stays, and the server leaves no process behind."""
     program = """
 with join(timeout_seconds=100) as store:
     store.set("key", "value")
@@ -225,12 +227,12 @@ signal.pause()
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
 def test_the_server_inherits_no_terminal_or_pipes_and_exposes_no_secret(machine: Host) -> None:
-    """Neither its terminal, nor its pipes, nor its service manager; no secret is on show."""
     program = "import os; os.set_inheritable(os.pipe()[1], True)\n" + COUNT_STARTS_PROGRAM
     variables = {"NOTIFY_SOCKET": "notify.socket", "WATCHDOG_USEC": "1", "secret": SECRET}
     process = machine.start("-c", program, peers=single_peer_list(machine), **variables)
     process.wait_for("count: 1")
-    server = Path("/proc", str(pid := poll_until(machine.server_pid)))
+    pid = poll_until(machine.server_pid)
+    server = Path("/proc", str(pid))
 
     assert os.getsid(pid) == pid
     assert not [
@@ -260,7 +262,6 @@ def _open_pipes(pid: int) -> set[str]:
 
 
 def test_an_import_does_not_wait_and_a_call_names_the_missing_replica(machine: Host) -> None:
-    """Ctrl+C ends a program that waits for its cluster."""
     local_address, missing = (f"127.0.0.1:{machine.free_port()}" for _ in range(2))
     program = """
 store = join(timeout_seconds=1)
@@ -281,7 +282,6 @@ until_it_works(lambda: settings.get("colour"))
 
 @pytest.mark.parametrize("secret", ["", SECRET], ids=["own secrets", "the same secret"])
 def test_two_projects_on_one_port_do_not_share_data(machine: Host, secret: str) -> None:
-    """The second is told why, in its log and by its calls, and may then choose another port."""
     peers = single_peer_list(machine)
     machine.start(
         "-c", COUNT_STARTS_PROGRAM, peers=peers, secret=secret, state_dir="first"
@@ -301,7 +301,6 @@ def test_two_projects_on_one_port_do_not_share_data(machine: Host, secret: str) 
 
 
 def test_a_client_needs_the_secret(machine: Host) -> None:
-    """A replica that is not on the list says so, and starts no server."""
     peers = single_peer_list(machine)
     machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers, secret=SECRET).wait_for("count: 1")
     shared_variables = {"peers": peers, "me": "extra"}
@@ -323,11 +322,9 @@ def test_a_client_needs_the_secret(machine: Host) -> None:
 
 
 def test_a_deployment_replaces_the_server_once_the_old_process_has_gone(machine: Host) -> None:
-    """Here the new process has another release. The same holds for the way back."""
-    peers, fake_dist_info = (
-        single_peer_list(machine),
-        machine.folder / "next/multipaxos-99.0.dist-info",
-    )
+    """The loop upgrades to a fake release 99.0, and then rolls back."""
+    peers = single_peer_list(machine)
+    fake_dist_info = machine.folder / "next/multipaxos-99.0.dist-info"
     fake_dist_info.mkdir(parents=True)
     (fake_dist_info / "METADATA").write_text("Name: multipaxos\nVersion: 99.0\n")
     status = "-m multipaxos status --json --config .multipaxos/cluster.toml".split()  # noqa: SIM905
@@ -335,7 +332,8 @@ def test_a_deployment_replaces_the_server_once_the_old_process_has_gone(machine:
     process.wait_for("count: 1")
 
     for count, path in ((2, str(fake_dist_info.parent)), (3, "")):
-        old, server = process, machine.server_pid()
+        old = process
+        server = machine.server_pid()
         process = machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers, PYTHONPATH=path)
         process.wait_for(f"count: {count}")
         assert machine.server_pid() == server
@@ -350,7 +348,6 @@ def test_a_deployment_replaces_the_server_once_the_old_process_has_gone(machine:
 
 
 def test_a_damaged_state_is_reported_and_kept(machine: Host) -> None:
-    """The server is started again and again, and works once the state is back."""
     peers = single_peer_list(machine)
     first = machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers)
     first.wait_for("count: 1")

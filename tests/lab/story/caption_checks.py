@@ -1,4 +1,11 @@
-"""Holds what is said after a reader's move against the picture beside it."""
+"""
+Checks the generated captions of the story (the interactive Paxos tutorial) against its pictures.
+
+When the reader makes a move, such as crashing a server, the reply has the scene before it ("since")
+and a list of transitions ("beats"), each with a scene and a caption ("words"). A scene has a card
+with the state of each server: "at" is its current log slot, "blank" marks an empty disk, and
+"voteless" a server that may not vote yet.
+"""
 
 import re
 from collections.abc import Callable, Iterator, Mapping
@@ -31,23 +38,23 @@ CLAIMS: Mapping[str, Callable[..., object]] = {
     rf"{SERVER_LIST} (?:fell|is) asleep": lambda card, _: card["status"] == "asleep",
     rf"{SERVER_LIST} may vote from now on": lambda card, _: "voteless" not in card,
 }
-"""What a server's card must show, now and before, if a sentence says this of it."""
+"""For each caption pattern, a predicate on a named server's current and previous card."""
 UNSAVED_STATE_BUGS = re.compile("bug (saved-after-sent|forgetful-acceptor)")
-"""With these bugs, the point is that a card does not show what its server said."""
+"""With these injected bugs, a server's saved state is meant to contradict its messages."""
 
 
 def false_captions(answer: Mapping[str, Any]) -> Iterator[str]:
-    """Yield each sentence of *answer* that its picture does not bear out."""
+    """Yield each caption in *answer* that its scene contradicts."""
     if UNSAVED_STATE_BUGS.search(answer["script"]):
         return
     before = answer["since"]
     for transition in answer["beats"]:
-        scene, caption = transition["scene"], transition.get("words", "")
+        scene = transition["scene"]
+        caption = transition.get("words", "")
         for pattern, holds in CLAIMS.items():
             for match in re.finditer(pattern, caption):
-                for uid in re.findall("[A-E]", match[1]):
-                    if not holds(
-                        scene["servers"][uid], before["servers"][uid], *match.groups()[1:]
-                    ):
+                server_list, *details = match.groups()
+                for uid in re.findall("[A-E]", server_list):
+                    if not holds(scene["servers"][uid], before["servers"][uid], *details):
                         yield caption
         before = scene

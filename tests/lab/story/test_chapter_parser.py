@@ -1,4 +1,11 @@
-"""How a chapter is written, and what it says to whoever writes one wrongly."""
+"""
+Tests of the parser for chapters of the story, the interactive Paxos tutorial.
+
+A chapter is Markdown. Each paragraph is the caption of a frame (one picture), and the simulator
+commands indented below it produce that picture. ``##`` asks a question, ``###`` offers an answer,
+and ``---`` starts a new simulator run. Frame "12.2b1" is the first frame of answer b to frame 2 of
+chapter 12.
+"""
 
 import pytest
 
@@ -45,7 +52,6 @@ Another run begins.
 
 
 def test_a_chapter_is_a_page_of_paragraphs_and_commands() -> None:
-    """A paragraph is a frame, what is indented below it leads to it."""
     chapter = parse_chapter("12-a-title", CHAPTER.replace("on.\n(", "on.\n\n("))
 
     assert (chapter.number, chapter.title) == (12, "A title")
@@ -58,7 +64,7 @@ def test_a_chapter_is_a_page_of_paragraphs_and_commands() -> None:
 
 
 def test_a_wrong_answer_gets_its_own_run_and_returns_to_the_question() -> None:
-    """In a run of its own; answers without frames share those of the next one."""
+    """An answer without frames shares the frames of the next answer."""
     chapter = parse_chapter("12-a-title", CHAPTER)
     frames = chapter_to_json(chapter, [chapter])["frames"]
     by_name = {frame["name"]: frame for frame in frames}
@@ -74,7 +80,7 @@ def test_a_wrong_answer_gets_its_own_run_and_returns_to_the_question() -> None:
 
 
 @pytest.mark.parametrize(
-    "text, sentence",
+    "text, error_text",
     [
         ("", "12-x, line 0: a chapter has a title (# TITLE) and a frame at least"),
         ("# One\n# Two", "line 2: a chapter has one title"),
@@ -84,16 +90,14 @@ def test_a_wrong_answer_gets_its_own_run_and_returns_to_the_question() -> None:
         ("# One\n\nHere.\n\n## Why?\n### So\n\nYes.", "line 8: a question has two answers, and"),
     ],
 )
-def test_a_malformed_chapter_gives_a_clear_error(text: str, sentence: str) -> None:
-    """With the file and the line."""
+def test_a_malformed_chapter_gives_a_clear_error(text: str, error_text: str) -> None:
     with pytest.raises(StoryError) as caught:
         parse_chapter("12-x", text)
 
-    assert sentence in str(caught.value)
+    assert error_text in str(caught.value)
 
 
 def test_a_command_that_fails_is_named_with_its_line() -> None:
-    """As are words that the run does not bear out."""
     chapter = parse_chapter(
         "12-x", "# One\n\nx is chosen.\n\n    propose A x\n    expect chosen 1 x"
     )
@@ -105,6 +109,5 @@ def test_a_command_that_fails_is_named_with_its_line() -> None:
 
 
 def test_a_chapter_file_without_a_number_is_refused() -> None:
-    """Its place in the story stands there."""
     with pytest.raises(StoryError, match=r"is called like 03-the-proposer-dies\.md"):
         parse_chapter("the-end", "# The end\n\nHere.")

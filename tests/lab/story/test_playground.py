@@ -1,4 +1,12 @@
-"""The reader's moves in a picture: the real protocol goes on, and a sentence says what happened."""
+"""
+Tests of the reader's moves in the story, the interactive Paxos tutorial about selling tickets.
+
+In any frame (one picture), the reader can make moves such as crashing a server. The simulator then
+continues the real protocol, and each step gets a caption. In the JSON, "words" is a caption,
+"beats" are the transitions, "since" is the scene before them, and "offers" are the possible moves.
+A scene has the messages in flight ("under_way"), the client requests ("orders") with their replies
+("told"), and each server's log ("list"). A script run's ``stage`` is its simulated cluster.
+"""
 
 import re
 from collections.abc import Mapping
@@ -14,19 +22,19 @@ from multipaxos.instruments.lab.story.chapter import StoryError
 from multipaxos.instruments.lab.story.chapter_json import apply_reader_moves, load_chapter_json
 
 
-def frame_with_caption(words: str) -> Mapping[str, Any]:
-    """Return the first frame with these *words*."""
+def frame_with_caption(caption: str) -> Mapping[str, Any]:
+    """Return the first frame whose caption contains *caption*."""
     frames = (
         frame
         for number in range(1, len(chapter_parser.chapters()) + 1)
         for frame in load_chapter_json(number)["frames"]
     )
-    match: Mapping[str, Any] = next(frame for frame in frames if words in frame["words"])
+    match: Mapping[str, Any] = next(frame for frame in frames if caption in frame["words"])
     return match
 
 
 @pytest.mark.parametrize(
-    "words, moves, step, verdict",
+    "caption, moves, step, verdict",
     [
         (
             "But A, the proposer, dies",
@@ -67,17 +75,15 @@ def frame_with_caption(words: str) -> Mapping[str, Any]:
     ],
 )
 def test_the_protocol_continues_after_a_reader_s_move(
-    words: str, moves: list[str], step: str, verdict: str
+    caption: str, moves: list[str], step: str, verdict: str
 ) -> None:
-    """Each step and the verdict say why. Timers run too: a server takes over from a dead one."""
-    answer = apply_reader_moves(frame_with_caption(words)["name"], moves)
+    answer = apply_reader_moves(frame_with_caption(caption)["name"], moves)
 
     assert step in [transition.get("words") for transition in answer["beats"]]
     assert answer["words"] == verdict
 
 
 def test_a_held_message_waits_while_the_rest_goes_on() -> None:
-    """It stays in the picture, and can still be delivered."""
     frame = frame_with_caption("B promises, and adds")
     (promise,) = frame["beats"][-1]["scene"]["under_way"]
     number = f"#{promise['id']}"
@@ -91,7 +97,7 @@ def test_a_held_message_waits_while_the_rest_goes_on() -> None:
 
 
 def test_single_decree_chapters_reject_the_losing_request() -> None:
-    """The servers would give z the next slot, which the reader would take for a second sale."""
+    """Multi-Paxos would give z the next slot, which would look like a second sale of the ticket."""
     answer = apply_reader_moves(frame_with_caption("C has never heard of x")["name"], ["run"])
 
     scene = answer["beats"][-1]["scene"]
@@ -100,16 +106,14 @@ def test_single_decree_chapters_reject_the_losing_request() -> None:
 
 
 def test_the_first_challenge_explains_a_refusal_without_proposal_numbers() -> None:
-    """The story introduces them only in the next chapter."""
+    """The story introduces proposal numbers only in the next chapter."""
     frame = frame_with_caption("nobody asks before selling")
     in_flight = frame["beats"][-1]["scene"]["under_way"]
     (accept,) = (m for m in in_flight if (m["kind"], m["from"], m["to"]) == ("Accept", "A", "C"))
     moves = [f"deliver #{accept['id']}"]
 
-    refused, afterwards = (
-        apply_reader_moves(frame["name"], moves),
-        apply_reader_moves(frame["name"], [*moves, "run"]),
-    )
+    refused = apply_reader_moves(frame["name"], moves)
+    afterwards = apply_reader_moves(frame["name"], [*moves, "run"])
 
     assert refused["words"] == "C said no, because another request has priority."
     for transition in afterwards["beats"]:
@@ -117,22 +121,17 @@ def test_the_first_challenge_explains_a_refusal_without_proposal_numbers() -> No
 
 
 def test_a_move_starts_from_where_the_slider_stands() -> None:
-    """A's clock is right at the first stop, and 10 % slow at the last."""
+    """A's clock is exact at position 0, and 10 % slow at position 10."""
     name = frame_with_caption("Slow down A")["name"]
 
-    trusts = [
-        apply_reader_moves(name, ["pause C"], slider_position=stop)["since"]["servers"]["A"][
-            "trusts"
-        ]
-        for stop in (0, 10)
-    ]
+    answers = [apply_reader_moves(name, ["pause C"], slider_position=stop) for stop in (0, 10)]
 
-    assert trusts == [False, True]
+    trusts_lease = [answer["since"]["servers"]["A"]["trusts"] for answer in answers]
+    assert trusts_lease == [False, True]
 
 
 @pytest.mark.parametrize("chapter", range(1, len(chapter_parser.chapters()) + 1))
 def test_any_move_that_is_offered_can_be_made(chapter: int) -> None:
-    """The lab plays the same run, and servers that keep the rules never disagree in it."""
     rng = Random(chapter)
     for frame in rng.sample(load_chapter_json(chapter)["frames"], 3):
         answer, moves = frame, []
@@ -143,13 +142,12 @@ def test_any_move_that_is_offered_can_be_made(chapter: int) -> None:
             assert list(false_captions(answer)) == [], (frame["name"], moves)
 
         stage = run_script(answer["script"]).stage
-        assert stage.setup.bug or not re.search(
-            "(sold|filled) twice|two tickets", answer["words"]
-        ), moves
+        reports_violation = re.search("(sold|filled) twice|two tickets", answer["words"])
+        assert stage.setup.bug or not reports_violation, moves
 
 
 @pytest.mark.parametrize(
-    "name, moves, stop, sentence",
+    "name, moves, stop, error_text",
     [
         ("3.99", ["run"], None, "no frame of that name"),
         ("", ["run"], None, "there is no chapter"),
@@ -162,8 +160,7 @@ def test_any_move_that_is_offered_can_be_made(chapter: int) -> None:
     ],
 )
 def test_an_impossible_move_gives_a_clear_error(
-    name: str, moves: list[str], stop: int | None, sentence: str
+    name: str, moves: list[str], stop: int | None, error_text: str
 ) -> None:
-    """Only what the picture offers is played."""
-    with pytest.raises(StoryError, match=sentence):
+    with pytest.raises(StoryError, match=error_text):
         apply_reader_moves(name, moves, slider_position=stop)

@@ -1,4 +1,9 @@
-"""The story as plain files."""
+"""
+Tests of ``multipaxos lab --export``, which writes a static web site.
+
+The site has the story (the interactive Paxos tutorial), and a page for each simulator run. Readers
+can change the runs only if npm could fetch Pyodide, which runs Python in the browser.
+"""
 
 import json
 from pathlib import Path
@@ -16,7 +21,6 @@ from multipaxos.instruments.lab.story.static_site import write_site
 
 
 def test_the_story_is_written_as_files_that_need_no_server(tmp_path: Path) -> None:
-    """The first one holds all chapters, and fetches nothing; each run has a page of its own."""
     count = write_site(tmp_path / "site")
 
     page = ParsedPage((tmp_path / "site/index.html").read_text(encoding="utf-8"))
@@ -42,7 +46,6 @@ def test_the_story_is_written_as_files_that_need_no_server(tmp_path: Path) -> No
 def test_without_npm_the_exported_site_is_read_only(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And the command says so."""
     monkeypatch.setenv("PATH", "")
 
     result = CliRunner().invoke(main, ["lab", "--export", str(tmp_path)])
@@ -54,7 +57,6 @@ def test_without_npm_the_exported_site_is_read_only(
 def test_a_package_with_the_wrong_hash_is_not_unpacked(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whatever npm gives is held against the hash that is known."""
     npm = tmp_path / "npm"
     npm.write_text(f"#!/bin/sh\necho other >pyodide-{VERSION}.tgz\n", encoding="utf-8")
     npm.chmod(0o755)
@@ -65,7 +67,6 @@ def test_a_package_with_the_wrong_hash_is_not_unpacked(
 
 
 def test_npm_errors_are_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Such as that there is no network."""
     npm = tmp_path / "npm"
     npm.write_text("#!/bin/sh\necho 'npm error no network' >&2\nexit 1\n", encoding="utf-8")
     npm.chmod(0o755)

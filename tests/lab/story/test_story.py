@@ -1,4 +1,15 @@
-"""The chapters of the story: each frame is what its words say of it."""
+"""
+Checks the content of the story, the interactive Paxos tutorial.
+
+A chapter is a series of frames: captioned pictures of a scripted simulator run, whose simulated
+cluster is its ``stage``. Frame "2.5" is the fifth of chapter 2, and "2.5a1" follows a wrong answer
+to its question.
+
+In a frame's JSON, "words" is the caption, "beats" are the transitions with their scenes, "at" is
+the number of events so far, "place" is the position on its path and the path's length, and "trips"
+are optional branches. A "dare" challenges the reader to make the protocol fail, and "bite" explains
+the violation. A server's "list" is its log.
+"""
 
 import re
 from collections.abc import Mapping
@@ -25,23 +36,21 @@ SERVER = re.compile(r"\b[B-E]\b")
 
 @pytest.fixture(params=range(1, len(CHAPTER_NAMES) + 1), ids=CHAPTER_NAMES)
 def frames(request: pytest.FixtureRequest) -> list[Mapping[str, Any]]:
-    """Give the frames of each chapter in turn, played: what its lines expect has come true."""
+    """Return one chapter's frames. Loading runs its scripts, and checks their ``expect`` lines."""
     return list(load_chapter_json(request.param)["frames"])
 
 
 def scenes_as_text(frame: Mapping[str, Any]) -> str:
-    """Return all that the pictures of *frame* hold, as text."""
+    """Return all scenes of *frame* as one searchable string."""
     return str([transition["scene"] for transition in frame["beats"]])
 
 
 def test_every_caption_is_short(frames: list[Mapping[str, Any]]) -> None:
-    """Nobody reads more from the last row."""
     for frame in frames:
         assert len(frame["words"].split()) <= CAPTION_WORDS_MAX, frame["name"]
 
 
 def test_everything_that_a_caption_names_is_in_the_picture(frames: list[Mapping[str, Any]]) -> None:
-    """Servers, values and numbers."""
     for frame in frames:
         shown = scenes_as_text(frame)
         for pattern in (PROPOSAL_NUMBER, VALUE, SERVER):
@@ -50,17 +59,15 @@ def test_everything_that_a_caption_names_is_in_the_picture(frames: list[Mapping[
 
 
 def test_captions_mention_each_proposal_number_above_2(frames: list[Mapping[str, Any]]) -> None:
-    """A number on a card that the chapter has not mentioned is a riddle."""
     captions = " ".join(frame["words"] for frame in frames)
     for frame in frames:
         for server in frame["beats"][-1]["scene"]["servers"].values():
             number = server.get("promised", "")
-            # Numbers 1 and 2 are the first tries, which need no word.
+            # Numbers 1 and 2 are first attempts, which need no explanation.
             assert number[:1] in "12" or number in captions, (frame["name"], number)
 
 
 def test_a_question_has_a_right_answer_and_a_wrong_one(frames: list[Mapping[str, Any]]) -> None:
-    """The right one goes on; a wrong one comes back, unless what follows refutes it."""
     by_name = {frame["name"]: frame for frame in frames}
     for frame in frames:
         if "question" not in frame:
@@ -86,7 +93,7 @@ def all_frames() -> dict[str, Mapping[str, Any]]:
 
 
 def path_from(name: str) -> list[Mapping[str, Any]]:
-    """Return the frames that "Next" leads through, to the end of this road or side trip."""
+    """Follow "Next" from frame *name* to the end of its path or branch, and return the frames."""
     by_name = all_frames()
     path = [by_name[name]]
     while len(path) < path[0]["place"][1]:
@@ -96,7 +103,6 @@ def path_from(name: str) -> list[Mapping[str, Any]]:
 
 
 def test_the_main_path_is_short_and_ends_with_the_example_and_the_rules() -> None:
-    """Nobody has to leave it, not even to see why a rule holds."""
     *path, example, last = path_from("1.1")
 
     assert last["place"][0] <= MAIN_PATH_FRAMES_MAX
@@ -133,28 +139,25 @@ REASONS = {
 
 
 def test_the_main_path_explains_each_key_point() -> None:
-    """In its own words, not on a side trip or in a note."""
     captions = " ".join(frame["words"] for frame in path_from("1.1"))
 
     assert [reason for reason, phrase in REASONS.items() if phrase not in captions] == []
 
 
 def test_an_interactive_frame_comes_every_few_frames() -> None:
-    """A question, a dare or something to drag comes every few pictures."""
     marks = ["?" if f.keys() & {"question", "dare", "drag"} else "." for f in path_from("1.1")]
 
     assert "." * (PASSIVE_FRAMES_MAX + 1) not in "".join(marks)
 
 
 def test_the_rejoin_frame_shows_only_one_chosen_client_value() -> None:
-    """Two served customers would look like the mistake of the pictures before."""
+    """Two served customers would look like the safety violation of the preceding frames."""
     scene = all_frames()["8.11"]["beats"][-1]["scene"]
 
     assert [word for _, word in scene["servers"]["A"]["list"]] == ["x", "B joins", "nothing"]
 
 
 def test_each_optional_branch_returns_and_every_frame_is_reachable() -> None:
-    """To the frame that offers it."""
     reached = path_from("1.1")
     for frame in path_from("1.1"):
         for branch in (path_from(branch["to"]) for branch in frame["trips"]):
@@ -166,7 +169,7 @@ def test_each_optional_branch_returns_and_every_frame_is_reachable() -> None:
 
 
 def test_each_url_of_an_earlier_release_resolves_to_one_frame() -> None:
-    """A frame that was merged into another is among that one's former names."""
+    """A merged frame lists the names of the frames that it replaced under "formerly"."""
     lengths = (10, 15, 13, 14, 13, 13, 23, 18, 9, 5)
     old = [f"{c}.{n + 1}" for c, length in enumerate(lengths, start=1) for n in range(length)]
     old += ["2.5a1", "2.10a1", "2.10b1", "3.5b1", "4.6a1", "4.6a2", "5.3a1", "6.8b1"]
@@ -180,7 +183,6 @@ def test_each_url_of_an_earlier_release_resolves_to_one_frame() -> None:
 
 
 def test_a_chapter_s_scripts_reach_the_event_of_each_frame(frames: list[Mapping[str, Any]]) -> None:
-    """The script behind a frame gives that instant again."""
     runs = load_chapter_json(int(frames[0]["name"].partition(".")[0]))["runs"]
     for index, script in enumerate(runs):
         events = len(run_script(script).stage.events)
@@ -190,7 +192,7 @@ def test_a_chapter_s_scripts_reach_the_event_of_each_frame(frames: list[Mapping[
 
 @pytest.mark.parametrize("chapter", chapters(), ids=CHAPTER_NAMES)
 def test_a_chapter_s_scripts_have_its_title_and_no_markdown(chapter: Chapter) -> None:
-    """It has no emphasis, and would show the asterisks."""
+    """Script comments are shown as plain text, so the asterisks would be visible."""
     for script in load_chapter_json(chapter.number)["runs"]:
         title, *captions = (line for line in script.splitlines() if line.startswith("#"))
 
@@ -200,7 +202,6 @@ def test_a_chapter_s_scripts_have_its_title_and_no_markdown(chapter: Chapter) ->
 
 @pytest.mark.parametrize("chapter", chapters(), ids=CHAPTER_NAMES)
 def test_a_value_is_called_chosen_in_the_frame_that_chooses_it(chapter: Chapter) -> None:
-    """Not before, and not later: so say the judges, who see every disk."""
     story = load_chapter_json(chapter.number)
     shown = [frame for frame in story["frames"] if frame["name"].partition(".")[2].isdigit()]
     events_by_run = [run_script(script).stage.events for script in story["runs"]]
@@ -218,7 +219,6 @@ def test_a_value_is_called_chosen_in_the_frame_that_chooses_it(chapter: Chapter)
 
 
 def test_each_chapter_checks_what_it_claims() -> None:
-    """Words beside a picture can be wrong; an expectation below them cannot."""
     for chapter in chapters():
         commands = [line.command for frame in chapter.frames for line in frame.commands]
 
@@ -226,7 +226,6 @@ def test_each_chapter_checks_what_it_claims() -> None:
 
 
 def test_a_master_that_trusts_its_lease_has_time_left_on_its_clock() -> None:
-    """The picture shows the server's own clock, also one that runs slow."""
     for frame in load_chapter_json(7)["frames"]:
         for server in frame["beats"][-1]["scene"]["servers"].values():
             assert not server.get("trusts") or server["lease"][1] > 0, frame["name"]
@@ -240,7 +239,6 @@ TERMS = (
 
 @pytest.mark.parametrize("term", TERMS.split())
 def test_a_term_is_introduced_where_it_is_first_used(term: str) -> None:
-    """The frame that defines a term emphasizes it, and no earlier frame relies on it."""
     for frames in (all_frames().values(), path_from("1.1")):
         uses = [frame["words"] for frame in frames if re.search(rf"\b{term}", frame["words"])]
 
@@ -248,7 +246,6 @@ def test_a_term_is_introduced_where_it_is_first_used(term: str) -> None:
 
 
 def test_quorum_intersection_is_stated_within_a_hundred_words() -> None:
-    """Any two majorities share a server."""
     captions = " ".join(frame["words"] for frame in load_chapter_json(1)["frames"])
 
     assert len(captions[: captions.index("share a server")].split()) < 100
@@ -257,26 +254,22 @@ def test_quorum_intersection_is_stated_within_a_hundred_words() -> None:
 def test_a_challenge_is_won_by_its_solution_and_not_by_waiting(
     frames: list[Mapping[str, Any]],
 ) -> None:
-    """The solution has words for each step, and one step says how the missing rule bites."""
     for challenge in (frame for frame in frames if "dare" in frame):
-        solved = apply_reader_moves(challenge["name"], ["solve"])
+        name = challenge["name"]
+        solved = apply_reader_moves(name, ["solve"])
         steps = [
             transition for transition in solved["beats"] if transition.keys() & {"moved", "words"}
         ]
 
-        assert solved["is_won"], challenge["name"]
-        assert all("words" in step for step in steps), challenge["name"]
-        assert sum("bite" in step for step in steps) == (challenge["dare"] != "duel"), challenge[
-            "name"
-        ]
+        assert solved["is_won"], name
+        assert all("words" in step for step in steps), name
+        assert sum("bite" in step for step in steps) == (challenge["dare"] != "duel"), name
         assert list(false_captions(solved)) == []
-        assert not apply_reader_moves(challenge["name"], ["run", "run"])["is_won"], challenge[
-            "name"
-        ]
+        assert not apply_reader_moves(name, ["run", "run"])["is_won"], name
 
 
 def test_the_lab_hides_the_story_s_cleanup_drops_and_pauses() -> None:
-    """The third chapter loses six messages only to tidy up."""
+    """Chapter 3 drops messages only to unclutter the picture. They are marked "offstage"."""
     run = script_run_to_json(run_script(load_chapter_json(3)["runs"][0]))
 
     assert {m["offstage"] for m in run["messages"] if m["fate"] == "dropped"} == {True}
@@ -285,7 +278,6 @@ def test_the_lab_hides_the_story_s_cleanup_drops_and_pauses() -> None:
 
 
 def test_the_code_of_a_frame_is_the_examples_own_lines() -> None:
-    """Found by the method's name, wherever it is in its file."""
     excerpt = next(frame for frame in load_chapter_json(2)["frames"] if "code" in frame)["code"][0]
     lines = (example_folder() / "replicated_value.py").read_text(encoding="utf-8").splitlines()
 
@@ -301,10 +293,9 @@ def test_the_code_of_a_frame_is_the_examples_own_lines() -> None:
 def test_a_slider_changes_the_outcome_at_one_threshold(
     chapter: int, before: str, after: str
 ) -> None:
-    """Enough backoff ends the duel, and a clock that is slow enough makes a read stale."""
-    stops = next(frame for frame in load_chapter_json(chapter)["frames"] if "slider" in frame)[
-        "slider"
-    ]["stops"]
+    """Enough backoff ends a duel of proposers, and a slow enough clock makes a read stale."""
+    frame = next(frame for frame in load_chapter_json(chapter)["frames"] if "slider" in frame)
+    stops = frame["slider"]["stops"]
     threshold = next(index for index, stop in enumerate(stops) if before not in stop["words"])
 
     assert threshold > 1

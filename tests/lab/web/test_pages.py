@@ -1,4 +1,11 @@
-"""The lab over HTTP, in memory: whom it answers, what it refuses, and that nothing stops it."""
+"""
+Tests of the HTTP server of the lab (the Paxos visualizer), over in-memory connections.
+
+It serves two pages, the lab and the story (a tutorial), and a JSON API that requires a token. The
+endpoint "play" runs a simulator script, "fork" continues a run differently from an event, "opened"
+returns the initial run, "scenarios" lists the gallery of built-in scripts, and "catalogue" the
+options.
+"""
 
 import json
 import re
@@ -27,11 +34,9 @@ SCRIPT = "propose A <b>x</b>\ndeliver all\n"
 
 
 class LabClient(HttpClient):
-    """A lab of which a test opens connections."""
+    """A client with its own in-memory server, which replies at once unless ``defers_responses``."""
 
     def __init__(self, service: LabService | None = None) -> None:
-        """Answer at once, in the same thread."""
-
         def defer(
             answer: Callable[[], HttpResponse], finish: Callable[[HttpResponse], None]
         ) -> None:
@@ -48,14 +53,14 @@ class LabClient(HttpClient):
     def get(
         self, path: str, *, headers: str = LOCAL_HOST_HEADER, method: str = "GET"
     ) -> ParsedResponse:
-        """Ask for a file."""
+        """Send a request without a body, and return the response."""
         head = f"{method} {path} HTTP/1.1\r\n{headers}\r\n"
         return ParsedResponse(self.send(head.encode("latin-1")).value())
 
     def encode_request(
         self, name: str, body: object, *, headers: str = LOCAL_HOST_HEADER, token: str | None = None
     ) -> bytes:
-        """Return the bytes that ask for *name*."""
+        """Return the HTTP request for the API endpoint *name*."""
         sent = body if isinstance(body, bytes) else json.dumps(body).encode()
         sent_token = self.guard.token if token is None else token
         head = (
@@ -65,13 +70,12 @@ class LabClient(HttpClient):
         return head.encode("latin-1") + sent
 
     def post(self, name: str, body: object, **options: Any) -> ParsedResponse:
-        """Ask as the page does."""
+        """Call the API endpoint *name*, as the page does."""
         return ParsedResponse(self.send(self.encode_request(name, body, **options)).value())
 
 
 @pytest.fixture(autouse=True)
-def _log() -> Iterator[None]:
-    """Let no test leave anything critical in Twisted's log."""
+def _fail_on_critical_log() -> Iterator[None]:
     with nothing_critical_logged():
         yield
 
@@ -80,7 +84,6 @@ def _log() -> Iterator[None]:
 
 
 def test_a_script_is_run_and_markup_in_it_stays_text() -> None:
-    """What comes back is JSON: it cannot be taken for a page."""
     answer = LabClient().post("play", {"script": SCRIPT})
 
     assert answer.status == 200
@@ -90,7 +93,6 @@ def test_a_script_is_run_and_markup_in_it_stays_text() -> None:
 
 
 def test_a_run_is_forked() -> None:
-    """The page says where, and what is done otherwise."""
     lab = LabClient()
 
     answer = lab.post("fork", {"script": SCRIPT, "at": 30, "commands": ["crash B"]})
@@ -101,7 +103,6 @@ def test_a_run_is_forked() -> None:
 
 
 def test_the_gallery_is_listed_and_each_scenario_opens() -> None:
-    """With its title, and what to look at."""
     lab = LabClient()
 
     scenarios = lab.post("scenarios", {}).json_body
@@ -112,7 +113,6 @@ def test_the_gallery_is_listed_and_each_scenario_opens() -> None:
 
 
 def test_the_first_run_is_the_one_that_the_lab_was_opened_with() -> None:
-    """By default, the gallery's first scenario."""
     run = LabClient().post("scenario", {"name": "04_value_survives_its_proposer"}).json_body
 
     assert LabClient().post("opened", {}).json_body["scenario"]["name"] == "01_happy_path"
@@ -122,18 +122,14 @@ def test_the_first_run_is_the_one_that_the_lab_was_opened_with() -> None:
 def test_the_catalogue_and_the_exports_are_served(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """What the page's panels need."""
     use_fake_static_files(monkeypatch)
     lab = LabClient()
     template = lab.post("export", {}).json_body
 
     assert lab.post("catalogue", {}).json_body["bugs"]
     assert "def test_" in lab.post("test", {"script": SCRIPT}).json_body["text"]
-    assert (
-        lab.post("as_scenario", {"script": SCRIPT})
-        .json_body["text"]
-        .startswith(f"{SCRIPT}----\n> ")
-    )
+    scenario_text = lab.post("as_scenario", {"script": SCRIPT}).json_body["text"]
+    assert scenario_text.startswith(f"{SCRIPT}----\n> ")
     assert ParsedPage(f"{template['before']}{{}}{template['after']}").scripts[0][1] == "{}"
     assert lab.post("catalogue", {}).json_body["live"] is False
 
@@ -142,7 +138,7 @@ def test_the_catalogue_and_the_exports_are_served(
 
 
 @pytest.mark.parametrize(
-    "name, body, status, sentence",
+    "name, body, status, error_text",
     [
         ("play", {"script": "jump"}, 400, "line 1, jump: 'jump' is not a command"),
         ("play", {"script": 7}, 400, "script must be a text"),
@@ -160,13 +156,12 @@ def test_the_catalogue_and_the_exports_are_served(
     ],
 )
 def test_an_invalid_request_gives_a_clear_error(
-    name: str, body: object, status: int, sentence: str
+    name: str, body: object, status: int, error_text: str
 ) -> None:
-    """Whatever arrives, the answer is JSON with one."""
     answer = LabClient().post(name, body)
 
     assert answer.status == status
-    assert sentence in answer.json_body["error"]
+    assert error_text in answer.json_body["error"]
 
 
 @pytest.mark.parametrize("token", ["", "wrong", "ü"])
@@ -195,7 +190,7 @@ def test_a_request_without_the_token_is_refused(token: str) -> None:
     ],
 )
 def test_a_foreign_host_or_origin_is_refused(headers: str) -> None:
-    """Even with the token: it may have leaked."""
+    """A valid token is not enough, because it may have leaked."""
     lab = LabClient()
 
     assert lab.post("catalogue", {}, headers=headers).status in (400, 403)
@@ -214,7 +209,7 @@ def test_a_foreign_host_or_origin_is_refused(headers: str) -> None:
     ],
 )
 def test_a_loopback_origin_is_served_at_any_port(origin: str) -> None:
-    """Under all names of this machine, and at whatever port a tunnel begins."""
+    """A tunnel may forward any local port to the lab."""
     host = origin.removeprefix("http://")
 
     answer = LabClient().post("catalogue", {}, headers=f"Host: {host}\r\nOrigin: {origin}\r\n")
@@ -223,7 +218,7 @@ def test_a_loopback_origin_is_served_at_any_port(origin: str) -> None:
 
 
 def test_the_api_refuses_get_and_pages_refuse_post() -> None:
-    """A link, or a picture's address, must not be able to ask for anything."""
+    """A hyperlink or an image URL must not be able to call the API."""
     lab = LabClient()
 
     api_get = lab.get(
@@ -247,13 +242,11 @@ def test_the_api_refuses_get_and_pages_refuse_post() -> None:
     ],
 )
 def test_no_file_besides_the_pages_is_served(path: str) -> None:
-    """And no file beside them."""
     assert LabClient().get(path).status == 404
 
 
 @pytest.mark.parametrize("path", ["/story", "/lab"])
 def test_a_page_is_one_file_with_its_policy(path: str) -> None:
-    """No script but the page's own runs, and it asks nobody but the lab."""
     answer = LabClient().get(path)
 
     page = ParsedPage(answer.body.decode())
@@ -267,8 +260,8 @@ def test_a_page_is_one_file_with_its_policy(path: str) -> None:
 
 
 def test_the_root_serves_the_story_unless_there_is_an_initial_run() -> None:
-    """Each of the two pages has an address of its own as well."""
-    story, lab = LabClient().get("/story").body, LabClient().get("/lab").body
+    story = LabClient().get("/story").body
+    lab = LabClient().get("/lab").body
     run = LabService().initial_run()
 
     assert b"The secret life of Paxos" in story
@@ -278,9 +271,9 @@ def test_the_root_serves_the_story_unless_there_is_an_initial_run() -> None:
 
 
 def test_too_large_a_body_is_refused_before_it_is_read() -> None:
-    """Its length is enough to see that."""
     lab = LabClient()
-    head = f"POST /api/play HTTP/1.1\r\n{LOCAL_HOST_HEADER}Content-Length: {BODY_BYTES_MAX + 1}\r\n\r\n"
+    length_header = f"Content-Length: {BODY_BYTES_MAX + 1}\r\n"
+    head = f"POST /api/play HTTP/1.1\r\n{LOCAL_HOST_HEADER}{length_header}\r\n"
 
     answer = ParsedResponse(lab.send(head.encode()).value())
 
@@ -289,14 +282,13 @@ def test_too_large_a_body_is_refused_before_it_is_read() -> None:
 
 
 def test_a_body_without_a_length_is_refused() -> None:
-    """It would be read as long as it comes."""
     head = f"POST /api/play HTTP/1.1\r\n{LOCAL_HOST_HEADER}Transfer-Encoding: chunked\r\n\r\n"
 
     assert ParsedResponse(LabClient().send(head.encode()).value()).status == 413
 
 
 def test_a_cross_site_form_is_not_parsed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Any page can send one, of any size: it would keep the lab busy for seconds."""
+    """Any site can post a form of any size, and parsing it could take seconds."""
     lab = LabClient()
     parsed: list[bytes] = []
 
@@ -315,7 +307,6 @@ def test_a_cross_site_form_is_not_parsed(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_the_number_of_connections_is_bounded() -> None:
-    """Whoever opens more is closed at once."""
     lab = LabClient()
     for _ in range(CONNECTIONS_MAX):
         lab.connect()
@@ -324,7 +315,6 @@ def test_the_number_of_connections_is_bounded() -> None:
 
 
 def test_a_client_that_disconnects_gets_no_reply() -> None:
-    """And nothing raises."""
     lab = LabClient()
     lab.defers_responses = True
     connection, transport = lab.connect()
@@ -337,7 +327,6 @@ def test_a_client_that_disconnects_gets_no_reply() -> None:
 
 
 def test_an_internal_error_is_reported_and_the_lab_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The next question is answered."""
     service = LabService()
     lab = LabClient(service)
 
@@ -355,14 +344,13 @@ def test_an_internal_error_is_reported_and_the_lab_goes_on(monkeypatch: pytest.M
 
 @given(st.binary(max_size=300))
 def test_arbitrary_input_never_raises(data: bytes) -> None:
-    """Not even in the reactor, where it would end the lab."""
     LabClient().send(data)
     LabClient().send(f"POST /api/play HTTP/1.1\r\n{LOCAL_HOST_HEADER}".encode() + data)
 
 
 def test_each_start_generates_a_new_url_token() -> None:
-    """Nobody can guess it."""
-    first, second = RequestGuard(port=1), RequestGuard(port=1)
+    first = RequestGuard(port=1)
+    second = RequestGuard(port=1)
 
     assert first.token != second.token
     assert len(first.token) >= 32

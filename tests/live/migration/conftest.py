@@ -1,4 +1,4 @@
-"""The servers between which the tests of ``multipaxos migrate`` copy."""
+"""Fixtures for the sources and targets of ``multipaxos migrate``, which copies Redis data."""
 
 import socket
 import subprocess
@@ -23,15 +23,15 @@ def redis(tmp_path: Path) -> Iterator[Any]:
 
 
 @pytest.fixture
-def other(tmp_path: Path) -> Iterator[Any]:
+def other_redis(tmp_path: Path) -> Iterator[Any]:
     """Return a client of a second Redis."""
     with running_redis(tmp_path) as client:
         yield client
 
 
 @pytest.fixture
-def ours() -> Iterator[Any]:
-    """Return a client of a cluster of one server."""
+def cluster() -> Iterator[Any]:
+    """Yield a Redis client of a multipaxos cluster with one server."""
     with temporary_store() as store:
         host, port = store.addresses[0].rsplit(":", 1)
         with Redis(host, int(port), protocol=2) as client:
@@ -39,11 +39,11 @@ def ours() -> Iterator[Any]:
 
 
 @pytest.fixture
-def proxy(ours: Any) -> Iterator[str]:
-    """Return the URL of a proxy in front of that cluster."""
+def proxy(cluster: Any) -> Iterator[str]:
+    """Yield the URL of a proxy in front of *cluster*."""
     (port,) = free_ports(1, socket.SOCK_STREAM)
     command = [sys.executable, "-m", "multipaxos", "proxy", "--listen", f"127.0.0.1:{port}"]
-    command += ["--via", "{}:{}".format(*endpoint_of(ours))]
+    command += ["--via", "{}:{}".format(*endpoint_of(cluster))]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         try:
             with Redis("127.0.0.1", port, protocol=2) as client:

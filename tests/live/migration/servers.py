@@ -1,4 +1,4 @@
-"""What the tests of ``multipaxos migrate`` share: real servers, data, and the command."""
+"""Helpers for testing ``multipaxos migrate``, which copies keys between Redis and a cluster."""
 
 import itertools
 import shutil
@@ -32,11 +32,11 @@ DAY_SECONDS = 86_400
 BINARY = bytes(range(256))
 EDGE_CASE_VALUES = [b"", b"\0mpx64:", BINARY, "é\r\n".encode()]
 LARGE_ELEMENT_COUNT = chunks.FIRST_READ_ELEMENTS + chunks.ELEMENTS_MAX + 1
-"""So many elements take three reads."""
+"""A collection of this size takes three reads."""
 
 
 def wait_for(condition: Callable[[], object]) -> None:
-    """Wait until *condition* holds. It does not while it raises an error of redis-py."""
+    """Wait until *condition* is true. A RedisError counts as false."""
 
     def holds() -> bool:
         with suppress(RedisError):
@@ -81,7 +81,7 @@ def database_client(client: Any, number: int) -> Any:
 
 
 def migrate(source: Any, target: Any, *options: str) -> Result:
-    """Run the command; each side is a client or an address."""
+    """Run ``multipaxos migrate``. *source* and *target* are clients or addresses."""
     urls = [server if isinstance(server, str) else url_of(server) for server in (source, target)]
     return CliRunner().invoke(main, ["migrate", *urls, *options], catch_exceptions=False)
 

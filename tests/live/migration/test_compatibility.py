@@ -1,4 +1,9 @@
-"""``migrate --check`` says what the application has used at the source and the target lacks."""
+"""
+Tests of ``multipaxos migrate --check``, the dry run before data is copied out of Redis.
+
+It reports commands and features that the source has used and the target lacks. The fixtures are
+clients of real Redis servers and of a multipaxos cluster.
+"""
 
 from typing import Any
 
@@ -17,8 +22,8 @@ pytestmark = PYTEST_MARKS
 FUNCTION_LIBRARY = "#!lua name=shop\nredis.register_function('total', function() return 1 end)"
 
 
-def test_check_passes_if_the_target_supports_all_commands_in_use(redis: Any, ours: Any) -> None:
-    """Neither a failed call, nor a tool's, nor an earlier check counts against it."""
+def test_check_passes_if_the_target_supports_all_commands_in_use(redis: Any, cluster: Any) -> None:
+    """Failed commands, administrative commands and those of an earlier check are ignored."""
     redis.xgroup_create("jobs", "workers", mkstream=True)
     redis.client_setname("shop")
     redis.memory_usage("jobs")
@@ -26,7 +31,8 @@ def test_check_passes_if_the_target_supports_all_commands_in_use(redis: Any, our
     with pytest.raises(ResponseError):
         redis.execute_command("CLUSTER", "NODES")
 
-    first, second = migrate(redis, ours, "--check"), migrate(redis, ours, "--check")
+    first = migrate(redis, cluster, "--check")
+    second = migrate(redis, cluster, "--check")
 
     assert (first.exit_code, second.output) == (0, first.output)
     assert "administrative commands" in first.output
@@ -34,7 +40,7 @@ def test_check_passes_if_the_target_supports_all_commands_in_use(redis: Any, our
 
 
 @pytest.mark.parametrize(
-    "command, said",
+    "command, expected_text",
     [
         (("LASTSAVE",), "has run LASTSAVE once, and the target lacks it (every write is on"),
         (("CLIENT", "REPLY", "ON"), "has run CLIENT REPLY once"),
@@ -43,21 +49,21 @@ def test_check_passes_if_the_target_supports_all_commands_in_use(redis: Any, our
     ],
 )
 def test_a_command_that_the_target_lacks_fails_only_the_check(
-    command: Any, said: str, redis: Any, ours: Any, other: Any
+    command: Any, expected_text: str, redis: Any, cluster: Any, other_redis: Any
 ) -> None:
-    """The target is asked, so another Redis passes."""
     redis.execute_command(*command)
 
-    check, migration = migrate(redis, ours, "--check"), migrate(redis, ours)
+    check = migrate(redis, cluster, "--check")
+    migration = migrate(redis, cluster)
 
     assert (check.exit_code, migration.exit_code) == (1, 0)
-    assert said in check.output
-    assert said in migration.output
-    assert migrate(redis, other, "--check").exit_code == 0
+    assert expected_text in check.output
+    assert expected_text in migration.output
+    assert migrate(redis, other_redis, "--check").exit_code == 0
 
 
 @pytest.mark.parametrize(
-    "command, code, said",
+    "command, code, expected_text",
     [
         (("CONFIG", "SET", "notify-keyspace-events", "Ex"), 1, "publishes keyspace notifications"),
         (("FUNCTION", "LOAD", FUNCTION_LIBRARY), 1, "the source has functions"),
@@ -66,39 +72,40 @@ def test_a_command_that_the_target_lacks_fails_only_the_check(
     ],
 )
 def test_check_detects_unsupported_features_after_statistics_were_reset(
-    command: Any, code: int, said: str, redis: Any, ours: Any
+    command: Any, code: int, expected_text: str, redis: Any, cluster: Any
 ) -> None:
-    """It may have been set up in a file, or before the statistics were reset."""
+    """A feature may have been enabled in a file, or before the statistics were reset."""
     redis.execute_command(*command)
     redis.config_resetstat()
 
-    check = migrate(redis, ours, "--check")
+    check = migrate(redis, cluster, "--check")
 
-    assert (check.exit_code, said in check.output) == (code, True), check.output
+    assert (check.exit_code, expected_text in check.output) == (code, True), check.output
 
 
-def test_a_source_that_has_evicted_keys_fails_the_check(redis: Any, ours: Any) -> None:
-    """It is a cache, which would fill the target."""
+def test_a_source_that_has_evicted_keys_fails_the_check(redis: Any, cluster: Any) -> None:
+    """Such a source is a cache, and would fill up the target."""
     redis.set("key", "1")
     redis.config_set("maxmemory-policy", "allkeys-random", "maxmemory", 1)
     redis.config_set("maxmemory", 0)
 
-    check = migrate(redis, ours, "--check")
+    check = migrate(redis, cluster, "--check")
 
     assert (check.exit_code, "Will not work: the source evicts" in check.output) == (1, True)
     assert "multipaxos valkey has all of Redis" in check.output
 
 
 def test_check_is_inconclusive_if_the_source_hides_statistics_and_settings(
-    redis: Any, ours: Any, monkeypatch: pytest.MonkeyPatch
+    redis: Any, cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It hides its statistics and settings, but names its modules."""
     sections = {("source", b"modules"): [("module", "name=ReJSON,ver=20609,api=1")]}
     monkeypatch.setattr(
         compatibility, "_info_section", lambda store, name: sections.get((store.role, name), [])
     )
 
-    check = migrate(create_user_url(redis, "~*", "+@all", "-config", "-command"), ours, "--check")
+    check = migrate(
+        create_user_url(redis, "~*", "+@all", "-config", "-command"), cluster, "--check"
+    )
 
     assert check.exit_code == 0
     assert "Not checked: the source hides its command statistics" in check.output
@@ -108,16 +115,15 @@ def test_check_is_inconclusive_if_the_source_hides_statistics_and_settings(
 
 
 def test_check_warns_of_a_key_too_large_for_a_command_in_use(
-    redis: Any, ours: Any, monkeypatch: pytest.MonkeyPatch
+    redis: Any, cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A command that the source has never run, and a small key, cause no warning."""
     monkeypatch.setattr("multipaxos.migration.large_keys.COMMAND_MEMORY_BYTES_MAX", 10_000)
     redis.sadd("large", *range(5000))
     redis.sadd("small", 1)
-    unused = migrate(redis, ours, "--check")
+    unused = migrate(redis, cluster, "--check")
 
     redis.sunionstore("all", "small")
-    used = migrate(redis, ours, "--check")
+    used = migrate(redis, cluster, "--check")
 
     assert "too many" not in unused.output
     (warning,) = [line for line in used.output.splitlines() if "too many" in line]

@@ -1,4 +1,9 @@
-"""``multipaxos migrate``, between real Redis servers and a real server of ours."""
+"""
+Tests of ``multipaxos migrate``, which copies keys between Redis and a multipaxos cluster.
+
+The fixtures are clients of real servers. A large value is built under a temporary staging key, so
+the target never has a partial key.
+"""
 
 import itertools
 import re
@@ -35,24 +40,25 @@ pytestmark = PYTEST_MARKS
 
 
 def test_all_data_types_survive_a_round_trip_through_a_cluster(
-    redis: Any, ours: Any, other: Any
+    redis: Any, cluster: Any, other_redis: Any
 ) -> None:
-    """Wide elements are split into several requests, and the largest value fits."""
     fill_with_all_types(redis)
     redis.rpush("wide", *[bytes([letter]) * 300_000 for letter in b"abcdefghijkl"])
     redis.set("largest", b"\xff" * (VALUE_BYTES_DEFAULT - 2))
 
-    forward, backward = migrate(redis, ours), migrate(ours, other)
+    forward = migrate(redis, cluster)
+    backward = migrate(cluster, other_redis)
 
     for migration in (forward, backward):
         assert migration.exit_code == 0, migration.output
         assert migration.output.endswith("The target has all 23 keys as the source has them.\n")
-    assert read_all_keys(redis) == read_all_keys(ours) == read_all_keys(other)
+    assert read_all_keys(redis) == read_all_keys(cluster) == read_all_keys(other_redis)
 
 
-def test_streams_keep_their_groups_in_every_database(redis: Any, ours: Any, other: Any) -> None:
-    """Also their last id, and who holds which entry since when. They go in and come back."""
-    with database_client(redis, 15) as source, database_client(other, 15) as target:
+def test_streams_keep_their_groups_in_every_database(
+    redis: Any, cluster: Any, other_redis: Any
+) -> None:
+    with database_client(redis, 15) as source, database_client(other_redis, 15) as target:
         ids = [source.xadd("jobs", {BINARY: number}) for number in range(200)]
         source.xgroup_create("jobs", "workers", "0")
         source.xgroup_createconsumer("jobs", "workers", "idle")
@@ -63,22 +69,22 @@ def test_streams_keep_their_groups_in_every_database(redis: Any, ours: Any, othe
         fill_with_all_types(source, count=200)
         source.xgroup_create("unused", "workers", "$", mkstream=True)
 
-        for migration in (migrate(redis, ours), migrate(ours, other)):
+        for migration in (migrate(redis, cluster), migrate(cluster, other_redis)):
             assert migration.exit_code == 0, migration.output
 
         assert read_all_keys(target) == read_all_keys(source)
-        assert other.dbsize() == 0
+        assert other_redis.dbsize() == 0
 
 
-def test_stream_entries_are_written_in_batches(redis: Any, ours: Any) -> None:
-    """A server decides the commands of a connection that watches a key one by one."""
+def test_stream_entries_are_written_in_batches(redis: Any, cluster: Any) -> None:
+    """A server does not batch a connection's commands during WATCH. HELLO returns a link number."""
     for number in range(200):
         redis.xadd("jobs", {"job": number})
 
-    migration = migrate(redis, ours)
+    migration = migrate(redis, cluster)
 
     assert migration.exit_code == 0
-    assert ours.execute_command("MULTIPAXOS", "HELLO") < 100
+    assert cluster.execute_command("MULTIPAXOS", "HELLO") < 100
 
 
 def create_pending_entries(client: Any, *ids: str) -> None:
@@ -91,100 +97,100 @@ def create_pending_entries(client: Any, *ids: str) -> None:
 
 @pytest.mark.parametrize("finished", ["1", "3", "4", "1234"])
 def test_jobs_acknowledged_since_an_earlier_copy_make_a_stream_differ(
-    finished: str, redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+    finished: str, redis: Any, other_redis: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise they would stay pending at the target, and run again."""
+    """Otherwise the jobs would stay pending at the target, and run again."""
     monkeypatch.setattr(streams, "ELEMENTS_MAX", 2)
     create_pending_entries(redis, *"1234")
-    migrate(redis, other)
+    migrate(redis, other_redis)
     redis.xack("jobs", "workers", *finished)
 
-    without_replace, with_replace = migrate(redis, other), migrate(redis, other, "--replace")
+    without_replace = migrate(redis, other_redis)
+    with_replace = migrate(redis, other_redis, "--replace")
 
     assert (without_replace.exit_code, with_replace.exit_code) == (1, 0)
-    assert read_all_keys(other) == read_all_keys(redis)
+    assert read_all_keys(other_redis) == read_all_keys(redis)
 
 
 def test_a_stream_may_end_with_the_highest_id(
-    redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+    redis: Any, other_redis: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No range can begin after it. A deleted entry is no longer pending in the copy."""
+    """No range can begin after that id. A deleted entry is no longer pending in the copy."""
     monkeypatch.setattr(streams, "ELEMENTS_MAX", 2)
     create_pending_entries(redis, "1", f"{2**64 - 1}-{2**64 - 1}")
     redis.xdel("jobs", "1")
 
-    migration = migrate(redis, other)
+    migration = migrate(redis, other_redis)
 
     assert migration.exit_code == 0, migration.output
-    assert other.xpending("jobs", "workers")["pending"] == 1
+    assert other_redis.xpending("jobs", "workers")["pending"] == 1
 
 
 def test_many_long_key_names_and_small_collections_stay_within_request_limits(
-    redis: Any, ours: Any
+    redis: Any, cluster: Any
 ) -> None:
-    """A cluster takes only so many bytes and words at once."""
     with redis.pipeline(transaction=False) as pipeline:
         for number in range(600):
             pipeline.set(b"%04000d" % number, "x").rpush(number, *range(30))
         pipeline.execute()
 
-    forward, reverse_check = migrate(redis, ours), migrate(ours, redis, "--check")
+    forward = migrate(redis, cluster)
+    reverse_check = migrate(cluster, redis, "--check")
 
-    assert (forward.exit_code, reverse_check.exit_code, ours.dbsize()) == (0, 0, 1200), (
-        forward.output
-    )
+    assert forward.exit_code == 0, forward.output
+    assert reverse_check.exit_code == 0, forward.output
+    assert cluster.dbsize() == 1200, forward.output
 
 
 def test_the_largest_batch_stays_within_request_limits(
-    redis: Any, ours: Any, monkeypatch: pytest.MonkeyPatch
+    redis: Any, cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A scan of a large cluster returns more keys than it was asked for."""
     keys = reading.BATCH_KEYS_MAX + 1
     monkeypatch.setattr(passes, "SCAN_COUNT", b"%d" % (2 * keys))
     redis.mset(dict.fromkeys(range(keys), "x" * (reading.BATCH_BYTES // keys - 12)))
 
-    assert migrate(redis, ours).exit_code == 0
-    assert ours.dbsize() == keys
+    assert migrate(redis, cluster).exit_code == 0
+    assert cluster.dbsize() == keys
 
 
-def test_a_key_that_only_resembles_a_staging_key_is_copied(redis: Any, ours: Any) -> None:
-    """Nor is such a key deleted at the target."""
+def test_a_key_that_only_resembles_a_staging_key_is_copied(redis: Any, cluster: Any) -> None:
     redis.set("multipaxos:migrating:mine", 1)
-    ours.set("multipaxos:migrating:yours", 2)
+    cluster.set("multipaxos:migrating:yours", 2)
 
-    migrate(redis, ours)
+    migrate(redis, cluster)
 
-    assert ours.mget("multipaxos:migrating:mine", "multipaxos:migrating:yours") == [b"1", b"2"]
+    assert cluster.mget("multipaxos:migrating:mine", "multipaxos:migrating:yours") == [b"1", b"2"]
 
 
 def test_a_proxy_serves_as_target_and_as_source(
-    redis: Any, ours: Any, proxy: str, other: Any
+    redis: Any, cluster: Any, proxy: str, other_redis: Any
 ) -> None:
-    """It does so in every mode, and in every database."""
-    with database_client(redis, 2) as source, database_client(other, 2) as target:
+    with database_client(redis, 2) as source, database_client(other_redis, 2) as target:
         fill_with_all_types(source, count=200)
         create_pending_entries(source, "1", "2")
         runs = [migrate(redis, proxy, "--check"), migrate(redis, proxy)]
         source.rpush("list0", "more")
         source.rpush("list200", "more")
         source.append("string0", "more")
-        runs += migrate(redis, proxy, "--replace"), migrate(proxy, other, "--check")
-        runs += migrate(proxy, other), migrate(f"{proxy}/2", f"{proxy}/3")
-        same = migrate(proxy, ours)
+        runs += migrate(redis, proxy, "--replace"), migrate(proxy, other_redis, "--check")
+        runs += migrate(proxy, other_redis), migrate(f"{proxy}/2", f"{proxy}/3")
+        same = migrate(proxy, cluster)
 
         assert [run.exit_code for run in runs] == [0] * 6, [run.output for run in runs]
         assert read_all_keys(target) == read_all_keys(source)
         assert (same.exit_code, "the same server or cluster" in same.output) == (1, True)
 
 
-def test_output_uses_the_singular_for_one_key(redis: Any, other: Any) -> None:
-    """That holds for a copy, and for a failure."""
+def test_output_uses_the_singular_for_one_key(redis: Any, other_redis: Any) -> None:
     redis.set("key", "1")
-    migration = migrate(redis, other)
+    migration = migrate(redis, other_redis)
     redis.set("key", "2")
 
     output = (
-        migration.output + migrate(redis, other).output + migrate(redis, other, "--check").output
+        migration.output
+        + migrate(redis, other_redis).output
+        + migrate(redis, other_redis, "--check").output
     )
 
     assert "Checking 1 key." in output
@@ -192,16 +198,15 @@ def test_output_uses_the_singular_for_one_key(redis: Any, other: Any) -> None:
 
 
 def test_database_numbers_in_urls_select_the_source_and_target_database(
-    redis: Any, ours: Any
+    redis: Any, cluster: Any
 ) -> None:
-    """The other databases are left out."""
     redis.set("stays", "behind")
     with database_client(redis, 3) as source:
         source.set("moves", "along")
 
-    migration = migrate(f"{url_of(redis)}/3", f"{url_of(ours)}/0")
+    migration = migrate(f"{url_of(redis)}/3", f"{url_of(cluster)}/0")
 
-    assert (migration.exit_code, ours.keys()) == (0, [b"moves"])
+    assert (migration.exit_code, cluster.keys()) == (0, [b"moves"])
 
 
 EXPIRING_SUFFIX = b":ends:\xff"
@@ -221,18 +226,19 @@ CHANGES = {
 }
 
 
-def test_a_differing_key_is_reported_and_replaced_only_on_request(redis: Any, other: Any) -> None:
-    """The smallest difference counts. A key that only the target has is never touched."""
+def test_a_differing_key_is_reported_and_replaced_only_on_request(
+    redis: Any, other_redis: Any
+) -> None:
     fill_with_all_types(redis)
-    fill_with_all_types(other)
-    other.set("own", "value")
+    fill_with_all_types(other_redis)
+    other_redis.set("own", "value")
     for key, (name, *arguments) in CHANGES.items():
-        other.execute_command(name, key, *arguments)
-    before = read_all_keys(other)
+        other_redis.execute_command(name, key, *arguments)
+    before = read_all_keys(other_redis)
 
-    without_replace = migrate(redis, other)
-    assert read_all_keys(other) == before
-    with_replace = migrate(redis, other, "--replace")
+    without_replace = migrate(redis, other_redis)
+    assert read_all_keys(other_redis) == before
+    with_replace = migrate(redis, other_redis, "--replace")
 
     reported = re.findall(
         r'database 0, key "(.*)": the target has another value', without_replace.output
@@ -241,13 +247,12 @@ def test_a_differing_key_is_reported_and_replaced_only_on_request(redis: Any, ot
     assert (without_replace.exit_code, with_replace.exit_code) == (1, 0)
     assert "The target has 9 of 21 keys" in without_replace.output
     assert "It also has 1 that the source has not" in with_replace.output
-    assert read_all_keys(other) == read_all_keys(redis) | {b"own": (b"value", 0)}
+    assert read_all_keys(other_redis) == read_all_keys(redis) | {b"own": (b"value", 0)}
 
 
 def test_keys_over_the_targets_limits_are_reported_and_the_rest_copied(
-    redis: Any, ours: Any
+    redis: Any, cluster: Any
 ) -> None:
-    """Strings, elements, members and entries each have their limit."""
     too_large, large = "x" * (VALUE_LIMIT_DEFAULT + 1), "x" * VALUE_BYTES_DEFAULT
     redis.mset({"fine": "1", "string": too_large, "k" * 5000: "1"})
     redis.rpush("list", *range(LARGE_ELEMENT_COUNT), too_large)
@@ -256,9 +261,9 @@ def test_keys_over_the_targets_limits_are_reported_and_the_rest_copied(
     redis.xadd("heavy", {"a": large, "b": large, "c": large})
     redis.xgroup_create("named", "g" * 5000, "$", mkstream=True)
 
-    check = migrate(redis, ours, "--check")
-    assert ours.keys() == []
-    migration = migrate(redis, ours)
+    check = migrate(redis, cluster, "--check")
+    assert cluster.keys() == []
+    migration = migrate(redis, cluster)
 
     for result in (check, migration):
         reported = re.findall(r'database 0, key "(.*?)": (.*)', result.output)
@@ -271,27 +276,26 @@ def test_keys_over_the_targets_limits_are_reported_and_the_rest_copied(
         assert reasons["named"].startswith("a group's or a consumer's name has more than")
         assert reasons["set"].startswith("an element ")
         assert "the target's limit is" in reasons["heavy"]
-    assert ours.keys() == [b"fine"]
+    assert cluster.keys() == [b"fine"]
 
 
-def test_nothing_is_copied_if_the_data_exceeds_the_targets_quota(redis: Any, ours: Any) -> None:
-    """The estimate is close to what the quota then counts."""
+def test_nothing_is_copied_if_the_data_exceeds_the_targets_quota(redis: Any, cluster: Any) -> None:
     fill_with_all_types(redis, 12_000)
-    set_quota_command = ["rules", "set", "--via", url_of(ours), "quota_mib"]
+    set_quota_command = ["rules", "set", "--via", url_of(cluster), "quota_mib"]
     CliRunner().invoke(main, [*set_quota_command, "1"])
-    refused = migrate(redis, ours)
-    assert ours.keys() == []
+    refused = migrate(redis, cluster)
+    assert cluster.keys() == []
     CliRunner().invoke(main, [*set_quota_command, "4"])
 
-    migration = migrate(redis, ours)
+    migration = migrate(redis, cluster)
 
     assert "but the target has room for 1.0. Raise its quota_mib." in refused.output
     needed = float(migration.output.split("needs about ")[1].split()[0])
-    assert needed == pytest.approx(ours.info()["quota_used_bytes"] / 2**20, rel=0.15)
+    assert needed == pytest.approx(cluster.info()["quota_used_bytes"] / 2**20, rel=0.15)
 
 
 class FailingSocket(socket.socket):
-    """Breaks after the sends that are *left* for all its kind; the last one still arrives."""
+    """Fails after ``sends_left`` sends, counted over all instances. The last send still arrives."""
 
     sends_left = 0
 
@@ -307,7 +311,7 @@ class FailingSocket(socket.socket):
 def copy_with_connection_failure(
     source: Any, target: Any, sends: int, outage_seconds: float
 ) -> None:
-    """Copy over connections of which one breaks after *sends*; for good, if it may not wait."""
+    """Copy with a connection failure after *sends* sends, permanent if *outage_seconds* is 0."""
 
     def connect(endpoint: tuple[str, int], seconds: float) -> socket.socket:
         if FailingSocket.sends_left <= 0 and not outage_seconds:
@@ -329,9 +333,8 @@ def copy_with_connection_failure(
 
 
 def test_a_connection_failure_at_any_point_leaves_no_partial_key(
-    redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+    redis: Any, other_redis: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The migration goes on by itself if it may wait, and otherwise the next run finishes it."""
     monkeypatch.setattr(passes, "RETRY_DELAY_SECONDS", 0)
     redis.set("string", "1", ex=DAY_SECONDS)
     redis.rpush("short", "a")
@@ -340,26 +343,25 @@ def test_a_connection_failure_at_any_point_leaves_no_partial_key(
     expected = read_all_keys(redis)
 
     for sends in itertools.count(1):
-        other.flushall()
-        copy_with_connection_failure(redis, other, sends, outage_seconds=60)
-        assert read_all_keys(other) == expected
+        other_redis.flushall()
+        copy_with_connection_failure(redis, other_redis, sends, outage_seconds=60)
+        assert read_all_keys(other_redis) == expected
         if FailingSocket.sends_left > 0:
             break
-        other.flushall()
+        other_redis.flushall()
         with pytest.raises(OutageError):
-            copy_with_connection_failure(redis, other, sends, outage_seconds=0)
-        copied = read_all_keys(other)
+            copy_with_connection_failure(redis, other_redis, sends, outage_seconds=0)
+        copied = read_all_keys(other_redis)
         assert all(copied[key] == expected[key] for key in copied.keys() & expected.keys())
-        assert migrate(redis, other).exit_code == 0
-        assert read_all_keys(other) == expected
+        assert migrate(redis, other_redis).exit_code == 0
+        assert read_all_keys(other_redis) == expected
     assert sends > 20
 
 
 @pytest.mark.parametrize("name", ["string", "ending", "list", "long"])
 def test_a_key_that_appears_during_the_copy_is_not_overwritten(
-    name: str, redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+    name: str, redis: Any, other_redis: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Somebody writes it just after the migration has found it missing."""
     redis.mset({"string": "1", "neighbour": "1"})
     redis.set("ending", "1", ex=DAY_SECONDS)
     redis.rpush("list", "1")
@@ -368,22 +370,21 @@ def test_a_key_that_appears_during_the_copy_is_not_overwritten(
     def compare_and_interfere(batch: Any, *stores: StoreClient) -> Any:
         comparison = compare(batch, *stores)
         if any(entry.key == name.encode() for entry in batch):
-            other.setnx(name, "theirs")
+            other_redis.setnx(name, "theirs")
         return comparison
 
     monkeypatch.setattr(writing, "compare", compare_and_interfere)
 
-    migration = migrate(redis, other)
+    migration = migrate(redis, other_redis)
 
     assert (migration.exit_code, "The target has 4 of 5 keys" in migration.output) == (1, True)
-    assert read_all_keys(other) == read_all_keys(redis) | {name.encode(): (b"theirs", 0)}
+    assert read_all_keys(other_redis) == read_all_keys(redis) | {name.encode(): (b"theirs", 0)}
 
 
 def test_a_collection_created_at_the_target_during_the_copy_is_left_unchanged(
-    redis: Any, ours: Any, monkeypatch: pytest.MonkeyPatch
+    redis: Any, cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Somebody writes it, in another database than 0, just after it was found missing."""
-    with database_client(redis, 2) as source, database_client(ours, 2) as target:
+    with database_client(redis, 2) as source, database_client(cluster, 2) as target:
         source.rpush("list", "copied")
         source.rpush("neighbour", "copied")
 
@@ -395,25 +396,24 @@ def test_a_collection_created_at_the_target_during_the_copy_is_left_unchanged(
 
         monkeypatch.setattr(writing, "compare", compare_and_interfere)
 
-        migration = migrate(redis, ours)
+        migration = migrate(redis, cluster)
 
         assert migration.exit_code == 1
         assert read_all_keys(target) == {b"list": ([b"theirs"], 0), b"neighbour": ([b"copied"], 0)}
 
 
 def test_migrate_authenticates_and_never_prints_the_password(
-    redis: Any, other: Any, tmp_path: Path
+    redis: Any, other_redis: Any, tmp_path: Path
 ) -> None:
-    """The password stands in the URL or in a file."""
     redis.set("key", "value")
-    other.execute_command("ACL", "SETUSER", "ann", "on", ">sesame", "~*", "+@all")
-    other.config_set("requirepass", "another")
+    other_redis.execute_command("ACL", "SETUSER", "ann", "on", ">sesame", "~*", "+@all")
+    other_redis.config_set("requirepass", "another")
     file = tmp_path / "password"
     file.write_text("sesame\n")
     file.chmod(0o600)
-    address = "{}:{}".format(*endpoint_of(other))
+    address = "{}:{}".format(*endpoint_of(other_redis))
 
-    without = migrate(redis, other)
+    without = migrate(redis, other_redis)
     wrong = migrate(redis, f"redis://ann:barley@{address}")
     right = migrate(redis, f"redis://ann@{address}", "--target-password-file", str(file))
 
@@ -424,7 +424,6 @@ def test_migrate_authenticates_and_never_prints_the_password(
 
 
 def test_an_unreachable_target_is_reported_with_its_address(redis: Any) -> None:
-    """The error says which side, and at which address."""
     (port,) = free_ports(1, socket.SOCK_STREAM)
 
     migration = migrate(redis, f"127.0.0.1:{port}", "--timeout", "0.01")
@@ -434,15 +433,14 @@ def test_an_unreachable_target_is_reported_with_its_address(redis: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    "source, target, said",
+    "source, target, expected_text",
     [
         ("redis://127.0.0.1:1/1", "redis://127.0.0.1:1", "in both URLs or in neither"),
         ("http://127.0.0.1:1", "127.0.0.1:1", "In SOURCE, addresses that are URLs must begin"),
         ("127.0.0.1:1", "dump.rdb", "In TARGET"),
     ],
 )
-def test_invalid_addresses_are_refused(source: str, target: str, said: str) -> None:
-    """No connection is opened."""
+def test_invalid_addresses_are_refused(source: str, target: str, expected_text: str) -> None:
     migration = migrate(source, target)
 
-    assert (migration.exit_code, said in migration.output) == (2, True), migration.output
+    assert (migration.exit_code, expected_text in migration.output) == (2, True), migration.output

@@ -1,4 +1,9 @@
-"""Whatever a side refuses travels in smaller parts, or is named while the rest is copied."""
+"""
+Tests of ``multipaxos migrate`` when the source or the target refuses a request.
+
+The command copies keys between Redis and a multipaxos cluster. It retries in smaller chunks, or
+reports the key and copies the rest. The fixtures are clients of real servers.
+"""
 
 import re
 from pathlib import Path
@@ -29,15 +34,15 @@ def reported_keys(output: str) -> list[str]:
 
 
 def large_value(number: int, size: int = MIB) -> bytes:
-    """Return *size* bytes that begin with *number* and are not text, which costs a cluster more."""
+    """Return *size* bytes that begin with *number*. Binary data takes more space in a cluster."""
     return (b"%d" % number).ljust(size, b"\xff")
 
 
 @pytest.mark.parametrize("kind", ["list", "set", "hash", "zset", "stream"])
 def test_collections_of_few_large_elements_survive_a_round_trip(
-    kind: str, redis: Any, ours: Any, other: Any
+    kind: str, redis: Any, cluster: Any, other_redis: Any
 ) -> None:
-    """A cluster refuses to read them all at once, and its scans ignore COUNT for so few."""
+    """A cluster refuses to return them all at once, but ignores COUNT for so few elements."""
     add = {
         "list": lambda value: redis.rpush("key", value),
         "set": lambda value: redis.sadd("key", value),
@@ -51,93 +56,93 @@ def test_collections_of_few_large_elements_survive_a_round_trip(
         redis.xgroup_create("key", "workers", "0")
         redis.xreadgroup("workers", "ann", {"key": ">"})
 
-    runs = migrate(redis, ours), migrate(ours, other)
+    runs = migrate(redis, cluster), migrate(cluster, other_redis)
 
     assert [run.exit_code for run in runs] == [0, 0], [run.output for run in runs]
-    is_same = read_all_keys(other) == read_all_keys(
-        redis
-    )  # A report of the difference would take minutes.
+    # Compare outside the assertion, because pytest's diff would take minutes.
+    is_same = read_all_keys(other_redis) == read_all_keys(redis)
     assert is_same
 
 
-def test_an_oversized_scan_reply_is_written_in_several_chunks(redis: Any, other: Any) -> None:
+def test_an_oversized_scan_reply_is_written_in_several_chunks(redis: Any, other_redis: Any) -> None:
     """Redis returns a compactly encoded set at once. A cluster limits a request's arguments."""
     count = 3 * chunks.CHUNK_STRINGS_MAX
     redis.config_set("set-max-intset-entries", count)
     redis.sadd("set", *range(count))
 
-    migration = migrate(redis, other)
+    migration = migrate(redis, other_redis)
 
-    assert (migration.exit_code, other.scard("set")) == (0, count)
-    assert other.info("commandstats")["cmdstat_sadd"]["calls"] >= 3
+    assert (migration.exit_code, other_redis.scard("set")) == (0, count)
+    assert other_redis.info("commandstats")["cmdstat_sadd"]["calls"] >= 3
 
 
 @pytest.mark.parametrize("hides_settings", [False, True])
 @pytest.mark.parametrize("limit", ["proto-max-bulk-len", "client-query-buffer-limit"])
 def test_a_target_with_lower_limits_gets_all_that_it_can_hold(
-    limit: str, hides_settings: bool, redis: Any, other: Any
+    limit: str, hides_settings: bool, redis: Any, other_redis: Any
 ) -> None:
     """Redis enforces both limits by closing the connection. APPEND avoids only the second."""
-    other.config_set(limit, MIB)
-    target = create_user_url(other, "~*", "+@all", "-config") if hides_settings else other
+    other_redis.config_set(limit, MIB)
+    target = (
+        create_user_url(other_redis, "~*", "+@all", "-config") if hides_settings else other_redis
+    )
     redis.mset({"fine": "1", "string": large_value(0, 2 * MIB)})
     redis.expire("string", DAY_SECONDS)
     redis.rpush("pieces", *(large_value(number, MIB // 2) for number in range(6)))
     redis.rpush("list", "first", large_value(0, 2 * MIB))
     redis.xadd("stream", {"field": large_value(0, 2 * MIB)})
-    expected = ["list", "stream", *(["string"] if limit == "proto-max-bulk-len" else [])]
+    expected = ["list", "stream"]
+    if limit == "proto-max-bulk-len":
+        expected.append("string")
 
-    check, migration = migrate(redis, target, "--check"), migrate(redis, target)
+    check = migrate(redis, target, "--check")
+    migration = migrate(redis, target)
 
     assert (check.exit_code, reported_keys(check.output)[:2]) == (1, expected[:2])
     assert (migration.exit_code, reported_keys(migration.output)) == (1, expected), migration.output
     redis.delete(*expected)
-    is_same = read_all_keys(other) == read_all_keys(redis)
+    is_same = read_all_keys(other_redis) == read_all_keys(redis)
     assert is_same
 
 
 def test_a_source_with_an_output_buffer_limit_is_read_in_smaller_chunks(
-    redis: Any, other: Any
+    redis: Any, other_redis: Any
 ) -> None:
     """Redis closes the connection of a client whose replies exceed its output buffer."""
     redis.mset({"small": "1", "string": large_value(0, 3 * MIB)})
     for number in range(8):
         value = large_value(number, MIB // 3)
-        redis.pipeline().rpush("list", value).hset("hash", number, value).set(
-            number, value
-        ).execute()
+        pipeline = redis.pipeline()
+        pipeline.rpush("list", value).hset("hash", number, value).set(number, value)
+        pipeline.execute()
     expected = read_all_keys(redis)
     redis.config_set("client-output-buffer-limit", f"normal {2 * MIB} 0 0")
 
-    migration = migrate(redis, other)
+    migration = migrate(redis, other_redis)
 
-    is_same = read_all_keys(other) == expected
+    is_same = read_all_keys(other_redis) == expected
     assert (migration.exit_code, is_same) == (0, True), migration.output
 
 
 @pytest.mark.parametrize("side", ["source", "target"])
 def test_keys_denied_by_acl_are_reported_and_the_rest_copied(
-    side: str, redis: Any, other: Any
+    side: str, redis: Any, other_redis: Any
 ) -> None:
-    """The other keys of the same batch are copied."""
     for prefix in ("open:", "secret:"):
         redis.set(f"{prefix}string", "1")
         redis.hset(f"{prefix}hash", "field", "1")
     source = create_user_url(redis, "~open:*", "+@all") if side == "source" else redis
-    target = create_user_url(other, "~open:*", "+@all") if side == "target" else other
+    target = create_user_url(other_redis, "~open:*", "+@all") if side == "target" else other_redis
 
     migration = migrate(source, target)
 
-    assert (migration.exit_code, reported_keys(migration.output)) == (
-        1,
-        ["secret:hash", "secret:string"],
-    )
+    assert migration.exit_code == 1
+    assert reported_keys(migration.output) == ["secret:hash", "secret:string"]
     assert f"the {side} refuses" in migration.output
-    assert sorted(other.keys()) == [b"open:hash", b"open:string"]
+    assert sorted(other_redis.keys()) == [b"open:hash", b"open:string"]
 
 
 def test_a_database_that_the_target_lacks_is_reported(redis: Any, tmp_path: Path) -> None:
-    """The other databases are copied."""
     redis.set("key", "1")
     with database_client(redis, 9) as ninth, running_redis(tmp_path, "--databases", "4") as target:
         ninth.set("key", "9")
@@ -149,27 +154,24 @@ def test_a_database_that_the_target_lacks_is_reported(redis: Any, tmp_path: Path
 
 
 def test_a_target_that_fills_up_keeps_no_half_built_key(
-    redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+    redis: Any, other_redis: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The key that does not fit is named, and its space goes to the others."""
     redis.rpush("large", *(large_value(number, MIB // 8) for number in range(80)))
     redis.set("small", "1")
-    run_before_phase(monkeypatch, "copy", lambda: other.config_set("maxmemory", 6 * MIB))
+    run_before_phase(monkeypatch, "copy", lambda: other_redis.config_set("maxmemory", 6 * MIB))
 
-    migration = migrate(redis, other)
+    migration = migrate(redis, other_redis)
 
-    assert (migration.exit_code, reported_keys(migration.output), other.keys()) == (
-        1,
-        ["large"],
-        [b"small"],
-    )
+    assert migration.exit_code == 1
+    assert reported_keys(migration.output) == ["large"]
+    assert other_redis.keys() == [b"small"]
     assert "OOM" in migration.output
 
 
 def test_a_stream_that_expires_while_it_is_read_is_no_problem(
-    redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+    redis: Any, other_redis: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """XINFO then fails, where other reads find nothing."""
+    """XINFO fails on a missing key, whereas other reads return nothing."""
     redis.xadd("stream", {"field": 1})
     redis.expire("stream", DAY_SECONDS)
     redis.set("small", "1")
@@ -181,6 +183,6 @@ def test_a_stream_that_expires_while_it_is_read_is_no_problem(
 
     monkeypatch.setattr(streams, "read_chunks", expire_first)
 
-    migration = migrate(redis, other, "--check")
+    migration = migrate(redis, other_redis, "--check")
 
     assert migration.exit_code == 0, migration.output

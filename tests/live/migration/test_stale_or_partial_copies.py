@@ -1,4 +1,10 @@
-"""A copy that may be old or partial never ends with exit code 0."""
+"""
+``multipaxos migrate`` never exits with 0 if its copy may be stale or partial.
+
+The command copies keys between Redis and a multipaxos cluster, in three phases: check, copy and
+compare. The fixtures are clients of real servers. Here, "master" and "link" refer to Redis
+replication.
+"""
 
 import os
 import signal
@@ -31,14 +37,15 @@ def replica(redis: Any, tmp_path: Path) -> Iterator[Any]:
     """Return a client of a replica of the Redis, which has one key."""
     redis.config_set("repl-diskless-sync-delay", 0, "repl-ping-replica-period", 1)
     redis.set("balance", 1)
-    (directory := tmp_path / "replica").mkdir()
+    directory = tmp_path / "replica"
+    directory.mkdir()
     with running_redis(directory, "--replicaof", *map(str, endpoint_of(redis))) as client:
         wait_for(lambda: client.info()["master_link_status"] == "up")
         yield client
 
 
 def break_replication(replica: Any, master: Any) -> None:
-    """Break the link of *replica* for good, and change the key at its *master*."""
+    """Disconnect *replica* permanently, and change the key at its *master*."""
     replica.config_set("masterauth", "wrong")
     master.client_kill_filter(_type="replica")
     master.set("balance", 2)
@@ -56,57 +63,56 @@ def patch_source_replies(monkeypatch: pytest.MonkeyPatch, name: bytes, transform
     monkeypatch.setattr(StoreClient, "execute", patched_execute)
 
 
-def test_a_connected_replica_can_be_a_source_but_not_a_target(replica: Any, other: Any) -> None:
-    """It is no target, though."""
-    migration, reverse_check = migrate(replica, other), migrate(other, replica, "--check")
+def test_a_connected_replica_can_be_a_source_but_not_a_target(
+    replica: Any, other_redis: Any
+) -> None:
+    migration = migrate(replica, other_redis)
+    reverse_check = migrate(other_redis, replica, "--check")
 
-    assert (migration.exit_code, other.get("balance")) == (0, b"1"), migration.output
-    assert (reverse_check.exit_code, "The target is a replica of" in reverse_check.output) == (
-        1,
-        True,
-    )
+    assert (migration.exit_code, other_redis.get("balance")) == (0, b"1"), migration.output
+    assert reverse_check.exit_code == 1
+    assert "The target is a replica of" in reverse_check.output
 
 
-def test_a_disconnected_replica_is_refused(redis: Any, replica: Any, other: Any) -> None:
-    """The check says so too."""
+def test_a_disconnected_replica_is_refused(redis: Any, replica: Any, other_redis: Any) -> None:
     break_replication(replica, redis)
 
-    for migration in (migrate(replica, other, "--check"), migrate(replica, other)):
-        assert (migration.exit_code, other.keys()) == (1, [])
+    for migration in (migrate(replica, other_redis, "--check"), migrate(replica, other_redis)):
+        assert (migration.exit_code, other_redis.keys()) == (1, [])
         assert "is a replica that has no link to its master" in migration.output
 
 
-@pytest.mark.parametrize("moment", ["copy", "compare"])
+@pytest.mark.parametrize("phase", ["copy", "compare"])
 def test_a_replica_that_disconnects_midway_fails_the_copy(
-    moment: str, redis: Any, replica: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+    phase: str, redis: Any, replica: Any, other_redis: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its keys compare as equal, but the master has newer ones."""
-    run_before_phase(monkeypatch, moment, lambda: break_replication(replica, redis))
+    """The replica's keys match the copy, but its master has newer values."""
+    run_before_phase(monkeypatch, phase, lambda: break_replication(replica, redis))
 
-    migration = migrate(replica, other)
+    migration = migrate(replica, other_redis)
 
     assert (migration.exit_code, "has no link to its master" in migration.output) == (1, True)
 
 
 def test_a_replica_of_an_unresponsive_master_is_refused(
-    redis: Any, replica: Any, other: Any
+    redis: Any, replica: Any, other_redis: Any
 ) -> None:
-    """It calls its link "up" for another minute."""
+    """The replica reports its link as "up" for another minute."""
     pid = redis.info()["process_id"]
     os.kill(pid, signal.SIGSTOP)
     os.waitid(os.P_PID, pid, os.WSTOPPED)
     replica.ping()  # By now it has read whatever the master had sent.
 
-    migration = migrate(replica, other, "--timeout", "0.3")
+    migration = migrate(replica, other_redis, "--timeout", "0.3")
 
-    assert (migration.exit_code, other.keys()) == (1, [])
+    assert (migration.exit_code, other_redis.keys()) == (1, [])
     assert "hears nothing from its master" in migration.output
 
 
 @pytest.mark.parametrize("kind", ["Sentinel", "Redis Cluster"])
 def test_a_sentinel_or_redis_cluster_node_is_refused(kind: str, redis: Any, tmp_path: Path) -> None:
-    """That holds for a source and for a target."""
-    (configuration := tmp_path / "sentinel.conf").touch()
+    configuration = tmp_path / "sentinel.conf"
+    configuration.touch()
     (bus_port,) = free_ports(1, socket.SOCK_STREAM)
     options = ["--cluster-enabled", "yes", "--cluster-port", str(bus_port)]
     if kind == "Sentinel":
@@ -118,8 +124,10 @@ def test_a_sentinel_or_redis_cluster_node_is_refused(kind: str, redis: Any, tmp_
     assert [(run.exit_code, f"a {kind}," in run.output) for run in runs] == [(1, True)] * 2
 
 
-def test_a_source_that_is_loading_is_waited_for(redis: Any, other: Any, tmp_path: Path) -> None:
-    """Its INFO works meanwhile, and lacks the databases that it has not loaded yet."""
+def test_a_source_that_is_loading_is_waited_for(
+    redis: Any, other_redis: Any, tmp_path: Path
+) -> None:
+    """INFO works during loading, but omits the databases that are not loaded yet."""
     redis.mset(dict.fromkeys(range(6000), os.urandom(1024)))
     redis.save()
     slow_load_options = (
@@ -130,45 +138,44 @@ def test_a_source_that_is_loading_is_waited_for(redis: Any, other: Any, tmp_path
     )
 
     with running_redis(tmp_path, *slow_load_options, is_ready=Redis.info) as loading:
-        migration = migrate(loading, other, "--timeout", "0.01")
+        migration = migrate(loading, other_redis, "--timeout", "0.01")
 
-    assert (migration.exit_code, "still loading its data" in migration.output) == (1, True), (
-        migration.output
-    )
+    assert migration.exit_code == 1, migration.output
+    assert "still loading its data" in migration.output, migration.output
 
 
-@pytest.mark.parametrize("side", ["redis", "ours"])
+@pytest.mark.parametrize("source_fixture", ["redis", "cluster"])
 def test_databases_are_found_without_the_keyspace_section(
-    side: str, other: Any, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+    source_fixture: str,
+    other_redis: Any,
+    request: pytest.FixtureRequest,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A hosted Redis may hide it, and at a server of ours that lags it is out of date."""
-    source = request.getfixturevalue(side)
+    """A hosted Redis may hide that section of INFO, and a lagging server's is out of date."""
+    source = request.getfixturevalue(source_fixture)
     patch_source_replies(monkeypatch, b"INFO", lambda reply: reply.replace(b"\ndb5:", b"\nhidden:"))
-    with database_client(source, 5) as fifth, database_client(other, 5) as target:
+    with database_client(source, 5) as fifth, database_client(other_redis, 5) as target:
         fifth.set("key", "5")
 
-        migration = migrate(source, other)
+        migration = migrate(source, other_redis)
 
         assert (migration.exit_code, target.get("key")) == (0, b"5")
 
 
 def test_keys_that_a_scan_hides_fail_the_copy(
-    redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+    redis: Any, other_redis: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The source counts more keys than it shows."""
     redis.mset({"shown": "1", "hidden": "1"})
     patch_source_replies(monkeypatch, b"SCAN", lambda reply: [reply[0], [b"shown"]])
 
-    migration = migrate(redis, other)
+    migration = migrate(redis, other_redis)
 
-    assert (migration.exit_code, "keys that the comparison has not seen" in migration.output) == (
-        1,
-        True,
-    )
+    assert migration.exit_code == 1
+    assert "keys that the comparison has not seen" in migration.output
 
 
 @pytest.mark.parametrize(
-    "command, said",
+    "command, expected_text",
     [
         (("LPOP", "jobs"), "Keys were deleted"),
         (("DEL", "session"), "Keys were deleted"),
@@ -177,35 +184,38 @@ def test_keys_that_a_scan_hides_fail_the_copy(
     ],
 )
 def test_a_write_to_the_source_after_the_copy_is_noticed(
-    command: Command, said: str, redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+    command: Command,
+    expected_text: str,
+    redis: Any,
+    other_redis: Any,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A job that has run would otherwise run again at the target."""
     redis.rpush("jobs", "last")
     redis.set("session", "old", ex=DAY_SECONDS)
     run_before_phase(monkeypatch, "compare", lambda: redis.execute_command(*command))
 
-    migration = migrate(redis, other)
+    migration = migrate(redis, other_redis)
 
-    assert (migration.exit_code, said in migration.output) == (1, True)
+    assert (migration.exit_code, expected_text in migration.output) == (1, True)
 
 
 def test_keys_that_expire_meanwhile_do_not_fail_the_copy(
-    redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+    redis: Any, other_redis: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They are not taken for deleted ones."""
     redis.set("lasting", "1")
     run_before_phase(monkeypatch, "check", lambda: redis.set("brief", "1", px=200))
     run_before_phase(monkeypatch, "compare", lambda: wait_for(lambda: not redis.exists("brief")))
 
-    migration = migrate(redis, other)
+    migration = migrate(redis, other_redis)
 
     assert migration.exit_code == 0, migration.output
 
 
 def test_a_source_that_restarts_fails_the_copy(
-    redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+    redis: Any, other_redis: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It may have loaded an older snapshot, with the same keys. Only its run id tells."""
+    """The source may have loaded an older snapshot with the same keys. Only run_id shows that."""
 
     def change_run_id(reply: bytes) -> bytes:
         return reply.replace(b"run_id:", b"run_id:new")
@@ -215,26 +225,22 @@ def test_a_source_that_restarts_fails_the_copy(
         monkeypatch, "copy", lambda: patch_source_replies(monkeypatch, b"INFO", change_run_id)
     )
 
-    migration = migrate(redis, other)
+    migration = migrate(redis, other_redis)
 
     assert (migration.exit_code, "The source has restarted" in migration.output) == (1, True)
 
 
 def test_a_target_that_evicts_compared_keys_fails_the_copy(
-    redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+    redis: Any, other_redis: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The keys were there when they were compared."""
-
     def evict() -> None:
-        other.config_set("maxmemory-policy", "allkeys-random", "maxmemory", 1)
-        wait_for(lambda: other.dbsize() == 0)
+        other_redis.config_set("maxmemory-policy", "allkeys-random", "maxmemory", 1)
+        wait_for(lambda: other_redis.dbsize() == 0)
 
     redis.set("key", "1")
     run_before_phase(monkeypatch, "_require_all_keys_seen", evict)
 
-    migration = migrate(redis, other)
+    migration = migrate(redis, other_redis)
 
-    assert (migration.exit_code, "evicted keys during the comparison" in migration.output) == (
-        1,
-        True,
-    )
+    assert migration.exit_code == 1
+    assert "evicted keys during the comparison" in migration.output

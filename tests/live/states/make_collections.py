@@ -1,9 +1,11 @@
 """
-Make the sample of collections in this folder: ``python make_collections.py MULTIPAXOS COMMIT``.
+Archives an older release's state files with Redis collections, for compatibility tests.
 
-MULTIPAXOS is the command of an environment in which that commit is installed. A keeps a log and B a
-database. Both restart halfway, so their files have pages in a checkpoint, and links to replay.
-A third argument names the database for the keys, if that is not 0.
+Usage: ``python make_collections.py MULTIPAXOS COMMIT [DATABASE]``
+
+MULTIPAXOS is the executable of an environment in which COMMIT is installed. DATABASE is the Redis
+database number (default: 0). Server A stores its state in a log file, and B in SQLite. Both restart
+halfway, so their files have a checkpoint as well as links to replay.
 """
 
 import subprocess
