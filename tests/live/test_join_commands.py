@@ -1,4 +1,10 @@
-"""The commands in a container that has the variables of ``join``, and no running program."""
+"""
+The CLI finds the cluster through the environment variables of ``join``, as in a one-off container.
+
+``join`` connects a replica of an application to its cluster. If the replica is on the peer list (a
+voter), it also starts a server in the background. The fixture ``machine`` runs Python programs in a
+temporary folder; lower-case keyword arguments become MULTIPAXOS_* environment variables.
+"""
 
 import pytest
 from tests.live.join_harness import SECRET, Host, machine, poll_until
@@ -15,15 +21,14 @@ pytestmark = pytest.mark.live
 def start_voter(machine: Host) -> dict[str, str]:
     """Start a cluster of one, and return the variables of a client."""
     shared_variables = {"peers": f"127.0.0.1:{machine.free_port()}", "secret": SECRET}
-    machine.start("-c", COUNT_STARTS_PROGRAM, **shared_variables, state_dir="voter").wait_for(
-        "count: 1"
-    )
+    voter = machine.start("-c", COUNT_STARTS_PROGRAM, **shared_variables, state_dir="voter")
+    voter.wait_for("count: 1")
     return shared_variables | {"me": "job", "state_dir": "job"}
 
 
 @pytest.mark.parametrize("config", ["", "job/cluster.toml"])
 def test_the_commands_find_the_cluster_and_leave_no_files(machine, config):
-    """Such files would be out of date after a change of the secret or the list."""
+    """Generated files would be out of date after a change of the secret or the peer list."""
     variables = start_voter(machine) | {"config": config}
 
     for command in ("status", "members", "set key value", "backup night.backup", "lock a -- true"):

@@ -1,4 +1,10 @@
-"""``join`` as it is packaged, probed and ended, and on bad disks and networks."""
+"""
+``join`` in production: readiness probes, packaging, shutdown, and failing disks and networks.
+
+``join`` connects a replica of an application to its cluster. If the replica is on the peer list (a
+voter), it also starts a server in the background. The fixture ``machine`` runs Python programs in a
+temporary folder; lower-case keyword arguments become MULTIPAXOS_* environment variables.
+"""
 
 import os
 import shutil
@@ -31,7 +37,8 @@ def start(name, before="", inside=(), **variables):
     words = ["unshare", "--mount", *inside, "sh", "-ec", before + '\\nexec "$0" -c "$1"']
     log = open(name, "w")
     return subprocess.Popen(
-        [*words, sys.executable, {COUNT_STARTS_PROGRAM!r}], env=os.environ | named, stdout=log, stderr=log
+        [*words, sys.executable, {COUNT_STARTS_PROGRAM!r}], \
+env=os.environ | named, stdout=log, stderr=log
     )
 
 def wait_for(name, text):
@@ -44,7 +51,7 @@ sh("ip link set lo up; echo 'hosts: files' >nss; mount --bind nss /etc/nsswitch.
 
 
 def run_in_namespaces(machine: Host, program, **variables):
-    """Run *program* in namespaces of its own, and return what it has printed."""
+    """Run *program* in new mount, network and PID namespaces, and return its output."""
     if not (shutil.which("unshare") and shutil.which("ip")) or subprocess.call([*UNSHARE, "true"]):
         pytest.skip("it needs root, unshare and ip")
     exec_program = "import os, sys; os.execvp(sys.argv[1], sys.argv[1:])"
@@ -53,7 +60,6 @@ def run_in_namespaces(machine: Host, program, **variables):
 
 
 def test_the_ready_command_fails_until_bootstrap_and_while_a_voter_is_down(machine):
-    """It also waits for the founding."""
     addresses = [f"127.0.0.1:{machine.free_port()}" for _ in range(3)]
     shared_variables = {"peers": "\n".join(addresses), "secret": SECRET}
     local_variables, *others = (
@@ -84,7 +90,6 @@ def test_the_ready_command_fails_until_bootstrap_and_while_a_voter_is_down(machi
 
 
 def test_only_a_process_that_has_never_reached_its_cluster_is_told_to_wait_longer(machine):
-    """That holds before the founding, and when a server with data is the first to come back."""
     addresses = [f"127.0.0.1:{machine.free_port()}" for _ in range(2)]
     shared_variables = {"peers": " ".join(addresses), "secret": SECRET}
     local_variables, other = (
@@ -110,7 +115,7 @@ def test_only_a_process_that_has_never_reached_its_cluster_is_told_to_wait_longe
 
 
 def test_a_voter_serves_metrics_and_can_disable_lease_reads(machine):
-    """Each read then takes a link of its own."""
+    """Without lease reads, each read is ordered through a link of its own."""
     address = f"127.0.0.1:{machine.free_port()}"
     program = f"""
 store = join(metrics={address!r}, timeout_seconds=100)
@@ -133,7 +138,7 @@ signal.pause()
 
 
 def test_the_server_starts_if_the_package_is_found_only_through_sys_path(machine):
-    """The program's own modules do not hide those of the server."""
+    """The application's own modules, here ``twisted.py``, must not shadow the server's."""
     subprocess.run(
         [sys.executable, "-m", "venv", "--without-pip", machine.folder / "bare"], check=True
     )
@@ -147,13 +152,11 @@ print("count:", join(timeout_seconds=100).call("INCR", "count"))
     (machine.folder / "app.py").write_text(program)
     exec_program = "import os; os.execv('bare/bin/python', ['bare/bin/python', 'app.py'])"
 
-    machine.start("-c", exec_program, peers=single_peer_list(machine), PYTHONPATH="").wait_for(
-        "count: 1"
-    )
+    process = machine.start("-c", exec_program, peers=single_peer_list(machine), PYTHONPATH="")
+    process.wait_for("count: 1")
 
 
 def test_os_wait_in_the_application_does_not_wait_for_the_server(machine):
-    """The server is not among them."""
     program = """
 store = join(timeout_seconds=100)
 store.set("key", "value")
@@ -163,16 +166,15 @@ try:
 except ChildProcessError:
     print(store.get("key"))
 """
-    assert (
-        machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).finish()
-        == "value\n"
-    )
+    process = machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine))
+    assert process.finish() == "value\n"
 
 
 @pytest.mark.parametrize("is_used", [False, True])
 def test_a_deleted_state_is_saved_again_only_while_a_program_uses_it(machine, is_used):
-    """After a stop, deleting the directory gives a fresh start."""
-    peers, directory = single_peer_list(machine), machine.folder / ".multipaxos"
+    """Deleting the directory after the application has stopped must give a fresh start."""
+    peers = single_peer_list(machine)
+    directory = machine.folder / ".multipaxos"
     first = machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers)
     first.wait_for("count: 1")
     (locks := ByteLocks(directory)).open()
@@ -189,7 +191,6 @@ def test_a_deleted_state_is_saved_again_only_while_a_program_uses_it(machine, is
 
 
 def test_a_replica_with_a_full_or_read_only_disk_continues_as_a_client(machine):
-    """A voter says why, is not ready, and gets its server back once there is room."""
     program = """
 def voter(number):
     return start(f"log-{number}", me=f"127.0.0.1:{number}", state_dir=f"disk-{number}/data")
@@ -229,7 +230,6 @@ for name in ("client", "voter"):
 
 
 def test_a_server_starts_once_its_disk_is_writable(machine):
-    """The program need not be restarted."""
     program = """
 sh("mkdir disk; mount -t tmpfs -o ro disk disk")
 store = join(directory="disk/data", timeout_seconds=1)
@@ -246,7 +246,7 @@ print("written:", until_it_works(lambda: store.set("key", "value")))
 
 
 def test_a_client_fails_over_while_dns_is_down(machine):
-    """It has never been connected to the server that it needs then."""
+    """The client has never connected to the server that it fails over to."""
     program = """
 from multipaxos.client.discovery.dns_cache import cached_host
 
@@ -267,7 +267,7 @@ print("written:", store.set("key", "value"))
 
 
 def test_an_ipv6_cluster_forms_despite_127_0_1_1_in_etc_hosts(machine):
-    """One replica learns of its peer only after its server has started."""
+    """Replica a can resolve its peer's name only after its own server has started."""
     program = """
 sh("ip address add fd09::1/64 dev lo nodad")
 sh("echo 127.0.1.1 a >hosts-a; (echo 127.0.1.1 b; echo fd09::1 a) >hosts-b")
@@ -283,7 +283,6 @@ print("formed")
 
 
 def test_a_voter_says_that_another_container_runs_its_server(machine):
-    """It takes the server back when that container stops."""
     program = """
 sh("echo 127.0.0.1 app-0 >hosts; mount --bind hosts /etc/hosts")
 one_off = start("one-off", "ip link set lo up", ["--net", "--pid", "--fork", "--kill-child"])
@@ -300,7 +299,7 @@ wait_for("voter", "count:")
 
 
 def test_a_directory_of_release_0_10_opens(machine):
-    """That release has set the counter to 41. The archive lacks the log and the derived keys."""
+    """Release 0.10 left the counter at 41. The archive lacks the log file and derived keys."""
     archive = Path(__file__).parent / "states/bd81fc46-joined.tar.xz"
     program = f"""
 import shutil

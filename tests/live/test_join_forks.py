@@ -1,4 +1,10 @@
-"""Forks that skip Python's hooks, under the real uWSGI and without it."""
+"""
+Clients survive forks, even those that skip Python's at-fork hooks, as uWSGI's do by default.
+
+``join`` connects a replica of an application to its cluster. If the replica is on the peer list (a
+voter), it also starts a server in the background. The fixture ``machine`` runs Python programs in a
+temporary folder; lower-case keyword arguments become MULTIPAXOS_* environment variables.
+"""
 
 import shutil
 import sys
@@ -54,7 +60,7 @@ def start_uwsgi(machine: Host, program, options, peers):
 
 @needs_uwsgi
 @pytest.mark.parametrize(
-    "options, named",
+    "options, required_option",
     [
         ("master=1", "--lazy-apps"),
         ("processes=2", "--lazy-apps"),
@@ -62,13 +68,12 @@ def start_uwsgi(machine: Host, program, options, peers):
         ("master=1 lazy-apps=1 import=no_threads", "--enable-threads"),
     ],
 )
-def test_join_names_the_option_that_uwsgi_needs(machine, options, named):
-    """It has started nothing by then."""
+def test_join_names_the_option_that_uwsgi_needs(machine, options, required_option):
     # New releases of uWSGI always have threads. This is what older releases report by default.
     (machine.folder / "no_threads.py").write_text("import uwsgi; uwsgi.has_threads = 0")
     web, _ = start_uwsgi(machine, WSGI_APP_WITH_JOIN, options, single_peer_list(machine))
 
-    web.wait_for(f"start it with {named}")
+    web.wait_for(f"start it with {required_option}")
 
     assert not (machine.folder / ".multipaxos").exists()
 
@@ -79,7 +84,6 @@ def test_join_names_the_option_that_uwsgi_needs(machine, options, named):
     ["", "master=1 processes=3 lazy-apps=1", "master=1 processes=3 py-call-uwsgi-fork-hooks=1"],
 )
 def test_writes_and_leader_election_work_under_uwsgi(machine, options):
-    """Each write counts once, also after the server was killed."""
     _, port = start_uwsgi(machine, WSGI_APP_WITH_JOIN, options, single_peer_list(machine))
 
     counts = [poll_until(lambda: http_post(port, "/")) for _ in range(5)]
@@ -92,7 +96,7 @@ def test_writes_and_leader_election_work_under_uwsgi(machine, options):
 
 @needs_uwsgi
 def test_connect_works_with_the_defaults_of_uwsgi(machine):
-    """Each request gets a new worker, which has inherited the master's client."""
+    """Each request gets a new worker, which inherits the client of uWSGI's master process."""
     peers = f"127.0.0.1:{machine.free_port()}"
     machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers).wait_for("count: 1")
     options = "master=1 processes=3 max-requests=1 min-worker-lifetime=0"
@@ -102,7 +106,6 @@ def test_connect_works_with_the_defaults_of_uwsgi(machine):
 
 
 def test_a_child_that_is_forked_in_c_shares_nothing_with_its_parent(machine):
-    """Whatever the child does first. The parent keeps its connection and its lock."""
     program = f"""
 import ctypes
 store = {CONNECT_EXPRESSION}
@@ -134,9 +137,8 @@ in_child(lambda: lock.acquire(timeout_seconds=0))
 in_child(store.close)
 print(all(connections()), count(), lock.seconds_left > 0)
 """
-    machine.start("-c", COUNT_STARTS_PROGRAM, peers=f"127.0.0.1:{machine.free_port()}").wait_for(
-        "count: 1"
-    )
+    peers = f"127.0.0.1:{machine.free_port()}"
+    machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers).wait_for("count: 1")
 
     printed = machine.start("-c", PROGRAM_PREAMBLE + program).finish()
 

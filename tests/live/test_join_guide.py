@@ -1,4 +1,12 @@
-"""The applications and the procedures of the guides to ``join``, as they are written there."""
+"""
+Runs the applications and operating procedures of the guides to ``join``, exactly as documented.
+
+The example application, ``hall``, books seats and prints a sales report on a schedule.
+
+``join`` connects a replica of an application to its cluster. If the replica is on the peer list (a
+voter), it also starts a server in the background. The fixture ``machine`` runs Python programs in a
+temporary folder; lower-case keyword arguments become MULTIPAXOS_* environment variables.
+"""
 
 import os
 import re
@@ -19,7 +27,8 @@ __all__ = ["machine"]
 
 pytestmark = pytest.mark.live
 
-JOIN_GUIDE, DJANGO_GUIDE = "docs/join.md", "docs/django.md"
+JOIN_GUIDE = "docs/join.md"
+DJANGO_GUIDE = "docs/django.md"
 WRITER_PROGRAM = """
 import time, uuid
 from multipaxos import ClientError, join
@@ -53,29 +62,28 @@ def commands_in_guide(guide):
 
 
 class GuideProject:
-    """The guide's files in a folder, and the ports that stand for those of the guide."""
+    """The guides' files in a folder, with free ports in place of the documented ports."""
 
     def __init__(self, machine: Host) -> None:
-        self.machine, self.port = machine, machine.free_port()
+        self.machine = machine
+        self.port = machine.free_port()
         self.peers = f"localhost:{machine.free_port()}"
         machine.start("-m", "django", "startproject", "hall", ".").finish()
-        for name, text in (
-            files_defined_before(blocks_in(JOIN_GUIDE)[-1])
-            | files_defined_before(blocks_in(DJANGO_GUIDE)[-1])
-        ).items():
+        join_files = files_defined_before(blocks_in(JOIN_GUIDE)[-1])
+        django_files = files_defined_before(blocks_in(DJANGO_GUIDE)[-1])
+        for name, text in (join_files | django_files).items():
             (machine.folder / name).write_text(text)
         with (machine.folder / "hall/settings.py").open("a") as settings:
             settings.write(re.search(r"Add `(.*?)` to the end", read(DJANGO_GUIDE))[1])
 
     def start(self, command: str) -> Program:
-        """Start a *command* of the guide."""
         variable, program, *arguments = shlex.split(command.replace("8000", str(self.port)))
         assert variable == "MULTIPAXOS_PEERS=localhost"
         module = [] if program == "python" else ["-m", program]
         return self.machine.start(*module, *arguments, peers=self.peers)
 
     def run_steps(self, steps: Iterable[ConsoleCommand]) -> None:
-        """Type the commands, and compare what they print."""
+        """Run the commands, and compare their output with the guide's."""
         for step in steps:
             if step.command.startswith("curl"):
                 _, url, _, body = shlex.split(step.command)
@@ -86,7 +94,6 @@ class GuideProject:
 
 
 def test_the_tests_of_the_guide_to_testing_pass(machine):
-    """They need no variable."""
     (step,) = commands_in_guide("docs/testing.md")
     for name, text in files_defined_before(blocks_in("docs/testing.md")[-1]).items():
         (machine.folder / name).write_text(text)
@@ -95,7 +102,7 @@ def test_the_tests_of_the_guide_to_testing_pass(machine):
 
 
 def check_scheduled_job_survives_worker_kill(project, web):
-    """Kill the worker that has reported last. After Ctrl+C, nothing is left running."""
+    """Kill the worker that ran the last report. Also check that Ctrl+C leaves no process."""
     web.wait_for("report: 1 sold")
     last_runner_program = "import app, asyncio; print(asyncio.run(app.reports.last_run()).name)"
     output = project.machine.start("-c", last_runner_program, peers=project.peers).finish()
@@ -108,8 +115,8 @@ def check_scheduled_job_survives_worker_kill(project, web):
 
 
 def test_the_fastapi_application_works_as_documented(machine):
-    """It never asks for a proxy, and gets none."""
-    project, (start, *steps) = GuideProject(machine), commands_in_guide(JOIN_GUIDE)
+    project = GuideProject(machine)
+    start, *steps = commands_in_guide(JOIN_GUIDE)
     web = project.start(start.command)
     project.run_steps(steps)
 
@@ -118,13 +125,12 @@ def test_the_fastapi_application_works_as_documented(machine):
 
 
 def test_the_django_project_works_as_documented(machine):
-    """Its tests pass beside the running application, also under xdist, and leave its data alone."""
-    project, (migrate, serve, work, *steps, test) = (
-        GuideProject(machine),
-        commands_in_guide(DJANGO_GUIDE),
-    )
+    """The project's own tests run beside the live application, and must not touch its data."""
+    project = GuideProject(machine)
+    migrate, serve, work, *steps, test = commands_in_guide(DJANGO_GUIDE)
     project.start(migrate.command).finish()
-    web, worker = project.start(serve.command), project.start(work.command)
+    web = project.start(serve.command)
+    worker = project.start(work.command)
     project.run_steps(steps)
     worker.wait_for("ticket: 7F for Ada")
     worker.kill()
@@ -145,7 +151,6 @@ def test_the_django_project_works_as_documented(machine):
     ],
 )
 def test_a_development_server_reloads(machine: Host, command: str, module: str) -> None:
-    """The new code reports, and finds the data of the old code."""
     project = GuideProject(machine)
     if "manage.py" in command:
         project.start(commands_in_guide(DJANGO_GUIDE)[0].command).finish()
@@ -155,7 +160,7 @@ def test_a_development_server_reloads(machine: Host, command: str, module: str) 
 
     path = machine.folder / module
     path.write_text(path.read_text().replace('"report:"', '"news:"'))
-    # Django misses a change that comes before its first look at a file.
+    # Django misses a change that is made before it first polls the file.
     poll_until(lambda: "eloading" in web.printed or path.touch())
 
     web.wait_for("news: 1 sold")
@@ -206,7 +211,7 @@ class Deployment:
         return parse_entry(self.addresses[name], name).uid
 
     def substitute_uids(self, command: str) -> str:
-        """Return *command* with the names that the servers have here."""
+        """Replace the guide's server names in *command* with those of this deployment."""
         return re.sub(r"app-\d", lambda name: self.uid(name[0]), command)
 
     def start(self, command: str) -> Program:
@@ -220,14 +225,14 @@ class Deployment:
         return self.start(command).finish()
 
     def run_guide_section(self, heading: str, only: str = "") -> None:
-        """Type the commands that Compose runs below *heading*, with files for pipes."""
+        """Run the Compose commands under *heading* that match *only*, with files for pipes."""
         script = "\n".join(commands(OPERATE, heading, "compose"))
         for command, file in re.findall(r" (multipaxos [\w -]+)(?:[<>](\S+))?", script):
             if re.search(only, command):
                 self.run_command(command.replace(" - ", f" {file} "))
 
     def wait_until_written(self, expected_value: str = "yes") -> None:
-        """Wait until each replica writes again, and reads the value that was *expected_value*."""
+        """Wait until each replica writes again, and reads *expected_value*."""
         for program in self.running.values():
             text = f"and read {expected_value}"
             program.wait_for(text, program.printed.count(text) + 1)
@@ -241,15 +246,12 @@ class Deployment:
             return sorted(re.findall(r"(?m)^(\S+) +serving", status.printed))
 
         poll_until(lambda: serving_uids() == uids)
-        assert (
-            sorted(re.findall(r"(?m)^(\S+) +a member", self.run_command("multipaxos members")))
-            == uids
-        )
+        members_output = self.run_command("multipaxos members")
+        assert sorted(re.findall(r"(?m)^(\S+) +a member", members_output)) == uids
         self.wait_until_written()
 
 
 def test_one_voter_grows_to_three_and_five_and_shrinks_to_one(machine: Host) -> None:
-    """The log prints the commands, and the servers of the removed voters end."""
     deployment = Deployment(machine, voters=1)
 
     deployment.deploy(3, voters=3)
@@ -284,7 +286,7 @@ def test_one_voter_grows_to_three_and_five_and_shrinks_to_one(machine: Host) -> 
 
 
 def test_a_backup_is_restored_onto_empty_volumes(machine: Host) -> None:
-    """A replica that is only a client runs on, and follows the restored cluster."""
+    """Replica app-3 is only a client. It keeps running, and must follow the restored cluster."""
     deployment = Deployment(machine, voters=3)
     deployment.deploy(4, voters=3)
     deployment.wait_until_serving(3)
@@ -302,7 +304,6 @@ def test_a_backup_is_restored_onto_empty_volumes(machine: Host) -> None:
 
 
 def test_three_voters_return_after_two_volumes_are_lost(machine: Host) -> None:
-    """The log, the calls and status say what has happened, and how to go on."""
     deployment = Deployment(machine, voters=3)
     deployment.wait_until_serving(3)
 

@@ -1,4 +1,14 @@
-"""A joined store's views and schedules, and its isolation under pytest."""
+"""
+Recipes (coordination primitives) on a store from ``join``, and test isolation under pytest.
+
+A ``Configuration`` is a local, self-updating copy of the keys under a prefix. A ``Schedule`` runs a
+periodic job in one process at a time. A ``Party`` tracks group membership. The supervisor is the
+thread that keeps the local server running.
+
+``join`` connects a replica of an application to its cluster. If the replica is on the peer list (a
+voter), it also starts a server in the background. The fixture ``machine`` runs Python programs in a
+temporary folder; lower-case keyword arguments become MULTIPAXOS_* environment variables.
+"""
 
 import re
 import time
@@ -40,7 +50,6 @@ def test_all_is_empty(turn, monkeypatch):
 
 
 def test_isolated_tests_never_reach_the_cluster_that_the_code_names(machine):
-    """Nor do their subprocesses. If the plugin comes too late, no test runs."""
     peers = single_peer_list(machine)
     machine.start("-c", COUNT_STARTS_PROGRAM, peers=peers).wait_for("count: 1")
     app = f"store = join({peers!r}, timeout_seconds=100); flags = Configuration(store, 'flags/')"
@@ -63,9 +72,11 @@ def test_isolated_tests_never_reach_the_cluster_that_the_code_names(machine):
     assert not [*temporary.glob("multipaxos-*")]
 
 
-@pytest.mark.parametrize("begin", ["", "from gevent import monkey; monkey.patch_all()"])
-def test_a_first_configuration_read_during_an_outage_uses_preloaded_values(machine, begin):
-    """So does a forked worker. The load imports nothing, which could hang a child."""
+@pytest.mark.parametrize("patch_statement", ["", "from gevent import monkey; monkey.patch_all()"])
+def test_a_first_configuration_read_during_an_outage_uses_preloaded_values(
+    machine, patch_statement
+):
+    """Preloading must import nothing, because an import during a fork could hang the child."""
     program = f"""
 store = join(timeout_seconds=100)
 modules = set(sys.modules)
@@ -78,7 +89,7 @@ if child := os.fork():
     signal.pause()
 while not flags._preloader.loaded:
     time.sleep(0.05)
-{begin}
+{patch_statement}
 while not (flags._preloader.loaded or [None])[0]:
     time.sleep(0.05)
 server = int(open(*glob.glob(".multipaxos/localhost*.lock")).read().split()[0])
@@ -110,14 +121,11 @@ for colour in "red", "blue":
 print("sleepers:", sleepers)
 """
 
-    assert (
-        "sleepers: set()"
-        in machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).finish()
-    )
+    process = machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine))
+    assert "sleepers: set()" in process.finish()
 
 
 def test_a_schedule_uses_cluster_time_if_one_hosts_clock_is_ahead(machine):
-    """Its runs keep the time of the other servers. A job may stop its own schedule."""
     (machine.folder / "skewed").mkdir()
     (machine.folder / "skewed/sitecustomize.py").write_text(CLOCK_AHEAD_PATCH)
     local_address, *others = addresses = [f"127.0.0.1:{machine.free_port()}" for _ in range(3)]
@@ -142,7 +150,6 @@ signal.pause()
 
 
 def test_a_coroutine_is_cancelled_when_its_lock_is_lost(machine):
-    """Its run is repeated. A process that only watches the run stops at once."""
     program = """
 store = join_async(timeout_seconds=100)
 schedule, other = (AsyncSchedule(store, key="job", every_seconds=0.1) for _ in range(2))
@@ -168,14 +175,11 @@ async def main():
 
 asyncio.run(main())
 """
-    assert (
-        "(2, 'done')"
-        in machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).finish()
-    )
+    process = machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine))
+    assert "(2, 'done')" in process.finish()
 
 
 def test_a_garbage_collected_unread_configuration_leaves_no_thread(machine):
-    """Nobody has to close it."""
     program = """
 import _thread
 store = join(timeout_seconds=100)
@@ -187,13 +191,12 @@ while _thread._count() > 1:
     time.sleep(0.05)
 print("only the supervisor is left")
 """
-    machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).wait_for(
-        "only the supervisor"
-    )
+    process = machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine))
+    process.wait_for("only the supervisor")
 
 
 def test_a_job_broken_by_interpreter_shutdown_is_recorded_as_died(machine):
-    """A pool of threads takes no work while ``atexit`` waits for the job."""
+    """A thread pool refuses new work while ``atexit`` waits for the job."""
     program = """
 import atexit, threading
 from concurrent.futures import ThreadPoolExecutor
@@ -209,10 +212,8 @@ schedule.start(job)
 atexit.register(lambda: (schedule.stop(), print("outcome:", schedule.last_run().outcome)))
 has_begun.wait()
 """
-    assert (
-        "outcome: died"
-        in machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).finish()
-    )
+    process = machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine))
+    assert "outcome: died" in process.finish()
 
 
 def test_a_worker_that_gevent_is_about_to_patch_does_not_preload(machine):
@@ -231,14 +232,12 @@ else:
     print("threads:", len(started), flags["colour"])
 """
 
-    assert (
-        "threads: 0 red"
-        in machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).finish()
-    )
+    process = machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine))
+    assert "threads: 0 red" in process.finish()
 
 
 def test_exiting_during_a_supervisor_poll_leaves_no_temporary_directory(machine):
-    """The turn would create the folder again, or make the server rescue its state."""
+    """The poll could recreate the directory, or make the server save its deleted state again."""
     program = """
 import atexit, threading
 from multipaxos.joining import directory, isolated_cluster
@@ -260,31 +259,29 @@ directory.ByteLocks.open = open_late
 began.wait()
 """
 
-    assert (
-        "left: []"
-        in machine.start("-c", PROGRAM_PREAMBLE + program, TMPDIR=str(machine.folder)).finish()
-    )
+    process = machine.start("-c", PROGRAM_PREAMBLE + program, TMPDIR=str(machine.folder))
+    assert "left: []" in process.finish()
 
 
 @pytest.mark.parametrize(
-    "end",
+    "last_statements",
     [
         "start(); atexit.register(at_exit); runs.acquire()",
         "start(); atexit.register(in_thread, at_exit); runs.acquire()",
         "start(); threading.Thread(target=live_on).start()",
     ],
 )
-def test_a_schedule_starts_jobs_until_atexit_handlers_run(machine, end):
-    """Nobody has stopped the schedule, and the program's handler runs before any of ours."""
+def test_a_schedule_starts_jobs_until_atexit_handlers_run(machine, last_statements):
+    """The schedule is never stopped, and the program's handler runs before the library's."""
     program = """
 import atexit, threading
 schedule = Schedule(join(timeout_seconds=100), key="job", every_seconds=0.05)
 runs = threading.Semaphore(0)
 
 def start():
-    global shift
+    global worker
     schedule.start(lambda due, token: runs.release())
-    shift = schedule._worker
+    worker = schedule._worker
 
 def live_on():
     threading.main_thread().join()
@@ -300,17 +297,19 @@ def in_thread(work):
         work()
 
 def at_exit():
-    shift.ended.wait()
+    worker.ended.wait()
     print("no more runs")
 """
 
-    process = machine.start("-c", PROGRAM_PREAMBLE + program + end, peers=single_peer_list(machine))
+    process = machine.start(
+        "-c", PROGRAM_PREAMBLE + program + last_statements, peers=single_peer_list(machine)
+    )
 
     assert "this process is exiting\nno more runs" in process.finish()
 
 
 def test_a_threaded_schedule_continues_after_a_job_raises_base_exception(machine):
-    """``asyncio.run`` can raise CancelledError, which is no ``Exception``."""
+    """``asyncio.run`` can raise CancelledError, which is not an ``Exception``."""
     program = """
 def job(due, token):
     print("the job runs")
@@ -320,13 +319,12 @@ Schedule(join(timeout_seconds=100), key="job", every_seconds=0.05).start(job)
 signal.pause()
 """
 
-    machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).wait_for(
-        "the job runs", times=2
-    )
+    process = machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine))
+    process.wait_for("the job runs", times=2)
 
 
 def test_schedules_share_one_reading_of_the_servers_clocks(machine):
-    """Each reading takes new connections."""
+    """Each measurement of the clocks opens new connections."""
     program = """
 import threading
 from multipaxos.client.sessions import servers_clock
@@ -345,7 +343,5 @@ everybody.wait()
 print("readings:", len(readings), "in all")
 """
 
-    assert (
-        "readings: 1 in"
-        in machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine)).finish()
-    )
+    process = machine.start("-c", PROGRAM_PREAMBLE + program, peers=single_peer_list(machine))
+    assert "readings: 1 in" in process.finish()

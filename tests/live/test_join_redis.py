@@ -1,4 +1,10 @@
-"""``redis_url``, and the life of its proxy."""
+"""
+``redis_url`` starts a local proxy through which Redis clients reach a cluster made by ``join``.
+
+``join`` connects a replica of an application to its cluster. If the replica is on the peer list (a
+voter), it also starts a server in the background. The fixture ``machine`` runs Python programs in a
+temporary folder; lower-case keyword arguments become MULTIPAXOS_* environment variables.
+"""
 
 import os
 import re
@@ -44,12 +50,10 @@ def redis_command(url, *command):
 
 
 def parse_address(url):
-    """Return the host and the port of *url*."""
     return "127.0.0.1", int(re.search(r":(\d+)/", url)[1])
 
 
 def test_the_port_is_open_before_the_cluster_exists(machine):
-    """A client replica gets a proxy too, which outlasts the loss of a voter."""
     *voters, extra = (f"127.0.0.1:{machine.free_port()}" for _ in range(4))
     shared_variables = {"peers": " ".join(voters), "secret": SECRET}
     _, url = start_with_proxy(machine, **shared_variables, me=extra, state_dir="extra")
@@ -67,12 +71,9 @@ def test_the_port_is_open_before_the_cluster_exists(machine):
 
 
 def test_the_proxy_is_shared_restarted_and_ended(machine):
-    """Deleting the directory just after a stop gives a fresh start."""
     peers = single_peer_list(machine)
-    (first, url), (second, second_url) = (
-        start_with_proxy(machine, peers=peers),
-        start_with_proxy(machine, peers=peers),
-    )
+    first, url = start_with_proxy(machine, peers=peers)
+    second, second_url = start_with_proxy(machine, peers=peers)
     assert (redis_command(url, "INCR", "count"), second_url) == (1, url)
 
     first.kill()
@@ -104,8 +105,8 @@ def test_a_proxy_warns_only_if_it_is_terminated_while_in_use(machine):
 
 
 def test_the_proxy_requires_a_password_and_refuses_flushall(machine):
-    """The password of each secret works, and stands in no file or command line."""
-    peers, other = single_peer_list(machine), SECRET.upper()
+    peers = single_peer_list(machine)
+    other = SECRET.upper()
     _, old_url = start_with_proxy(machine, peers=peers, secret=other, stopped="1")
     assert not machine.proxy_pids()
     _, url = start_with_proxy(machine, peers=peers, secret=f"{SECRET},{other}")
@@ -141,7 +142,6 @@ def test_the_proxy_requires_a_password_and_refuses_flushall(machine):
 
 
 def test_another_project_on_the_port_is_not_used(machine):
-    """Neither its proxy nor its server is, although the secret is the same."""
     shared_variables = {"peers": single_peer_list(machine), "secret": SECRET}
     machine.start(
         "-c", PROGRAM_PREAMBLE + "join(); signal.pause()", **shared_variables, state_dir="first"
@@ -157,7 +157,6 @@ def test_another_project_on_the_port_is_not_used(machine):
 
 
 def test_bad_arguments_are_refused(machine):
-    """They start nothing."""
     program = """
 (closed := join()).close()
 for store, database in [(join(), 0), (join(), 16), (join(), "1"), (closed, 1), ("localhost", 1)]:
@@ -175,7 +174,6 @@ for store, database in [(join(), 0), (join(), 16), (join(), "1"), (closed, 1), (
 
 
 def test_redis_url_does_not_raise_on_a_full_or_read_only_disk(machine):
-    """On a full disk, the proxy even runs."""
     program = """
 import redis
 sh("mkdir full fixed; mount -t tmpfs -o size=1m disk full; mount -t tmpfs -o ro disk fixed")
@@ -208,7 +206,6 @@ signal.pause()
 
 
 def test_cache_eviction_continues_in_a_forked_worker_after_a_proxy_restart(machine):
-    """No other database loses a key."""
     program = machine.start("-c", PROGRAM_PREAMBLE + CACHE_PROGRAM, peers=single_peer_list(machine))
     program.wait_for("forked")
     cache = re.search(r"redis://\S+", program.printed)[0]

@@ -1,4 +1,10 @@
-"""The short form of ``python -m tools.join_storm``: each fault strikes once."""
+"""
+A short run of ``python -m tools.join_storm``, and tests of its checkers.
+
+A storm injects faults under load. Here it targets the replicas of a web application, which form
+their own cluster with ``join``. Each write has a unique id, its receipt. The checker compares the
+write's HTTP status with the number of times it was applied.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,7 +22,7 @@ pytestmark = pytest.mark.live
 
 @pytest.fixture(scope="module")
 def storm() -> Iterator[Storm]:
-    """Yield replicas that work; afterwards, check all their writes."""
+    """Yield replicas under load, and verify all their writes afterwards."""
     if skip_reason := why_no_hosts():
         pytest.skip(skip_reason)
     # The path of a socket must be short.
@@ -27,7 +33,6 @@ def storm() -> Iterator[Storm]:
 
 @pytest.mark.parametrize("fault", [*FAULTS, *2 * ["change-secret"]])
 def test_the_replicas_keep_writing_after_each_fault(storm: Storm, fault: str) -> None:
-    """They go on writing and leading, and all voters serve again."""
     before = sum(storm.load.acknowledged.values())
 
     FAULTS[fault](storm, storm.victim())
@@ -38,7 +43,6 @@ def test_the_replicas_keep_writing_after_each_fault(storm: Storm, fault: str) ->
 
 @pytest.mark.parametrize("status, times", [(200, 0), (200, 2), (503, 1), (504, 2), (500, 0)])
 def test_the_checker_finds_a_lost_or_duplicated_write(status: int, times: int) -> None:
-    """And a write that was refused, but made."""
     with pytest.raises(ViolationError):
         check_receipts({"receipt": status}, {"receipt": times})
 
@@ -49,7 +53,6 @@ def test_the_checker_finds_a_lost_or_duplicated_write(status: int, times: int) -
     ids=["two leaders", "an older term", "a lost write", "a stale leader"],
 )
 def test_the_checker_finds_overlapping_leader_terms(second: dict[str, Any]) -> None:
-    """It accepts the same diary without that."""
     first = {"term": 5, "number": 1, "who": "Ada", "leads": True}
     check_leader_log([first, first | {"number": 2}])
 

@@ -1,4 +1,9 @@
-"""The lab as its user starts it: a process that listens on this machine, and ends with Ctrl+C."""
+"""
+``multipaxos lab`` as a real process: it listens on loopback only, and exits on Ctrl+C.
+
+The lab is a web page for learning Paxos. Its API call ``play`` runs a scenario script on a
+simulated cluster. In a script, ``rough`` and ``cruel`` are levels of fault injection.
+"""
 
 import json
 import re
@@ -19,6 +24,7 @@ from multipaxos.instruments.cli.processes import wait_until
 from multipaxos.instruments.lab.service import LabService
 from multipaxos.instruments.lab.web.server import LabServer
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 WAIT_SECONDS_MAX = 120.0
@@ -26,10 +32,9 @@ URL_PATTERN = re.compile(r"The lab is at http://127\.0\.0\.1:(\d+)/\?token=([\w-
 
 
 class RunningLab:
-    """A lab that runs. State: the *process*, and the *port* and *token* of the link it printed."""
+    """A lab process, with the port and access token from the URL that it printed."""
 
     def __init__(self) -> None:
-        """Start it on a free port, without a browser."""
         self.process = subprocess.Popen(
             [sys.executable, "-m", "multipaxos", "lab", "--port", "0", "--no-browser"],
             stdout=subprocess.PIPE,
@@ -39,12 +44,12 @@ class RunningLab:
         assert self.process.stdout is not None
         url_match = URL_PATTERN.fullmatch(self.process.stdout.readline())
         assert url_match is not None
-        self.port, self.token = int(url_match[1]), url_match[2]
+        self.port = int(url_match[1])
+        self.token = url_match[2]
 
     def request(
         self, method: str, path: str, body: object = None, **headers: str
     ) -> tuple[int, bytes]:
-        """Return the status and the body of the answer."""
         connection = HTTPConnection("127.0.0.1", self.port, timeout=WAIT_SECONDS_MAX)
         try:
             payload = None if body is None else json.dumps(body)
@@ -55,12 +60,12 @@ class RunningLab:
             connection.close()
 
     def call_api(self, name: str, body: object) -> Any:
-        """Return the answer to *name*, asked as the page does."""
+        """Call the API as the page does, and return the status and the decoded body."""
         status, answer = self.request("POST", f"/api/{name}", body, **{"X-Lab-Token": self.token})
         return status, json.loads(answer)
 
     def interrupt(self) -> tuple[int, str]:
-        """Press Ctrl+C; return the exit code, and what stood on standard error."""
+        """Press Ctrl+C, and return the exit code and the standard error output."""
         self.process.send_signal(signal.SIGINT)
         _, errors = self.process.communicate(timeout=WAIT_SECONDS_MAX)
         return self.process.returncode, errors
@@ -68,7 +73,6 @@ class RunningLab:
 
 @pytest.fixture
 def lab() -> Iterator[RunningLab]:
-    """Run a lab, and end it in any case."""
     running = RunningLab()
     yield running
     if running.process.poll() is None:
@@ -77,7 +81,6 @@ def lab() -> Iterator[RunningLab]:
 
 
 def test_the_lab_serves_its_page_and_exits_quietly(lab: RunningLab) -> None:
-    """The page, and a run that it asks for."""
     page = lab.request("GET", "/")
     run = lab.call_api("play", {"script": "propose A x\ndeliver all\n"})
     exit_result = lab.interrupt()
@@ -90,14 +93,12 @@ def test_the_lab_serves_its_page_and_exits_quietly(lab: RunningLab) -> None:
 
 
 def test_the_lab_listens_on_this_machine_only(lab: RunningLab) -> None:
-    """Not on the addresses by which others reach it."""
-    # Another address of the loopback interface stands for all those by which others would come.
+    # A second loopback address stands in for the machine's external addresses.
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(("127.0.0.2", lab.port), timeout=2.0).close()
 
 
 def test_a_hostile_script_does_not_keep_others_waiting(lab: RunningLab) -> None:
-    """It is refused with a sentence, and the next question is answered."""
     hostile = "servers A B C D E F G H I\nfaults cruel 600s\nclients 8 8 600s\nadvance 600s\n"
 
     status, answer = lab.call_api("play", {"script": hostile})
@@ -109,7 +110,6 @@ def test_a_hostile_script_does_not_keep_others_waiting(lab: RunningLab) -> None:
 
 
 def test_ctrl_c_ends_a_busy_lab_quietly(lab: RunningLab) -> None:
-    """Queued requests get no answer."""
     slow = {"script": "faults rough 2s\nclients 5 20 2s\nadvance 2s\n"}
     payload = json.dumps(slow)
     connections = [
@@ -117,9 +117,9 @@ def test_ctrl_c_ends_a_busy_lab_quietly(lab: RunningLab) -> None:
     ]
     for connection in connections:
         connection.request("POST", "/api/play", payload, {"X-Lab-Token": lab.token})
-    assert select.select([connection.sock for connection in connections], [], [], WAIT_SECONDS_MAX)[
-        0
-    ]
+    sockets = [connection.sock for connection in connections]
+    readable, _, _ = select.select(sockets, [], [], WAIT_SECONDS_MAX)
+    assert readable
 
     exit_result = lab.interrupt()
 
@@ -129,7 +129,6 @@ def test_ctrl_c_ends_a_busy_lab_quietly(lab: RunningLab) -> None:
 
 
 def test_a_lab_that_closes_waits_for_one_run_at_most() -> None:
-    """The runs that are still queued are not played."""
     reactor: Any = MemoryReactorClock()  # type: ignore[no-untyped-call]
     reactor.callFromThread = lambda *_: None
     server: Any = LabServer(LabService(), reactor=reactor, port=0)
@@ -148,7 +147,7 @@ def test_a_lab_that_closes_waits_for_one_run_at_most() -> None:
 
 
 def test_an_api_request_without_the_token_is_refused(lab: RunningLab) -> None:
-    """Other programs' pages, and other users of this machine, have not the link."""
+    """The token keeps out other web pages, and other users of this machine."""
     status, answer = lab.request("POST", "/api/play", {"script": "propose A x\n"})
 
     assert status == 403

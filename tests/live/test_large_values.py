@@ -1,4 +1,9 @@
-"""Values that fit no datagram, through real servers."""
+"""
+Real servers replicate values that are too large for a datagram, and catch up on large states.
+
+``cluster.propose(uid, value)`` writes a single replicated value through the server *uid*, and
+``cluster.get(uid)`` reads it. A "plain" cluster has no master.
+"""
 
 import socket
 from pathlib import Path
@@ -12,6 +17,7 @@ from multipaxos.client import Chosen, Refused
 from multipaxos.instruments.cli.processes import wait_until
 from multipaxos.runtime.codec import VALUE_BYTES_DEFAULT
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 LARGE_VALUE_BYTES = 8 * 2**20
@@ -23,7 +29,7 @@ VERY_LONG_TIMEOUTS = {
     "renewal_head_start_seconds": 10.0,
     "election_seconds_max": 0.2,
 }
-"""A link with so much takes seconds on a busy machine."""
+"""Deciding a value of LARGE_VALUE_BYTES takes seconds on a busy machine."""
 LONG_TIMEOUTS = {
     **FAST_SETTINGS,
     "retransmit_seconds": 2.0,
@@ -31,17 +37,16 @@ LONG_TIMEOUTS = {
     "lease_seconds": 4.0,
     "renewal_head_start_seconds": 2.0,
 }
-"""Whoever repeats a large message before it can be answered only keeps the others busy."""
+"""Retransmitting a large message before its reply can arrive would only add load."""
 
 
 def mebibyte_value(letter: str) -> str:
-    """Return the largest value that an earlier release took by default."""
+    """Return the largest value that an earlier release accepted by default."""
     return letter * (VALUE_BYTES_DEFAULT - len('""'))
 
 
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 def test_value_of_a_mebibyte_is_read_at_every_server(tmp_path: Path, *, master: bool) -> None:
-    """It is set through any server; nothing of it is refused or lost for its size."""
     with running_cluster(tmp_path, master=master, settings=LONG_TIMEOUTS) as cluster:
         for uid in UIDS:
             cluster.propose(uid, mebibyte_value(uid))
@@ -53,13 +58,12 @@ def test_value_of_a_mebibyte_is_read_at_every_server(tmp_path: Path, *, master: 
         )
 
 
-@pytest.mark.parametrize("has_memory", [True, False], ids=["down", "without memory"])
-def test_server_that_missed_large_values_catches_up(tmp_path: Path, *, has_memory: bool) -> None:
-    """It was down meanwhile, or has even lost its state: one long message brings it up to date."""
+@pytest.mark.parametrize("keeps_state", [True, False], ids=["down", "without memory"])
+def test_server_that_missed_large_values_catches_up(tmp_path: Path, *, keeps_state: bool) -> None:
     with running_cluster(tmp_path, master=False, settings=LONG_TIMEOUTS) as cluster:
         cluster.propose("A", "before")
         cluster.kill("C")
-        if not has_memory:
+        if not keeps_state:
             for path in cluster.state_directory.glob("C*"):
                 path.unlink()
         for letter in "xyz":
@@ -76,7 +80,6 @@ def test_server_that_missed_large_values_catches_up(tmp_path: Path, *, has_memor
 def test_a_configured_limit_allows_a_value_of_many_megabytes(
     tmp_path: Path, *, master: bool
 ) -> None:
-    """A larger value is refused, and a small one is still chosen afterwards."""
     cluster = LiveCluster(tmp_path, master=master, settings=VERY_LONG_TIMEOUTS)
     with cluster.config_path.open("a") as config:
         config.write(f"[limits]\nvalue_bytes_max = {LARGE_VALUE_BYTES}\n")
@@ -101,7 +104,7 @@ def test_a_configured_limit_allows_a_value_of_many_megabytes(
 
 
 def test_a_server_that_lost_a_large_state_fetches_a_chunked_snapshot(tmp_path: Path) -> None:
-    """It has lost its state, and the others were started anew: only a snapshot can help."""
+    """A and B are restarted too, so that C can catch up only from a snapshot."""
     keys = [f"key-{number}" for number in range(4_000)]
     server_options = ["--state", "dictionary", "--quiet"]
     cluster = LiveCluster(tmp_path, master=True, settings=LONG_TIMEOUTS)
@@ -133,7 +136,6 @@ def test_a_server_that_lost_a_large_state_fetches_a_chunked_snapshot(tmp_path: P
 
 
 def test_server_that_was_down_catches_up_with_a_state_of_many_megabytes(tmp_path: Path) -> None:
-    """A dictionary may be much larger than any of its values; it travels whole."""
     keys = [f"key-{number}" for number in range(10)]
     server_options = ["--state", "dictionary", "--quiet"]
     cluster = LiveCluster(tmp_path, master=False, settings=LONG_TIMEOUTS)
@@ -158,7 +160,6 @@ def test_server_that_was_down_catches_up_with_a_state_of_many_megabytes(tmp_path
 
 
 def redis_command(cluster: LiveCluster, uid: str, *request: str) -> Any:
-    """Return what *uid* replies to *request*."""
     address = cluster.config.servers[uid].client
     reader = hiredis.Reader(encoding="utf-8")
     with socket.create_connection(

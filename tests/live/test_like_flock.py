@@ -1,8 +1,12 @@
 """
 ``multipaxos lock -- COMMAND`` behaves like COMMAND, with ``flock`` as the oracle.
 
-Each situation is a shell script in which ``"$@"`` stands before a command: nothing, flock, or our
-lock. It runs under a shell with job control at a terminal, and as cron would run it.
+``multipaxos lock`` runs a command while it holds a distributed lock. Its watchdog process kills the
+command if the lock may be lost.
+
+Each scenario is a shell script in which ``"$@"`` expands to a command's wrapper: nothing ("bare"),
+flock, or our lock. It runs under a shell with job control at a terminal, and as cron would run it.
+The fixture ``store`` runs a server, and ``unforked`` bypasses the tests' fork server.
 """
 
 import fcntl
@@ -33,10 +37,12 @@ pytestmark = [
     pytest.mark.skipif(not shutil.which("flock"), reason="needs flock: install util-linux"),
 ]
 
-TERMINAL, CRON = "terminal", "cron"
-CTRL_C, CTRL_Z = "\x03", "\x1a"
+TERMINAL = "terminal"
+CRON = "cron"
+CTRL_C = "\x03"
+CTRL_Z = "\x1a"
 WRAPPER_EXPORTING_PID = """sh -c 'export TOP=$$; exec "$@"' top "$@" """
-"""As ``"$@"``, and the command finds in TOP the id of the process that its caller has started."""
+"""Like ``"$@"``, but exports the process id of the wrapper as TOP."""
 PROMPT_COMMAND = """sh -c 'echo "sure?"; read answer < /dev/tty; echo "got $answer"'"""
 IDLE_LOOP = "while :; do sleep 0.02; done"
 SU = "su -c" if os.geteuid() == 0 else "sh -c"
@@ -56,10 +62,11 @@ main()
 @dataclass(frozen=True)
 class Scenario:
     """
-    A *script* whose transcript *expected_text* this text, and is *like* that of these other ways.
+    A *script* whose transcript under our lock must contain *expected_text*.
 
-    *keystrokes* are pairs of a cue and what is typed after it. Where flock differs from the bare
-    command, we are like one of them.
+    *keystrokes* are pairs of the output to wait for and the keys to type then. *like* names the
+    wrappers whose transcripts must equal ours: where flock differs from the bare command, only one
+    of the two can match.
     """
 
     script: str
@@ -72,7 +79,6 @@ class Scenario:
 def terminal_scenario(
     script: str, expected_text: str, *keystrokes: tuple[str, str], **options: tuple[str]
 ) -> Scenario:
-    """Return a situation that needs a terminal."""
     return Scenario(script, expected_text, keystrokes, environments=(TERMINAL,), **options)
 
 
@@ -81,7 +87,8 @@ SCENARIOS = {
         f"""
         umask 027; ulimit -S -n 200; ulimit -S -t 999; cd /usr; trap '' HUP; exec 7< /dev/null
         export ODD="$(printf 'a\\377=\\nb')"
-        env --block-signal=USR2 --ignore-signal=TTOU nice {WRAPPER_EXPORTING_PID} env --list-signal-handling sh -c '
+        env --block-signal=USR2 --ignore-signal=TTOU nice {WRAPPER_EXPORTING_PID} \
+env --list-signal-handling sh -c '
             umask; pwd; nice; cat /proc/$$/limits; grep SigIgn /proc/$$/status; ls /proc/$$/fd
             env | grep -av "^_=\\|^TOP=\\|^MULTIPAXOS_TOKEN=" | sort; printf "[%s]" "$0" "$@"
             for n in 0 1 2; do test -t $n; echo "terminal $n: $?"; done
@@ -187,7 +194,7 @@ def open_terminal() -> tuple[int, int]:
 
 
 def record_transcript(scenario: Scenario, context: str, wrapper: list[str], folder: Path) -> str:
-    """Return all that the script shows if *wrapper* stand before its command, and how it ends."""
+    """Run the script with *wrapper* before its command, and return its output and exit code."""
     parent_fd, child_fd = open_terminal() if context == TERMINAL else os.pipe()
     second_wrapper = " ".join(word.replace("first.lock", "second.lock") for word in wrapper)
     script = f'SECOND="{second_wrapper}"; {scenario.script.rstrip()}\necho "status $?"'
@@ -221,17 +228,16 @@ def record_transcript(scenario: Scenario, context: str, wrapper: list[str], fold
 def interact(
     shell: subprocess.Popen[bytes], parent_fd: int, keystrokes: list[tuple[str, str]]
 ) -> str:
-    """Type the *keystrokes* and return what is shown, until the *shell* ends. No key means hanging up."""
-    output, deadline = "", time.monotonic() + WAIT_SECONDS_MAX
+    """Type the *keystrokes*, and return the output of *shell*. An empty keystroke hangs up."""
+    output = ""
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
     with open(parent_fd, "rb", buffering=0) as screen:
         while True:
             assert time.monotonic() < deadline, output
-            if (
-                keystrokes
-                and keystrokes[0][0] in output
-                and not os.write(parent_fd, keystrokes.pop(0)[1].encode())
-            ):
-                return output
+            if keystrokes and keystrokes[0][0] in output:
+                _, keys = keystrokes.pop(0)
+                if not os.write(parent_fd, keys.encode()):
+                    return output
             has_ended = shell.poll() is not None
             if select.select([parent_fd], [], [], 0.02)[0]:
                 output += screen.read(65_536).decode("latin-1")
@@ -248,15 +254,16 @@ def kill_leftover_processes(folder: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "name, place",
-    [(name, place) for name, scenario in SCENARIOS.items() for place in scenario.environments],
+    "name, context",
+    [(name, context) for name, scenario in SCENARIOS.items() for context in scenario.environments],
 )
 def test_a_command_under_lock_behaves_as_it_does_bare_or_under_flock(
-    name: str, place: str, config_path: Path, tmp_path: Path
+    name: str, context: str, config_path: Path, tmp_path: Path
 ) -> None:
-    """Status, signals, job control, the terminal, descriptors, environment, directory, limits."""
-    scenario, lock = SCENARIOS[name], str(tmp_path / "first.lock")
-    program, timeouts = tmp_path / "program.py", ["--lease=600", "--timeout=600"]
+    scenario = SCENARIOS[name]
+    lock = str(tmp_path / "first.lock")
+    program = tmp_path / "program.py"
+    timeouts = ["--lease=600", "--timeout=600"]
     program.write_text(PROGRAM)
     lock_command = [
         sys.executable,
@@ -270,7 +277,7 @@ def test_a_command_under_lock_behaves_as_it_does_bare_or_under_flock(
     wrappers = {"bare": [], "flock": ["flock", "--close", lock], "us": lock_command}
 
     transcripts = {
-        variant: record_transcript(scenario, place, wrapper, tmp_path)
+        variant: record_transcript(scenario, context, wrapper, tmp_path)
         for variant, wrapper in wrappers.items()
     }
 

@@ -1,4 +1,8 @@
-"""A server and a proxy whose sockets behave as on macOS."""
+"""
+A server and the Redis proxy cope with macOS sockets, which are emulated by patching.
+
+On macOS, calls on a connection fail once the client has reset it, and there is no epoll.
+"""
 
 import socket
 import subprocess
@@ -45,7 +49,7 @@ vars(select).pop("epoll", None)
 
 
 def send_request(connection, request=b"PING\r\n"):
-    """Return the beginning of the reply; nothing if the connection is lost."""
+    """Return the beginning of the reply, or no bytes if the connection is lost."""
     with suppress(ConnectionError):
         connection.sendall(request)
         return connection.recv(100)
@@ -53,7 +57,6 @@ def send_request(connection, request=b"PING\r\n"):
 
 
 def send_request_to(address, *request):
-    """Do the same on a new connection."""
     with (
         suppress(ConnectionError),
         socket.create_connection(address.endpoint, WAIT_SECONDS_MAX) as connection,
@@ -64,7 +67,7 @@ def send_request_to(address, *request):
 
 @contextmanager
 def running_patched(role, folder, preamble):
-    """Yield the addresses of a process that has run the *preamble*; the clients' is first."""
+    """Run a server or proxy after *preamble*, and yield its client and metrics addresses."""
     server, proxy, other = loopback_servers("ABC").values()
     write_config(folder / "c.toml", Config(cluster="main", servers={"A": server}))
     commands = {"server": (["server", "A", "--state-dir", "state"], [server.client, other.peer])}
@@ -98,7 +101,7 @@ def test_an_error_of_one_socket_halts_nothing(role, tmp_path):
 
 @pytest.mark.parametrize("has_poll", [True, False])
 def test_each_of_more_than_1024_clients_gets_an_answer(role, tmp_path, has_poll):
-    """A Python without poll cannot serve them all, and tells the others so."""
+    """Without poll, Python cannot serve that many sockets, so the excess clients get an error."""
     if native.allow_open_files(2000) < 2000:
         pytest.skip("it needs 2,000 open files")
     preamble = NO_EPOLL + ("" if has_poll else "del select.poll")

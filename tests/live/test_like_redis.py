@@ -1,7 +1,12 @@
 """
-Drawn commands get the same replies from a real Redis: alone, in MULTI and in a script.
+Differential tests: random commands get the same replies from our store as from a real Redis.
 
-For a long run, set ``LIKE_REDIS_ROUNDS``: each command has its turn so many times.
+Commands run alone, in MULTI and in Lua scripts. MACHINE_COMMANDS declares the commands of
+``Dictionary``, our key-value state machine; COMMAND_TABLE has the connection and server commands.
+Our servers inject arguments to make commands deterministic, such as a random seed after ``DRAW``.
+Redis does not know these arguments. An error reply is represented as a ``str``.
+
+For a long run, set ``LIKE_REDIS_ROUNDS`` to the number of passes over all commands.
 """
 
 import os
@@ -63,7 +68,7 @@ KEY_CHECKED_FIRST: RawCommand = (b"GETEX", b"HSCAN", b"SSCAN", b"ZSCAN", b"XDEL"
 KEY_CHECKED_FIRST += (b"BITCOUNT", b"BITPOS", b"GEORADIUSBYMEMBER", b"GEORADIUSBYMEMBER_RO")
 """Redis looks for their key before it checks their options."""
 EXTENDED_IN_REDIS_7_2 = (b"ZRANK", b"ZREVRANK")
-"""Their option came with Redis 7.2."""
+"""Their option WITHSCORE came with Redis 7.2."""
 ROUNDS = int(os.environ.get("LIKE_REDIS_ROUNDS", "1"))
 
 
@@ -71,11 +76,10 @@ class RedisConnection:
     """A connection to a real server."""
 
     def __init__(self, connection: socket.socket) -> None:
-        """Use the open *connection*."""
-        self._connection, self._reader = connection, ReplyReader()
+        self._connection = connection
+        self._reader = ReplyReader()
 
     def send(self, commands: Sequence[RawCommand]) -> list[Any]:
-        """Send *commands* at once, and return their replies."""
         self._connection.sendall(encode_commands(commands))
         replies: list[Any] = []
         while len(replies) < len(commands):
@@ -89,7 +93,6 @@ class RedisConnection:
 
 @pytest.fixture(scope="module")
 def redis() -> Iterator[RedisConnection]:
-    """Start Redis on a socket of its own."""
     with TemporaryDirectory() as directory, socket.socket(socket.AF_UNIX) as connection:
         path = str(Path(directory, "redis"))
         arguments = [
@@ -115,23 +118,23 @@ def redis() -> Iterator[RedisConnection]:
 
 
 def syntax_error(command: RawCommand) -> str | None:
-    """Return what is wrong with the form of *command*."""
     error = Dictionary().refusal(tuple(map(text_of, command)))
     return None if error == NO_TIME_OF_DAY else error
 
 
 def has_long_timeout(command: RawCommand) -> bool:
-    """Tell whether the valid *command* is a blocking pop whose timeout an odd word has replaced."""
-    wait = (
-        parse_wait((*map(text_of, command),)) if command[0].decode() in BLOCKING_COMMANDS else None
-    )
+    """Return whether *command* blocks with a timeout other than the generator's usual 1 ms."""
+    if command[0].decode() not in BLOCKING_COMMANDS:
+        return False
+    wait = parse_wait((*map(text_of, command),))
     return wait is not None and wait.timeout_seconds != 0.001
 
 
 def comparable_commands(command: RawCommand) -> list[RawCommand]:  # noqa: C901, PLR0911 - a case for each kind
     """Return what to send for *command* so that Redis should agree, which may be nothing."""
     declaration = MACHINE_COMMANDS[command[0].decode()]
-    syntax, key = declaration.syntax, command[1 + (command[0] == b"ZRANGESTORE") :][:1]
+    syntax = declaration.syntax
+    key = command[1 + (command[0] == b"ZRANGESTORE") :][:1]
     command = command[: command.index(b"DRAW")] if b"DRAW" in command else command
     has_injected_arguments = syntax.injected is not None and len(command) > 1 + len(syntax.required)
     # FLUSHDB spares held locks.
@@ -145,18 +148,18 @@ def comparable_commands(command: RawCommand) -> list[RawCommand]:  # noqa: C901,
         return []
     if command[0] in KEY_CHECKED_FIRST if syntax_error(command) else has_long_timeout(command):
         return []
-    if syntax_error(command) == "ERR invalid cursor":  # Redis has more of them.
+    if syntax_error(command) == "ERR invalid cursor":  # Redis accepts more cursors.
         return []
     if command[0].decode() in STREAM_COMMANDS:
         return comparable_stream_commands(command)
     if command[0].endswith(b"SCAN") and not syntax_error(command):
-        # Cursors differ, so all is asked for at once.
+        # Cursors differ, so fetch everything in one call.
         cursor = 1 if command[0] == b"SCAN" else 2
         options = dict(zip(command[cursor + 1 :: 2], command[cursor + 2 :: 2], strict=True))
         arguments = chain.from_iterable((options | {b"COUNT": b"1000"}).items())
         return [(*command[:cursor], b"0", *arguments)]
     if command[0].startswith(b"SORT") and b"BY" in command:
-        # Redis leaves open the order of a set, and that of equal texts.
+        # Redis does not define the order of a set, or of equal strings.
         return [command] * (not key[0].endswith(b"s") and b"ALPHA" not in command)
     if command[0].startswith(b"SORT") and b"ALPHA" in command and b"STORE" not in command:
         return []  # Redis compares by its locale, and only up to a zero byte.
@@ -172,14 +175,11 @@ def comparable_commands(command: RawCommand) -> list[RawCommand]:  # noqa: C901,
 
 
 def comparable_reply(command: RawCommand, reply: Any) -> Any:
-    """Return *reply* without what may differ: orders, draws, the clock, how a score is written."""
-    name, declaration = command[0].decode(), MACHINE_COMMANDS[command[0].decode()]
+    """Normalize what may differ in *reply*: order, random choices, times and score formats."""
+    name = command[0].decode()
+    declaration = MACHINE_COMMANDS[command[0].decode()]
     if isinstance(reply, str):
-        # Of several faults in a command, each server may name another.
-        is_exact = setup_commands_for(name) and not syntax_error(command)
-        return (
-            reply if is_exact else "WRONGTYPE or ERR" if syntax_error(command) else reply.split()[0]
-        )
+        return comparable_error(command, reply)
     if name in STREAM_COMMANDS:
         return comparable_stream_reply(command, reply)
     if declaration.depends_on_time and reply >= 0:
@@ -191,17 +191,24 @@ def comparable_reply(command: RawCommand, reply: Any) -> Any:
     if name.endswith("SCAN") and name != "ZSCAN":
         return reply[0], to_multiset(reply[1], group_size=1 if name in ("SCAN", "SSCAN") else 2)
     is_unordered = declaration.reply_shape in (SET, MAP) or name in ("KEYS", "HKEYS", "HVALS")
-    return (
-        to_multiset(reply, group_size=1 + (declaration.reply_shape is MAP))
-        if is_unordered
-        else reply
-    )
+    if is_unordered:
+        reply = to_multiset(reply, group_size=2 if declaration.reply_shape is MAP else 1)
+    return reply
+
+
+def comparable_error(command: RawCommand, error: str) -> str:
+    if syntax_error(command):
+        # If a command has several mistakes, the servers may report different errors.
+        return "WRONGTYPE or ERR"
+    if setup_commands_for(command[0].decode()):
+        return error
+    return error.split(maxsplit=1)[0]
 
 
 def comparable_stream_commands(command: RawCommand) -> list[RawCommand]:
-    """Do the same for a command on streams, so that the clock and Redis' version do not matter."""
+    """Adapt a stream *command* so that neither the clock nor Redis' version matters."""
     if syntax_error(command):
-        # Redis ignores a surplus word of XPENDING, and an id that it cannot parse ends a list.
+        # Redis ignores an extra argument of XPENDING, and an id that it cannot parse ends a list.
         return [command] * (command[0] not in (b"XPENDING", b"XCLAIM"))
     if command[0] == b"XADD":
         command = tuple(b"3-*" if argument == b"*" else argument for argument in command)
@@ -220,7 +227,6 @@ def comparable_stream_commands(command: RawCommand) -> list[RawCommand]:
 
 @cache
 def is_redis_7_0() -> bool:
-    """Tell whether the installed Redis is 7.0."""
     return b"v=7.0." in subprocess.check_output([shutil.which("redis-server") or "", "--version"])
 
 
@@ -254,25 +260,22 @@ def round_to_days(milliseconds: int) -> int:
 
 
 def map_leaves(transform: Callable[[Any], Any], reply: Any) -> Any:
-    """Return *reply* with all changed that is not a list."""
     if isinstance(reply, TypedReply):
         return TypedReply(reply.type_byte, map_leaves(transform, reply.content))
-    return (
-        [map_leaves(transform, item) for item in reply]
-        if isinstance(reply, list)
-        else transform(reply)
-    )
+    if isinstance(reply, list):
+        return [map_leaves(transform, item) for item in reply]
+    return transform(reply)
 
 
 def normalize_score(value: Any) -> Any:
-    """Return the number that *value* is, if any: before 7.2, Redis wrote all 17 digits."""
+    """Parse *value* as a number if possible: before 7.2, Redis wrote all 17 digits."""
     with suppress(ValueError):
         return ("text", float(value)) if isinstance(value, bytes) else value
     return value
 
 
 def to_multiset(reply: Any, group_size: int) -> Any:
-    """Return the items of *reply* in an order of their own, so many *group_size*."""
+    """Count the items of *reply*, in tuples of *group_size*, so that their order is ignored."""
     if isinstance(reply, TypedReply):
         return TypedReply(reply.type_byte, to_multiset(reply.content, group_size))
     return Counter(zip(*[iter(reply)] * group_size, strict=True))
@@ -284,20 +287,19 @@ def to_multiset(reply: Any, group_size: int) -> Any:
 def test_collection_commands_are_read_only_exactly_if_they_are_in_redis(
     redis: RedisConnection,
 ) -> None:
-    """So it needs the same right, and may be called from the same scripts."""
+    """The flag decides which permission a command needs, and which scripts may call it."""
     redis.send([(b"HELLO", b"2")])
     for name in filter(setup_commands_for, MACHINE_COMMANDS):
         ((info,),) = redis.send([(b"COMMAND", b"INFO", name.encode())])
-        info = next(
-            (subcommand for subcommand in info[9] if b"help" not in subcommand[0]), info
-        )  # A subcommand.
+        subcommands = (subcommand for subcommand in info[9] if b"help" not in subcommand[0])
+        info = next(subcommands, info)
         assert MACHINE_COMMANDS[name].is_read == (TypedReply(b"+", b"readonly") in info[2]), name
 
 
 def test_options_are_accepted_in_every_order_that_redis_accepts(redis: RedisConnection) -> None:
-    """Each option of a valid command, with its arguments, is moved to every other place."""
     redis.send([(b"HELLO", b"2")])
-    generator, compared = RedisCommandGenerator(Random(1), MACHINE_COMMANDS), 0
+    generator = RedisCommandGenerator(Random(1), MACHINE_COMMANDS)
+    compared = 0
     for name, declaration in MACHINE_COMMANDS.items():
         options = {option.encode() for option in re.findall("[A-Z]+", declaration.usage)[1:]}
         for _ in range(12 * ROUNDS if options else 0):
@@ -319,13 +321,13 @@ def test_options_are_accepted_in_every_order_that_redis_accepts(redis: RedisConn
 
 
 def has_comparable_syntax_error(command: RawCommand) -> bool:
-    """Tell whether we refuse the form of *command*, and the manual has no other reason for that."""
+    """Return whether we reject the syntax of *command*, other than by a documented difference."""
     checks_key_first = command[0] in KEY_CHECKED_FIRST or command[0] == b"XPENDING"
     return bool(syntax_error(command)) and not checks_key_first
 
 
 def with_an_option_moved(command: RawCommand, options: set[bytes]) -> Iterator[RawCommand]:
-    """Yield *command* with one of the *options*, and up to four words after it, at other places."""
+    """Yield *command* with an option, and up to four arguments, moved to each position."""
     for begin in (index for index, argument in enumerate(command) if index and argument in options):
         for end in range(begin + 1, min(begin + 5, len(command)) + 1):
             rest = command[:begin] + command[end:]
@@ -334,18 +336,15 @@ def with_an_option_moved(command: RawCommand, options: set[bytes]) -> Iterator[R
 
 
 def test_every_redis_command_is_supported_or_refused_with_a_reason(redis: RedisConnection) -> None:
-    """Each command of Redis is served, or its error names the reason."""
     (names,) = redis.send([(b"COMMAND", b"LIST")])
     for full_name in {raw_name.decode().upper() for raw_name in names}:
         name, _, subcommand = full_name.partition("|")
         if not subcommand:
-            assert (name in MACHINE_COMMANDS or name in COMMAND_TABLE) != bool(
-                unsupported_reason(name)
-            ), name
+            is_supported = name in MACHINE_COMMANDS or name in COMMAND_TABLE
+            assert is_supported != bool(unsupported_reason(name)), name
         elif name in ("CLIENT", "CONFIG", "PUBSUB", "SCRIPT") and subcommand != "HELP":
-            assert (subcommand in COMMAND_TABLE[name]) != bool(unsupported_reason(full_name)), (
-                full_name
-            )
+            is_supported = subcommand in COMMAND_TABLE[name]
+            assert is_supported != bool(unsupported_reason(full_name)), full_name
 
 
 def run_in_resp3_script(store: Any, commands: Sequence[RawCommand]) -> list[Any]:
@@ -356,34 +355,38 @@ def run_in_resp3_script(store: Any, commands: Sequence[RawCommand]) -> list[Any]
     return replies
 
 
+def outcome_of(reply: Any) -> str:
+    if isinstance(reply, str):
+        return reply.split()[0]
+    return "found" if reply else "nothing"
+
+
 ALL_EXECUTION_MODES = REQUEST_PATHS | {"script in RESP3": run_in_resp3_script}
 
 
 @pytest.mark.parametrize("version", [2, 3])
 @pytest.mark.parametrize(
-    "way", ["alone", "transaction", "script", "script in RESP3", "beside a script"]
+    "mode", ["alone", "transaction", "script", "script in RESP3", "beside a script"]
 )
-def test_redis_gives_the_same_replies(redis: RedisConnection, way: str, version: int) -> None:
-    """To every command that it has. Times are days apart, so that the clocks do not matter."""
+def test_redis_gives_the_same_replies(redis: RedisConnection, mode: str, version: int) -> None:
+    """Expiry times are days apart, so that the difference between the clocks does not matter."""
     redis.send([(b"HELLO", b"2"), (b"FLUSHALL",)])
     (command_infos,) = redis.send([(b"COMMAND", b"INFO", *map(str.encode, MACHINE_COMMANDS))])
     shared = {
-        name: one
-        for (name, one), info in zip(MACHINE_COMMANDS.items(), command_infos, strict=True)
+        name: declaration
+        for (name, declaration), info in zip(MACHINE_COMMANDS.items(), command_infos, strict=True)
         # Before 7.2, Redis did not let scripts call these.
         if info
         and (
-            "script" not in way
+            "script" not in mode
             or TypedReply(b"+", b"blocking") not in info[2]
             or name in STREAM_COMMANDS
         )
     }
-    generator, ours = (
-        RedisCommandGenerator(
-            Random(f"{way} {version}"), shared, time_unit_milliseconds=DAY_MILLISECONDS
-        ),
-        SimulatedStore(),
+    generator = RedisCommandGenerator(
+        Random(f"{mode} {version}"), shared, time_unit_milliseconds=DAY_MILLISECONDS
     )
+    ours = SimulatedStore()
     # Absolute times lie between the relative ones, so that GT and LT have clear answers.
     generator.now = time.time_ns() // 10**9 * 1000 + DAY_MILLISECONDS // 5
     ours.client.reader = ReplyReader()
@@ -392,43 +395,39 @@ def test_redis_gives_the_same_replies(redis: RedisConnection, way: str, version:
     outcome_counts: Counter[str] = Counter()
 
     def generate(name: str | None) -> list[RawCommand]:
-        # Nor are two relative ones equal: the later is the longer, however the clocks run.
+        # Each TTL is longer than the last, so expiry times never tie, however the clocks run.
         generator.extra_ttl_milliseconds += 1000
         command = generator.command(name)
-        return [] if "script" in way and b"BLOCK" in command else comparable_commands(command)
+        return [] if "script" in mode and b"BLOCK" in command else comparable_commands(command)
 
     for name in [*shared] * ROUNDS:
         setup_commands = [
-            *((b"DEL", setup_key(one)) for one in setup_commands_for(name)),
+            *((b"DEL", setup_key(command)) for command in setup_commands_for(name)),
             *setup_commands_for(name),
         ]
-        # What a command does to a stream shows only in others.
+        # The effect of a stream command shows only in the replies to other commands.
         related = (
             [*generator.rng.sample([*STREAM_COMMANDS], 6), "XINFO"]
             if name in STREAM_COMMANDS
             else []
         )
         generated = [
-            one
+            command
             for command_name in (name, name, None, None, *related)
-            for one in generate(command_name)
+            for command in generate(command_name)
         ]
         batch = [*setup_commands * (generator.rng.random() < 0.7), *generated, (b"KEYS", b"*")]
 
         for store in (ours, redis):
             store.send([(b"SELECT", b"%d" % (len(name) % 2))])
 
-        actual, expected = (ALL_EXECUTION_MODES[way](store, batch) for store in (ours, redis))
+        actual, expected = (ALL_EXECUTION_MODES[mode](store, batch) for store in (ours, redis))
 
-        for command, one, redis_reply in zip(batch, actual, expected, strict=True):
-            assert comparable_reply(command, one) == comparable_reply(command, redis_reply), (
-                command,
-                batch,
-            )
+        for command, our_reply, redis_reply in zip(batch, actual, expected, strict=True):
+            normalized = comparable_reply(command, our_reply)
+            assert normalized == comparable_reply(command, redis_reply), (command, batch)
             if command in generated and setup_commands_for(command[0].decode()):
-                outcome_counts[
-                    one.split()[0] if isinstance(one, str) else "found" if one else "nothing"
-                ] += 1
+                outcome_counts[outcome_of(our_reply)] += 1
         outcome_counts["all"] += len(batch)
 
     print(dict(outcome_counts))  # noqa: T201 - for long runs
@@ -465,14 +464,13 @@ SAMPLE_ARGUMENTS = {
     **{name: ["a"] for name in ("ECHO", "PUBSUB NUMSUB", "SCRIPT EXISTS", "WATCH")},
     **{name: ["a"] for name in ("SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "PUBSUB SHARDNUMSUB")},
 }
-"""What each is tried with; any other is tried without arguments."""
+"""The arguments to try for each command. Other commands are sent without arguments."""
 NOT_COMPARED = ("MULTIPAXOS", "SENTINEL", "QUIT", "CLIENT SETINFO")
-"""Ours, a Sentinel's, the connection's last, and one that came with Redis 7.2."""
+"""Redis 7.0 lacks these commands, except for QUIT, which would close the connection."""
 
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[RedisConnection]:
-    """Connect to a real server of ours."""
     with temporary_store() as store:
         host, _, port = store.addresses[0].rpartition(":")
         with socket.create_connection((host, int(port))) as connection:
@@ -482,8 +480,6 @@ def server() -> Iterator[RedisConnection]:
 def test_command_arity_and_key_positions_match_redis(
     redis: RedisConnection, server: RedisConnection
 ) -> None:
-    """For each command and subcommand that both have: its arity, and where its keys are."""
-
     def arity_and_keys(store: RedisConnection) -> dict[bytes, list[Any]]:
         _, rows = store.send([(b"HELLO", b"2"), (b"COMMAND",)])
         entries = chain.from_iterable((row, *row[9]) for row in rows)
@@ -492,7 +488,8 @@ def test_command_arity_and_key_positions_match_redis(
             for entry in entries
         }
 
-    ours, theirs = arity_and_keys(server), arity_and_keys(redis)
+    ours = arity_and_keys(server)
+    theirs = arity_and_keys(redis)
     changed = {b"zrank", b"zrevrank", b"command|getkeys"} if is_redis_7_0() else set()
     shared = ours.keys() & theirs.keys() - changed
 
@@ -501,7 +498,7 @@ def test_command_arity_and_key_positions_match_redis(
 
 
 def reply_types(reply: Any, depth: int) -> Any:
-    """Return the types of *reply* down to that *depth*; a list names each of its items' once."""
+    """Return the types in *reply* down to *depth*, without duplicates within a list."""
     if isinstance(reply, TypedReply):
         return reply.type_byte, reply_types(reply.content, depth)
     if isinstance(reply, list) and depth:
@@ -510,29 +507,34 @@ def reply_types(reply: Any, depth: int) -> Any:
 
 
 @pytest.mark.parametrize("version", [b"2", b"3"])
-@pytest.mark.parametrize("end", [None, b"EXEC", b"DISCARD"])
+@pytest.mark.parametrize("transaction_end", [None, b"EXEC", b"DISCARD"])
 def test_connection_and_server_commands_have_the_reply_types_of_redis(
-    redis: RedisConnection, server: RedisConnection, version: bytes, end: bytes | None
+    redis: RedisConnection, server: RedisConnection, version: bytes, transaction_end: bytes | None
 ) -> None:
-    """Alone and in a transaction. What follows shows the protocol and the name that they leave."""
+    """The probes reveal the protocol version and the client name that a command leaves behind."""
     names = [
         f"{name} {subcommand}".strip()
         for name, subcommands in COMMAND_TABLE.items()
         for subcommand in subcommands
     ]
     probes: list[RawCommand] = [(b"GET", b"nothing"), (b"CLIENT", b"GETNAME")]
-    for name in (one for one in names if not one.startswith(NOT_COMPARED)):
-        if end and ("SUBSCRIBE" in name or name == "AUTH"):
+    for name in (candidate for candidate in names if not candidate.startswith(NOT_COMPARED)):
+        if transaction_end and ("SUBSCRIBE" in name or name == "AUTH"):
             continue  # The manual lists these differences.
         # The table of commands leaves out categories and tips, and has rows for subcommands.
-        depth = {"COMMAND": 1, "COMMAND INFO": 2}.get(name, 9) + bool(end)
+        depth = {"COMMAND": 1, "COMMAND INFO": 2}.get(name, 9) + bool(transaction_end)
         for arguments in SAMPLE_ARGUMENTS.get(name, [""]):
             command = tuple(f"{name} {arguments}".encode().split())
-            block = [(b"MULTI",), command, *probes, (end,)] if end else [command]
+            block = (
+                [(b"MULTI",), command, *probes, (transaction_end,)]
+                if transaction_end
+                else [command]
+            )
             batch = [(b"RESET",), (b"HELLO", version), *block, *probes, (b"RESET",)]
 
             actual, expected = (
-                [reply_types(reply, depth) for reply in one.send(batch)] for one in (server, redis)
+                [reply_types(reply, depth) for reply in store.send(batch)]
+                for store in (server, redis)
             )
 
             assert actual == expected, command

@@ -1,4 +1,11 @@
-"""``multipaxos lock`` and ``multipaxos locks``, with real processes."""
+"""
+``multipaxos lock`` runs a command under a distributed lock; ``multipaxos locks`` lists the locks.
+
+The wrapper is the ``multipaxos lock`` process. Its child, the watchdog, starts the command and
+kills it if the lock may be lost. The command gets a fencing token in MULTIPAXOS_TOKEN. With
+``--period``, it runs at most once per period across all hosts. Tests marked ``unforked`` start a
+fresh interpreter.
+"""
 
 import json
 import os
@@ -25,7 +32,7 @@ from multipaxos.recipes import Lock
 
 pytestmark = [
     pytest.mark.live,
-    pytest.mark.usefixtures("forked"),
+    pytest.mark.usefixtures("forked"),  # Subprocesses are forked from a preloaded process.
     pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"),
 ]
 
@@ -38,7 +45,6 @@ StartLockProcess = Callable[..., LockProcess]
 
 @pytest.fixture(scope="module")
 def config_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return the configuration of a cluster of one."""
     path = tmp_path_factory.mktemp("lock") / "cluster.toml"
     write_config(path, make_config("A"), FAST_SETTINGS)
     return path
@@ -46,7 +52,7 @@ def config_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def store(config_path: Path) -> Iterator[BlockingReplicatedValue]:
-    """Run that cluster."""
+    """Run a cluster of one server inside this process."""
     options: dict[str, Any] = {"master": True, "timeout_seconds": WAIT_SECONDS_MAX}
     with BlockingReplicatedValue(
         "A", config_path, directory=config_path.parent, **options
@@ -56,8 +62,8 @@ def store(config_path: Path) -> Iterator[BlockingReplicatedValue]:
 
 
 @pytest.fixture
-def start(store: BlockingReplicatedValue, config_path: Path) -> Iterator[StartLockProcess]:
-    """Return what starts a wrapper around a shell script, or around a file."""
+def start_lock(store: BlockingReplicatedValue, config_path: Path) -> Iterator[StartLockProcess]:
+    """Yield a function that runs a shell script or a file under ``multipaxos lock``."""
     assert store.is_running
     started: list[LockProcess] = []
 
@@ -81,7 +87,6 @@ def start(store: BlockingReplicatedValue, config_path: Path) -> Iterator[StartLo
 
 
 def read_line(wrapper: LockProcess) -> str:
-    """Return the next line that the command prints."""
     assert wrapper.stdout is not None
     return wrapper.stdout.readline().strip()
 
@@ -93,7 +98,7 @@ def wait_for_result(wrapper: LockProcess) -> tuple[int, str, str]:
 
 
 def is_running(pid: str) -> bool:
-    """Tell whether the process *pid* exists and is no zombie."""
+    """Return whether the process *pid* exists and is no zombie."""
     try:
         return ") Z " not in Path(f"/proc/{pid}/stat").read_text()
     except OSError:
@@ -101,21 +106,21 @@ def is_running(pid: str) -> bool:
 
 
 def test_callers_wait_or_try_once_and_are_listed(
-    start: StartLockProcess, config_path: Path
+    start_lock: StartLockProcess, config_path: Path
 ) -> None:
-    """Input, output and exit code are the command's, and tokens grow."""
-
     def list_locks(*options: str) -> str:
         return CliRunner().invoke(main, ["locks", "a/", f"--config={config_path}", *options]).output
 
-    first = start("a/job", "echo $MULTIPAXOS_TOKEN; read code; exit $code", "--name", "one\x1b")
+    first = start_lock(
+        "a/job", "echo $MULTIPAXOS_TOKEN; read code; exit $code", "--name", "one\x1b"
+    )
     token = int(read_line(first))
-    second = start("a/job", "echo $MULTIPAXOS_TOKEN")
+    second = start_lock("a/job", "echo $MULTIPAXOS_TOKEN")
     assert wait_until(lambda: "waits" in list_locks(), seconds=WAIT_SECONDS_MAX)
 
-    assert wait_for_result(start("a/job", "echo no", "--no-wait")) == (3, "", "")
-    assert wait_for_result(start("a/job", "echo no", "--wait", "0")) == (3, "", "")
-    leaving = start("a/job", "echo no", "--lease", "600")
+    assert wait_for_result(start_lock("a/job", "echo no", "--no-wait")) == (3, "", "")
+    assert wait_for_result(start_lock("a/job", "echo no", "--wait", "0")) == (3, "", "")
+    leaving = start_lock("a/job", "echo no", "--lease", "600")
     assert wait_until(lambda: list_locks().count("waits") == 2, seconds=WAIT_SECONDS_MAX)
     leaving.terminate()
     assert wait_for_result(leaving) == (-signal.SIGTERM, "", "")
@@ -134,7 +139,6 @@ def test_callers_wait_or_try_once_and_are_listed(
 def test_locks_follow_prints_a_line_for_each_change(
     store: BlockingReplicatedValue, config_path: Path
 ) -> None:
-    """With one line of JSON for each."""
     arguments = ["-m", "multipaxos", "locks", "f/", "--follow", "--json", f"--config={config_path}"]
     with subprocess.Popen(
         [sys.executable, *arguments], stdout=subprocess.PIPE, text=True
@@ -149,56 +153,50 @@ def test_locks_follow_prints_a_line_for_each_change(
 
 
 def test_a_job_runs_once_per_period_and_its_leftover_processes_are_killed(
-    start: StartLockProcess,
+    start_lock: StartLockProcess,
 ) -> None:
-    """What the command has left in the background ends before the release, and is named."""
     period_options = ("--period", "99999d", "--busy-code", "0")
     script = "setsid sleep 600 & echo $!"
-    ignore_sigchld = partial(
-        signal.signal, signal.SIGCHLD, signal.SIG_IGN
-    )  # Some parents leave it so.
+    # Some parent processes leave SIGCHLD ignored.
+    ignore_sigchld = partial(signal.signal, signal.SIGCHLD, signal.SIG_IGN)
 
     code, pid, stderr = wait_for_result(
-        start("period", script, *period_options, preexec_fn=ignore_sigchld)
+        start_lock("period", script, *period_options, preexec_fn=ignore_sigchld)
     )
 
     assert (code, is_running(pid.strip())) == (0, False)
     assert stderr.startswith(
         f"multipaxos lock has ended 'sleep' ({pid.strip()}), which the command"
     )
-    assert wait_for_result(start("period", "echo again", *period_options)) == (0, "", "")
+    assert wait_for_result(start_lock("period", "echo again", *period_options)) == (0, "", "")
 
 
 def test_a_period_that_is_skipped_says_so_even_without_a_terminal(
-    start: StartLockProcess, store: BlockingReplicatedValue
+    start_lock: StartLockProcess, store: BlockingReplicatedValue
 ) -> None:
-    """A run of an earlier period still has the lock, so cron sends a mail."""
+    """A run from an earlier period still holds the lock. The message makes cron send a mail."""
     with Lock(store, key="overrun", lease_seconds=600):
-        code, out, stderr = wait_for_result(start("overrun", "echo ran", "--period", "99999d"))
+        code, out, stderr = wait_for_result(start_lock("overrun", "echo ran", "--period", "99999d"))
 
     assert (code, out, "is skipped here: an earlier run" in stderr) == (3, "", True)
 
 
-def test_a_job_may_take_a_second_lock(start: StartLockProcess, config_path: Path) -> None:
-    """It then keeps out the jobs that take either."""
+def test_a_job_may_take_a_second_lock(start_lock: StartLockProcess, config_path: Path) -> None:
     inner = f"{sys.executable} -m multipaxos lock disk --config {config_path}"
-    full = start("full", f"exec {inner} -- sh -c 'echo ran; read _'", "--period", "99999d")
+    full = start_lock("full", f"exec {inner} -- sh -c 'echo ran; read _'", "--period", "99999d")
     assert read_line(full) == "ran"
 
-    assert [wait_for_result(start(key, "echo no", "--no-wait"))[0] for key in ("full", "disk")] == [
-        3,
-        3,
-    ]
+    results = [wait_for_result(start_lock(key, "echo no", "--no-wait")) for key in ("full", "disk")]
+    assert [code for code, _, _ in results] == [3, 3]
     assert (full.communicate("\n"), full.returncode) == (("", ""), 0)
 
 
 def test_a_daemon_may_be_left_running(
-    start: StartLockProcess, store: BlockingReplicatedValue
+    start_lock: StartLockProcess, store: BlockingReplicatedValue
 ) -> None:
-    """The lock is released all the same."""
     script = "setsid sleep 600 > /dev/null 2>&1 & echo $!"
 
-    code, pid, stderr = wait_for_result(start("daemon", script, "--leave-running"))
+    code, pid, stderr = wait_for_result(start_lock("daemon", script, "--leave-running"))
 
     was_running = is_running(pid.strip())
     os.kill(int(pid), signal.SIGKILL)
@@ -206,9 +204,8 @@ def test_a_daemon_may_be_left_running(
 
 
 def test_a_command_that_cannot_start_can_be_retried_in_the_same_period(
-    start: StartLockProcess, tmp_path: Path
+    start_lock: StartLockProcess, tmp_path: Path
 ) -> None:
-    """It is a binary for no processor, or its interpreter is one, or is missing."""
     period_options = ("--period", "99999d", "--zone", "Asia/Tokyo")
     for name, content, code, reason in (
         ("foreign", "\x7fELF" + "\0" * 60, 126, "cannot be executed: Exec format error"),
@@ -219,20 +216,20 @@ def test_a_command_that_cannot_start_can_be_retried_in_the_same_period(
         (broken := tmp_path / name).write_text(content)
         broken.chmod(0o700)
 
-        exit_code, _, stderr = wait_for_result(start("broken", broken, *period_options))
+        exit_code, _, stderr = wait_for_result(start_lock("broken", broken, *period_options))
 
         assert (exit_code, reason in stderr) == (code, True), stderr
-    assert wait_for_result(start("broken", "echo ran", *period_options)) == (0, "ran\n", "")
+    assert wait_for_result(start_lock("broken", "echo ran", *period_options)) == (0, "ran\n", "")
 
 
 def test_a_waiting_caller_retries_while_the_cluster_is_down(
-    start: StartLockProcess, tmp_path: Path
+    start_lock: StartLockProcess, tmp_path: Path
 ) -> None:
-    """As after a power cut. It says why it waits, and gives up only when ``--wait`` is over."""
+    """After a power cut, a job may start before the cluster does."""
     write_config(path := tmp_path / "cluster.toml", make_config("A"), FAST_SETTINGS)
     options = ("--config", str(path), "--timeout", "1")
     unlimited_waiter, limited_waiter = (
-        start("early", "echo ran", *options, *more) for more in ((), ("--wait=2",))
+        start_lock("early", "echo ran", *options, *more) for more in ((), ("--wait=2",))
     )
     assert unlimited_waiter.stderr is not None
     assert unlimited_waiter.stderr.readline().startswith(
@@ -245,9 +242,8 @@ def test_a_waiting_caller_retries_while_the_cluster_is_down(
         assert wait_for_result(unlimited_waiter)[:2] == (0, "ran\n")
 
 
-def test_a_stopped_command_can_be_terminated(start: StartLockProcess) -> None:
-    """It is continued, so that it can act on the signal."""
-    wrapper = start("stopped", "trap 'exit 5' TERM; echo $$; kill -STOP $$", "--lease", "600")
+def test_a_stopped_command_can_be_terminated(start_lock: StartLockProcess) -> None:
+    wrapper = start_lock("stopped", "trap 'exit 5' TERM; echo $$; kill -STOP $$", "--lease", "600")
     stat = Path(f"/proc/{read_line(wrapper)}/stat")
     assert wait_until(lambda: ") T " in stat.read_text(), seconds=WAIT_SECONDS_MAX)
 
@@ -258,10 +254,11 @@ def test_a_stopped_command_can_be_terminated(start: StartLockProcess) -> None:
 
 @pytest.mark.skipif(not Path("/bin/ps").exists(), reason="needs ps: install procps")
 def test_without_procfs_descendants_are_found_with_ps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As on macOS, where an orphan is known only from an earlier look."""
+    """On macOS, an orphan can be recognized only from an earlier scan."""
     monkeypatch.setattr(watchdog, "sys", SimpleNamespace(platform="darwin"))
     descendants = watchdog.Descendants()
-    command, pipe = ["sh", "-c", "sleep 600 & echo $!; read end"], subprocess.PIPE
+    command = ["sh", "-c", "sleep 600 & echo $!; read end"]
+    pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as parent:
         orphan = int(read_line(parent))
         assert {parent.pid, orphan} <= descendants.scan().keys()
@@ -269,10 +266,11 @@ def test_without_procfs_descendants_are_found_with_ps(monkeypatch: pytest.Monkey
     assert descendants.send_signals(signal.SIGKILL).keys() == {orphan}
 
 
-def test_signals_are_passed_on(start: StartLockProcess, store: BlockingReplicatedValue) -> None:
-    """The wrapper releases the lock, and dies of the signal that has ended the command."""
+def test_signals_are_passed_on(
+    start_lock: StartLockProcess, store: BlockingReplicatedValue
+) -> None:
     script = "trap 'echo hup' HUP; echo ready; while :; do read line; done"
-    wrapper = start("signals", script)
+    wrapper = start_lock("signals", script)
     assert read_line(wrapper) == "ready"
 
     wrapper.send_signal(signal.SIGHUP)
@@ -284,7 +282,7 @@ def test_signals_are_passed_on(start: StartLockProcess, store: BlockingReplicate
 
 
 @pytest.mark.parametrize(
-    "number, trap, code",
+    "signal_number, trap, code",
     [
         (signal.SIGTERM, "trap 'exit 5' TERM", 5),
         (signal.SIGQUIT, "trap 'exit 5' QUIT", 5),
@@ -292,24 +290,24 @@ def test_signals_are_passed_on(start: StartLockProcess, store: BlockingReplicate
     ],
 )
 def test_a_signal_also_reaches_the_foreground_child_of_a_script(
-    start: StartLockProcess, number: int, trap: str, code: int
+    start_lock: StartLockProcess, signal_number: int, trap: str, code: int
 ) -> None:
-    """A shell acts on these signals only after its foreground child, so that gets them too."""
+    """A shell acts on these signals only after its foreground child has exited."""
     script = f"ulimit -c 0; {trap}; sh -c 'echo ready; read line'; echo next"
-    wrapper = start(f"waiting {number}", script, "--lease", "600")
+    wrapper = start_lock(f"waiting {signal_number}", script, "--lease", "600")
     assert read_line(wrapper) == "ready"
 
-    wrapper.send_signal(number)
+    wrapper.send_signal(signal_number)
 
     assert wrapper.wait(WAIT_SECONDS_MAX) == code
     assert wait_for_result(wrapper)[1] == ""
 
 
-def test_a_signal_spares_children_that_have_left_the_group(start: StartLockProcess) -> None:
-    """The script can still stop its daemon in its own way."""
+def test_a_signal_spares_children_that_have_left_the_group(start_lock: StartLockProcess) -> None:
+    """The script must be able to stop its daemon in its own way."""
     daemon = "setsid sh -c 'echo ready; exec sleep 600'"
     script = f"trap 'kill -USR1 $!; wait $!; exit $?' TERM; {daemon} & while :; do wait; done"
-    wrapper = start("spared", script, "--lease", "600")
+    wrapper = start_lock("spared", script, "--lease", "600")
     assert read_line(wrapper) == "ready"
 
     wrapper.terminate()
@@ -325,28 +323,29 @@ def patched_watchdog_environment(directory: Path, code: str) -> dict[str, str]:
         f"runpy.run_path({watchdog.__file__!r}, run_name='__main__')\n"
     )
     (directory / "sitecustomize.py").write_text(
-        f"from multipaxos.cli.lock_supervision import watchdog; watchdog.__file__ = {str(patched_script)!r}"
+        "from multipaxos.cli.lock_supervision import watchdog; "
+        f"watchdog.__file__ = {str(patched_script)!r}"
     )
     return {**os.environ, "PYTHONPATH": str(directory)}
 
 
 @pytest.mark.usefixtures("unforked")
 def test_ctrl_c_between_fork_and_exec_ends_the_command(
-    start: StartLockProcess, tmp_path: Path
+    start_lock: StartLockProcess, tmp_path: Path
 ) -> None:
-    """It is no error of the watchdog, whose fork still runs Python at that moment."""
+    """The watchdog's fork still runs Python at that moment, and must not report an error."""
     code = "os.register_at_fork(after_in_child=lambda: os.kill(os.getpid(), 2))"
 
-    wrapper = start("hasty", "echo ran", env=patched_watchdog_environment(tmp_path, code))
+    wrapper = start_lock("hasty", "echo ran", env=patched_watchdog_environment(tmp_path, code))
 
     assert wait_for_result(wrapper) == (128 + signal.SIGINT, "", "")
 
 
 @pytest.mark.usefixtures("unforked")
 def test_the_command_begins_only_after_the_watchdog_has_left_its_group(
-    start: StartLockProcess, tmp_path: Path
+    start_lock: StartLockProcess, tmp_path: Path
 ) -> None:
-    """Or a SIGKILL to the group would leave nobody to end a daemon that it has started."""
+    """A SIGKILL to the group must spare the watchdog, which has to kill the command's daemons."""
     code = (
         "def setsid(leave=os.setsid):\n"
         "    (child,) = sys._getframe(1).f_locals['self'].descendants.scan()\n"
@@ -355,7 +354,9 @@ def test_the_command_begins_only_after_the_watchdog_has_left_its_group(
         "os.setsid = setsid"
     )
 
-    wrapper = start("late", "read line; echo ran", env=patched_watchdog_environment(tmp_path, code))
+    wrapper = start_lock(
+        "late", "read line; echo ran", env=patched_watchdog_environment(tmp_path, code)
+    )
 
     assert read_line(wrapper) == "True"
     assert wait_for_result(wrapper) == (0, "ran\n", "")
@@ -363,10 +364,9 @@ def test_the_command_begins_only_after_the_watchdog_has_left_its_group(
 
 @pytest.mark.parametrize("fault", ["killed", "job killed", "paused", "revoked", "watchdog killed"])
 def test_the_command_and_its_children_are_killed_when_the_lock_may_be_lost(
-    start: StartLockProcess, store: BlockingReplicatedValue, fault: str
+    start_lock: StartLockProcess, store: BlockingReplicatedValue, fault: str
 ) -> None:
-    """Also those that ignore SIGTERM or have left the process group."""
-    wrapper = start(fault, IGNORE_SIGTERM_SCRIPT, "--lease", "4")
+    wrapper = start_lock(fault, IGNORE_SIGTERM_SCRIPT, "--lease", "4")
     pids = [read_line(wrapper), read_line(wrapper)]
     assert all(map(is_running, pids))
     (command,) = (pid for pid in pids if os.getsid(int(pid)) == wrapper.pid)
@@ -385,18 +385,16 @@ def test_the_command_and_its_children_are_killed_when_the_lock_may_be_lost(
     wrapper.send_signal(signal.SIGCONT)
     code, _, stderr = wait_for_result(wrapper)
     assert code == (-signal.SIGKILL if fault in ("killed", "job killed") else 1)
-    expected_texts = {"watchdog killed": ["was killed"], "job killed": set(pids) - {command}}.get(
-        fault, pids
-    )
+    texts_by_fault = {"watchdog killed": ["was killed"], "job killed": set(pids) - {command}}
+    expected_texts = texts_by_fault.get(fault, pids)
     assert all(text in stderr for text in expected_texts), stderr
 
 
 @pytest.mark.usefixtures("unforked")
 def test_the_command_ends_if_wrapper_and_watchdog_are_killed_together(
-    start: StartLockProcess,
+    start_lock: StartLockProcess,
 ) -> None:
-    """So do its children, as far as the watchdog has seen them."""
-    wrapper = start("both", "trap 'echo hup' HUP; sleep 600 & echo $PPID $!; wait; wait")
+    wrapper = start_lock("both", "trap 'echo hup' HUP; sleep 600 & echo $PPID $!; wait; wait")
     watchdog, child = read_line(wrapper).split()
     wrapper.send_signal(signal.SIGHUP)
     assert read_line(wrapper) == "hup", "the watchdog is at work"
@@ -409,19 +407,18 @@ def test_the_command_ends_if_wrapper_and_watchdog_are_killed_together(
 
 
 def test_a_key_that_holds_something_else_is_refused(
-    start: StartLockProcess, store: BlockingReplicatedValue
+    start_lock: StartLockProcess, store: BlockingReplicatedValue
 ) -> None:
-    """Its value stays."""
     store.set("colour", "blue")
 
-    code, out, stderr = wait_for_result(start("colour", "echo ran"))
+    code, out, stderr = wait_for_result(start_lock("colour", "echo ran"))
 
     assert (code, out, store.get("colour")) == (2, "", "blue")
     assert stderr == "Error: This is not a lock, but another value: 'blue'.\n"
 
 
 @pytest.mark.parametrize(
-    "words, code, said",
+    "command_line, code, expected_error",
     [
         ("job ls -l", 2, "Put -- before the command"),
         ("job df -h", 2, "Put -- before the command"),
@@ -442,24 +439,22 @@ def test_a_key_that_holds_something_else_is_refused(
     ],
 )
 def test_invalid_arguments_are_refused_before_contacting_a_server(
-    config_path: Path, words: str, code: int, said: str
+    config_path: Path, command_line: str, code: int, expected_error: str
 ) -> None:
-    """So a host that lacks the program uses up no period."""
-    result = CliRunner().invoke(main, ["lock", f"--config={config_path}", *words.split()])
+    """A host that lacks the program must not use up the period's only run."""
+    result = CliRunner().invoke(main, ["lock", f"--config={config_path}", *command_line.split()])
 
-    assert (result.exit_code, said in result.output) == (code, True)
+    assert (result.exit_code, expected_error in result.output) == (code, True)
 
 
-@pytest.mark.parametrize("words", ["-h", "job --period 1d --help", "job -h -- ls"])
-def test_help_works_with_an_incomplete_command_line(words: str) -> None:
-    """An option that follows no word of the command is ours."""
-    result = CliRunner().invoke(main, ["lock", *words.split()])
+@pytest.mark.parametrize("command_line", ["-h", "job --period 1d --help", "job -h -- ls"])
+def test_help_works_with_an_incomplete_command_line(command_line: str) -> None:
+    result = CliRunner().invoke(main, ["lock", *command_line.split()])
 
     assert (result.exit_code, "--busy-code" in result.output) == (0, True)
 
 
 def test_no_period_runs_twice_under_faults(tmp_path: Path) -> None:
-    """A few seconds of ``tools/periods.py``, whose journal also shows any overlap."""
     script = Path(__file__).parents[2] / "tools" / "periods.py"
     command = [sys.executable, str(script), "--seconds=4", "--gap=1", f"--keep={tmp_path}/jobs"]
 

@@ -1,4 +1,8 @@
-"""Whoever reads what servers print may stop, or go: the servers do not wait for him."""
+"""
+Servers keep serving when their standard output is blocked, closed, or on a full disk.
+
+``multipaxos server`` runs one server; ``multipaxos cluster`` runs all of them as child processes.
+"""
 
 import fcntl
 import json
@@ -19,10 +23,11 @@ from multipaxos.client import Chosen, Client, ClientError
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until, write_config
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 WRITES = 40
-"""Each prints some 400 bytes: more than PIPE_BYTES together."""
+"""Each write logs about 400 bytes, so together they exceed PIPE_BYTES."""
 PIPE_BYTES = 4096
 
 
@@ -30,7 +35,7 @@ PIPE_BYTES = 4096
 def running_with_stdout(
     stdout: int, directory: Path, *command: str, uids: Sequence[str] = ("A",)
 ) -> Iterator[tuple[subprocess.Popen[str], Client]]:
-    """Run *command* of a cluster of *uids* with that output; yield it, and a client of theirs."""
+    """Run *command* for a cluster of the servers *uids*, and yield its process and a client."""
     config = Config(cluster="live", servers=loopback_servers(uids))
     write_config(directory / "cluster.toml", config, FAST_SETTINGS)
     options = ["--config", str(directory / "cluster.toml"), "--data", str(directory / "state")]
@@ -55,7 +60,6 @@ def running_with_stdout(
 
 
 def is_serving(client: Client) -> bool:
-    """Tell whether a server that *client* finds takes part in a chain."""
     try:
         return bool(client.status()["chain"])
     except ClientError:
@@ -63,21 +67,19 @@ def is_serving(client: Client) -> bool:
 
 
 def overflow_output(client: Client) -> None:
-    """Have more printed than any pipe takes."""
+    """Make the servers log more than PIPE_BYTES."""
     for number in range(WRITES):
         outcome = client.propose(f"visit {number}", timeout_seconds=WAIT_SECONDS_MAX)
         assert isinstance(outcome, Chosen), (number, outcome)
 
 
 def terminate(process: subprocess.Popen[str]) -> int:
-    """Ask it to end, and return how it did."""
     process.send_signal(signal.SIGTERM)
     return process.wait(WAIT_SECONDS_MAX)
 
 
 @contextmanager
 def small_pipe() -> Iterator[tuple[int, int]]:
-    """Yield the two ends of a pipe that takes little."""
     reader, writer = os.pipe()
     fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
     try:
@@ -89,7 +91,6 @@ def small_pipe() -> Iterator[tuple[int, int]]:
 
 
 def read_all(reader: int) -> list[str]:
-    """Return the lines that are still to come, up to the end."""
     with open(reader, encoding="utf-8", closefd=False) as lines:
         return lines.read().splitlines()
 
@@ -98,7 +99,6 @@ def read_all(reader: int) -> list[str]:
 def test_servers_continue_while_their_output_is_not_read(
     command: list[str], uids: Sequence[str], tmp_path: Path
 ) -> None:
-    """A log collector that hangs: all writes are answered, and SIGTERM ends it all."""
     with (
         small_pipe() as (_, writer),
         running_with_stdout(writer, tmp_path, *command, uids=uids) as started,
@@ -111,7 +111,6 @@ def test_servers_continue_while_their_output_is_not_read(
 
 
 def test_a_returning_reader_gets_all_output(tmp_path: Path) -> None:
-    """Nothing is missing after a pause, not even the final lines."""
     with (
         small_pipe() as (reader, writer),
         running_with_stdout(writer, tmp_path, "server", "A") as started,
@@ -130,7 +129,6 @@ def test_a_returning_reader_gets_all_output(tmp_path: Path) -> None:
 
 
 def test_every_line_of_a_json_log_is_an_object(tmp_path: Path) -> None:
-    """All lines arrive, even after the reader has paused."""
     command = ("server", "A", "--log-format", "json")
     with (
         small_pipe() as (reader, writer),
@@ -155,7 +153,6 @@ def test_every_line_of_a_json_log_is_an_object(tmp_path: Path) -> None:
 
 
 def test_a_server_continues_after_its_output_pipe_is_closed(tmp_path: Path) -> None:
-    """A log collector that crashed: the server says so where it can, and serves."""
     with (
         small_pipe() as (reader, writer),
         running_with_stdout(writer, tmp_path, "server", "A") as started,
@@ -176,7 +173,7 @@ def test_a_server_continues_after_its_output_pipe_is_closed(tmp_path: Path) -> N
 def test_servers_continue_when_their_log_disk_is_full(
     command: list[str], uids: Sequence[str], tmp_path: Path
 ) -> None:
-    """Their state is elsewhere, perhaps, and has room."""
+    """The state may be on another disk, which still has free space."""
     full = os.open("/dev/full", os.O_WRONLY)
     with running_with_stdout(full, tmp_path, *command, uids=uids) as (process, client):
         os.close(full)
@@ -191,7 +188,6 @@ def test_servers_continue_when_their_log_disk_is_full(
 
 
 def test_a_server_continues_while_its_terminal_is_stopped(tmp_path: Path) -> None:
-    """Ctrl+S must not stall the server."""
     terminal, output = pty.openpty()
     with running_with_stdout(output, tmp_path, "server", "A") as (process, client):
         termios.tcflow(output, termios.TCOOFF)
@@ -225,7 +221,6 @@ def test_a_killed_cluster_leaves_no_server_behind(tmp_path: Path) -> None:
 
 
 def is_running(pid: int) -> bool:
-    """Tell whether there is such a process, and it has not ended."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except FileNotFoundError:

@@ -1,4 +1,4 @@
-"""A real server whose state directory is deleted under it."""
+"""A real server notices that its state directory was deleted, without waiting for its next save."""
 
 import shutil
 from pathlib import Path
@@ -9,7 +9,6 @@ from multipaxos.instruments.cli.processes import ServerProcess, wait_until
 
 
 def test_an_idle_server_stops_when_its_files_are_gone(tmp_path: Path) -> None:
-    """It does not wait for a save to notice."""
     cluster = LiveCluster(tmp_path, master=False)
     server = ServerProcess("A", cluster.options)
     try:

@@ -1,4 +1,11 @@
-"""Members that come and go while clients write, and the way back when most are gone for good."""
+"""
+Membership changes on real servers, and recovery after a majority is permanently lost.
+
+``multipaxos recover`` (``go_on_alone`` in the client) forces a new cluster from one survivor. That
+starts a successor chain, and the old chain is "given up". *config_uids* names the servers that a
+process finds in its configuration file. Rules are replicated settings. ``founding_grace_seconds``
+is how long an empty server waits to hear of an existing cluster before it bootstraps a new one.
+"""
 
 import asyncio
 import json
@@ -23,12 +30,13 @@ from multipaxos.configuration.config import Config
 from multipaxos.embedding import ReplicatedValue
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ResizableCluster]:
-    """Return a cluster that keeps a dictionary; server A runs, and is alone."""
+    """Yield a key-value cluster whose only member is server A."""
     cluster = ResizableCluster(tmp_path, "ABCDE", "--state", "dictionary", "--master")
     try:
         cluster.start("A", config_uids="A")
@@ -40,11 +48,7 @@ def cluster(tmp_path: Path) -> Iterator[ResizableCluster]:
 def test_growing_to_five_members_and_shrinking_under_load_loses_no_write(
     cluster: ResizableCluster,
 ) -> None:
-    """
-    Nothing acknowledged is lost, and a client that knew only the first server goes on.
-
-    Whoever is removed is the master, or the first server: both hand over.
-    """
+    """The removed servers include the master, and the only server that the client was given."""
     writer = BackgroundWriter(str(cluster.servers["A"].client))
     writer.wait_for_more()
     for uid, config_uids in (("B", "AB"), ("C", "ABC"), ("D", "ABCD"), ("E", "ABCDE")):
@@ -71,7 +75,7 @@ def test_growing_to_five_members_and_shrinking_under_load_loses_no_write(
 
 
 def assert_unsafe_recoveries_are_refused(cluster: ResizableCluster) -> None:
-    """Try to recover while B is only frozen, and while A has a chain that was given up."""
+    """Try to recover while B is only frozen, and while A has an obsolete chain."""
     with socket.create_server(cluster.servers["B"].peer.endpoint):
         code, output = cluster.run_cli("recover", "--accept-loss", config_uids="ABC")
     assert (code, "something still takes connections at B" in output) == (1, True)
@@ -87,7 +91,6 @@ def assert_unsafe_recoveries_are_refused(cluster: ResizableCluster) -> None:
 def test_recovery_continues_from_one_survivor(
     cluster: ResizableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It must be ordered explicitly, and servers of the old chain stay out."""
     for uid, config_uids in (("B", "AB"), ("C", "ABC")):
         cluster.add_member(uid, config_uids=config_uids)
     with connect(str(cluster.servers["A"].client), timeout_seconds=WAIT_SECONDS_MAX) as store:
@@ -101,9 +104,8 @@ def test_recovery_continues_from_one_survivor(
     for uid in "BC":
         cluster.processes[uid].kill()
     assert_unsafe_recoveries_are_refused(cluster)
-    assert [
-        cluster.run_cli("status", *flags, config_uids="ABC")[0] for flags in ([], ["--check"])
-    ] == [0, 3]
+    assert cluster.run_cli("status", config_uids="ABC")[0] == 0
+    assert cluster.run_cli("status", "--check", config_uids="ABC")[0] == 3
     monkeypatch.setattr(reconfiguration, "PROBE_TIMEOUT_SECONDS_MAX", 0.1)
     options = [f"--config={cluster.config_listing('ABC')}", f"--timeout={WAIT_SECONDS_MAX}"]
     refused = CliRunner().invoke(cli.main, ["members", "remove", "C", *options])
@@ -146,7 +148,7 @@ def test_recovery_continues_from_one_survivor(
 
 
 def test_recovery_from_a_removed_server_is_refused(cluster: ResizableCluster) -> None:
-    """It was left running, and lacks every write since its removal."""
+    """A removed server that was left running lacks every write since its removal."""
     cluster.add_member("B", config_uids="AB")
     assert cluster.run_cli("members", "remove", "B", config_uids="AB")[0] == 0
     assert wait_until(
@@ -186,7 +188,7 @@ def test_servers_rejoin_despite_outdated_configuration_files(cluster: ResizableC
 
 
 def force_new_cluster_refusal(cluster: ResizableCluster, uid: str) -> str:
-    """Return why *uid* does not go on alone, once it has asked the others."""
+    """Return why server *uid* refuses to force a new cluster, once it has probed its peers."""
     reasons: list[str] = []
 
     def has_probed_peers() -> bool:
@@ -203,10 +205,10 @@ def force_new_cluster_refusal(cluster: ResizableCluster, uid: str) -> str:
 
 
 def test_an_embedded_server_lists_and_changes_the_members(tmp_path: Path) -> None:
-    """It has the same methods as a client, without a connection."""
     servers = loopback_servers("AB")
     config = Config(cluster="live", servers={"A": servers["A"]}, settings=Settings(**FAST_SETTINGS))  # type: ignore[arg-type]
-    peer, client = str(servers["B"].peer), str(servers["B"].client)
+    peer = str(servers["B"].peer)
+    client = str(servers["B"].client)
 
     async def main() -> None:
         options = {"directory": tmp_path, "timeout_seconds": WAIT_SECONDS_MAX}
@@ -228,7 +230,6 @@ def test_an_embedded_server_lists_and_changes_the_members(tmp_path: Path) -> Non
 
 
 def test_the_members_command_skips_a_server_without_state(cluster: ResizableCluster) -> None:
-    """It knows no members, so the next server is asked."""
     cluster.start("B", config_uids="BC")
     via = f"{cluster.servers['B'].client},{cluster.servers['A'].client}"
 

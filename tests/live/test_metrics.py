@@ -1,4 +1,8 @@
-"""Metrics and health of real servers, asked over HTTP."""
+"""
+The HTTP endpoints of real servers: Prometheus metrics, ``/healthz`` and ``/readyz``.
+
+In a server's messages, "no memory" means that it has no stored state.
+"""
 
 import socket
 from collections.abc import Iterator
@@ -21,12 +25,12 @@ from multipaxos.instruments.cli.processes import (
     write_config,
 )
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
 @contextmanager
 def running_cluster_with_metrics(directory: Path) -> Iterator[LiveCluster]:
-    """Run three servers with metrics, and end them in any case."""
     cluster = LiveCluster(directory, master=False)
     servers = {
         uid: replace(server, metrics=Address(host="127.0.0.1", port=port))
@@ -45,14 +49,12 @@ def running_cluster_with_metrics(directory: Path) -> Iterator[LiveCluster]:
 
 
 def metrics_address(cluster: LiveCluster, uid: str) -> Address:
-    """Return where *uid* tells how it is."""
     address = cluster.config.servers[uid].metrics
     assert address is not None
     return address
 
 
 def http_get(address: Address, path: str) -> tuple[int, str]:
-    """Return the status and the body of *path*."""
     connection = HTTPConnection(address.host, address.port, timeout=WAIT_SECONDS_MAX)
     try:
         connection.request("GET", path)
@@ -63,7 +65,7 @@ def http_get(address: Address, path: str) -> tuple[int, str]:
 
 
 def scrape_metrics(address: Address) -> dict[str, float]:
-    """Return what the server at *address* counts, by name and labels."""
+    """Return each sample's value, keyed by its name and label values."""
     status, text = http_get(address, "/metrics")
     assert status == 200
     return {
@@ -74,7 +76,6 @@ def scrape_metrics(address: Address) -> dict[str, float]:
 
 
 def test_the_metrics_match_what_clients_saw(tmp_path: Path) -> None:
-    """The counts of links and answers agree with the client's."""
     with running_cluster_with_metrics(tmp_path) as cluster:
         address = metrics_address(cluster, "A")
         first = cluster.propose("A", "first").link
@@ -98,7 +99,6 @@ def test_the_metrics_match_what_clients_saw(tmp_path: Path) -> None:
 
 
 def test_a_server_is_ready_only_while_it_reaches_a_majority(tmp_path: Path) -> None:
-    """Two of three die: it waits, in good health; one comes back: it is ready again."""
     with running_cluster_with_metrics(tmp_path) as cluster:
         addresses = {uid: metrics_address(cluster, uid) for uid in UIDS}
 
@@ -122,7 +122,6 @@ def test_a_server_is_ready_only_while_it_reaches_a_majority(tmp_path: Path) -> N
 
 
 def test_the_metrics_option_overrides_the_configuration(tmp_path: Path) -> None:
-    """A port in use stops the server from starting."""
     cluster = LiveCluster(tmp_path, master=False)
     port, configured_port = free_ports(2, socket.SOCK_STREAM)
     configured = replace(
@@ -142,16 +141,14 @@ def test_the_metrics_option_overrides_the_configuration(tmp_path: Path) -> None:
         processes.append(ServerProcess("B", [*cluster.options, *option]))
         assert wait_until(lambda: processes[1].exit_code is not None, seconds=WAIT_SECONDS_MAX)
         assert processes[1].exit_code == 2
-        assert f"cannot listen on TCP 127.0.0.1:{port}: Address already in use" in "\n".join(
-            processes[1].lines
-        )
+        output = "\n".join(processes[1].lines)
+        assert f"cannot listen on TCP 127.0.0.1:{port}: Address already in use" in output
         assert is_port_closed(configured_port)
     finally:
         terminate_all(processes)
 
 
 def is_port_closed(port: int) -> bool:
-    """Tell whether nobody listens at *port*."""
     try:
         http_get(Address(host="127.0.0.1", port=port), "/")
     except ConnectionRefusedError:
@@ -167,7 +164,6 @@ GARBAGE = {
 
 
 def test_garbage_at_the_http_port_does_not_stop_the_server(tmp_path: Path) -> None:
-    """Each connection ends, and the server serves on."""
     with running_cluster_with_metrics(tmp_path) as cluster:
         address = metrics_address(cluster, "A")
         for garbage in GARBAGE.values():

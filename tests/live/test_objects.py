@@ -1,4 +1,10 @@
-"""Typed dicts and atomic functions on real servers, and the manual's page about them."""
+"""
+Typed dicts and atomic functions on real servers, and the manual's example of them.
+
+A ``ReplicatedDict`` stores typed objects under a key prefix. ``store.atomic`` turns a function into
+an optimistic transaction. A store is either a client (``Value``) or a server embedded in the
+program (``ReplicatedValue``). The example, ``hall``, books seats, and its leader prints reports.
+"""
 
 import asyncio
 import inspect
@@ -98,7 +104,8 @@ class EmbeddingProcesses:
     """Three programs in *directory* that each embed a server, and print into a file."""
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
-        self.directory, self._stack = directory, stack
+        self.directory = directory
+        self._stack = stack
         self.running: dict[str, subprocess.Popen[bytes]] = {}
         self.config = directory / "cluster.toml"
         write_config(self.config, Config(cluster="main", servers=loopback_servers("ABC")))
@@ -118,16 +125,14 @@ class EmbeddingProcesses:
         self._stack.callback(process.kill)
 
     def kill(self, uid: str) -> None:
-        """End *uid* with kill -9."""
         self.running[uid].kill()
         self.running.pop(uid).wait()
 
     def printed(self, uid: str) -> str:
-        """Return all that *uid* has printed."""
         return (self.directory / uid).read_text()
 
     def wait_for(self, text: str, uids: str, count: int = 1) -> str:
-        """Return the first of *uids* that has printed *text* so often."""
+        """Wait until one of the servers *uids* has printed *text* *count* times, and return it."""
         matching_uids = wait_until(
             lambda: [uid for uid in uids if self.printed(uid).count(text) >= count],
             seconds=WAIT_SECONDS_MAX,
@@ -138,7 +143,7 @@ class EmbeddingProcesses:
 
 @pytest.fixture
 def programs(tmp_path: Path) -> Iterator[EmbeddingProcesses]:
-    """Save the files of the manual's page, and end all programs afterwards."""
+    """Write the example's files, and kill all programs afterwards."""
     for name, text in files_defined_before(CONSOLE_BLOCKS[0]).items():
         (tmp_path / name).write_text(text)
     with ExitStack() as stack:
@@ -158,12 +163,11 @@ def check_curl_step(step: ConsoleCommand, port: int) -> None:
 def test_the_documented_service_survives_a_crash_of_its_leader(
     programs: EmbeddingProcesses,
 ) -> None:
-    """The bookings stay, and another process takes over the reports."""
     ports = dict(zip("ABC", free_ports(3, socket.SOCK_STREAM), strict=True))
     *starts, first = parse_console_block(CONSOLE_BLOCKS[0])
     for step in starts:
-        variable, *words, _ = step.command.split()
-        programs.start(variable[-1], "-m", *words, str(ports[variable[-1]]))
+        variable, *arguments, _ = step.command.split()
+        programs.start(variable[-1], "-m", *arguments, str(ports[variable[-1]]))
     for uid in ports:
         programs.wait_for("Uvicorn running", uid)
     programs.wait_for("report: 0", "ABC")
@@ -177,7 +181,6 @@ def test_the_documented_service_survives_a_crash_of_its_leader(
 
 
 def test_the_manuals_test_passes(programs: EmbeddingProcesses) -> None:
-    """It needs no configuration."""
     programs.start("A", "-m", "pytest", "test_hall.py")
 
     assert programs.running["A"].wait() == 0, programs.printed("A")
@@ -191,8 +194,6 @@ def test_mypy_checks_values_arguments_and_results(programs: EmbeddingProcesses) 
 
 
 def test_transfers_stay_atomic_while_each_process_is_killed(programs: EmbeddingProcesses) -> None:
-    """Each acknowledged one is made once, no failed one is made, and no run sees half of one."""
-
     def wait_for_transfers() -> None:
         for uid in programs.running:
             programs.wait_for("made", uid, programs.printed(uid).count("made") + 30)
@@ -210,13 +211,14 @@ def test_transfers_stay_atomic_while_each_process_is_killed(programs: EmbeddingP
     with connect(programs.config, timeout_seconds=WAIT_SECONDS_MAX) as store:
         receipts = ReplicatedDict(store, "receipts/").copy()
     assert {*receipts.values()} == {1}
-    for outcome, receipt in (words for words in log_lines if len(words) == 2):
+    for outcome, receipt in (fields for fields in log_lines if len(fields) == 2):
         assert outcome == ("made" if receipt in receipts else "failed")
 
 
-@pytest.mark.parametrize("kind", [connect, connect_async, ReplicatedValue, BlockingReplicatedValue])
-def test_each_kind_of_store_has_atomic_functions(tmp_path: Path, kind: Any) -> None:
-    """They meet odd keys, long values, another database, a collection and the quota."""
+@pytest.mark.parametrize(
+    "store_factory", [connect, connect_async, ReplicatedValue, BlockingReplicatedValue]
+)
+def test_each_kind_of_store_has_atomic_functions(tmp_path: Path, store_factory: Any) -> None:
     config = Config(cluster="main", servers=loopback_servers("A"), settings=SINGLE_SERVER_SETTINGS)
     timeout_options: dict[str, Any] = {"timeout_seconds": WAIT_SECONDS_MAX}
 
@@ -224,13 +226,13 @@ def test_each_kind_of_store_has_atomic_functions(tmp_path: Path, kind: Any) -> N
         return await result if inspect.isawaitable(result) else result
 
     async def main(stack: AsyncExitStack) -> None:
-        embedded = kind if kind is ReplicatedValue else BlockingReplicatedValue
+        embedded = store_factory if store_factory is ReplicatedValue else BlockingReplicatedValue
         store = server = embedded("A", config, directory=tmp_path, master=True, **timeout_options)
         await maybe_await(server.start())
         stack.push_async_callback(lambda: maybe_await(server.stop()))
         await maybe_await(server.wait_until_ready())
-        if kind is not embedded:
-            store = await maybe_await(kind(config, database=3, **timeout_options))
+        if store_factory is not embedded:
+            store = await maybe_await(store_factory(config, database=3, **timeout_options))
             stack.push_async_callback(lambda: maybe_await(store.close()))
         logs, other = (ReplicatedDict(store, prefix, type=list[str]) for prefix in ("[a]/", "b/"))
         add = store.atomic(lambda key, text: logs.setdefault(key, []).append(text))

@@ -1,4 +1,10 @@
-"""What an operator sees and does: an upgrade and its way back, a lost majority, and the log."""
+"""
+What an operator sees and does: an upgrade and its rollback, quorum loss, and a one-way partition.
+
+The replicated setting ("rule") ``machine_version`` is the version of the state machine. It rises
+once all servers are upgraded, unless MULTIPAXOS_HOLD_VERSION pins it until ``multipaxos upgrade
+finish``.
+"""
 
 import json
 from datetime import UTC, datetime
@@ -13,18 +19,18 @@ from multipaxos.chain.messages import RELEASE
 from multipaxos.cli import main
 from multipaxos.instruments.cli.processes import wait_until
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 MACHINE_VERSION_8_COMMIT = "7d953367"
 
 
 def run_cli(cluster: LiveCluster, *arguments: str) -> Result:
-    """Run a command on *cluster*."""
     return CliRunner().invoke(main, [*arguments, "--config", str(cluster.config_path)])
 
 
 def wait_for_log_line(cluster: LiveCluster, uid: str, text: str) -> None:
-    """Wait until server *uid* has logged a line with these *text*."""
+    """Wait until server *uid* logs *text*, and check that the line has a UTC timestamp."""
     process = cluster.processes[uid]
     is_logged = wait_until(lambda: bool(process.lines_with(text)), seconds=WAIT_SECONDS_MAX)
     assert is_logged, process.lines
@@ -34,7 +40,6 @@ def wait_for_log_line(cluster: LiveCluster, uid: str, text: str) -> None:
 def test_an_upgrade_with_a_pinned_version_can_be_rolled_back_until_finished(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The old release runs with the same configuration, environment and state directory."""
     monkeypatch.setenv("MULTIPAXOS_HOLD_VERSION", "1")
     cluster = LiveCluster(tmp_path, master=True)
     old_program = program_at_commit(MACHINE_VERSION_8_COMMIT, tmp_path)
@@ -62,7 +67,7 @@ def test_an_upgrade_with_a_pinned_version_can_be_rolled_back_until_finished(
         assert run_cli(cluster, "upgrade", "finish", "--timeout", "60").exit_code == 0
         wait_for_log_line(cluster, "A", f"the rule machine_version changed from 8 to {RELEASE}")
         assert "nothing to finish" in run_cli(cluster, "upgrade", "finish").output
-        # B always ran this release, though it posed as the older one to hold the chain.
+        # B always ran this release, though it advertised the older version in order to pin it.
         assert not any(process.lines_with("B runs an older") for process in cluster.all_processes)
         wait_for_log_line(cluster, "B", "A runs an older release")
     finally:
@@ -70,7 +75,6 @@ def test_an_upgrade_with_a_pinned_version_can_be_rolled_back_until_finished(
 
 
 def test_quorum_loss_is_logged_and_the_survivor_allows_a_stale_backup(tmp_path: Path) -> None:
-    """The master dies, and then its successor. No line of the log has the value."""
     backup = str(tmp_path / "survivor.backup")
     with running_cluster(tmp_path, master=True, options=["--quiet"]) as cluster:
         cluster.propose("A", "a secret")
@@ -99,7 +103,7 @@ def test_quorum_loss_is_logged_and_the_survivor_allows_a_stale_backup(tmp_path: 
 
 
 def test_a_server_that_can_send_but_not_receive_counts_as_unreachable(tmp_path: Path) -> None:
-    """Its peers keep hearing its questions. Without B, they could decide nothing."""
+    """A and B still receive C's probes, but removing B would leave no working majority."""
     with running_cluster(tmp_path, master=True, options=["--faults-from-stdin"]) as cluster:
         for uid in "AB":
             cluster.processes[uid].send_line(json.dumps({"blocked": [[uid, "C"]]}))

@@ -1,4 +1,4 @@
-"""A server that has less memory than its peers."""
+"""A server that runs out of memory exits with a clear message, instead of crashing in msgspec."""
 
 import resource
 import subprocess
@@ -14,7 +14,7 @@ from multipaxos.system.memory import OUT_OF_MEMORY
 
 pytestmark = [
     pytest.mark.live,
-    pytest.mark.usefixtures("forked"),
+    pytest.mark.usefixtures("forked"),  # Subprocesses are forked from a preloaded process.
     pytest.mark.skipif(sys.platform != "linux", reason="only Linux has prlimit"),
 ]
 
@@ -22,8 +22,9 @@ pytestmark = [
 def test_a_server_out_of_memory_exits_cleanly_and_catches_up_after_a_restart(
     tmp_path: Path,
 ) -> None:
-    """It does not crash in the decoder, and it has all values afterwards."""
-    cluster, value, count = LiveCluster(tmp_path, master=True, settings={}), "x" * 500_000, 0
+    cluster = LiveCluster(tmp_path, master=True, settings={})
+    value = "x" * 500_000
+    count = 0
     try:
         cluster.start("A", "B", "C", options=["--quiet"])
         cluster.wait_until_serving("A", "B", "C")
@@ -75,7 +76,6 @@ for work in (
 
 
 def test_the_codec_raises_memory_error_where_msgspec_would_crash() -> None:
-    """When it decodes, and when it encodes."""
     result = subprocess.run([sys.executable, "-c", CODEC_PROGRAM], capture_output=True, check=False)
 
     assert (result.returncode, result.stdout.split()) == (0, [b"refused"] * 4)

@@ -1,4 +1,9 @@
-"""A space beside the password counts in release 0.2.0, and does not in 0.3.0."""
+"""
+Logins work across releases when the password file has a trailing space.
+
+Release 0.2.0 (server A) treats the space as part of the password, and 0.3.0 (server B) strips it.
+Server C runs the current code, which accepts both forms.
+"""
 
 from pathlib import Path
 
@@ -10,11 +15,11 @@ from tests.live.test_upgrade import program_at_commit
 from multipaxos.client import AuthenticationError, Client
 from multipaxos.configuration.config import load_config
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
 def test_a_password_with_a_trailing_space_works_with_each_release(tmp_path: Path) -> None:
-    """Our clients get in everywhere, and our servers take what either release sends."""
     cluster = LiveCluster(tmp_path, master=False)
     (tmp_path / "password").touch(mode=0o600)
     (tmp_path / "password").write_text("secret \n")

@@ -1,4 +1,9 @@
-"""Patroni on real servers."""
+"""
+Patroni, the failover manager for PostgreSQL, uses real multipaxos servers in place of etcd.
+
+The ``multipaxos`` section of Patroni's configuration either embeds a server in Patroni, or lists
+external servers. ``founding_grace_seconds`` is a wait before a new cluster is bootstrapped.
+"""
 
 import json
 import subprocess
@@ -34,11 +39,10 @@ def kill(primary):
 failover.kill = kill
 failover.main()
 """
-"""The dead primary's key expires sooner than after Patroni's shortest ttl, 20 s."""
+"""Runs ``make failover``, but expires the leader key sooner than Patroni's minimum TTL of 20 s."""
 
 
 def test_postgresql_fails_over_and_loses_no_committed_row() -> None:
-    """It runs ``make failover``, on the ports of this run."""
     program = (
         f"from multipaxos.instruments.cli import processes; processes.PORTS = {processes.PORTS}"
     )
@@ -57,12 +61,12 @@ def test_postgresql_fails_over_and_loses_no_committed_row() -> None:
 
 
 def test_patronictl_and_our_commands_reach_a_secured_server(tmp_path: Path) -> None:
-    """One section gives the server its key, password and TLS; a wrong password is a sentence."""
     authority = CertificateAuthority(tmp_path)
     authority.issue("server")
     subprocess.run([sys.executable, "-m", "multipaxos", "keygen", tmp_path / "key"], check=True)
     server_config = processes.loopback_servers(["pg1"])["pg1"]
-    certificate, key = str(tmp_path / "server.crt"), str(tmp_path / "server.key")
+    certificate = str(tmp_path / "server.crt")
+    key = str(tmp_path / "server.key")
     ca = str(authority.file)
     embedded = {
         "servers": {"pg1": {"peer": str(server_config.peer), "client": str(server_config.client)}},

@@ -1,4 +1,11 @@
-"""Patroni's stores with their embedded servers, while hosts come, go and fail."""
+"""
+The multipaxos backend for Patroni, while hosts are added, removed and fail.
+
+Patroni manages PostgreSQL failover through a store such as etcd. Our store, ``Multipaxos``, can
+embed a server in each Patroni process. These tests use it without Patroni's main loop. A reminder
+is a repeated log warning. ``founding_grace_seconds`` is a wait before a new cluster is
+bootstrapped.
+"""
 
 import atexit
 import re
@@ -34,12 +41,11 @@ SETTINGS = {"founding_grace_seconds": 0.01, "rejoin_seconds": 0.05}
 
 
 def wait_until(condition: Callable[[], bool], description: str) -> None:
-    """Wait until *condition* holds."""
     assert processes.wait_until(condition, seconds=100), f"waited too long for: {description}"
 
 
 class Hosts:
-    """The *stores* of the running Patronis, by name. All share one *file*."""
+    """The stores of the simulated Patroni hosts, by name. All share one configuration file."""
 
     def __init__(self, file: Path) -> None:
         self.config_path = file
@@ -47,7 +53,6 @@ class Hosts:
         self._addresses = processes.loopback_servers([f"pg{number}" for number in range(1, 6)])
 
     def write_config(self, *names: str) -> None:
-        """Write the file, with these servers."""
         addresses = self._addresses
         servers = {
             n: {"peer": str(addresses[n].peer), "client": str(addresses[n].client)} for n in names
@@ -66,7 +71,6 @@ class Hosts:
             self.stores[name] = multipaxos.Multipaxos(config | global_options, get_mpp({}))
 
     def stop(self, *names: str) -> None:
-        """Stop these Patronis' servers and connections."""
         for store in map(self.stores.pop, names):
             store.prepare_for_shutdown()
             store._connection.close()  # noqa: SLF001 - Patroni just exits
@@ -75,7 +79,6 @@ class Hosts:
                 atexit.unregister(server.stop)
 
     def run_cli(self, command: str) -> str:
-        """Run one of our commands with Patroni's file; return what it prints."""
         options = ["--config", str(self.config_path), "--timeout", "60"]
         result = CliRunner().invoke(main, [*shlex.split(command), *options])
         assert result.exit_code == 0, result.output
@@ -84,7 +87,7 @@ class Hosts:
 
 @pytest.fixture
 def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
-    """Give hosts that look and remind often."""
+    """Yield hosts with short intervals between health checks and between warnings."""
     existing_threads = set(threading.enumerate())
     monkeypatch.setattr(multipaxos, "RECONNECT_SECONDS", 0.1)
     monkeypatch.setattr(multipaxos, "IDLE_SECONDS", 0.5)
@@ -105,15 +108,13 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
 
 
 @pytest.fixture
-def logged(caplog: pytest.LogCaptureFixture) -> Callable[..., None]:
-    """Give a function that waits until the log has a text so many times."""
+def wait_for_log(caplog: pytest.LogCaptureFixture) -> Callable[..., None]:
     return lambda text, times=1: wait_until(lambda: caplog.text.count(text) >= times, text)
 
 
 def test_hosts_are_added_replaced_and_removed_as_documented(
-    hosts: Hosts, logged: Callable[..., None]
+    hosts: Hosts, wait_for_log: Callable[..., None]
 ) -> None:
-    """The log asks for each command, again and again. The result bears a failure."""
     hosts.write_config("pg1", "pg2", "pg3")
     hosts.start("pg1", "pg2", "pg3")
     primary = hosts.stores["pg1"]
@@ -121,13 +122,13 @@ def test_hosts_are_added_replaced_and_removed_as_documented(
 
     hosts.write_config("pg1", "pg2", "pg3", "pg4")
     hosts.start("pg4")
-    logged(f"'multipaxos {ADD_COMMAND} --config {hosts.config_path}'", times=2)
+    wait_for_log(f"'multipaxos {ADD_COMMAND} --config {hosts.config_path}'", times=2)
     hosts.run_cli(ADD_COMMAND)
 
     hosts.stop("pg3")
     hosts.write_config("pg1", "pg2", "pg4", "pg5")
     hosts.start("pg5")
-    logged(
+    wait_for_log(
         f"If pg3 is gone for good, run 'multipaxos {REPLACE_COMMAND} --config {hosts.config_path}'",
         times=2,
     )
@@ -143,25 +144,23 @@ def test_hosts_are_added_replaced_and_removed_as_documented(
 
 
 def test_a_patroni_without_a_server_warns_of_quorum_loss(
-    hosts: Hosts, logged: Callable[..., None], monkeypatch: pytest.MonkeyPatch
+    hosts: Hosts, wait_for_log: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Even if it starts when the majority is missing."""
     hosts.write_config("pg1", "pg2")
     hosts.start("pg1", "pg2")
     assert hosts.stores["pg1"].attempt_to_acquire_leader()
-    hosts.stores["pg1"].prepare_for_shutdown()  # Its server goes on, and its warnings end.
+    hosts.stores["pg1"].prepare_for_shutdown()  # Stops its warnings, but not its server.
     hosts.stop("pg2")
     monkeypatch.setattr(config_section, "connect", partial(connect, timeout_seconds=1))
 
     hosts.start("standby")
 
-    logged("the multipaxos store has stopped: it needs 2 of pg1, pg2")
+    wait_for_log("the multipaxos store has stopped: it needs 2 of pg1, pg2")
 
 
 def test_a_server_restarts_once_its_disk_has_free_space(
-    hosts: Hosts, logged: Callable[..., None], monkeypatch: pytest.MonkeyPatch
+    hosts: Hosts, wait_for_log: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It keeps trying, and has lost nothing."""
     hosts.write_config("pg1")
     hosts.start("pg1")
     store = hosts.stores["pg1"]
@@ -173,16 +172,16 @@ def test_a_server_restarts_once_its_disk_has_free_space(
     with monkeypatch.context() as disk:
         disk.setattr(LogStorage, "load", raise_disk_full)
         disk.setattr(LogStorage, "save", raise_disk_full)
-        logged("it cannot start yet, and tries again in 0.2 s: No space left", times=2)
+        wait_for_log("it cannot start yet, and tries again in 0.2 s: No space left", times=2)
 
-    logged("it has started again")
+    wait_for_log("it has started again")
     assert store.get_cluster().leader.name == "pg1"
 
 
 def test_a_server_that_needs_an_operator_stays_down_and_says_so(
-    hosts: Hosts, logged: Callable[..., None]
+    hosts: Hosts, wait_for_log: Callable[..., None]
 ) -> None:
-    """A new start would only end in the same way."""
+    """An automatic restart would only fail in the same way."""
     hosts.write_config("pg1")
     hosts.start("pg1")
     server = hosts.stores["pg1"]._server  # noqa: SLF001 - only the protocol halts for good
@@ -190,13 +189,13 @@ def test_a_server_that_needs_an_operator_stays_down_and_says_so(
 
     node.reactor.callFromThread(node.driver.run, node.replica.halt, "Its state differs")
 
-    logged("it stays down until you restart this program: Its state differs", times=2)
+    wait_for_log("it stays down until you restart this program: Its state differs", times=2)
     assert not server.is_running
     server.start()
 
 
 def test_a_change_of_leader_wakes_patroni_after_the_servers_were_wiped(hosts: Hosts) -> None:
-    """Its watch was of the old chain."""
+    """The standby's watch belongs to the old chain, and has to be replaced."""
     hosts.write_config("pg1")
     hosts.start("pg1", "standby")
     standby = hosts.stores["standby"]

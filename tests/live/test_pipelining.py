@@ -1,4 +1,10 @@
-"""Real servers that are 40 ms apart, and so keep many links in flight."""
+"""
+Pipelining: real servers with a round trip of 40 ms keep many links in flight.
+
+A server "accepts early" when it votes on a link before the previous link is decided.
+``tools.storm`` provides the faults and a load of increments; ``load.finish`` verifies the counters.
+``--plain`` runs textbook Paxos, without optimizations.
+"""
 
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -14,6 +20,7 @@ from typing_extensions import override
 
 from multipaxos.instruments.cli.processes import wait_until
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
@@ -28,13 +35,12 @@ class HighLatencyCluster(StormCluster):
             )
 
     def count_in_trace(self, uid: str, text: str, start: int = 0) -> int:
-        """Return how often *text* appear in the trace of *uid*, from the byte *start* on."""
+        """Count *text* in the trace of server *uid*, from the byte offset *start*."""
         with self._trace_path(uid).open("rb") as trace:
             trace.seek(start)
             return trace.read().count(text.encode())
 
     def wait_for_pipelined_accepts(self, *uids: str) -> None:
-        """Wait until each of *uids* has cast several more."""
         for uid in uids:
             start = self._trace_path(uid).stat().st_size
             assert wait_until(
@@ -43,7 +49,6 @@ class HighLatencyCluster(StormCluster):
             )
 
     def start_load(self) -> Load:
-        """Start clients at all servers that never rest."""
         return Load(self, connections=COUNTERS)
 
     def _trace_path(self, uid: str) -> Path:
@@ -60,7 +65,6 @@ def _cluster(tmp_path: Path) -> Iterator[HighLatencyCluster]:
 def test_crashes_pauses_and_partitions_with_links_in_flight_lose_no_write(
     cluster: HighLatencyCluster,
 ) -> None:
-    """No increment is applied twice either, and no read at any server is stale."""
     cluster.launch(*UIDS)
     cluster.wait_until_healthy()
     load = cluster.start_load()
@@ -81,8 +85,8 @@ def test_crashes_pauses_and_partitions_with_links_in_flight_lose_no_write(
 def test_servers_without_pipelining_stay_full_members(
     cluster: HighLatencyCluster, tmp_path: Path
 ) -> None:
-    """Those of the last release get no message that they do not know. Each helps to decide."""
-    slow_election_config = tmp_path / "modest.toml"  # With it, a server leaves the election to A.
+    """Servers of release 0.2 must get no message that they cannot parse."""
+    slow_election_config = tmp_path / "modest.toml"  # Its long election delay lets A win.
     slow_election_config.write_text(
         cluster.config_path.read_text().replace("_max = 0.2", "_max = 1000.0")
     )

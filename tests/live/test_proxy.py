@@ -1,4 +1,8 @@
-"""The real proxy, with redis-py as its client, in front of servers with TLS and a password."""
+"""
+``multipaxos proxy`` forwards Redis clients to the cluster, and hides failovers from them.
+
+Here it runs as a real process, between redis-py and servers that require TLS and a password.
+"""
 
 import json
 import signal
@@ -21,6 +25,7 @@ from redis.retry import Retry
 
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 NO_RETRY_OPTIONS: dict[str, Any] = {
@@ -31,7 +36,6 @@ NO_RETRY_OPTIONS: dict[str, Any] = {
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    """Yield three secured servers."""
     directory = tmp_path_factory.mktemp("proxy")
     cluster = LiveCluster(directory, master=True)
     CertificateAuthority(directory).issue("server")
@@ -50,12 +54,10 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
 
 @contextmanager
 def running_proxy(cluster: LiveCluster, *options: str) -> Iterator[Any]:
-    """Yield the process of a proxy."""
     command = [sys.executable, "-m", "multipaxos", "proxy", "--config", str(cluster.config_path)]
     command += ["--log-format", "json", "--timeout", "60", *options]
-    previous_handler = signal.signal(
-        signal.SIGHUP, signal.SIG_DFL
-    )  # The tests may run under nohup.
+    # The tests may run under nohup.
+    previous_handler = signal.signal(signal.SIGHUP, signal.SIG_DFL)
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     signal.signal(signal.SIGHUP, previous_handler)
     with process:
@@ -75,7 +77,6 @@ def wait_for_log_event(process: Any, event: str) -> str:
 
 
 def test_a_unix_socket_is_taken_over_only_from_a_dead_proxy(cluster: LiveCluster) -> None:
-    """The proxy lends its own password to nobody."""
     path = str(cluster.directory / "s")
     with running_proxy(cluster, "--listen", path) as first:
         wait_for_log_event(first, "start")
@@ -98,7 +99,6 @@ def test_a_unix_socket_is_taken_over_only_from_a_dead_proxy(cluster: LiveCluster
 def test_the_proxy_logs_an_untrusted_server_certificate(
     cluster: LiveCluster, tmp_path: Path
 ) -> None:
-    """The certificate is verified."""
     wrong_ca_options = ["--tls-ca-file", str(CertificateAuthority(tmp_path).file)]
 
     with running_proxy(
@@ -112,7 +112,8 @@ def test_the_proxy_logs_an_untrusted_server_certificate(
 def test_a_slow_reader_gets_its_whole_reply_from_a_stopping_proxy(cluster: LiveCluster) -> None:
     """If its next command met a closed socket, the system would discard the rest of the reply."""
     listen, metrics = (server.client for server in loopback_servers("PQ").values())
-    options, element = ("--listen", str(listen), "--metrics", str(metrics)), b"x" * 30_000
+    options = ("--listen", str(listen), "--metrics", str(metrics))
+    element = b"x" * 30_000
     with running_proxy(cluster, *options) as process, socket.socket() as slow:
         wait_for_log_event(process, "start")
         with redis.Redis(*listen.endpoint, password="secret", **NO_RETRY_OPTIONS) as client:
@@ -125,7 +126,7 @@ def test_a_slow_reader_gets_its_whole_reply_from_a_stopping_proxy(cluster: LiveC
 
             process.send_signal(signal.SIGHUP)
             assert not idle.recv(1)
-            with suppress(OSError):  # The answer comes after the turn that closes connections.
+            with suppress(OSError):  # This reply comes after the proxy's pass over connections.
                 urlopen(f"http://{metrics}/healthz").close()
             slow.sendall(b"PING\r\n")
 
@@ -134,7 +135,6 @@ def test_a_slow_reader_gets_its_whole_reply_from_a_stopping_proxy(cluster: LiveC
 
 
 def test_increments_apply_exactly_once_while_masters_pause_and_crash(cluster: LiveCluster) -> None:
-    """One connection counts; then the proxy reports, and stops cleanly."""
     listen, metrics = (server.client for server in loopback_servers("PQ").values())
     counts: list[Any] = []
 
@@ -152,7 +152,8 @@ def test_increments_apply_exactly_once_while_masters_pause_and_crash(cluster: Li
         redis.Redis(*listen.endpoint, password="secret", **NO_RETRY_OPTIONS) as client,
     ):
         wait_for_log_event(process, "start")
-        counting, execute = threads.submit(count), client.execute_command
+        counting = threads.submit(count)
+        execute = client.execute_command
         wait_for_progress()
         (frozen := cluster.processes[execute("INFO")["uid"]]).pause()
         wait_for_progress()
@@ -171,7 +172,7 @@ def test_increments_apply_exactly_once_while_masters_pause_and_crash(cluster: Li
 
 
 def test_control_characters_reach_the_log_escaped(cluster: LiveCluster) -> None:
-    """A client chooses the name of an unknown command, and join relays the text as it is."""
+    """A client chooses the name of an unknown command, so the logged text is untrusted."""
     address = loopback_servers("P")["P"].client
     with running_proxy(cluster, "--listen", str(address)) as process:
         wait_for_log_event(process, "start")

@@ -1,4 +1,11 @@
-"""The recipes on real servers: beside an older library, under asyncio and gevent, after a fork."""
+"""
+The recipes (locks, elections, queues and the like) on real servers.
+
+They are tested against the client library of release 0.2, under asyncio and gevent, and after a
+fork. A ``Value`` is a client. A ``Session`` renews the leases of the keys that it holds. A
+``Party`` tracks group membership. A ``Configuration`` is a local, self-updating copy of the keys
+under a prefix. A lock's wait queue is stored in the key ``<lock>#line``.
+"""
 
 import asyncio
 import subprocess
@@ -32,10 +39,11 @@ from multipaxos.recipes import (
     Session,
 )
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked"), *FORK_MARKS]
 
 LONG_LEASE_SECONDS = 3600.0
-"""A lease that no busy machine outlasts."""
+"""Long enough never to expire during a test, even on a busy machine."""
 
 LEGACY_CLIENT_PROGRAM = """
 import sys
@@ -78,27 +86,23 @@ with Lock(store, key="patched", lease_seconds=3600), Configuration(store, prefix
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    """Yield three servers."""
     with running_quiet_cluster(tmp_path_factory.mktemp("recipes"), "dictionary") as cluster:
         yield cluster
 
 
 @pytest.fixture
 def store(cluster: LiveCluster) -> Iterator[Value]:
-    """Yield a client."""
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
         yield store
 
 
 class LegacyClient:
-    """A program with the library of the second release, which evaluates what it is sent."""
+    """Evaluates expressions in a process that uses the library of release 0.2."""
 
     def __init__(self, process: "subprocess.Popen[str]") -> None:
-        """Talk to *process*."""
         self._process = process
 
     def __call__(self, expression: str) -> object:
-        """Return the value of *expression* there."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         print(expression, file=self._process.stdin, flush=True)
@@ -106,8 +110,7 @@ class LegacyClient:
 
 
 @pytest.fixture(scope="module")
-def older(cluster: LiveCluster) -> Iterator[LegacyClient]:
-    """Yield that program."""
+def legacy_client(cluster: LiveCluster) -> Iterator[LegacyClient]:
     command = [
         sys.executable,
         "-c",
@@ -122,82 +125,80 @@ def older(cluster: LiveCluster) -> Iterator[LegacyClient]:
 
 
 def test_an_older_and_a_newer_library_never_hold_a_lock_together(
-    store: Value, older: LegacyClient
+    store: Value, legacy_client: LegacyClient
 ) -> None:
-    """Not even if the older one has a much shorter lease. The tokens grow in both directions."""
     lock = Lock(store, key="job", lease_seconds=LONG_LEASE_SECONDS)
-    assert older("lock.acquire(), lock.token") == (True, 1)
+    assert legacy_client("lock.acquire(), lock.token") == (True, 1)
     assert not lock.acquire(timeout_seconds=0)
     assert lock.holder() == "old"
-    older("lock.renew(), lock.release()")
+    legacy_client("lock.renew(), lock.release()")
 
     with lock as token:
         assert token > 1
-        assert older("hasty.acquire(timeout_seconds=1)") == "refused"
+        assert legacy_client("hasty.acquire(timeout_seconds=1)") == "refused"
 
-    assert older("lock.acquire(), lock.token, lock.release()") == (True, token + 1, None)
+    assert legacy_client("lock.acquire(), lock.token, lock.release()") == (True, token + 1, None)
     with lock as later_token:
         assert later_token > token + 1
 
 
 def test_an_older_writer_stays_out_while_a_reader_holds_the_lock(
-    store: Value, older: LegacyClient
+    store: Value, legacy_client: LegacyClient
 ) -> None:
-    """It knows no readers."""
+    """Release 0.2 has no read locks."""
     with ReadLock(store, key="job", lease_seconds=LONG_LEASE_SECONDS):
-        assert older("hasty.acquire(timeout_seconds=1)") == "refused"
+        assert legacy_client("hasty.acquire(timeout_seconds=1)") == "refused"
 
-    assert older("lock.acquire(), lock.release()") == (True, None)
+    assert legacy_client("lock.acquire(), lock.release()") == (True, None)
 
 
 def test_an_unrenewed_legacy_lock_is_taken_only_after_older_lease_seconds(
-    store: Value, older: LegacyClient
+    store: Value, legacy_client: LegacyClient
 ) -> None:
-    """The waiter's own lease does not matter then. The older holder learns of its loss."""
-    older("(silent := Lock(store, key='silent', lease_seconds=0.1)).acquire()")
+    legacy_client("(silent := Lock(store, key='silent', lease_seconds=0.1)).acquire()")
     waiter = Lock(store, key="silent", lease_seconds=0.01, older_lease_seconds=inf)
     assert not waiter.acquire(timeout_seconds=0.3)
 
     with Lock(store, key="silent", lease_seconds=LONG_LEASE_SECONDS, older_lease_seconds=0.1):
         # It is exactly 0 if a busy machine let the lease run out within acquire().
-        assert older("silent.seconds_left <= 0")
+        assert legacy_client("silent.seconds_left <= 0")
 
 
 def test_elections_semaphores_parties_and_queues_work_across_releases(
-    store: Value, older: LegacyClient
+    store: Value, legacy_client: LegacyClient
 ) -> None:
-    """Each respects what the other holds, and reads what it stored."""
-    older("election.campaign(), semaphore.acquire(), party.join(), queue.put('a'), queue.put('b')")
-    assert older("queue.take().text") == "a"
+    legacy_client(
+        "election.campaign(), semaphore.acquire(), party.join(), queue.put('a'), queue.put('b')"
+    )
+    assert legacy_client("queue.take().text") == "a"
 
     with Session(store, name="new", lease_seconds=LONG_LEASE_SECONDS) as session:
-        election, queue = Election(session, key="leader"), Queue(session, key="queue")
+        election = Election(session, key="leader")
+        queue = Queue(session, key="queue")
         semaphore = Semaphore(session, key="room", permits=1)
         assert (election.campaign(timeout_seconds=0), election.leader()) == (None, "old")
         assert not semaphore.acquire(timeout_seconds=0)
         assert Party(session, key="party").join()
-        assert older("party.members()") == ["new", "old"]
+        assert legacy_client("party.members()") == ["new", "old"]
         item = queue.take()
         assert item is not None
         assert (item.text, len(queue)) == ("b", 2)
-        older("election.resign(), semaphore.release()")
+        legacy_client("election.resign(), semaphore.release()")
         with election as term, semaphore:
             attempts = (
                 f"{method}(timeout_seconds=0)" for method in ("election.campaign", "queue.take")
             )
-            assert older(", ".join(attempts)) == (None, None)
-            assert older("semaphore.acquire(timeout_seconds=0), election.leader()") == (
-                False,
-                "new",
-            )
+            assert legacy_client(", ".join(attempts)) == (None, None)
+            result = legacy_client("semaphore.acquire(timeout_seconds=0), election.leader()")
+            assert result == (False, "new")
 
-    assert older("election.campaign(), queue.take().text") == (term + 1, "b")
+    assert legacy_client("election.campaign(), queue.take().text") == (term + 1, "b")
 
 
 def test_scripts_keep_keys_attached_to_a_session_and_flushall_revokes_them(
     store: Value, cluster: LiveCluster
 ) -> None:
-    """They work on a copy of the keys that they touch."""
+    """Lua scripts work on copies of the keys, which must preserve the attachment."""
     with (
         redis.Redis(port=cluster.config.servers["A"].client.port) as client,
         Session(store, lease_seconds=LONG_LEASE_SECONDS) as session,
@@ -217,14 +218,12 @@ def test_scripts_keep_keys_attached_to_a_session_and_flushall_revokes_them(
 def test_async_lock_serializes_tasks_and_a_cancelled_waiter_leaves_the_queue(
     cluster: LiveCluster,
 ) -> None:
-    """No lease ends here, so only watches can wake them."""
+    """No lease expires here, so only watches can wake the waiting tasks."""
 
     async def main() -> None:
         async with connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
-            lock, tokens = (
-                AsyncLock(store, key="tasks", lease_seconds=LONG_LEASE_SECONDS),
-                list[int](),
-            )
+            lock = AsyncLock(store, key="tasks", lease_seconds=LONG_LEASE_SECONDS)
+            tokens = list[int]()
 
             async def work() -> None:
                 async with lock as token:
@@ -244,8 +243,6 @@ def test_async_lock_serializes_tasks_and_a_cancelled_waiter_leaves_the_queue(
 
 
 def test_an_asyncio_job_is_cancelled_when_its_lock_is_lost(cluster: LiveCluster) -> None:
-    """The call then raises."""
-
     async def main() -> None:
         async with connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
             session = AsyncSession(store, lease_seconds=LONG_LEASE_SECONDS)
@@ -262,7 +259,6 @@ def test_an_asyncio_job_is_cancelled_when_its_lock_is_lost(cluster: LiveCluster)
 
 
 def test_a_configuration_keeps_updating_in_a_forked_process(store: Value) -> None:
-    """Its callback runs there, and so does its view."""
     changes: SimpleQueue[object] = SimpleQueue()
 
     def check() -> None:
@@ -277,7 +273,7 @@ def test_a_configuration_keeps_updating_in_a_forked_process(store: Value) -> Non
 
 
 def test_an_async_configuration_raises_in_a_forked_process(cluster: LiveCluster) -> None:
-    """Its event loop does not run there."""
+    """The event loop that updates the configuration does not run in the child."""
 
     def check(settings: AsyncConfiguration) -> None:
         with pytest.raises(ClosedError, match="forked from"):
@@ -294,12 +290,11 @@ def test_an_async_configuration_raises_in_a_forked_process(cluster: LiveCluster)
 
 
 def test_threading_may_be_patched_after_the_import(cluster: LiveCluster) -> None:
-    """A server with gevent and preloading does that."""
+    """A web server that preloads the application applies gevent's patches after the import."""
     subprocess.run([sys.executable, "-c", LATE_PATCH_PROGRAM, cluster.addresses], check=True)
 
 
 def test_locks_work_on_a_blocking_embedded_server(tmp_path: Path) -> None:
-    """A waiter can time out there, too."""
     with (
         BlockingReplicatedValue(
             "A", make_config("A"), directory=tmp_path, timeout_seconds=60

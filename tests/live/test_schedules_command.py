@@ -1,4 +1,9 @@
-"""``multipaxos schedules``, with a real server."""
+"""
+``multipaxos schedules`` lists periodic jobs, and with ``--check`` fails if one needs attention.
+
+A ``Schedule`` is a distributed cron job. It records its last run in the key ``<key>#last``, and
+holds the lock ``<key>#running`` during a run. The fixture ``store`` is a real server.
+"""
 
 import json
 import re
@@ -18,8 +23,7 @@ pytestmark = pytest.mark.live
 
 
 @pytest.fixture
-def run(config_path):
-    """Return a function that runs a command."""
+def run_cli(config_path):
     return lambda *arguments: CliRunner().invoke(main, [*arguments, f"--config={config_path}"])
 
 
@@ -29,8 +33,7 @@ def row_cells(result):
     return re.split(r"  +", row)
 
 
-def test_a_failed_run_shows_the_first_line_of_its_error_as_text(store, run):
-    """Only --check makes that an error."""
+def test_a_failed_run_shows_the_first_line_of_its_error_as_text(store, run_cli):
     schedule = Schedule(store, key="failing[1]", every_seconds=0.05, name="host")
 
     def job(_due, _token):
@@ -40,8 +43,8 @@ def test_a_failed_run_shows_the_first_line_of_its_error_as_text(store, run):
     schedule.start(job)
     poll_until(lambda: "raised" in (schedule.last_run() or ()))
 
-    listing = run("schedules", "failing[1]")
-    checked = run("schedules", "failing[1]", "--check", "--json")
+    listing = run_cli("schedules", "failing[1]")
+    checked = run_cli("schedules", "failing[1]", "--check", "--json")
 
     assert (listing.exit_code, checked.exit_code) == (0, 1)
     assert row_cells(listing)[:3] == ["failing[1]", "every 0.05 s", "UTC"]
@@ -50,8 +53,8 @@ def test_a_failed_run_shows_the_first_line_of_its_error_as_text(store, run):
     assert (entry["last_run"]["name"], entry["last_run"]["seconds"] >= 0) == ("host", True)
 
 
-def test_a_schedule_that_has_never_run_is_shown_and_can_be_removed(store, run):
-    """Other keys with the same ending are left out."""
+def test_a_schedule_that_has_never_run_is_shown_and_can_be_removed(store, run_cli):
+    """Unrelated keys that happen to end in ``#last`` must not be listed."""
     store.set_many({"new/a#last": "7", "new/b#last": b"\xff"})
     store.call("RPUSH", "new/c#last", "x")
     schedule = Schedule(store, key="new/job", cron="0 0 29 2 *", zone="Asia/Tokyo")
@@ -59,16 +62,16 @@ def test_a_schedule_that_has_never_run_is_shown_and_can_be_removed(store, run):
     poll_until(lambda: store.get("new/job#last"))
     schedule.stop()
 
-    listing = run("schedules", "new/", "--check")
-    run("delete", "new/job#last")
+    listing = run_cli("schedules", "new/", "--check")
+    run_cli("delete", "new/job#last")
 
     _, cron, zone, _, last_run, *_ = row_cells(listing)
     assert (listing.exit_code, cron, zone, last_run) == (0, "0 0 29 2 *", "Asia/Tokyo", "never")
-    assert run("schedules", "new/").stdout == "there are no schedules\n"
+    assert run_cli("schedules", "new/").stdout == "there are no schedules\n"
 
 
 @pytest.mark.parametrize(
-    "outcome, is_locked, due_in, code, said",
+    "outcome, is_locked, due_in, code, expected_text",
     [
         ("done", False, None, 0, "unknown unknown unknown due"),
         ("raised", False, None, 1, "raised an unknown error"),
@@ -79,7 +82,7 @@ def test_a_schedule_that_has_never_run_is_shown_and_can_be_removed(store, run):
     ],
 )
 def test_the_check_finds_failed_and_overdue_runs(
-    store, run, *, outcome, is_locked, due_in, code, said
+    store, run_cli, *, outcome, is_locked, due_in, code, expected_text
 ):
     """Release 0.11.0 stores no next due time."""
     record = {"due": 1000, "name": "host", "attempt": 1, "outcome": outcome}
@@ -90,7 +93,7 @@ def test_the_check_finds_failed_and_overdue_runs(
     if is_locked:
         store.set("old#running", "held")
 
-    listing = run("schedules", "old", "--check")
+    listing = run_cli("schedules", "old", "--check")
 
     assert listing.exit_code == code
-    assert said in " ".join(row_cells(listing))
+    assert expected_text in " ".join(row_cells(listing))

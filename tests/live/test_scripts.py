@@ -1,4 +1,4 @@
-"""Scripts at real servers, in real threads."""
+"""Lua scripts (EVAL) on real servers: time and memory limits, and atomicity across a failover."""
 
 import sys
 from collections.abc import Iterator
@@ -13,6 +13,7 @@ from redis.retry import Retry
 
 from multipaxos.instruments.cli.processes import wait_until
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 INCREMENT_SCRIPT = (
@@ -22,14 +23,13 @@ INCREMENT_SCRIPT = (
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    """Three servers with master leases."""
     with running_cluster(tmp_path_factory.mktemp("scripts"), master=True) as running:
         running.wait_for_status("C", lambda status: status["master"] is not None)
         yield running
 
 
 def redis_client(cluster: LiveCluster, uid: str) -> redis.Redis:
-    """Return a client of *uid* that repeats no command."""
+    """Return a client of server *uid* that never retries."""
     port = cluster.config.servers[uid].client.port
     return redis.Redis(port=port, socket_timeout=WAIT_SECONDS_MAX, retry=Retry(NoBackoff(), 0))
 
@@ -44,8 +44,8 @@ def redis_client(cluster: LiveCluster, uid: str) -> redis.Redis:
     ],
 )
 def test_an_endless_script_is_stopped(cluster: LiveCluster, script: str, cause: str) -> None:
-    """Its writes are dropped. Other clients are served meanwhile, and the next script runs."""
-    client, other = redis_client(cluster, "A"), redis_client(cluster, "A")
+    client = redis_client(cluster, "A")
+    other = redis_client(cluster, "A")
     other.delete("count")
     count = 0
 
@@ -53,10 +53,8 @@ def test_an_endless_script_is_stopped(cluster: LiveCluster, script: str, cause: 
         runaway = pool.submit(client.eval, f"redis.call('set', 'written', 1) {script}", 0)
         while wait([runaway], timeout=0.05).not_done:
             count += 2
-            assert (other.incr("count"), other.eval(INCREMENT_SCRIPT, 1, "count")) == (
-                count - 1,
-                count,
-            )
+            assert other.incr("count") == count - 1
+            assert other.eval(INCREMENT_SCRIPT, 1, "count") == count
 
     with pytest.raises(redis.ResponseError, match=f"REFUSED the script .*({cause})"):
         runaway.result()
@@ -66,7 +64,7 @@ def test_an_endless_script_is_stopped(cluster: LiveCluster, script: str, cause: 
 def test_a_scripted_counter_returns_no_duplicate_when_the_master_is_killed(
     cluster: LiveCluster,
 ) -> None:
-    """The other servers have the script that was loaded there."""
+    """The script is loaded only at the master, so it must be replicated too."""
     redis_client(cluster, "A").delete("hot")
     master = cluster.status("A")["master"]
     digest = str(redis_client(cluster, master).script_load(INCREMENT_SCRIPT))

@@ -1,4 +1,10 @@
-"""A server's start and end: clean, refused, or without its memory."""
+"""
+How a real server starts and stops: signals, lost or damaged state, fatal errors, and systemd.
+
+A trace is a file with one JSON event per line. Each process run begins with a header event of kind
+``trace``; ``called`` and ``returned`` bracket a client's request. A server that "waits for word"
+has not yet heard from its peers.
+"""
 
 import os
 import signal
@@ -18,19 +24,19 @@ from multipaxos.instruments.cli.processes import (
 )
 from multipaxos.trace import TraceEvent, read_trace
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_signal_ends_a_server_cleanly(tmp_path: Path, number: signal.Signals) -> None:
-    """SIGTERM and SIGINT end a server with exit code 0, and its state can be used again."""
+@pytest.mark.parametrize("signal_number", [signal.SIGTERM, signal.SIGINT])
+def test_signal_ends_a_server_cleanly(tmp_path: Path, signal_number: signal.Signals) -> None:
     cluster = LiveCluster(tmp_path, master=False)
     try:
         cluster.start("A")
 
-        # Ctrl+C reaches a server and its parent, which passes it on: one signal may be two.
-        os.kill(cluster.processes["A"].pid, number)
-        os.kill(cluster.processes["A"].pid, number)
+        # Ctrl+C also reaches the parent, which forwards it, so the signal may arrive twice.
+        os.kill(cluster.processes["A"].pid, signal_number)
+        os.kill(cluster.processes["A"].pid, signal_number)
 
         assert wait_until(
             lambda: cluster.processes["A"].exit_code is not None, seconds=WAIT_SECONDS_MAX
@@ -42,7 +48,6 @@ def test_signal_ends_a_server_cleanly(tmp_path: Path, number: signal.Signals) ->
 
 
 def test_second_process_on_one_state_is_refused(tmp_path: Path) -> None:
-    """Two processes never share a state: the second one ends with a sentence."""
     with running_cluster(tmp_path, master=False) as cluster:
         second = ServerProcess("A", cluster.options)
         cluster.all_processes.append(second)
@@ -55,7 +60,6 @@ def test_second_process_on_one_state_is_refused(tmp_path: Path) -> None:
 
 
 def test_port_in_use_is_refused(tmp_path: Path) -> None:
-    """A server whose port is taken ends with a sentence that names the address."""
     with running_cluster(tmp_path, master=False) as cluster:
         options = ["--config", str(cluster.config_path), "--data", str(tmp_path / "other")]
         second = ServerProcess("A", options)
@@ -71,7 +75,6 @@ def test_port_in_use_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("storage", ["log", "sqlite"])
 def test_server_without_its_state_rejoins(tmp_path: Path, storage: str) -> None:
-    """A server whose state is gone learns it from the others, who then name it anew."""
     with running_cluster(tmp_path, master=False, storage=storage) as cluster:
         cluster.propose("A", "before")
         assert cluster.processes["C"].terminate() == 0
@@ -93,7 +96,7 @@ def test_server_without_its_state_rejoins(tmp_path: Path, storage: str) -> None:
 
 
 def test_damaged_state_stops_the_start(tmp_path: Path) -> None:
-    """A damaged state is no missing state: the server ends with a sentence and votes on nothing."""
+    """A damaged state must not be mistaken for a missing state."""
     with running_cluster(tmp_path, master=False, storage="json") as cluster:
         cluster.propose("A", "value")
         cluster.kill("C")
@@ -129,7 +132,7 @@ main()
 
 
 @pytest.mark.parametrize(
-    "program, sentences",
+    "program, expected_messages",
     [
         (FULL_DISK_PROGRAM, ["Server A stops: the disk is full"]),
         (BUGGY_PROGRAM, ["ZeroDivisionError: division by zero", "there is a bug in the program"]),
@@ -137,9 +140,8 @@ main()
     ids=["full disk", "fault"],
 )
 def test_a_fatal_error_stops_the_server_with_a_message(
-    tmp_path: Path, program: str, sentences: list[str]
+    tmp_path: Path, program: str, expected_messages: list[str]
 ) -> None:
-    """A state that cannot be saved, or a fault, ends the server: it says nothing more to anyone."""
     with running_cluster(tmp_path, master=False) as cluster:
         assert cluster.processes["A"].terminate() == 0
         failing = ServerProcess(
@@ -153,7 +155,7 @@ def test_a_fatal_error_stops_the_server_with_a_message(
             )
 
             assert failing.exit_code == 1
-            for message in sentences:
+            for message in expected_messages:
                 assert any(message in line for line in failing.lines), failing.lines
             cluster.propose("B", "without A")
         finally:
@@ -164,7 +166,7 @@ def test_a_fatal_error_stops_the_server_with_a_message(
 def test_a_halting_server_logs_the_reason_and_its_state_file_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, by_systemd: bool, exit_code: int
 ) -> None:
-    """The last words are said once. systemd is told that it must not start the server again."""
+    """Exit code 5 tells systemd not to restart the server."""
     cluster = LiveCluster(tmp_path, master=False)
     notify_socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     if by_systemd:
@@ -195,7 +197,6 @@ def test_a_halting_server_logs_the_reason_and_its_state_file_once(
 def test_a_service_manager_is_notified_from_start_to_stop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """From the reading of the state to the end; the server is ready when it can decide."""
     cluster = LiveCluster(tmp_path, master=True)
     cluster.config = Config(cluster="live", servers=loopback_servers("A"))
     write_config(cluster.config_path, cluster.config, FAST_SETTINGS)
@@ -227,7 +228,6 @@ def test_a_service_manager_is_notified_from_start_to_stop(
 
 
 def test_the_trace_file_gets_the_events_under_quiet(tmp_path: Path) -> None:
-    """With --quiet and --trace, the console stays silent and the file has each event."""
     cluster = LiveCluster(tmp_path, master=False)
     trace = tmp_path / "shared.trace"
     try:
@@ -252,8 +252,7 @@ def test_the_trace_file_gets_the_events_under_quiet(tmp_path: Path) -> None:
 
 
 def test_the_trace_records_start_stop_and_client_outcomes(tmp_path: Path) -> None:
-    """It follows the schema from the header to the stop, and again after a restart."""
-    # It must not find out before its end that nobody can answer the client.
+    # The request must still be pending at the stop, not refused for lack of a majority.
     settings = {**FAST_SETTINGS, "retransmit_seconds": 60.0}
     cluster = LiveCluster(tmp_path, master=False, settings=settings)
     path = tmp_path / "A.trace"

@@ -1,4 +1,4 @@
-"""What a program keeps of the servers that it starts, and does with them."""
+"""``ServerProcess`` runs a server as a child process, captures its output, and can pause it."""
 
 import os
 import sys
@@ -21,7 +21,7 @@ print("stops: its disk is full")
 
 
 def test_only_the_newest_lines_of_a_server_are_kept() -> None:
-    """It may print for a year: its last words are there, and they take little memory."""
+    """A server may print for a year, so its captured output must be bounded."""
     line_lengths: list[int] = []
     process = ServerProcess(
         "A",
@@ -40,7 +40,7 @@ def test_only_the_newest_lines_of_a_server_are_kept() -> None:
 
 
 def test_pause_waits_until_the_process_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The kernel ends an orphan only if it is already stopped; a late one would stay for ever."""
+    """The kernel hangs up an orphan only if it is already stopped; a later stop lasts for ever."""
     process = ServerProcess("A", [], accepts_input=True, program=[sys.executable, "-c", "input()"])
     kill = os.kill
     with monkeypatch.context() as patch:

@@ -1,4 +1,9 @@
-"""kill -9 while a process saves: what it was told is saved, is saved."""
+"""
+Each storage backend keeps every acknowledged save when its process is killed with SIGKILL.
+
+Each save appends one link, so ``state.instance``, the number of the next link, counts the saves.
+``birth`` is a server's incarnation id, and ``since`` is the earliest link that a request can be in.
+"""
 
 import os
 import random
@@ -60,10 +65,9 @@ while True:
 
 
 class SaverProcess:
-    """A program that saves for ever, in a new process each time that it was killed."""
+    """Forks a child that saves in a loop, once for each call of ``save_then_kill``."""
 
     def __init__(self, storage_class: type[FileStorage]) -> None:
-        """Start it; it saves nothing yet."""
         self._program = subprocess.Popen(
             [sys.executable, "-c", SAVE_LOOP_PROGRAM, storage_class.__name__],
             stdin=subprocess.PIPE,
@@ -72,7 +76,7 @@ class SaverProcess:
         )
 
     def save_then_kill(self, directory: Path, *, saves: int, seconds: float) -> int:
-        """Let it save so often, and *seconds* more; return the last save that it was told of."""
+        """Kill a child after *saves* saves plus *seconds*; return its last acknowledged save."""
         assert self._program.stdin is not None
         assert self._program.stdout is not None
         self._program.stdin.write(f"{directory}\n")
@@ -86,21 +90,18 @@ class SaverProcess:
         return acknowledged[-1] if acknowledged else 0
 
     def close(self) -> None:
-        """End it."""
         self._program.communicate()
 
 
-@pytest.fixture(params=STORAGE_CLASSES, ids=lambda kind: kind.kind)
-def kind(request: pytest.FixtureRequest) -> type[FileStorage]:
-    """Return each kind of storage in turn."""
+@pytest.fixture(params=STORAGE_CLASSES, ids=lambda storage_class: storage_class.kind)
+def storage_class(request: pytest.FixtureRequest) -> type[FileStorage]:
     storage_class: type[FileStorage] = request.param
     return storage_class
 
 
 @pytest.fixture
-def saving(kind: type[FileStorage]) -> Iterator[SaverProcess]:
-    """Run the program that saves, and end it."""
-    program = SaverProcess(kind)
+def saver(storage_class: type[FileStorage]) -> Iterator[SaverProcess]:
+    program = SaverProcess(storage_class)
     yield program
     program.close()
 
@@ -108,7 +109,6 @@ def saving(kind: type[FileStorage]) -> Iterator[SaverProcess]:
 def assert_state_recovered(
     storage_class: type[FileStorage], directory: Path, acknowledged: int
 ) -> None:
-    """Check that a restarted server finds at least what was *acknowledged*, and it whole."""
     storage = storage_class(
         directory, cluster="main", uid="A", machine=Register(), sessions_max=9, history_max=20
     )
@@ -124,20 +124,19 @@ def assert_state_recovered(
 
 
 def test_kill_9_loses_nothing_acknowledged(
-    kind: type[FileStorage], saving: SaverProcess, tmp_path: Path
+    storage_class: type[FileStorage], saver: SaverProcess, tmp_path: Path
 ) -> None:
-    """Ten times in a row, each process going on where the last one was killed."""
     rng = random.Random(1)
     acknowledged = 0
     for _ in range(10):
-        last = saving.save_then_kill(
+        last = saver.save_then_kill(
             tmp_path / "data", saves=rng.randrange(1, 20), seconds=rng.uniform(0, 0.01)
         )
         acknowledged = max(acknowledged, last)
 
-        assert_state_recovered(kind, tmp_path / "data", acknowledged)
+        assert_state_recovered(storage_class, tmp_path / "data", acknowledged)
 
-        storage = kind(
+        storage = storage_class(
             tmp_path / "data",
             cluster="main",
             uid="A",
@@ -152,13 +151,13 @@ def test_kill_9_loses_nothing_acknowledged(
 
 
 def test_kill_9_in_the_first_save_leaves_a_state_or_none(
-    kind: type[FileStorage], saving: SaverProcess, tmp_path: Path
+    storage_class: type[FileStorage], saver: SaverProcess, tmp_path: Path
 ) -> None:
-    """A state file that is half made would stop the server for ever."""
+    """A half-written state file would keep the server from ever starting."""
     rng = random.Random(2)
     for number in range(10):
         directory = tmp_path / str(number)
 
-        acknowledged = saving.save_then_kill(directory, saves=0, seconds=rng.uniform(0, 0.01))
+        acknowledged = saver.save_then_kill(directory, saves=0, seconds=rng.uniform(0, 0.01))
 
-        assert_state_recovered(kind, directory, acknowledged)
+        assert_state_recovered(storage_class, directory, acknowledged)

@@ -1,4 +1,9 @@
-"""The short form of ``python -m tools.storm``: each fault lasts a few increments."""
+"""
+A short run of ``python -m tools.storm``, which injects faults into real servers under load.
+
+The load increments counters through our client and through redis-py ("plain"), and pushes to and
+pops from a list. ``load.finish`` checks that no write was lost or applied twice.
+"""
 
 import subprocess
 import sys
@@ -10,18 +15,18 @@ from tools.storm import faults
 from tools.storm.cluster import StormCluster, ViolationError
 from tools.storm.load import LIST, Load
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
 @pytest.mark.parametrize(
-    "tls, kinds",
+    "tls, injected_faults",
     [(False, faults.CRASHES), (True, (faults.master_dies, *faults.OTHERS, *faults.WITH_TLS))],
     ids=["crashes", "others"],
 )
 def test_each_write_is_applied_once_under_all_faults(
-    tmp_path: Path, tls: bool, kinds: tuple[faults.Fault, ...]
+    tmp_path: Path, tls: bool, injected_faults: tuple[faults.Fault, ...]
 ) -> None:
-    """The library's clients see no error. Those of redis-py lose no acknowledged write."""
     cluster = StormCluster(tmp_path, tls=tls)
     try:
         cluster.launch(*UIDS)
@@ -29,7 +34,7 @@ def test_each_write_is_applied_once_under_all_faults(
         load = Load(cluster, plain=3, pushers=2, connections=3, calls_a_second=200)
         load.wait_for_more()
 
-        for fault in kinds:
+        for fault in injected_faults:
             fault(cluster, load.wait_for_more)
             cluster.wait_until_healthy()
             load.wait_for_more()
@@ -41,7 +46,7 @@ def test_each_write_is_applied_once_under_all_faults(
 
 
 def test_the_checker_finds_lost_and_duplicated_writes(tmp_path: Path) -> None:
-    """A lost or repeated write looks the same."""
+    """To the checker, a write from outside the load looks like a lost or duplicated write."""
     cluster = StormCluster(tmp_path, tls=False)
     try:
         cluster.launch(*UIDS)
@@ -64,7 +69,7 @@ def test_the_checker_finds_lost_and_duplicated_writes(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "words, exit_code, complaint",
+    "arguments, exit_code, expected_error",
     [
         (["-m", "tools.storm", "--", "--nope"], 2, "Server A did not start"),
         (["benchmarks/bytecodes.py", "--server-options=--nope"], 1, "A server has ended"),
@@ -73,15 +78,14 @@ def test_the_checker_finds_lost_and_duplicated_writes(tmp_path: Path) -> None:
     ids=["storm", "count", "open quote"],
 )
 def test_a_tool_says_what_is_wrong_with_the_servers_options(
-    words: list[str], exit_code: int, complaint: str
+    arguments: list[str], exit_code: int, expected_error: str
 ) -> None:
-    """It does not wait for servers that have ended."""
     root = Path(__file__).parents[2]
     result = subprocess.run(
-        [sys.executable, *words], cwd=root, capture_output=True, text=True, check=False
+        [sys.executable, *arguments], cwd=root, capture_output=True, text=True, check=False
     )
 
     assert result.returncode == exit_code
-    assert complaint in result.stderr
+    assert expected_error in result.stderr
     assert "--nope" in result.stderr
     assert "Traceback" not in result.stderr

@@ -1,4 +1,11 @@
-"""Real servers with other strategies than usual: somebody's own, and the textbook's only."""
+"""
+Real servers with user-written strategies, and with textbook Paxos only (``--plain``).
+
+A strategy is a mixin that changes one aspect of the protocol; ``--with`` adds it to a server. With
+``Favourite``, servers forward their requests to C. ``PreVoting`` polls the peers before it
+proposes, and they reply ``Willing``. ``multipaxos conform`` checks the servers' traces against the
+protocol.
+"""
 
 import subprocess
 import sys
@@ -11,13 +18,13 @@ from multipaxos.client import RefusedError
 from multipaxos.instruments.cli.processes import wait_until
 from multipaxos.trace import read_trace
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 CUSTOM_STRATEGY = "tests.strategies.own:Favourite"
 
 
 def test_real_servers_run_a_custom_strategy(tmp_path: Path) -> None:
-    """C proposes for all. When it is dead the others go on; and nothing breaks."""
     cluster = LiveCluster(tmp_path, master=False)
     traces = {uid: tmp_path / f"{uid}.ndjson" for uid in UIDS}
     try:
@@ -55,13 +62,15 @@ def test_real_servers_run_a_custom_strategy(tmp_path: Path) -> None:
 
 
 def test_real_servers_exchange_the_messages_of_a_users_strategy(tmp_path: Path) -> None:
-    """A and B have it. C lacks it, drops its messages, and stays a full member."""
+    """Server C lacks the strategy. It must drop the unknown messages, and stay a full member."""
     cluster = LiveCluster(tmp_path, master=False)
     traces = {uid: tmp_path / f"{uid}.ndjson" for uid in UIDS}
     try:
         for uid in UIDS:
-            strategy_options = ["--with", "tests.strategies.pre_vote:PreVoting"] * (uid != "C")
-            cluster.start(uid, options=[*strategy_options, "--quiet", "--trace", str(traces[uid])])
+            options = ["--quiet", "--trace", str(traces[uid])]
+            if uid != "C":
+                options = ["--with", "tests.strategies.pre_vote:PreVoting", *options]
+            cluster.start(uid, options=options)
         cluster.wait_until_serving(*UIDS)
         cluster.propose("A", "x")
         assert cluster.get("C") == "x"
@@ -74,7 +83,6 @@ def test_real_servers_exchange_the_messages_of_a_users_strategy(tmp_path: Path) 
 
 
 def test_unoptimized_servers_interoperate_with_optimized_ones(tmp_path: Path) -> None:
-    """They vote, take requests, lead when the other is dead, and catch up after a pause."""
     cluster = LiveCluster(tmp_path, master=False)
     traces = {uid: tmp_path / f"{uid}.ndjson" for uid in UIDS}
     options = {"A": ["--master"], "B": ["--plain", "--master"], "C": ["--plain"]}
@@ -115,7 +123,7 @@ def test_unoptimized_servers_interoperate_with_optimized_ones(tmp_path: Path) ->
 
 
 def _force_new_cluster_refusal(cluster: LiveCluster) -> str:
-    """Return why C does not, once it has found out that nobody else is there."""
+    """Return why C refuses to force a new cluster (``go_on_alone``) after probing its peers."""
     reasons: list[str] = []
 
     def has_probed_peers() -> bool:

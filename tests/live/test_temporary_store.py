@@ -1,4 +1,9 @@
-"""The store for users' own tests."""
+"""
+``temporary_store`` and the fixture ``multipaxos_store`` give users' tests a throwaway server.
+
+Both yield a ``Value``, which is the blocking client. The server, a ``BlockingReplicatedValue``,
+runs inside the test's process.
+"""
 
 import socket
 import subprocess
@@ -26,7 +31,6 @@ pytestmark = pytest.mark.live
 
 
 def test_the_fixture_is_a_real_server(multipaxos_store: Value) -> None:
-    """Installing is enough for pytest to find it. Recipes and Redis clients work with it."""
     with (
         Lock(multipaxos_store, key="job"),
         redis.Redis.from_url(f"redis://{multipaxos_store.addresses[0]}") as other,
@@ -39,7 +43,6 @@ def test_the_fixture_is_a_real_server(multipaxos_store: Value) -> None:
 def test_stores_are_isolated_and_release_their_files_and_ports(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Neither a file nor a port."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     with temporary_store() as first, temporary_store(master=True) as second:
         with connect(first.addresses[0].replace("127.0.0.1", "localhost")) as by_name:
@@ -72,7 +75,7 @@ def test_a_forked_child_that_exits_leaves_the_store_to_its_parent(tmp_path: Path
 
 
 def test_a_port_that_is_taken_meanwhile_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Tests that run side by side do not fail by chance."""
+    """Tests that run in parallel may race for the same free port."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         taken = [{"client_port": listener.getsockname()[1]}]
         monkeypatch.setattr(
@@ -87,7 +90,6 @@ def test_a_port_that_is_taken_meanwhile_is_replaced(monkeypatch: pytest.MonkeyPa
 
 
 def test_a_start_that_hangs_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whatever the test has replaced."""
     released = threading.Event()
     monkeypatch.setattr(testing, "START_SECONDS_MAX", 0.01)
     monkeypatch.setattr(BlockingReplicatedValue, "start", lambda _: released.wait())

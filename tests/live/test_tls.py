@@ -1,4 +1,4 @@
-"""Real servers that take clients with TLS only, and the clients that people have."""
+"""Real servers that require TLS work with redis-py, redis-cli, our client library and our CLI."""
 
 import asyncio
 import shutil
@@ -17,6 +17,7 @@ from redis.sentinel import Sentinel
 
 from multipaxos import NotReachableError, connect, connect_async
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 needs_redis_tools = pytest.mark.skipif(
@@ -27,7 +28,6 @@ needs_redis_tools = pytest.mark.skipif(
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    """Three servers, whose certificates are from a CA of their own."""
     directory = tmp_path_factory.mktemp("tls")
     cluster = LiveCluster(directory, master=True)
     authority = CertificateAuthority(directory)
@@ -47,23 +47,19 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
 
 @pytest.fixture
 def ca_file(cluster: LiveCluster) -> str:
-    """Return the file with the CA's certificate."""
     return str(cluster.directory / "ca.crt")
 
 
 def client_port(cluster: LiveCluster, uid: str = "A") -> int:
-    """Return where clients find *uid*."""
     return cluster.config.servers[uid].client.port
 
 
 def run_cli(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run one of our commands to its end."""
     command = [sys.executable, "-m", "multipaxos", *arguments]
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
 
 
 def test_redis_py_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
-    """Blocking, with asyncio, and through Sentinel, which is at the same port."""
     port = client_port(cluster)
     options: Any = {"ssl": True, "ssl_ca_certs": ca_file, "decode_responses": True}
 
@@ -81,8 +77,6 @@ def test_redis_py_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
 
 @needs_redis_tools
 def test_redis_cli_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
-    """With TLS it is served, and without it is told what is missing."""
-
     def redis_cli_get(*options: str) -> str:
         command = ["redis-cli", "-p", str(client_port(cluster)), *options, "GET", "greeting"]
         result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
@@ -93,7 +87,6 @@ def test_redis_cli_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
 
 
 def test_our_library_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
-    """Also at the members that it only learns of; without TLS, it says what is missing."""
     url = f"rediss://127.0.0.1:{client_port(cluster)}"
 
     async def get() -> object:
@@ -111,7 +104,6 @@ def test_our_library_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
 
 
 def test_the_commands_work_over_tls(cluster: LiveCluster, ca_file: str, tmp_path: Path) -> None:
-    """The configuration says all; without one, the address and an option do."""
     config = ["--config", str(cluster.config_path)]
     via = ["--via", f"rediss://127.0.0.1:{client_port(cluster, 'B')}"]
 
@@ -127,29 +119,11 @@ def test_the_commands_work_over_tls(cluster: LiveCluster, ca_file: str, tmp_path
 
 
 def test_the_benchmark_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
-    """It puts load on servers that want TLS as on others; every reply is as it must be."""
     via = ["--via", f"rediss://{cluster.addresses}", "--tls-ca-file", ca_file]
-    short_run_options = [
-        "--seconds",
-        "0.3",
-        "--warm-up",
-        "0.1",
-        "--clients",
-        "2",
-        "--pipeline",
-        "4",
-    ]
+    duration_options = ["--seconds", "0.3", "--warm-up", "0.1"]
+    client_options = ["--clients", "2", "--pipeline", "4"]
+    workload_options = ["--keys", "10", "--value-bytes", "20000", "--reads", "0.5"]
 
-    result = run_cli(
-        "bench",
-        *via,
-        *short_run_options,
-        "--keys",
-        "10",
-        "--value-bytes",
-        "20000",
-        "--reads",
-        "0.5",
-    )
+    result = run_cli("bench", *via, *duration_options, *client_options, *workload_options)
 
     assert result.returncode == 0, result.stderr

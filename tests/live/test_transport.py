@@ -1,4 +1,9 @@
-"""Servers that send each other everything over TCP."""
+"""
+With ``--transport tcp``, servers send all peer messages over TCP instead of UDP.
+
+``cluster.propose(uid, value)`` writes a single replicated value through the server *uid*, and
+``cluster.get(uid)`` reads it. A "plain" cluster has no master.
+"""
 
 from pathlib import Path
 
@@ -6,6 +11,7 @@ import pytest
 from harness.live.cluster import UIDS, running_cluster
 from tests.live.test_large_values import LONG_TIMEOUTS, mebibyte_value
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 TCP_OPTIONS = ["--transport", "tcp"]
@@ -15,7 +21,6 @@ TCP_OPTIONS = ["--transport", "tcp"]
 def test_tcp_only_servers_serve_requests_and_catch_up_after_a_crash(
     tmp_path: Path, *, master: bool
 ) -> None:
-    """Killed, started anew, caught up with what is short and what is long: as with datagrams."""
     with running_cluster(
         tmp_path, master=master, settings=LONG_TIMEOUTS, options=TCP_OPTIONS
     ) as cluster:
@@ -35,7 +40,7 @@ def test_tcp_only_servers_serve_requests_and_catch_up_after_a_crash(
 
 
 def test_servers_can_switch_to_tcp_one_by_one(tmp_path: Path) -> None:
-    """One sends datagrams, the others do not: each takes both."""
+    """A server receives over both transports, whichever it uses for sending."""
     with running_cluster(tmp_path, master=False) as cluster:
         for uid in "AB":
             cluster.kill(uid)

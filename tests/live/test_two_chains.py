@@ -1,4 +1,10 @@
-"""The operator's commands while two chains serve: after a restore, or during a drill."""
+"""
+The operator's commands while a cluster and its restored copy both run, as in a recovery drill.
+
+Restoring a backup starts a new chain. Unless ``--copy`` is given, it makes the original chain
+obsolete ("given up"). *config_uids* names the servers that a process finds in its configuration
+file, and ``--via`` selects the server to contact.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +18,7 @@ from multipaxos import cli
 from multipaxos.cli.cluster_access import liveness_probes
 from multipaxos.instruments.cli.processes import wait_until
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
@@ -34,11 +41,10 @@ def cluster(tmp_path: Path) -> Iterator[ResizableCluster]:
 def test_using_a_restored_test_cluster_does_not_mark_production_obsolete(
     cluster: ResizableCluster,
 ) -> None:
-    """The operator gives the drill's address, while the configuration is that of production."""
+    """The operator gives the restored server's address, but uses production's configuration."""
     restored_address = str(cluster.servers["B"].client)
-    assert (
-        cluster.run_cli("set", "key", "drill", "--via", restored_address, config_uids="A")[0] == 0
-    )
+    code, _ = cluster.run_cli("set", "key", "drill", "--via", restored_address, config_uids="A")
+    assert code == 0
 
     code, output = cluster.run_cli("set", "key", "real", config_uids="A")
 
@@ -46,7 +52,7 @@ def test_using_a_restored_test_cluster_does_not_mark_production_obsolete(
 
 
 def test_an_obsolete_chain_is_backed_up_only_on_request(cluster: ResizableCluster) -> None:
-    """Otherwise a nightly job would replace the last good copy with it, and report success."""
+    """A nightly job must not replace the last good backup with obsolete data."""
     file = cluster.directory / "nightly"
     assert cluster.run_cli("set", "key", "new", "--via", "B", config_uids="AB")[0] == 0
 
@@ -58,19 +64,18 @@ def test_an_obsolete_chain_is_backed_up_only_on_request(cluster: ResizableCluste
         code, output = cluster.run_cli("backup", str(file), "--force", *options, config_uids="AB")
         assert (code, "the chain of A was given up" in output) == (1, True)
     assert file.read_bytes() == good_backup
-    assert (
-        "with 0 entries"
-        in cluster.run_cli("backup", str(file), "--force", "--via=A", config_uids="AB")[1]
-    )
+    _, output = cluster.run_cli("backup", str(file), "--force", "--via=A", config_uids="AB")
+    assert "with 0 entries" in output
 
 
 def test_restore_needs_force_or_copy_while_the_old_cluster_has_a_quorum(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The drill's configuration lists production as its former servers, as after setup --remove."""
+    """The ``.former`` file lists production as former members, as after ``setup --remove``."""
     monkeypatch.setattr(liveness_probes, "PROBE_ATTEMPTS", 100)  # A busy machine answers late.
     cluster = ResizableCluster(tmp_path, "ABCD", "--state", "dictionary", "--master")
-    restore_config, backup = cluster.config_listing("D"), str(tmp_path / "monday")
+    restore_config = cluster.config_listing("D")
+    backup = str(tmp_path / "monday")
 
     def restore(folder: str, *options: str, former: str = "ABC") -> str:
         peers = (f"{cluster.servers[uid].peer}\n" for uid in former)
@@ -87,7 +92,7 @@ def test_restore_needs_force_or_copy_while_the_old_cluster_has_a_quorum(
         assert cluster.run_cli("backup", backup, config_uids="ABC")[0] == 0
 
         assert "the old cluster still runs" in restore("state")
-        # A alone is no majority, but it knows of one, unless the machine has just stalled.
+        # A is not a majority, but reports that it reaches one, unless the machine just stalled.
         assert wait_until(
             lambda: "the old cluster still runs" in restore("unused", former="A"),
             seconds=WAIT_SECONDS_MAX,

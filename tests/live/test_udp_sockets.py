@@ -1,4 +1,10 @@
-"""The messenger on real sockets and a real reactor."""
+"""
+``PeerMessenger``, the transport between servers, on real sockets and a real Twisted reactor.
+
+It sends small messages over UDP and large messages over TCP, or all over TCP with *tcp_only*. The
+messages' contents do not matter here. ``Sync`` is a small status message, and ``CatchUp`` carries a
+snapshot and the cluster's bootstrap record (``Founding``).
+"""
 
 import gc
 import os
@@ -29,7 +35,7 @@ MEBIBYTE = 2**20
 
 
 def free_ports(host: str, count: int) -> list[int]:
-    """Return ports that no socket has at the moment, be it for datagrams or for streams."""
+    """Return ports that are currently free for both UDP and TCP."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     ports: list[int] = []
     with ExitStack() as stack:
@@ -81,18 +87,15 @@ class MessengerPair:
         )
 
     def address(self, uid: str) -> tuple[str, int]:
-        """Return where *uid* listens."""
         return self.host, self.config.servers[uid].peer.port
 
     def run_until(self, condition: Callable[[], bool]) -> None:
-        """Run the reactor until *condition* holds; fail when it takes too long."""
         deadline = self.clock.seconds() + WAIT_SECONDS_MAX
         while not condition():
             assert self.clock.seconds() < deadline, "nothing came"
             self.reactor.iterate(0.01)
 
     def close(self) -> None:
-        """Close both servers and the reactor."""
         for server in self.servers.values():
             server.close()
         for _ in range(3):
@@ -102,7 +105,6 @@ class MessengerPair:
 
 @pytest.fixture
 def pair() -> Iterator[MessengerPair]:
-    """Return two servers on loopback."""
     pair = MessengerPair()
     yield pair
     pair.close()
@@ -110,14 +112,13 @@ def pair() -> Iterator[MessengerPair]:
 
 @pytest.fixture(params=[False, True], ids=["auto", "tcp"])
 def either_pair(request: pytest.FixtureRequest) -> Iterator[MessengerPair]:
-    """Return two servers on loopback, for each of the transports."""
+    """Yield two servers on loopback, once for each transport."""
     pair = MessengerPair(tcp_only=request.param)
     yield pair
     pair.close()
 
 
 def sync_message(sender: str, receiver: str) -> Envelope:
-    """Return a message."""
     return Envelope(
         cluster="main",
         chain_id="",
@@ -129,7 +130,7 @@ def sync_message(sender: str, receiver: str) -> Envelope:
 
 
 def test_messages_go_both_ways(either_pair: MessengerPair) -> None:
-    """Each server sends from the address that it listens at: the other knows it by that."""
+    """A server must send from its listening address, because peers identify it by that address."""
     either_pair.servers["A"].send(sync_message("A", "B"))
     either_pair.servers["B"].send(sync_message("B", "A"))
 
@@ -152,7 +153,6 @@ def catch_up_message(size: int) -> Envelope:
 
 @pytest.mark.parametrize("size", [DATAGRAM_BYTES_MAX, DATAGRAM_BYTES_MAX + 1, MESSAGE_BYTES_MAX])
 def test_a_message_of_any_size_arrives_whole(either_pair: MessengerPair, size: int) -> None:
-    """The longest datagram, and beyond it the shortest and the longest frame in a stream."""
     envelope = catch_up_message(size)
 
     either_pair.servers["A"].send(envelope)
@@ -165,7 +165,6 @@ def test_a_message_of_any_size_arrives_whole(either_pair: MessengerPair, size: i
 def test_large_messages_in_both_directions_reuse_their_connections(
     either_pair: MessengerPair,
 ) -> None:
-    """The connections are kept, and each server's source address is the one it is known by."""
     received = either_pair.received
     reply = replace(catch_up_message(MEBIBYTE), sender="B", receiver="A")
 
@@ -175,16 +174,13 @@ def test_large_messages_in_both_directions_reuse_their_connections(
         either_pair.run_until(lambda n=count: [*map(len, received.values())] == [n, n])  # type: ignore[misc]
 
     assert either_pair.received == {"A": [reply] * 3, "B": [catch_up_message(MEBIBYTE)] * 3}
-    assert [len(server.stream_port.connections) for server in either_pair.servers.values()] == [
-        1,
-        1,
-    ]
+    servers = either_pair.servers.values()
+    assert [len(server.stream_port.connections) for server in servers] == [1, 1]
 
 
 def test_large_messages_are_dropped_while_a_peer_is_down_and_arrive_afterwards(
     either_pair: MessengerPair,
 ) -> None:
-    """Nobody listens there for a while; then it is started again."""
     either_pair.servers["A"].send(catch_up_message(MEBIBYTE))
     either_pair.run_until(lambda: bool(either_pair.received["B"]))
     either_pair.servers["B"].close()
@@ -209,7 +205,6 @@ def test_large_messages_are_dropped_while_a_peer_is_down_and_arrive_afterwards(
 def test_the_queue_for_a_peer_that_does_not_read_is_bounded(
     either_pair: MessengerPair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What does not leave is dropped, and the server goes on: B is a socket that is never read."""
     monkeypatch.setattr("multipaxos.runtime.peers.stream_sender.STALL_SECONDS_MAX", 3600)
     either_pair.servers["B"].close()
     for _ in range(3):
@@ -248,7 +243,6 @@ def promise_message(size: int) -> Promise:
 
 
 def test_garbage_over_tcp_does_not_block_later_messages(either_pair: MessengerPair) -> None:
-    """Whatever a connection brings, the next one is served."""
     garbage = [b"\xff" + os.urandom(1000), b"\xff" * 4, b"\0\0\0\x02{}", b"\0" * 4]
     for stream in garbage:
         with socket.create_connection(either_pair.address("B")) as unknown_peer:
@@ -263,8 +257,9 @@ def test_garbage_over_tcp_does_not_block_later_messages(either_pair: MessengerPa
     assert either_pair.received["B"] == [catch_up_message(MEBIBYTE)]
 
 
-def test_garbage_and_forged_datagrams_are_counted_and_dropped(either_pair: MessengerPair) -> None:
-    """Random bytes, deep nesting, 64 KiB, a wrong address: counted, and the next one is served."""
+def test_garbage_and_forged_datagrams_are_counted_and_dropped(
+    either_pair: MessengerPair,
+) -> None:
     garbage = [
         b"",
         os.urandom(1000),
@@ -300,7 +295,7 @@ def test_a_burst_waits_in_the_buffer(pair: MessengerPair) -> None:
 
 
 def test_sending_to_a_closed_port_does_not_block_later_messages(pair: MessengerPair) -> None:
-    """The system reports a closed port to the sender; the next message is sent all the same."""
+    """The kernel reports a closed UDP port as an error on the sender's socket."""
     pair.servers["B"].close()
     for _ in range(3):
         pair.reactor.iterate(0)
@@ -318,7 +313,6 @@ def test_sending_to_a_closed_port_does_not_block_later_messages(pair: MessengerP
 # Twisted drops the socket that it could not bind without closing it; Python does that, and warns.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_an_address_in_use_gets_a_clear_error(pair: MessengerPair) -> None:
-    """The same server runs already."""
     second = PeerMessenger(pair.config, "A", print, print)
 
     with pytest.raises(
@@ -329,7 +323,6 @@ def test_an_address_in_use_gets_a_clear_error(pair: MessengerPair) -> None:
 
 
 def test_host_names_are_looked_up() -> None:
-    """A cluster may be configured by names."""
     pair = MessengerPair(name="localhost")
     try:
 
@@ -345,7 +338,6 @@ def test_host_names_are_looked_up() -> None:
 
 
 def test_ipv6_works_as_well() -> None:
-    """Where the machine has it."""
     try:
         free_ports("::1", 1)
     except OSError:

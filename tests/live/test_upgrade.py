@@ -1,4 +1,10 @@
-"""Upgrades while clients write, and disks that somebody put an older copy on."""
+"""
+Rolling upgrades from older releases while clients write, and disks rolled back to an older copy.
+
+The older releases are unpacked from git. Rules are the cluster's replicated settings. The rule
+``machine_version``, the state machine's version, rises once every server has been upgraded.
+``session.hold`` creates a key that lives as long as the session's lease.
+"""
 
 import atexit
 import shutil
@@ -25,16 +31,14 @@ from multipaxos.instruments.cli.processes import ServerProcess, wait_until
 from multipaxos.machines.versions.definitions import NEWEST_VERSION
 from multipaxos.recipes import Lock, Session
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 PRE_MEMBERSHIP_COMMIT = "d8cd3fa"
-"""The last commit whose chains did not know their members."""
+"""The last commit that did not store the membership in the chain."""
 RELEASE_0_2_COMMIT = "e476841d"
-"""The last commit of the second release."""
 RELEASE_0_3_COMMIT = "c5f5b02c"
-"""The last commit of the third release."""
 RELEASE_0_6_COMMIT = "623f67e7"
-"""The last commit of release 0.6.0."""
 FAR_FUTURE_MS = 4_000_000_000_123
 
 OLD_PROGRAM = """
@@ -68,14 +72,13 @@ def source_at_commit(commit: str) -> Path:
 
 
 def program_at_commit(commit: str, tmp_path: Path) -> tuple[str, ...]:
-    """Return how to start the program as it was at *commit*."""
+    """Return the command line that runs ``multipaxos`` as it was at *commit*."""
     program = tmp_path / "old.py"
     program.write_text(OLD_PROGRAM.format(source=str(source_at_commit(commit))))
     return *PYTHON_PRELOADING_LIBRARIES, str(program)
 
 
 def test_a_cluster_is_upgraded_server_by_server_while_clients_write(tmp_path: Path) -> None:
-    """Nothing acknowledged is lost; when the last server is started anew, the chain has members."""
     cluster = LiveCluster(tmp_path, master=True)
     old_program = program_at_commit(PRE_MEMBERSHIP_COMMIT, tmp_path)
     options = [*cluster.options, "--state", "dictionary"]
@@ -108,7 +111,6 @@ COUNT_AND_PUSH = "return redis.call('RPUSH', 'queue', redis.call('INCR', 'n'))"
 
 
 def run_proxy_workload(path: str, rounds: list[int], stop_requested: Event) -> None:
-    """Use a script, a pop and WATCH through the proxy at *path*; note each round in *rounds*."""
     pipe: Any
     with (
         redis.Redis(unix_socket_path=path, **NO_RETRY_OPTIONS) as client,
@@ -128,11 +130,12 @@ def run_proxy_workload(path: str, rounds: list[int], stop_requested: Event) -> N
 
 
 def test_an_old_proxy_serves_its_clients_throughout_an_upgrade(tmp_path: Path) -> None:
-    """They never retry. No write is lost or doubled, and no client is disconnected."""
-    cluster, path = LiveCluster(tmp_path, master=True), str(tmp_path / "s")
+    cluster = LiveCluster(tmp_path, master=True)
+    path = str(tmp_path / "s")
     old_program = program_at_commit(RELEASE_0_6_COMMIT, tmp_path)
     proxy = [*old_program, "proxy", "--config", str(cluster.config_path), "--listen", path]
-    rounds, stop_requested = list[int](), Event()
+    rounds = list[int]()
+    stop_requested = Event()
 
     def wait_for_more() -> None:
         target_count = len(rounds) + 10
@@ -165,7 +168,7 @@ def test_an_old_proxy_serves_its_clients_throughout_an_upgrade(tmp_path: Path) -
 
 
 def run_transactions(client: "redis.Redis") -> None:
-    """Use what version 3 of the machine does differently: WATCH, MULTI and absolute times."""
+    """Use what version 3 of the state machine changed: WATCH, MULTI and absolute times."""
     pipe: Any
     with client.pipeline() as pipe:
         pipe.watch("large")
@@ -175,9 +178,9 @@ def run_transactions(client: "redis.Redis") -> None:
 
 
 def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path: Path) -> None:
-    """Until then old and new servers agree. The data stays, even above the quota."""
     cluster = LiveCluster(tmp_path, master=True)
-    old_program, large = program_at_commit(RELEASE_0_2_COMMIT, tmp_path), b"x" * 2_000_000
+    old_program = program_at_commit(RELEASE_0_2_COMMIT, tmp_path)
+    large = b"x" * 2_000_000
     clients = {
         uid: redis.Redis(port=server.client.port) for uid, server in cluster.config.servers.items()
     }
@@ -208,10 +211,10 @@ def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path
         run_transactions(clients["C"])
         with session.value, session:
             session.renew()
-            assert clients["B"].ttl("held/0") == -1  # Only now can keys be tied.
+            assert clients["B"].ttl("held/0") == -1  # Now attached to the session's lease key.
         with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
             assert store.rules()["quota_mib"] == 2048
-        # The client of the second release still works with the rules.
+        # The client of release 0.2 can still change the rules.
         setting = ["rules", "set", "sessions_max", "99", "--config", str(cluster.config_path)]
         subprocess.run([*old_program, *setting], check=True)
         with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
@@ -230,12 +233,11 @@ def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path
 
 
 def test_mixed_release_restarts_do_not_trigger_rollback_detection(tmp_path: Path) -> None:
-    """Each is upgraded or downgraded beside the others, and nobody takes its disk for a copy."""
     cluster = LiveCluster(tmp_path, master=True)
     old_program = program_at_commit(RELEASE_0_3_COMMIT, tmp_path)
 
     def start(uid: str) -> None:
-        """Start the old release for a small letter."""
+        """Start the old release if *uid* is in lower case, and otherwise the current code."""
         if uid.isupper():
             cluster.start(uid)
         else:
@@ -264,7 +266,7 @@ def test_mixed_release_restarts_do_not_trigger_rollback_detection(tmp_path: Path
 
 
 def test_a_disk_rollback_loses_no_acknowledged_write(tmp_path: Path) -> None:
-    """Those who heard the votes that it has forgotten are there."""
+    """Server A is still running, and has seen the votes that C's rolled-back disk lacks."""
     with running_cluster(tmp_path, master=False) as cluster:
         cluster.propose("A", "first")
         cluster.processes["C"].terminate()

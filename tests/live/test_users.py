@@ -1,4 +1,10 @@
-"""Users on real servers, as our client, the commands and redis-py meet them."""
+"""
+Logins and per-prefix permissions on real servers, through our client, our CLI and redis-py.
+
+Servers reload the users file when it changes; ``with_new_stamp`` gives it a newer version stamp. A
+``Value`` is our blocking client, and a ``Configuration`` is a local copy of the keys under a
+prefix, which a watch keeps current. ``rules`` is the command for replicated settings.
+"""
 
 import asyncio
 import json
@@ -26,6 +32,7 @@ from multipaxos.configuration.users import Users, format_users_file, users_diges
 from multipaxos.instruments.cli.processes import wait_until
 from multipaxos.recipes import Configuration, Lock, Session
 
+# "forked" speeds up subprocesses: they are forked from a process that has done the imports.
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 USERS = {
@@ -36,14 +43,12 @@ USERS = {
 
 
 def write_private_file(path: Path, text: str) -> None:
-    """Write a private file."""
     path.touch(mode=0o600)
     path.write_text(text)
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    """Yield three servers with USERS and an audit log."""
     cluster = LiveCluster(tmp_path_factory.mktemp("users"), master=True)
     write_private_file(cluster.directory / "users.toml", format_users_file(USERS))
     write_private_file(cluster.directory / "pw", "pw")
@@ -57,12 +62,10 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
 
 
 def log_in(cluster: LiveCluster, name: str) -> Value:
-    """Return a client of the user *name*."""
     return connect(cluster.addresses, user=name, password="pw", timeout_seconds=WAIT_SECONDS_MAX)
 
 
 def run_cli_as(cluster: LiveCluster, name: str, command: str, *arguments: str) -> Any:
-    """Run a command as the user *name*."""
     options = ["--config", str(cluster.config_path), "--timeout", str(WAIT_SECONDS_MAX)]
     login = ["--user", name, "--password-file", str(cluster.directory / "pw")]
     return CliRunner().invoke(main, [command, *options, *login, *arguments])
@@ -70,10 +73,9 @@ def run_cli_as(cluster: LiveCluster, name: str, command: str, *arguments: str) -
 
 @contextmanager
 def temporary_users(cluster: LiveCluster, users: Users) -> Iterator[None]:
-    """Let all servers have these *users* for a while."""
-
     def load(users: Users) -> None:
-        path, digest_field = cluster.directory / "users.toml", f'"users": "{users_digest(users)}"'
+        path = cluster.directory / "users.toml"
+        digest_field = f'"users": "{users_digest(users)}"'
         write_private_file(
             path,
             with_new_stamp(format_users_file(users), old_text=path.read_text(), now_milliseconds=0),
@@ -93,7 +95,6 @@ def temporary_users(cluster: LiveCluster, users: Users) -> Iterator[None]:
 
 
 def test_a_user_can_log_in_by_arguments_url_or_configuration(cluster: LiveCluster) -> None:
-    """Those are arguments, a URL, and a client's configuration."""
     client_config = cluster.directory / "ann.toml"
     client_config.write_text(
         f'client_user = "ann"\nclient_password_file = "pw"\n{cluster.config_path.read_text()}'
@@ -119,7 +120,7 @@ def test_a_user_can_log_in_by_arguments_url_or_configuration(cluster: LiveCluste
 
 
 def test_a_permission_error_in_a_batch_reaches_only_its_caller(cluster: LiveCluster) -> None:
-    """The callers of one program share requests, and none of them has to wait for its timeout."""
+    """The client batches concurrent calls into one request."""
     with log_in(cluster, "ann") as store, ThreadPoolExecutor(8) as threads:
         calls = [threads.submit(store.increment, key) for key in ["ann/many", "bob/many"] * 50]
 
@@ -133,7 +134,7 @@ def test_a_permission_error_in_a_batch_reaches_only_its_caller(cluster: LiveClus
 
 
 def test_a_lock_under_the_users_prefix_needs_no_other_permission(cluster: LiveCluster) -> None:
-    """Neither does waiting for it, nor a session that ties its many holds to one key."""
+    """A session that holds many keys attaches them to one lease key, under ``#session/``."""
     with log_in(cluster, "ann") as store, ThreadPoolExecutor(3) as threads:
 
         def count(_: int) -> None:
@@ -155,7 +156,6 @@ def test_a_lock_under_the_users_prefix_needs_no_other_permission(cluster: LiveCl
 def test_revoking_a_permission_ends_only_the_affected_multiplexed_watches(
     cluster: LiveCluster,
 ) -> None:
-    """The others go on, and need only a connection for each of the user's prefixes."""
     keys = [f"{prefix}watched/{number}/" for number in range(15) for prefix in ("ann/", "also/")]
     with log_in(cluster, "ann") as store:
         watches = {key: store.watch(prefix=key) for key in keys}
@@ -175,7 +175,7 @@ def test_revoking_a_permission_ends_only_the_affected_multiplexed_watches(
 
 
 @pytest.mark.parametrize(
-    "words, right",
+    "command_line, permission",
     [
         ("get bob/1", "read the key 'bob/1'"),
         ("watch bob/1", "read the key 'bob/1'"),
@@ -187,19 +187,18 @@ def test_revoking_a_permission_ends_only_the_affected_multiplexed_watches(
     ],
 )
 def test_a_command_reports_the_missing_permission(
-    cluster: LiveCluster, words: str, right: str
+    cluster: LiveCluster, command_line: str, permission: str
 ) -> None:
-    """It fails at once, with exit code 1."""
-    result = run_cli_as(cluster, "ann", *words.replace("FOLDER", str(cluster.directory)).split())
+    result = run_cli_as(
+        cluster, "ann", *command_line.replace("FOLDER", str(cluster.directory)).split()
+    )
 
-    assert (result.exit_code, f"user ann lacks the right to {right}" in result.stderr) == (
-        1,
-        True,
-    ), result.output
+    assert result.exit_code == 1, result.output
+    assert f"user ann lacks the right to {permission}" in result.stderr, result.output
 
 
 def test_redis_py_logs_in_and_is_audited(cluster: LiveCluster) -> None:
-    """Its lock runs a script, and a busy connection goes to the I/O worker."""
+    """redis-py's lock runs a script, and the 40 increments move the client to the I/O worker."""
     host, port = cluster.config.server("B").client.endpoint
     with redis.Redis(host, port, username="bob", password="pw", socket_timeout=60) as bob:
         with bob.lock("bob/lock"):
@@ -217,7 +216,6 @@ def test_redis_py_logs_in_and_is_audited(cluster: LiveCluster) -> None:
 def test_removing_a_user_ends_their_watches(
     cluster: LiveCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A watch raises, a view says so even if nobody reads it, and the list of locks exits."""
     remaining_users = {name: USERS[name] for name in ("ann", "admin")}
     arguments = ["locks", "bob/", "--follow", "--via", f"redis://bob:pw@{cluster.addresses}"]
     arguments += ["--timeout", str(WAIT_SECONDS_MAX)]
@@ -244,8 +242,6 @@ def test_removing_a_user_ends_their_watches(
 def test_an_unauthorized_atomic_call_does_not_fail_the_rest_of_its_batch(
     cluster: LiveCluster,
 ) -> None:
-    """The calls that would have shared its read and its commit succeed."""
-
     async def add_to_all() -> list[Any]:
         login = {"user": "ann", "password": "pw", "timeout_seconds": WAIT_SECONDS_MAX}
         async with connect_async(cluster.addresses, **login) as store:

@@ -1,4 +1,11 @@
-"""``multipaxos valkey`` as its users run it, with real servers and a real Valkey or Redis."""
+"""
+A replicated Valkey (or Redis) as its users run it: failover, snapshots, quota and configuration.
+
+``multipaxos valkey`` runs a keeper: a process that supervises a Valkey, proxies its clients, and
+stores its replication stream in the cluster. One keeper is the primary, and standbys can take over.
+A keeper with ``--forward-only`` only proxies. ``set_rule`` changes a replicated setting of the
+cluster.
+"""
 
 import os
 import random
@@ -38,13 +45,12 @@ MIB = 2**20
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    """Yield three servers, which the Valkeys of all tests share."""
     with running_quiet_cluster(tmp_path_factory.mktemp("valkey"), "dictionary") as running:
         yield running
 
 
 @pytest.fixture
-def name(cluster: LiveCluster) -> Iterator[str]:
+def valkey_name(cluster: LiveCluster) -> Iterator[str]:
     """Yield the name of a new Valkey, and delete its keys afterwards."""
     yield next(UNIQUE_NAMES)
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
@@ -53,19 +59,21 @@ def name(cluster: LiveCluster) -> Iterator[str]:
 
 
 @pytest.fixture
-def start(cluster: LiveCluster, name: str) -> Iterator[StartKeeper]:
-    """Yield a function that starts a keeper with some more arguments, and waits for it."""
+def start_keeper(cluster: LiveCluster, valkey_name: str) -> Iterator[StartKeeper]:
+    """Yield a function that starts a keeper, and by default waits until it is ready."""
     with ExitStack() as keepers:
 
-        def start_keeper(*arguments: object, is_ready: bool = True) -> KeeperProcess:
-            keeper = KeeperProcess(["--config", cluster.config_path, "--name", name, *arguments])
+        def start(*arguments: object, is_ready: bool = True) -> KeeperProcess:
+            keeper = KeeperProcess(
+                ["--config", cluster.config_path, "--name", valkey_name, *arguments]
+            )
             keeper.start()
             keepers.callback(keeper.close)
             if is_ready:
                 keeper.wait_until_ready()
             return keeper
 
-        yield start_keeper
+        yield start
 
 
 def valkey_config_option(directory: Path, text: str) -> tuple[str, Path]:
@@ -74,15 +82,16 @@ def valkey_config_option(directory: Path, text: str) -> tuple[str, Path]:
     return "--valkey-config", directory / "valkey.conf"
 
 
-def run_until_exit(start: StartKeeper, *arguments: object) -> tuple[int, str]:
+def run_until_exit(start_keeper: StartKeeper, *arguments: object) -> tuple[int, str]:
     """Return the exit code and the output of a keeper that ends by itself."""
-    keeper = start(*arguments, is_ready=False)
+    keeper = start_keeper(*arguments, is_ready=False)
     return keeper.exit_code(), " ".join("".join(keeper.lines).split())
 
 
-def test_all_types_survive_the_death_of_the_primary(start: StartKeeper) -> None:
-    """Any address takes writes. A standby has them all, in all databases, and so has a new host."""
-    first, second, forwarder = start(), start(), start("--forward-only")
+def test_all_types_survive_the_death_of_the_primary(start_keeper: StartKeeper) -> None:
+    first = start_keeper()
+    second = start_keeper()
+    forwarder = start_keeper("--forward-only")
     library = "#!lua name=ours\nredis.register_function('five', function() return 5 end)"
     with forwarder.client(db=3) as client:
         client.set("text", b"\xff\0", ex=1000)
@@ -104,13 +113,13 @@ def test_all_types_survive_the_death_of_the_primary(start: StartKeeper) -> None:
     check(forwarder)
     forwarder.client().set("later", "in another database")
     second.stop()
-    check(start())
+    check(start_keeper())
     assert forwarder.client().get("later") == b"in another database"
 
 
-def test_planned_stop_answers_every_write_that_it_has_applied(start: StartKeeper) -> None:
-    """At SIGTERM the primary resigns, and leaves no write without its reply."""
-    first, second = start(), start()
+def test_planned_stop_answers_every_write_that_it_has_applied(start_keeper: StartKeeper) -> None:
+    first = start_keeper()
+    second = start_keeper()
     replies = []
 
     def write() -> None:
@@ -130,11 +139,11 @@ def test_planned_stop_answers_every_write_that_it_has_applied(start: StartKeeper
 
 @pytest.mark.parametrize("is_forwarded", [False, True])
 def test_planned_stop_answers_a_long_script(
-    start: StartKeeper, tmp_path: Path, is_forwarded: bool
+    start_keeper: StartKeeper, tmp_path: Path, is_forwarded: bool
 ) -> None:
     """Valkey's silence does not mean that it has answered everything."""
-    primary = start(*valkey_config_option(tmp_path, "lua-time-limit 10"))
-    keeper = start("--forward-only") if is_forwarded else primary
+    primary = start_keeper(*valkey_config_option(tmp_path, "lua-time-limit 10"))
+    keeper = start_keeper("--forward-only") if is_forwarded else primary
     script = b'EVAL \'for _ = 1, 1e8 do end return redis.call("INCR", "done")\' 0\r\n'
 
     def has_begun() -> bool:
@@ -150,9 +159,8 @@ def test_planned_stop_answers_a_long_script(
         assert client.recv(100) == b":1\r\n"
 
 
-def test_keeper_replaces_a_valkey_that_dies(start: StartKeeper) -> None:
-    """A lone keeper loads the data into a new Valkey, and says why."""
-    keeper = start()
+def test_keeper_replaces_a_valkey_that_dies(start_keeper: StartKeeper) -> None:
+    keeper = start_keeper()
     keeper.client().set("a", "kept")
 
     keeper.signal_valkey(signal.SIGKILL)
@@ -163,10 +171,9 @@ def test_keeper_replaces_a_valkey_that_dies(start: StartKeeper) -> None:
 
 
 def test_death_of_each_server_breaks_no_connection(
-    start: StartKeeper, cluster: LiveCluster
+    start_keeper: StartKeeper, cluster: LiveCluster
 ) -> None:
-    """Each increment is applied once, on one connection, while the servers die in turn."""
-    client = start().client(single_connection_client=True)
+    client = start_keeper().client(single_connection_client=True)
     client_id = client.client_id()
 
     for number, uid in enumerate(UIDS, start=1):
@@ -178,9 +185,9 @@ def test_death_of_each_server_breaks_no_connection(
     assert client.client_id() == client_id
 
 
-def test_snapshots_keep_the_log_short(start: StartKeeper, cluster: LiveCluster) -> None:
-    """After many overwrites and a large value, a new host starts from a snapshot and the log."""
-    keeper, large = start(), random.Random(0).randbytes(20 * MIB)
+def test_snapshots_keep_the_log_short(start_keeper: StartKeeper, cluster: LiveCluster) -> None:
+    keeper = start_keeper()
+    large = random.Random(0).randbytes(20 * MIB)
     client = keeper.client(db=3)
 
     for number in range(12):
@@ -191,18 +198,19 @@ def test_snapshots_keep_the_log_short(start: StartKeeper, cluster: LiveCluster) 
     client.set("large", large)
     keeper.stop()
 
-    assert start().client(db=3).mget("small", "large") == [large[11 : 11 + MIB], large]
+    assert start_keeper().client(db=3).mget("small", "large") == [large[11 : 11 + MIB], large]
 
 
 @pytest.mark.parametrize("is_filled_by_others", [False, True])
 def test_full_store_can_be_emptied(
-    start: StartKeeper, cluster: LiveCluster, is_filled_by_others: bool
+    start_keeper: StartKeeper, cluster: LiveCluster, is_filled_by_others: bool
 ) -> None:
-    """At the quota, writes get OOM and nothing is evicted. Deleting makes room again."""
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
         store.set_rule("quota_mib", 8)
         store.set("valkey/foreign", "x" * 6 * MIB * is_filled_by_others)
-    keeper, rng, written = start(), random.Random(0), 0
+    keeper = start_keeper()
+    rng = random.Random(0)
+    written = 0
     client = keeper.client()
     client.config_set("maxmemory-policy", "allkeys-lru")
 
@@ -220,14 +228,15 @@ def test_full_store_can_be_emptied(
 
 
 def test_a_custom_valkey_config_applies_except_for_managed_settings(
-    start: StartKeeper, tmp_path: Path
+    start_keeper: StartKeeper, tmp_path: Path
 ) -> None:
-    """Its users, includes and eviction apply, even as Windows saves it. Its port does not."""
+    """The file has a byte order mark and CRLF line endings, as if it was saved on Windows."""
     (tmp_path / "my users.acl").write_text("user default off\nuser ann on >secret ~ann:* +@all\n")
     (tmp_path / "more.conf").write_text("maxmemory 3mb\nmaxmemory-policy allkeys-random\n")
     text = f'\ufeffport 6379\r\nDIR "{tmp_path}"\r\naclfile "my users.acl"\r\ninclude m*.conf\r\n'
     options = valkey_config_option(tmp_path, f"{text}appendonly yes\r\n")
-    first, second = start(*options), start(*options)
+    first = start_keeper(*options)
+    second = start_keeper(*options)
     client = first.client(username="ann", password="secret")
 
     for number in range(60):
@@ -247,9 +256,8 @@ def test_a_custom_valkey_config_applies_except_for_managed_settings(
     )
 
 
-def test_commands_that_would_break_replication_are_refused(start: StartKeeper) -> None:
-    """Each refusal has its reason and its place among the replies, and the term goes on."""
-    keeper = start()
+def test_commands_that_would_break_replication_are_refused(start_keeper: StartKeeper) -> None:
+    keeper = start_keeper()
     pipeline = keeper.client().pipeline(transaction=False)
     for command in ("INCR n", "REPLICAOF NO ONE", "CONFIG SET appendonly yes", "DEBUG RELOAD"):
         pipeline.execute_command(*command.split())
@@ -265,9 +273,10 @@ def test_commands_that_would_break_replication_are_refused(start: StartKeeper) -
     assert keeper.metric("terms_total") == 1
 
 
-def test_endless_script_can_be_killed(start: StartKeeper, tmp_path: Path) -> None:
-    """A new connection logs in and kills it, although nothing else is answered meanwhile."""
-    keeper = start(*valkey_config_option(tmp_path, "busy-reply-threshold 50\nrequirepass secret\n"))
+def test_endless_script_can_be_killed(start_keeper: StartKeeper, tmp_path: Path) -> None:
+    keeper = start_keeper(
+        *valkey_config_option(tmp_path, "busy-reply-threshold 50\nrequirepass secret\n")
+    )
 
     def kill() -> bool:
         with suppress(redis.ResponseError), keeper.client(password="secret") as other:
@@ -283,10 +292,10 @@ def test_endless_script_can_be_killed(start: StartKeeper, tmp_path: Path) -> Non
 
 
 def test_notifications_and_tracking_work_after_a_failover(
-    start: StartKeeper, cluster: LiveCluster
+    start_keeper: StartKeeper, cluster: LiveCluster
 ) -> None:
-    """The next primary keeps the notifications that a client has switched on. WAIT works."""
-    first, second = start(), start()
+    first = start_keeper()
+    second = start_keeper()
     first.client().config_set("notify-keyspace-events", "KEA")
     assert first.client().pipeline(transaction=False).set("a", 1).wait(1, 0).execute() == [True, 1]
     with connect(cluster.addresses) as store:
@@ -309,20 +318,18 @@ def test_notifications_and_tracking_work_after_a_failover(
         lines.close()
 
 
-def test_a_half_closed_connection_gets_its_replies(start: StartKeeper) -> None:
-    """As with ``echo PING | nc``, also through a standby."""
-    start()
+def test_a_half_closed_connection_gets_its_replies(start_keeper: StartKeeper) -> None:
+    start_keeper()
 
-    with socket.create_connection(("127.0.0.1", start().port)) as client:
+    with socket.create_connection(("127.0.0.1", start_keeper().port)) as client:
         client.sendall(b"SET a b\r\nGET a\r\n")
         client.shutdown(socket.SHUT_WR)
 
         assert b"".join(iter(lambda: client.recv(100), b"")) == b"+OK\r\n$1\r\nb\r\n"
 
 
-def test_clients_wait_while_valkey_accepts_none(start: StartKeeper, tmp_path: Path) -> None:
-    """More connections than Valkey's backlog holds are all served in the end."""
-    keeper = start(*valkey_config_option(tmp_path, "tcp-backlog 2\n"))
+def test_clients_wait_while_valkey_accepts_none(start_keeper: StartKeeper, tmp_path: Path) -> None:
+    keeper = start_keeper(*valkey_config_option(tmp_path, "tcp-backlog 2\n"))
     keeper.signal_valkey(signal.SIGSTOP)
 
     with ExitStack() as stack:
@@ -336,9 +343,9 @@ def test_clients_wait_while_valkey_accepts_none(start: StartKeeper, tmp_path: Pa
         assert {client.recv(100) for client in clients} == {b"+PONG\r\n"}
 
 
-def test_a_client_receives_valkeys_maxclients_error(start: StartKeeper) -> None:
+def test_a_client_receives_valkeys_maxclients_error(start_keeper: StartKeeper) -> None:
     """The request may reach the keeper before Valkey's error does, and then cannot be sent."""
-    keeper = start()
+    keeper = start_keeper()
 
     with keeper.client(single_connection_client=True) as first, ExitStack() as stack:
         first.config_set("maxclients", 1)
@@ -356,47 +363,47 @@ def test_a_client_receives_valkeys_maxclients_error(start: StartKeeper) -> None:
 
 @pytest.mark.skipif(not shutil.which("redis-cli"), reason="it needs redis-cli")
 def test_an_exported_rdb_file_imports_only_intact_and_under_a_new_name(
-    start: StartKeeper, tmp_path: Path, name: str
+    start_keeper: StartKeeper, tmp_path: Path, valkey_name: str
 ) -> None:
-    """The copy is an independent Valkey. An import neither replaces data nor takes a bad file."""
-    keeper, file, copy = start(), tmp_path / "dump.rdb", ("--name", f"{name}-copy")
+    keeper = start_keeper()
+    file = tmp_path / "dump.rdb"
+    copy = ("--name", f"{valkey_name}-copy")
     keeper.client().set("a", "original")
     export = [str(shutil.which("redis-cli")), "-p", str(keeper.port), "--rdb", str(file)]
     subprocess.run(export, check=True, capture_output=True, timeout=WAIT_SECONDS_MAX)
     (tmp_path / "cut.rdb").write_bytes(file.read_bytes()[:-12])
 
-    truncated = run_until_exit(start, "--import", tmp_path / "cut.rdb", *copy)
-    duplicate = run_until_exit(start, "--import", file)
-    assert run_until_exit(start, "--import", file, *copy)[0] == 0
-    start(*copy).client().append("a", " and more")
+    truncated = run_until_exit(start_keeper, "--import", tmp_path / "cut.rdb", *copy)
+    duplicate = run_until_exit(start_keeper, "--import", file)
+    assert run_until_exit(start_keeper, "--import", file, *copy)[0] == 0
+    start_keeper(*copy).client().append("a", " and more")
 
     assert (truncated[0], duplicate[0]) == (1, 1)
     assert "Valkey cannot load it" in truncated[1]
     assert "the cluster already has the keys" in duplicate[1]
-    assert start(*copy, "--forward-only").client().get("a") == b"original and more"
+    assert start_keeper(*copy, "--forward-only").client().get("a") == b"original and more"
     assert keeper.client().get("a") == b"original"
 
 
 def test_clients_and_keepers_can_use_tls(
-    start: StartKeeper, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    start_keeper: StartKeeper, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A keeper beside the application takes plain connections, and encrypts them."""
     authority = CertificateAuthority(tmp_path)
     authority.issue("server")
     monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))
     files = ("--certificate", tmp_path / "server.crt", "--certificate-key", tmp_path / "server.key")
-    primary, large = start(*files), os.urandom(3 * MIB)
+    primary = start_keeper(*files)
+    large = os.urandom(3 * MIB)
 
-    start("--forward-only").client().set("a", large)
+    start_keeper("--forward-only").client().set("a", large)
 
     assert primary.client(ssl=True, ssl_ca_certs=str(authority.file)).get("a") == large
     with pytest.raises(redis.ConnectionError):
         primary.client().get("a")
 
 
-def test_client_is_told_when_there_is_no_primary(start: StartKeeper) -> None:
-    """It waits for the timeout, and learns that nothing was done."""
-    keeper = start("--forward-only", "--timeout", 0.2, is_ready=False)
+def test_client_is_told_when_there_is_no_primary(start_keeper: StartKeeper) -> None:
+    keeper = start_keeper("--forward-only", "--timeout", 0.2, is_ready=False)
     keeper.wait(lambda: keeper.http_get("/readyz") == "there is no primary\n")
 
     with pytest.raises(redis.RedisError, match="not done: no primary was reached"):
@@ -404,10 +411,9 @@ def test_client_is_told_when_there_is_no_primary(start: StartKeeper) -> None:
 
 
 def test_bad_start_names_its_cause(
-    start: StartKeeper, tmp_path: Path, cluster: LiveCluster, name: str
+    start_keeper: StartKeeper, tmp_path: Path, cluster: LiveCluster, valkey_name: str
 ) -> None:
-    """A wrong setting, a missing program and an unknown format each end it with a sentence."""
-    code, output = run_until_exit(start, *valkey_config_option(tmp_path, "maxmemroy 1gb\n"))
+    code, output = run_until_exit(start_keeper, *valkey_config_option(tmp_path, "maxmemroy 1gb\n"))
     assert (code, "maxmemroy 1gb" in output) == (2, True)
 
     without_valkey = subprocess.run(
@@ -417,20 +423,17 @@ def test_bad_start_names_its_cause(
         text=True,
         check=False,
     )
-    assert (without_valkey.returncode, "apt install valkey-server" in without_valkey.stderr) == (
-        2,
-        True,
-    )
+    assert without_valkey.returncode == 2
+    assert "apt install valkey-server" in without_valkey.stderr
 
     with connect(cluster.addresses) as store:
-        store.set(f"valkey/{name}/head", '{"format":2}')
-    code, output = run_until_exit(start)
+        store.set(f"valkey/{valkey_name}/head", '{"format":2}')
+    code, output = run_until_exit(start_keeper)
     assert (code, "has format 2, and this release knows only 1" in output) == (1, True)
 
 
-def test_one_of_several_new_keepers_becomes_the_primary(start: StartKeeper) -> None:
-    """Keepers that start together on an empty cluster agree."""
-    keepers = [start(is_ready=False) for _ in range(3)]
+def test_one_of_several_new_keepers_becomes_the_primary(start_keeper: StartKeeper) -> None:
+    keepers = [start_keeper(is_ready=False) for _ in range(3)]
 
     for keeper in keepers:
         keeper.wait_until_ready()

@@ -1,4 +1,11 @@
-"""A real Valkey's data comes back: after deletions, from a bad log, and from a backup."""
+"""
+A real Valkey's data is recovered after a deletion, from a bad log, and from a backup.
+
+``multipaxos valkey`` runs a keeper: a process that supervises a Valkey, proxies its clients, and
+stores its replication stream in the cluster. One keeper is the primary, and standbys can take over.
+The stored head record lists the log's chunks (``pieces``). ``set_rule`` changes a replicated
+setting of the cluster.
+"""
 # ruff: noqa: F811 - fixtures
 
 import os
@@ -18,10 +25,10 @@ from tests.live import test_valkey
 from tests.live.test_valkey import (  # noqa: F401
     StartKeeper,
     cluster,
-    name,
     run_until_exit,
-    start,
+    start_keeper,
     valkey_config_option,
+    valkey_name,
 )
 from tools.valkey_replay.rounds import Round
 
@@ -61,10 +68,9 @@ def run_suggested_command(keeper: KeeperProcess, option: str) -> str:
 
 
 def test_data_deleted_from_the_cluster_is_restored_by_the_logged_command(
-    start: StartKeeper, cluster: LiveCluster
+    start_keeper: StartKeeper, cluster: LiveCluster
 ) -> None:
-    """The command in the log works as it stands, while the keeper waits."""
-    keeper = start()
+    keeper = start_keeper()
     keeper.client(db=2).set("a", b"\xff")
 
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
@@ -78,10 +84,10 @@ def test_data_deleted_from_the_cluster_is_restored_by_the_logged_command(
 
 
 def test_import_after_a_deletion_refuses_a_file_that_may_lack_writes(
-    start: StartKeeper, cluster: LiveCluster, tmp_path: Path
+    start_keeper: StartKeeper, cluster: LiveCluster, tmp_path: Path
 ) -> None:
-    """A standby's file may lack writes. The right one fits, although its Valkey was full."""
-    keeper = start()
+    """A standby's file may lack writes. The right file must import even at the quota."""
+    keeper = start_keeper()
     keeper.client().set("a", os.urandom(3 * 2**20))
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
         store.delete_prefix("")
@@ -89,7 +95,7 @@ def test_import_after_a_deletion_refuses_a_file_that_may_lack_writes(
     keeper.wait(lambda: "--import" in keeper.http_get("/readyz"))
     (older := tmp_path / "default-20310105T120000Z-1.rdb").write_bytes(EMPTY_RDB)
 
-    code, output = run_until_exit(start, "--import", older)
+    code, output = run_until_exit(start_keeper, "--import", older)
     run_suggested_command(keeper, "--import")
     keeper.wait_until_ready()
 
@@ -98,12 +104,13 @@ def test_import_after_a_deletion_refuses_a_file_that_may_lack_writes(
 
 
 def test_writing_scripts_are_refused_at_the_quota_until_space_is_freed(
-    start: StartKeeper, cluster: LiveCluster
+    start_keeper: StartKeeper, cluster: LiveCluster
 ) -> None:
-    """Valkey lets a script that has deleted something go on beyond maxmemory."""
+    """Valkey lets a script that has deleted something continue beyond maxmemory."""
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
         store.set_rule("quota_mib", 4)
-    keeper, script = start(), "redis.call('del', KEYS[1]) redis.call('set', KEYS[1], ARGV[1])"
+    keeper = start_keeper()
+    script = "redis.call('del', KEYS[1]) redis.call('set', KEYS[1], ARGV[1])"
     client = keeper.client()
 
     with pytest.raises(redis.OutOfMemoryError, match="no room for a script"):  # noqa: PT012
@@ -116,23 +123,22 @@ def test_writing_scripts_are_refused_at_the_quota_until_space_is_freed(
     client.eval(script, 1, "a", 1)
 
 
-def test_keeper_that_cannot_reach_the_primary_is_not_ready(start: StartKeeper) -> None:
-    """It finds that out before any client does."""
+def test_keeper_that_cannot_reach_the_primary_is_not_ready(start_keeper: StartKeeper) -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        start("--advertise", f"127.0.0.1:{closed.getsockname()[1]}")
-        forwarder = start("--forward-only", is_ready=False)
+        start_keeper("--advertise", f"127.0.0.1:{closed.getsockname()[1]}")
+        forwarder = start_keeper("--forward-only", is_ready=False)
 
         forwarder.wait(lambda: "cannot reach the primary" in forwarder.http_get("/readyz"))
 
 
 def test_repair_lists_what_it_skips(
-    start: StartKeeper, cluster: LiveCluster, name: str, tmp_path: Path
+    start_keeper: StartKeeper, cluster: LiveCluster, valkey_name: str, tmp_path: Path
 ) -> None:
-    """The writes around the bad one are kept. An export lists it too, and changes nothing."""
-    keeper, keys = start(), StorageKeys(name)
+    keeper = start_keeper()
+    keys = StorageKeys(valkey_name)
     keeper.client(db=1).set("before", 1)
-    assert "it has a primary" in run_until_exit(start, "--repair")[1]
+    assert "it has a primary" in run_until_exit(start_keeper, "--repair")[1]
     keeper.stop()
     stream = encode_resp("RENAME", b"no \xff", "b") + encode_resp("INCR", "after") * 500
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
@@ -145,9 +151,9 @@ def test_repair_lists_what_it_skips(
         )
     skipped = r'skipped in database 1: RENAME "no\x20\xff" b'
 
-    code, output = run_until_exit(start, "--export", tmp_path / "dump.rdb")
+    code, output = run_until_exit(start_keeper, "--export", tmp_path / "dump.rdb")
     assert (code, skipped in output, (tmp_path / "dump.rdb").exists()) == (1, True, True)
-    keeper = start(is_ready=False)
+    keeper = start_keeper(is_ready=False)
     assert skipped in run_suggested_command(keeper, "--repair")
 
     keeper.wait_until_ready()
@@ -155,25 +161,26 @@ def test_repair_lists_what_it_skips(
 
 
 def test_repair_refuses_too_few_databases_and_inspect_reports_a_missing_chunk(
-    start: StartKeeper, cluster: LiveCluster, name: str, tmp_path: Path
+    start_keeper: StartKeeper, cluster: LiveCluster, valkey_name: str, tmp_path: Path
 ) -> None:
-    """A repair with too few databases would put their writes into another one."""
-    keeper = start(*valkey_config_option(tmp_path, "databases 32"))
+    """A repair with too few databases would put writes into the wrong database."""
+    keeper = start_keeper(*valkey_config_option(tmp_path, "databases 32"))
     keeper.client(db=20).flushdb()
     keeper.stop()
 
-    assert "needs more than 20 databases" in run_until_exit(start, "--repair")[1]
+    assert "needs more than 20 databases" in run_until_exit(start_keeper, "--repair")[1]
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
-        store.delete(StorageKeys(name).snapshot_chunk(0))
+        store.delete(StorageKeys(valkey_name).snapshot_chunk(0))
     run_cli("backup", tmp_path / "backup", "--config", cluster.config_path)
     assert "snapshot/0 is missing" in run_cli("inspect", tmp_path / "backup")
 
 
 def test_operator_sees_a_valkey_and_exports_it_from_a_backup(
-    start: StartKeeper, cluster: LiveCluster, name: str, tmp_path: Path
+    start_keeper: StartKeeper, cluster: LiveCluster, valkey_name: str, tmp_path: Path
 ) -> None:
-    """The export needs no keeper."""
-    primary, standby, config_option = start(), start(), ("--config", cluster.config_path)
+    primary = start_keeper()
+    standby = start_keeper()
+    config_option = ("--config", cluster.config_path)
     primary.client().set("a", b"\xff\0")
     expected = (
         f"  primary 127.0.0.1:{primary.port}\n  standby 127.0.0.1:{standby.port}, 0 bytes behind"
@@ -184,47 +191,55 @@ def test_operator_sees_a_valkey_and_exports_it_from_a_backup(
     standby.stop()
     primary.stop()
 
-    run_cli("valkey", "--name", name, "--backup", tmp_path / "backup", "--export", tmp_path / "rdb")
+    run_cli(
+        "valkey",
+        "--name",
+        valkey_name,
+        "--backup",
+        tmp_path / "backup",
+        "--export",
+        tmp_path / "rdb",
+    )
     run_cli("valkey", "--name", "copy", "--import", tmp_path / "rdb", *config_option)
 
-    assert f"{name}: snapshot 0.0 MiB, log 0.0 MiB, room for" in run_cli(
-        "inspect", tmp_path / "backup"
-    )
-    assert start("--name", "copy").client().get("a") == b"\xff\0"
+    report = run_cli("inspect", tmp_path / "backup")
+    assert f"{valkey_name}: snapshot 0.0 MiB, log 0.0 MiB, room for" in report
+    assert start_keeper("--name", "copy").client().get("a") == b"\xff\0"
 
 
-def test_import_refuses_append_only_files(start: StartKeeper, tmp_path: Path) -> None:
-    """Neither of one append-only file, nor of one in several parts."""
+def test_import_refuses_append_only_files(start_keeper: StartKeeper, tmp_path: Path) -> None:
     (tmp_path / "old.aof").write_bytes(EMPTY_RDB + encode_resp("SET", "a", 1))
     (tmp_path / "new.aof.1.base.rdb").write_bytes(EMPTY_RDB)
     (tmp_path / "new.aof.1.incr.aof").write_bytes(encode_resp("SET", "a", 1))
 
     for path in sorted(tmp_path.iterdir()):
-        code, output = run_until_exit(start, "--import", path)
+        code, output = run_until_exit(start_keeper, "--import", path)
         assert (code, "redis-cli --rdb" in output) == (1, True)
 
 
 def test_random_writes_survive_a_late_replay(
-    start: StartKeeper, cluster: LiveCluster, name: str
+    start_keeper: StartKeeper, cluster: LiveCluster, valkey_name: str
 ) -> None:
-    """The manual says what the programs themselves do wrong with the commands left out."""
+    """The excluded commands have bugs in Valkey or Redis itself, which the manual lists."""
     loses_fields = find_program().known_bug is not None
     replay_round = Round(
         1, frozenset({"bitfield", *(FIELD_EXPIRY_COMMANDS if loses_fields else ())})
     )
-    next_primary = KeeperProcess(["--config", cluster.config_path, "--name", name])
+    next_primary = KeeperProcess(["--config", cluster.config_path, "--name", valkey_name])
 
     try:
-        assert replay_round.run(start(), next_primary, batches=100) == []
+        assert replay_round.run(start_keeper(), next_primary, batches=100) == []
     finally:
         next_primary.close()
     assert len(replay_round.counts) > 70
     assert replay_round.counts["SORT"], "it has drawn ties"
 
 
-def test_a_snapshot_succeeds_when_maxclients_is_reached(start: StartKeeper, tmp_path: Path) -> None:
-    """The user's limit stays. INFO may be disabled, although the keeper uses it."""
-    keeper = start(*valkey_config_option(tmp_path, 'rename-command INFO ""\n'))
+def test_a_snapshot_succeeds_when_maxclients_is_reached(
+    start_keeper: StartKeeper, tmp_path: Path
+) -> None:
+    """The keeper uses INFO, and must work even if the configuration disables that command."""
+    keeper = start_keeper(*valkey_config_option(tmp_path, 'rename-command INFO ""\n'))
 
     with keeper.client(single_connection_client=True) as client:
         client.config_set("maxclients", 1)
@@ -236,9 +251,8 @@ def test_a_snapshot_succeeds_when_maxclients_is_reached(start: StartKeeper, tmp_
             client.info()
 
 
-def test_outside_replica_has_an_address_and_is_pinged(start: StartKeeper) -> None:
-    """Although nobody writes."""
-    keeper = start()
+def test_outside_replica_has_an_address_and_is_pinged(start_keeper: StartKeeper) -> None:
+    keeper = start_keeper()
 
     with (
         socket.create_connection(("127.0.0.1", keeper.port)) as connection,
@@ -253,9 +267,10 @@ def test_outside_replica_has_an_address_and_is_pinged(start: StartKeeper) -> Non
     assert [replication_info[f"slave{number}"]["ip"] for number in range(2)] == ["127.0.0.1"] * 2
 
 
-def test_primary_without_its_socket_hands_over(start: StartKeeper) -> None:
-    """A cleaner of TMPDIR has deleted it. A keeper whose Valkey is frozen is not ready."""
-    primary, standby = start(), start()
+def test_primary_without_its_socket_hands_over(start_keeper: StartKeeper) -> None:
+    """A program that cleans TMPDIR may delete Valkey's Unix socket."""
+    primary = start_keeper()
+    standby = start_keeper()
     primary.client().set("a", 1)
 
     shutil.rmtree(primary.client().config_get("dir")["dir"])
@@ -277,11 +292,11 @@ def test_primary_without_its_socket_hands_over(start: StartKeeper) -> None:
     ],
 )
 def test_a_config_error_reports_the_line_number_but_no_password(
-    start: StartKeeper, tmp_path: Path, line: str
+    start_keeper: StartKeeper, tmp_path: Path, line: str
 ) -> None:
-    """Valkey itself would quote the line, with the number that it has in our text."""
+    """Valkey's own error quotes the line, and gives its number in the generated configuration."""
     code, output = run_until_exit(
-        start, "--check", *valkey_config_option(tmp_path, f"# Ours.\n\nport 1\n{line}\n")
+        start_keeper, "--check", *valkey_config_option(tmp_path, f"# Ours.\n\nport 1\n{line}\n")
     )
 
     assert (code, "valkey.conf, line 4" in output, "hunter2" in output) == (2, True, False), output

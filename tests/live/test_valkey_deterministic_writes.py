@@ -1,4 +1,13 @@
-"""Writes that Valkey would replay differently: the log holds their results."""
+"""
+Writes that Valkey would replay differently must give the same data after a failover.
+
+Examples are SORT with ties, and commands on hashes with expired fields. They are rewritten as Lua
+scripts, so that the log holds their results.
+
+``multipaxos valkey`` runs a keeper: a process that supervises a Valkey, proxies its clients, and
+stores its replication stream in the cluster. One keeper is the primary, and standbys can take over.
+``set_rule`` changes a replicated setting of the cluster.
+"""
 # ruff: noqa: F811 - fixtures
 
 import os
@@ -11,7 +20,13 @@ import redis
 from harness.live.cluster import WAIT_SECONDS_MAX, LiveCluster
 from harness.live.keepers import KeeperProcess
 from tests.live import test_valkey
-from tests.live.test_valkey import StartKeeper, cluster, name, start, valkey_config_option  # noqa: F401
+from tests.live.test_valkey import (  # noqa: F401
+    StartKeeper,
+    cluster,
+    start_keeper,
+    valkey_config_option,
+    valkey_name,
+)
 from tools.valkey_replay.rounds import dump_keys
 
 from multipaxos import connect
@@ -33,14 +48,12 @@ HASH_FIELD_COMMANDS = (
 
 
 def raw_reply_client(keeper: KeeperProcess, **options: Any) -> redis.Redis:
-    """Return a client that leaves the replies as they are."""
     client = keeper.client(**options)
     client.response_callbacks.clear()
     return client
 
 
 def assert_failover_changes_nothing(primary: KeeperProcess, standby: KeeperProcess) -> None:
-    """Kill *primary*, and compare the data."""
     before = dump_keys(primary)
     primary.stop()
     standby.wait(lambda: standby.metric("primary") == 1)
@@ -48,10 +61,11 @@ def assert_failover_changes_nothing(primary: KeeperProcess, standby: KeeperProce
     assert not standby.count_log_lines("starts a new Valkey")
 
 
-def test_sorted_ties_survive_a_failover(start: StartKeeper) -> None:
-    """Of a set and of a sorted set, in a transaction, and typed as one line."""
-    primary, standby = start(), start()
-    client, jobs = raw_reply_client(primary), [f"job-{number}" for number in range(600)]
+def test_sorted_ties_survive_a_failover(start_keeper: StartKeeper) -> None:
+    primary = start_keeper()
+    standby = start_keeper()
+    client = raw_reply_client(primary)
+    jobs = [f"job-{number}" for number in range(600)]
     client.sadd("set", *jobs)
     client.zadd("zset", dict.fromkeys(jobs, 0))
     client.mset({f"day:{job}": job[-1] for job in jobs})
@@ -66,10 +80,11 @@ def test_sorted_ties_survive_a_failover(start: StartKeeper) -> None:
     assert_failover_changes_nothing(primary, standby)
 
 
-def test_command_rewriting_respects_acl_permissions(start: StartKeeper, tmp_path: Path) -> None:
-    """Nor does the keeper's script give them more rights."""
+def test_command_rewriting_respects_acl_permissions(
+    start_keeper: StartKeeper, tmp_path: Path
+) -> None:
     users = "user a on >p ~* +@all -eval\nuser b on >p ~own* +@all\nuser c on >p %W~* +@all"
-    keeper = start(*valkey_config_option(tmp_path, users))
+    keeper = start_keeper(*valkey_config_option(tmp_path, users))
     a, b, c = (raw_reply_client(keeper, username=user, password="p") for user in "abc")
 
     for client in (a, b, c):
@@ -81,9 +96,9 @@ def test_command_rewriting_respects_acl_permissions(start: StartKeeper, tmp_path
         a.execute_command(*f"SORT own {SORT_WITH_TIES} STORE d".split())
 
 
-def test_hash_commands_work_for_a_user_restricted_to_one_database(start, tmp_path):
-    """They are protected if that user may run scripts, and the keeper follows a change of that."""
-    keeper = start(*valkey_config_option(tmp_path, "user a on >p ~* +@all -@scripting"))
+def test_hash_commands_work_for_a_user_restricted_to_one_database(start_keeper, tmp_path):
+    """Commands are rewritten only if the user may run scripts, which can change at run time."""
+    keeper = start_keeper(*valkey_config_option(tmp_path, "user a on >p ~* +@all -@scripting"))
     admin = keeper.client()
     try:
         admin.execute_command("ACL", "SETUSER", "a", "db=1")
@@ -113,9 +128,10 @@ def test_hash_commands_work_for_a_user_restricted_to_one_database(start, tmp_pat
         ("CLIENT REPLY OFF; AUTH a p; AUTH b p; CLIENT REPLY ON", False),
     ],
 )
-def test_only_a_successful_login_changes_the_tracked_user(start, tmp_path, logins, is_limited):
-    """The client sends all its commands at once."""
-    keeper = start(
+def test_only_a_successful_login_changes_the_tracked_user(
+    start_keeper, tmp_path, logins, is_limited
+):
+    keeper = start_keeper(
         *valkey_config_option(tmp_path, "user a on >p ~* +@all -eval\nuser b on >p ~* +@all")
     )
     sent = f"{logins}; SADD s x y; SORT s {SORT_WITH_TIES} STORE d; QUIT; ".replace("; ", "\r\n")
@@ -135,10 +151,11 @@ def assert_transaction_is_refused(client: redis.Redis, line: str) -> None:
     assert client.exists("own"), line
 
 
-def test_a_forbidden_target_aborts_the_transaction(start: StartKeeper, tmp_path: Path) -> None:
-    """A user who may select only some databases keeps COPY."""
+def test_a_forbidden_target_aborts_the_transaction(
+    start_keeper: StartKeeper, tmp_path: Path
+) -> None:
     users = "user a on >p ~own* +@all\nuser b on >p ~* +@all -select +select|0"
-    keeper = start(*valkey_config_option(tmp_path, users))
+    keeper = start_keeper(*valkey_config_option(tmp_path, users))
     a, b = (raw_reply_client(keeper, username=user, password="p") for user in "ab")
     a.sadd("own", "x", "y")
 
@@ -152,9 +169,8 @@ def test_a_forbidden_target_aborts_the_transaction(start: StartKeeper, tmp_path:
     assert (a.copy("own", "own-copy"), b.copy("hash", "copy", 1)) == (1, 1)
 
 
-def test_full_store_still_deletes_fields(start: StartKeeper, cluster: LiveCluster) -> None:
-    """It refuses a SORT that stores, as it refuses the command itself."""
-    keeper = start()
+def test_full_store_still_deletes_fields(start_keeper: StartKeeper, cluster: LiveCluster) -> None:
+    keeper = start_keeper()
     client = raw_reply_client(keeper, protocol=2)
     client.hset("hash", mapping={"x": os.urandom(2**20), "y": 1, "z": os.urandom(2**20)})
     client.sadd("own", "a", "b")
@@ -171,17 +187,16 @@ def test_full_store_still_deletes_fields(start: StartKeeper, cluster: LiveCluste
 
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_expired_hash_fields_do_not_reappear_after_a_failover(
-    start: StartKeeper, tmp_path: Path, protocol: int
+    start_keeper: StartKeeper, tmp_path: Path, protocol: int
 ) -> None:
-    """Each reply is that of the command itself, which a user without scripts gets."""
+    """A user without EVAL gets the unrewritten command, whose replies are the reference."""
     options = valkey_config_option(tmp_path, "hz 1\nuser typist on nopass ~* +@all -eval")
-    primary = start(*options)
+    primary = start_keeper(*options)
     client = raw_reply_client(primary, protocol=protocol)
-    if not client.execute_command("COMMAND INFO", "HSETEX")[0] or primary.count_log_lines(
-        "can lose"
-    ):
+    has_field_expiry = client.execute_command("COMMAND INFO", "HSETEX")[0]
+    if not has_field_expiry or primary.count_log_lines("can lose"):
         pytest.skip("it needs Valkey 9, whose hash fields can expire")
-    standby = start(*options)
+    standby = start_keeper(*options)
     no_eval_client = raw_reply_client(primary, protocol=protocol, username="typist", password="any")
 
     for number, line in enumerate(HASH_FIELD_COMMANDS):

@@ -1,4 +1,9 @@
-"""``multipaxos valkey`` in a secured cluster, with backups, and with stored data."""
+"""
+A replicated Valkey in a cluster with TLS and users: backups, permissions and the storage format.
+
+``multipaxos valkey`` runs a keeper: a process that supervises a Valkey, proxies its clients, and
+stores its replication stream in the cluster. One keeper is the primary, and standbys can take over.
+"""
 
 import re
 import shlex
@@ -33,14 +38,19 @@ FORMAT_1_KEYS = {
     b"log/6": b"00000000000000aa00000000000000bb",
     b"log/7": b"00000000000000bb" * 2 + b"*1\r\n$8\r\nFLUSHALL\r\n",
 }
-"""A snapshot with a=1, a write that the snapshot covers, c=3 in two pieces, and a staged piece."""
+"""
+A snapshot with a=1, a write that it covers, c=3 in two log chunks, and an uncommitted chunk.
+
+In the head record, ``pieces`` are log chunks and ``parts`` are snapshot chunks.
+"""
 
 
 class Deployment:
-    """A set-up with one server and a Valkey, whose programs run here as their units say."""
+    """One server and its keepers, run from the files and systemd units of ``multipaxos setup``."""
 
     def __init__(self, stack: ExitStack) -> None:
-        self._stack, server_config = stack, loopback_servers("A")["A"]
+        self._stack = stack
+        server_config = loopback_servers("A")["A"]
         metrics = loopback_servers("A")["A"].client.port
         ports = f"--peer-port {server_config.peer.port} --client-port {server_config.client.port}"
         self.run_cli(
@@ -49,12 +59,10 @@ class Deployment:
         self.start_server("state")
 
     def run_cli(self, line: str) -> None:
-        """Run a command, which must succeed."""
         result = CliRunner().invoke(main, line)
         assert result.exit_code == 0, result.output
 
     def start_server(self, directory: str) -> None:
-        """Start the server with its state in *directory*."""
         options = ["--config", "main/A/cluster.toml", "--state-dir", directory, "--quiet"]
         self.server = server = ServerProcess("A", options)
         self._stack.callback(stop_and_check_servers, [server])
@@ -81,58 +89,55 @@ class Deployment:
 
 
 @pytest.fixture
-def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Deployment]:
-    """Yield a secured cluster."""
+def deployment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Deployment]:
     monkeypatch.chdir(tmp_path)
     with ExitStack() as stack:
         yield Deployment(stack)
 
 
-def test_restoring_a_backup_rolls_back_running_valkeys(site: Deployment) -> None:
-    """With TLS and a login of their own, they follow the cluster's backup without further steps."""
-    primary = site.start_keeper()
-    site.execute(primary, "SET", "a", "saved")
-    standby = site.start_keeper()
-    site.run_cli("backup main.backup --config main/cluster.toml")
-    site.execute(standby, "SET", "a", "later")
+def test_restoring_a_backup_rolls_back_running_valkeys(deployment: Deployment) -> None:
+    primary = deployment.start_keeper()
+    deployment.execute(primary, "SET", "a", "saved")
+    standby = deployment.start_keeper()
+    deployment.run_cli("backup main.backup --config main/cluster.toml")
+    deployment.execute(standby, "SET", "a", "later")
 
-    site.server.terminate()
-    site.run_cli("restore main.backup A --config main/A/cluster.toml --state-dir restored")
-    site.start_server("restored")
+    deployment.server.terminate()
+    deployment.run_cli("restore main.backup A --config main/A/cluster.toml --state-dir restored")
+    deployment.start_server("restored")
     primary.wait(lambda: primary.metric("starts_total") > 1)
     standby.wait(lambda: primary.metric("terms_total") + standby.metric("terms_total") > 1)
 
-    assert [site.execute(keeper, "GET", "a") for keeper in (primary, standby)] == [b"saved"] * 2
+    assert [deployment.execute(keeper, "GET", "a") for keeper in (primary, standby)] == [
+        b"saved"
+    ] * 2
 
 
-def test_a_wrong_password_or_missing_permission_fails_the_start(site: Deployment) -> None:
-    """The error names a wrong password, or the key that the user may not write."""
+def test_a_wrong_password_or_missing_permission_fails_the_start(deployment: Deployment) -> None:
     Path("wrong").touch(mode=0o600)
     Path("wrong").write_text("wrong")
-    site.run_cli("users main/users.toml revoke valkey --write valkey/")
-    site.run_cli("users main/users.toml grant valkey --write valkey/other/")
-    site.run_cli("setup main")
-    site.server.terminate()
-    site.start_server("state")
+    deployment.run_cli("users main/users.toml revoke valkey --write valkey/")
+    deployment.run_cli("users main/users.toml grant valkey --write valkey/other/")
+    deployment.run_cli("setup main")
+    deployment.server.terminate()
+    deployment.start_server("state")
 
-    wrong_password, unauthorized = (
-        site.start_keeper("--password-file", "wrong"),
-        site.start_keeper(),
-    )
+    wrong_password = deployment.start_keeper("--password-file", "wrong")
+    unauthorized = deployment.start_keeper()
 
     assert wrong_password.exit_code() == 2
     assert unauthorized.exit_code() != 0
     assert wrong_password.count_log_lines("password")
     assert unauthorized.count_log_lines("valkey/default/")
-    assert site.execute(site.start_keeper("--name", "other"), "SET", "a", 1)
+    assert deployment.execute(deployment.start_keeper("--name", "other"), "SET", "a", 1)
 
 
-def test_data_in_storage_format_1_still_loads(site: Deployment) -> None:
+def test_data_in_storage_format_1_still_loads(deployment: Deployment) -> None:
     """These keys are written out by hand, from the manual's description."""
     with connect("main/clients/cluster.toml", timeout_seconds=WAIT_SECONDS_MAX) as store:
         store.set_many({b"valkey/default/" + key: value for key, value in FORMAT_1_KEYS.items()})
 
-    keeper = site.start_keeper()
+    keeper = deployment.start_keeper()
 
-    assert site.execute(keeper, "MGET", "a", "b", "c") == [b"1", None, b"3"]
-    assert "AKE" in str(site.execute(keeper, "CONFIG", "GET", "notify-keyspace-events"))
+    assert deployment.execute(keeper, "MGET", "a", "b", "c") == [b"1", None, b"3"]
+    assert "AKE" in str(deployment.execute(keeper, "CONFIG", "GET", "notify-keyspace-events"))

@@ -1,4 +1,9 @@
-"""A short storm against ``multipaxos valkey``, and that its checker finds planted bugs."""
+"""
+A short storm (fault injection under load) against a replicated Valkey, and tests of its checker.
+
+In ``multipaxos valkey``, a primary stores Valkey's writes in the cluster before it replies. A "cut"
+fault partitions the primary from the cluster; a "resting" primary has no writes in flight.
+"""
 
 from pathlib import Path
 
@@ -8,11 +13,10 @@ from tools.valkey_storm.storm import Storm, ViolationError, running_storm
 
 pytestmark = test_valkey.pytestmark
 ATTEMPTS = 8
-"""A bug shows only if a request is at the right place when the fault strikes, as it usually is."""
+"""A bug shows only if the fault hits a request at the right moment, as it usually does."""
 
 
 def test_a_short_fault_injection_run_loses_no_write(tmp_path: Path) -> None:
-    """No acknowledged write is lost, no read is stale, and no transaction is torn."""
     with running_storm(tmp_path, rate=60, seed=1) as storm:
         storm.inject("kill-primary", "within a long transaction")
         storm.inject("freeze-primary", "during a snapshot")
@@ -31,7 +35,7 @@ def test_a_short_fault_injection_run_loses_no_write(tmp_path: Path) -> None:
     ],
 )
 def test_the_checker_finds_each_injected_bug(tmp_path: Path, bug: str, fault: str) -> None:
-    """Each step of the safety argument is needed."""
+    """Each bug removes one safeguard: the commit wait, read check, lease limit or fencing."""
 
     def inject_faults(storm: Storm) -> None:
         for _ in range(ATTEMPTS):

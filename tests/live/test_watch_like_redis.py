@@ -1,4 +1,9 @@
-"""A drawn command aborts a watch on one of its keys exactly when it does so in a real Redis."""
+"""
+A random command aborts a transaction that WATCHes its key exactly when it does so in real Redis.
+
+MACHINE_COMMANDS declares the commands of ``Dictionary``, our key-value state machine. A qualified
+key includes the number of its database. An error reply is represented as a ``str``.
+"""
 
 from random import Random
 from typing import Any
@@ -18,7 +23,8 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyspace.databases import split_qualified_key
 from multipaxos.machines.texts import bytes_of, text_of
 
-pytestmark, redis = test_like_redis.pytestmark, test_like_redis.redis
+pytestmark = test_like_redis.pytestmark
+redis = test_like_redis.redis
 
 RESET_COMMANDS: list[RawCommand] = [
     (b"FLUSHALL",),
@@ -39,7 +45,7 @@ NEAR_NOOP_WRITES = """
 
 
 def fails_and_aborts(store: Any, command: RawCommand, name: str) -> tuple[bool, bool]:
-    """Tell whether *command* fails, and whether it aborts a watch on the key of this *name*."""
+    """Return whether *command* fails, and whether it aborts a WATCH of the qualified key *name*."""
     database, key = split_qualified_key(name)
     watch = [(b"SELECT", b"%d" % database), (b"WATCH", bytes_of(key)), (b"SELECT", b"0")]
     # Only members with the same score have an order by bytes.
@@ -51,7 +57,7 @@ def fails_and_aborts(store: Any, command: RawCommand, name: str) -> tuple[bool, 
 
 
 def near_noop_commands() -> list[RawCommand]:
-    """Return the commands in CHOSEN; a missing last argument is empty."""
+    """Parse NEAR_NOOP_WRITES. APPEND and SETRANGE get an empty last argument."""
     lines = NEAR_NOOP_WRITES.strip().replace("\n", ";").encode("latin-1").split(b";")
     commands = [tuple(line.split()) for line in lines]
     return [command + (b"",) * (command[0] in (b"APPEND", b"SETRANGE")) for command in commands]
@@ -61,32 +67,29 @@ def near_noop_commands() -> list[RawCommand]:
 def test_the_same_commands_abort_a_watched_transaction_as_in_redis(
     redis: RedisConnection, seed: int
 ) -> None:
-    """Writing the same value mostly does; a consumer's read of a stream does not."""
-    store, generator = (
-        SimulatedStore(),
-        RedisCommandGenerator(Random(seed), MACHINE_COMMANDS, time_unit_milliseconds=100_000),
+    store = SimulatedStore()
+    generator = RedisCommandGenerator(
+        Random(seed), MACHINE_COMMANDS, time_unit_milliseconds=100_000
     )
     redis_commands = {name.upper().decode() for name in redis.send([(b"COMMAND", b"LIST")])[0]}
     generated = [
         generator.command(name)
-        for name, one in MACHINE_COMMANDS.items()
-        if not one.is_read
+        for name, declaration in MACHINE_COMMANDS.items()
+        if not declaration.is_read
         for _ in "12"
     ]
     comparable = (
-        one
+        command
         for candidate in generated
         if candidate[0].decode() in redis_commands
-        for one in comparable_commands(candidate)
+        for command in comparable_commands(candidate)
     )
     differences = []
 
     for command in (*near_noop_commands(), *comparable):
         for name in Dictionary().keys(tuple(map(text_of, command))) or ("a", "c"):
-            ours, theirs = (
-                fails_and_aborts(store, command, name),
-                fails_and_aborts(redis, command, name),
-            )
+            ours = fails_and_aborts(store, command, name)
+            theirs = fails_and_aborts(redis, command, name)
             if ours[0] == theirs[0] and ours != theirs:
                 differences.append((command, name, "aborts" if ours[1] else "passes"))
 

@@ -1,4 +1,10 @@
-"""The Windows build of Python runs what learners and developers need, under Wine."""
+"""
+The commands and APIs for learners and developers work with Python for Windows, run under Wine.
+
+``practice`` checks a learner's exercises, ``course grade`` grades a student's server, and
+``example/`` is a minimal Paxos implementation. ``join`` starts a background server for an
+application, and ``redis_url`` starts a proxy for Redis clients.
+"""
 
 import json
 import os
@@ -54,7 +60,7 @@ print(json.dumps({line: [run.exit_code, run.output] for line, run in runs.items(
 
 
 class WineProcess:
-    """A Windows Python with these arguments."""
+    """A Windows Python process, whose output is collected in *printed*."""
 
     def __init__(self, folder, arguments, variables):
         self.process = subprocess.Popen(
@@ -67,7 +73,8 @@ class WineProcess:
             encoding="utf-8",
             errors="replace",
         )
-        self.printed, self._reader = "", Thread(target=self._read, daemon=True)
+        self.printed = ""
+        self._reader = Thread(target=self._read, daemon=True)
         self._reader.start()
 
     def _read(self):
@@ -76,25 +83,22 @@ class WineProcess:
                 self.printed += line
 
     def wait_for(self, text):
-        """Wait until it has printed *text*."""
         wait_until(
             lambda: text in self.printed or not self._reader.is_alive(), seconds=WAIT_SECONDS_MAX
         )
         assert text in self.printed
 
     def exit_code(self):
-        """Wait until it has ended, and return its exit code."""
         self._reader.join(WAIT_SECONDS_MAX)
         assert not self._reader.is_alive(), self.printed
         return self.process.wait(WAIT_SECONDS_MAX)
 
     def finish(self):
-        """Wait until it has succeeded, and return what it has printed."""
+        """Wait for a successful exit, and return the output."""
         assert self.exit_code() == 0, self.printed
         return self.printed
 
     def kill(self):
-        """End it."""
         self.process.kill()
         self.process.wait()
         self.process.stdin.close()
@@ -104,12 +108,11 @@ class WindowsHost(Host):
     """Runs Windows programs in a folder."""
 
     def start(self, *arguments, **variables):
-        """Start Python with these arguments."""
         self._stack.callback((program := WineProcess(self.folder, arguments, variables)).kill)
         return program
 
     def _kill_servers(self):
-        """Leave them to Wine, because their files hold Windows' process ids."""
+        """Leave the servers to Wine, because their lock files hold Windows process ids."""
 
 
 @pytest.fixture(scope="module")
@@ -143,7 +146,6 @@ def has_wine_kept_the_port(printed):
 
 
 def test_commands_work_or_say_which_systems_they_need(windows):
-    """Every command has a help text or a refusal, and the learners' commands do their work."""
     runs = json.loads(windows.start("-c", RUN_COMMANDS, *EXIT_CODES).finish().splitlines()[-1])
 
     for line, (code, output) in runs.items():
@@ -172,7 +174,6 @@ def test_an_exercise_solution_that_never_terminates_is_stopped(windows):
 
 
 def test_the_example_servers_reach_consensus(windows):
-    """Its files may have Windows' line endings."""
     for path in (ROOT / "example").glob("*.py"):
         (windows.folder / path.name).write_bytes(path.read_bytes().replace(b"\n", b"\r\n"))
     port = str(windows.free_port())
@@ -187,7 +188,6 @@ def test_the_example_servers_reach_consensus(windows):
 
 
 def test_the_demo_runs_to_its_end(windows):
-    """It checks each of its steps, which use servers and a proxy."""
     for _ in range(DEMO_ATTEMPTS):
         demo = windows.start("-m", "multipaxos", "demo")
         if demo.exit_code() == 0 or not has_wine_kept_the_port(demo.printed):
@@ -197,7 +197,7 @@ def test_the_demo_runs_to_its_end(windows):
 
 
 def test_the_readme_program_and_redis_url_survive_a_server_kill(windows):
-    """Its server is restarted after a kill, although a virus scanner has the state file open."""
+    """The program keeps the state file open during the restart, as a virus scanner would."""
     (program,) = (block.text for block in blocks_in("README.md") if block.kind == "python join")
     program = program.replace(
         '"localhost"', f'"localhost:{windows.free_port()}", timeout_seconds=300'

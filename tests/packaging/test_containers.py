@@ -1,4 +1,9 @@
-"""The files for containers: what they name exists, and each fits the others."""
+"""
+The Containerfile, the Compose files and their cluster configuration are valid and consistent.
+
+``check_command`` checks a command line against the CLI's options. ``all_blocks`` returns the
+manual's code blocks. No container engine is needed.
+"""
 
 import json
 import re
@@ -20,19 +25,16 @@ PORTS = {7101, 7001, 9101}
 
 
 def ports_of(server: ServerConfig) -> set[int]:
-    """Return the ports at which *server* listens."""
     assert server.metrics is not None, "its health is asked for there"
     return {server.peer.port, server.client.port, server.metrics.port}
 
 
 def hosts_of(server: ServerConfig) -> set[str]:
-    """Return the names of *server*."""
     assert server.metrics is not None
     return {server.peer.host, server.client.host, server.metrics.host}
 
 
 def test_the_image_copies_existing_files_and_exposes_the_right_ports() -> None:
-    """It installs the versions that were tested, and shows the ports that the examples use."""
     text = (CONTAINER / "Containerfile").read_text(encoding="utf-8")
 
     copied = [
@@ -48,7 +50,6 @@ def test_the_image_copies_existing_files_and_exposes_the_right_ports() -> None:
 
 
 def test_each_service_of_the_compose_file_runs_its_server() -> None:
-    """Under the name that the configuration gives it, with its own state."""
     servers = load_config(CONTAINER / "cluster.toml").servers
     compose: Any = yaml.safe_load((CONTAINER / "compose.yaml").read_text(encoding="utf-8"))
     image = (CONTAINER / compose["x-server"]["build"]["context"]).resolve()
@@ -83,8 +84,8 @@ def compose_command() -> list[str]:
 
 
 def test_compose_accepts_each_of_our_files(tmp_path: Path) -> None:
-    """That includes the files in the manual. It needs no engine."""
-    compose, files = compose_command(), [*ROOT.glob("packaging/**/compose.yaml")]
+    compose = compose_command()
+    files = [*ROOT.glob("packaging/**/compose.yaml")]
     (tmp_path / "secret.env").touch()
     for block in all_blocks():
         if block.kind == "yaml compose":

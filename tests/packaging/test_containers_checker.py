@@ -1,4 +1,10 @@
-"""The checker of ``make containers`` can fail, and the play finds its commands in the manual."""
+"""
+The checker of ``make containers`` finds violations, and the manual has the commands that it runs.
+
+``make containers`` follows the operations guide (OPERATE) under Compose and Kubernetes, while each
+writer increments its own counter. FAULT and OUTAGE are the limits on failed calls and stalls during
+a tolerated fault and during an expected outage. ``hall`` is the guide's example application.
+"""
 
 import re
 
@@ -22,7 +28,7 @@ def calls(*counts: int | None) -> list[Call]:
 
 
 @pytest.mark.parametrize(
-    "counts, stored, verdict",
+    "counts, stored, expected_error",
     [
         ((1, 2, 2, 3), 3, "lost"),
         ((1, 2, 3), 2, "lost"),
@@ -35,10 +41,9 @@ def calls(*counts: int | None) -> list[Call]:
     ],
 )
 def test_a_lost_or_doubled_write_is_found(
-    counts: tuple[int | None, ...], stored: int | None, verdict: str
+    counts: tuple[int | None, ...], stored: int | None, expected_error: str
 ) -> None:
-    """It shows in the writer's next reply, or in the stored counter."""
-    with pytest.raises(ScenarioError, match=verdict):
+    with pytest.raises(ScenarioError, match=expected_error):
         check_writes(calls(*counts), {"k": stored} if stored else {}, read_at=100)
 
 
@@ -46,17 +51,16 @@ def test_a_lost_or_doubled_write_is_found(
 def test_a_call_without_a_reply_may_or_may_not_be_applied(
     counts: tuple[int | None], stored: int
 ) -> None:
-    """That includes the call during which a writer was killed."""
+    """A writer may be killed during a call, which then appears in no record."""
     check_writes(calls(*counts), {"k": stored}, read_at=100)
 
 
 def test_a_read_need_not_show_later_writes() -> None:
-    """The writers keep running during an audit."""
+    """The writers keep running while the counters are read."""
     check_writes(calls(1, 2, 3), {"k": 1}, read_at=3)
 
 
 def test_a_restore_that_lacks_a_write_is_found() -> None:
-    """A backup has all writes that were acknowledged before it began."""
     check_none_lost(calls(1, 2), {"k": 2})
 
     with pytest.raises(ScenarioError, match="lost"):
@@ -64,7 +68,7 @@ def test_a_restore_that_lacks_a_write_is_found() -> None:
 
 
 def test_a_stall_lasts_through_failed_calls() -> None:
-    """The calls of a replica that is still starting are counted apart."""
+    """Calls that fail while a replica is still starting are counted separately."""
     measured = measure(calls(None, 1, None, None, 2), since=0)
 
     assert (measured.failed_at_start, measured.failed, measured.stall_seconds) == (1, 2, 6)
@@ -73,7 +77,7 @@ def test_a_stall_lasts_through_failed_calls() -> None:
 
 
 def test_a_long_stall_is_only_reported() -> None:
-    """A failed call of an earlier act is not held against this one."""
+    """The failed call ended before *since*, so it does not count."""
     measured = measure(calls(1, None, 2), since=5)
 
     assert FAULT.verdict(measured).endswith("SLOWER")
@@ -81,7 +85,6 @@ def test_a_long_stall_is_only_reported() -> None:
 
 
 def test_the_container_tests_cover_each_procedure_of_the_guide() -> None:
-    """Each procedure has commands for both engines."""
     headings = re.findall(r"(?m)^## (.+)", read(OPERATE))
     source = (ROOT / "tools/containers/procedures.py").read_text(encoding="utf-8")
 
@@ -92,7 +95,7 @@ def test_the_container_tests_cover_each_procedure_of_the_guide() -> None:
 
 
 def test_the_guide_names_the_pods_servers_correctly() -> None:
-    """A server's name has a hash of its entry, so it changes with the name of the Service."""
+    """A server's name includes a hash of its host name, which depends on the Kubernetes Service."""
     documented = re.findall(r"app-\d-\w{6}", read(OPERATE))
 
     assert {*documented} == {parse_entry(f"app-{n}.hall-peers", "peers").uid for n in range(5)}
