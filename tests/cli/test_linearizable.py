@@ -1,4 +1,9 @@
-"""``multipaxos linearizable``: yes, no and unknown, each with its sentence and its exit code."""
+"""
+Tests ``multipaxos linearizable``, which checks a recorded history of client operations.
+
+The history is in Jepsen's EDN format or in JSON Lines. Each verdict (yes, no or unknown) has its
+own message and exit code.
+"""
 
 import gzip
 from pathlib import Path
@@ -23,7 +28,6 @@ def check_history(path: Path, text: str, *options: str) -> Result:
 
 
 def test_a_linearizable_history_gives_yes(tmp_path: Path) -> None:
-    """Exit code 0; compressed and out of a pipe, too."""
     result = check_history(tmp_path / "history.edn", WRITE_EVENTS + READ_EVENTS % 1)
     compressed = gzip.compress((WRITE_EVENTS + READ_EVENTS % 1).encode())
     piped = CliRunner().invoke(main, ["linearizable", "-"], input=compressed)
@@ -34,7 +38,6 @@ def test_a_linearizable_history_gives_yes(tmp_path: Path) -> None:
 
 
 def test_a_violation_gives_no(tmp_path: Path) -> None:
-    """Exit code 1, and the reason."""
     result = check_history(tmp_path / "history.edn", WRITE_EVENTS + READ_EVENTS % 2)
 
     assert result.exit_code == 1
@@ -44,7 +47,6 @@ def test_a_violation_gives_no(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("search_gives_up")
 def test_an_undecided_search_gives_unknown(tmp_path: Path) -> None:
-    """Exit code 4: it is no verdict, and does not look like one."""
     result = check_history(tmp_path / "history.edn", WRITE_EVENTS + READ_EVENTS % 1)
 
     assert result.exit_code == 4
@@ -52,7 +54,6 @@ def test_an_undecided_search_gives_unknown(tmp_path: Path) -> None:
 
 
 def test_an_invalid_history_gets_a_clear_error(tmp_path: Path) -> None:
-    """Exit code 2."""
     result = check_history(tmp_path / "history.edn", "hello")
     absent = CliRunner().invoke(main, ["linearizable", str(tmp_path / "none")])
 

@@ -1,4 +1,11 @@
-"""What the commands about members, rules and disasters say, and what they refuse."""
+"""
+Tests the output and the errors of the commands ``members``, ``rules`` and ``recover``.
+
+``members`` lists and changes the membership; an "expected" member was added but does not vote yet.
+``rules`` does the same for the replicated settings. After a majority is permanently lost,
+``recover`` forces a new cluster from one surviving server, whose new chain is the successor of the
+old chain. A proposal id such as ``9.A`` means round 9 of server A.
+"""
 
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
@@ -22,7 +29,7 @@ ADDRESS_OPTIONS = ["--peer", "10.0.0.4:7101", "--client", "10.0.0.4:7001"]
 
 
 @pytest.mark.parametrize(
-    "arguments, said",
+    "arguments, message",
     [
         (["members", "ad", "D"], "Use 'members', 'members add SERVER --peer"),
         (["members", "add"], "not 'members add'."),
@@ -42,16 +49,14 @@ ADDRESS_OPTIONS = ["--peer", "10.0.0.4:7101", "--client", "10.0.0.4:7001"]
         (["rules", "sessions_max", "7"], "Use 'rules' or 'rules set NAME VALUE'"),
     ],
 )
-def test_a_mistyped_command_gets_its_usage(arguments: list[str], said: str) -> None:
-    """No server is contacted, and the exit code is 2."""
+def test_a_mistyped_command_gets_its_usage(arguments: list[str], message: str) -> None:
     result = CliRunner().invoke(main, arguments)
 
-    assert said in result.output
+    assert message in result.output
     assert result.exit_code == 2
 
 
 def test_members_are_listed_with_their_status() -> None:
-    """A change that is not complete can be seen."""
     members = [
         make_member("A", votes=True, client="10.0.0.1:7001"),
         make_member("B", votes=True),
@@ -71,7 +76,6 @@ def test_members_are_listed_with_their_status() -> None:
 def make_member(
     uid: str, *, votes: bool = False, replaces: str | None = None, client: str | None = None
 ) -> Member:
-    """Return a member of whom not much is known."""
     return Member(
         uid=uid,
         votes=votes,
@@ -83,7 +87,7 @@ def make_member(
     )
 
 
-# ----------------------------------------------------------------------------------- after disaster
+# ----------------------------------------------------------------------------------------- recovery
 
 
 def make_status(link: int, accepted: str | None = None, **overrides: Any) -> dict[str, Any]:
@@ -100,7 +104,7 @@ def make_status(link: int, accepted: str | None = None, **overrides: Any) -> dic
 
 
 def test_best_survivor_has_the_highest_link_and_then_the_highest_acceptance() -> None:
-    """What it accepted last may have been decided."""
+    """The value that a server accepted last may have been chosen."""
     best = choose_survivor(
         {
             "A": make_status(8, "9.A"),
@@ -113,7 +117,7 @@ def test_best_survivor_has_the_highest_link_and_then_the_highest_acceptance() ->
 
 
 @pytest.mark.parametrize(
-    "found, said",
+    "statuses, message",
     [
         ({}, "No server that answers has a chain"),
         ({"A": make_status(-1, chain="")}, "No server that answers has a chain"),
@@ -128,19 +132,19 @@ def test_best_survivor_has_the_highest_link_and_then_the_highest_acceptance() ->
         ),
     ],
 )
-def test_recovery_is_refused_with_the_reason(found: dict[str, Any], said: str) -> None:
-    """It is for when nothing else helps."""
+def test_recovery_is_refused_with_the_reason(statuses: dict[str, Any], message: str) -> None:
     with pytest.raises(CommandFailedError) as refused:
-        choose_survivor(found)
+        choose_survivor(statuses)
 
-    assert said in str(refused.value)
+    assert message in str(refused.value)
 
 
 @pytest.mark.parametrize(
-    "heard_by_b, code, said", [("BCD", 1, "A, B, C, D answer"), ("B", 3, "Nothing was done")]
+    "reachable_from_b, code, message",
+    [("BCD", 1, "A, B, C, D answer"), ("B", 3, "Nothing was done")],
 )
 def test_recovery_counts_members_that_only_a_survivor_can_reach(
-    monkeypatch: pytest.MonkeyPatch, heard_by_b: str, code: int, said: str
+    monkeypatch: pytest.MonkeyPatch, reachable_from_b: str, code: int, message: str
 ) -> None:
     """The operator reaches only A and B. A is cut off, but B may still decide with C and D."""
     members = [{"uid": uid, "votes": True, "peer": None, "client": None} for uid in "ABCDE"]
@@ -148,7 +152,7 @@ def test_recovery_counts_members_that_only_a_survivor_can_reach(
     ports = {server.client.port: uid for uid, server in built_in_config(3).servers.items()}
 
     def client(_: Targets, server: TargetServer) -> AbstractContextManager[object]:
-        reachable = {"A": "A", "B": heard_by_b}[ports[server.endpoint[1]]]
+        reachable = {"A": "A", "B": reachable_from_b}[ports[server.endpoint[1]]]
         return nullcontext(SimpleNamespace(voters_heard=lambda **_: [*reachable]))
 
     monkeypatch.setattr(
@@ -158,21 +162,21 @@ def test_recovery_counts_members_that_only_a_survivor_can_reach(
 
     result = CliRunner().invoke(main, ["recover"])
 
-    assert (result.exit_code, said in result.output) == (code, True), result.output
+    assert (result.exit_code, message in result.output) == (code, True), result.output
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("via, is_told", [("10.0.0.1:7001", True), ("10.9.9.9:7001", False)])
+@pytest.mark.parametrize("via, is_recorded", [("10.0.0.1:7001", True), ("10.9.9.9:7001", False)])
 def test_a_deployment_records_only_the_recovery_of_its_own_servers(
-    tmp_path: Path, via: str, is_told: bool
+    tmp_path: Path, via: str, is_recorded: bool
 ) -> None:
-    """After the recovery of a drill, its proxies would otherwise refuse the real cluster."""
+    """Otherwise, recovering a test cluster would make the proxies refuse the real cluster."""
     CliRunner().invoke(main, ["setup", str(tmp_path / "main"), "A=10.0.0.1"])
     targets = Targets.from_config(load_config(tmp_path / "main/cluster.toml"), 1, via)
 
     record_successor(targets, SuccessorChain("9c61.2", "9c61", 10**15))
 
-    assert (tmp_path / "main/clients/cluster.chain").exists() == is_told
+    assert (tmp_path / "main/clients/cluster.chain").exists() == is_recorded
 
 
 def test_status_marks_an_unreachable_non_member() -> None:

@@ -1,4 +1,10 @@
-"""The commands about members and rules, while the configuration's first server is cut off."""
+"""
+Tests the commands ``members`` and ``rules`` while the first configured server is partitioned.
+
+They read and change the charter: the membership and the replicated settings (rules). A member's
+``birth`` is its incarnation id. The fixture ``register`` provides fake servers on localhost that
+replicate a single value.
+"""
 
 from dataclasses import replace
 
@@ -11,7 +17,7 @@ from multipaxos.machines.charter import Charter, Member, Rules
 
 
 @pytest.mark.parametrize(
-    "line, said",
+    "line, message",
     [
         ("rules", "sessions_max 9"),
         ("rules set sessions_max 7", "done: sessions_max is 7"),
@@ -19,9 +25,9 @@ from multipaxos.machines.charter import Charter, Member, Rules
     ],
 )
 def test_admin_commands_skip_a_partitioned_server(
-    register: LoopbackCluster, monkeypatch: pytest.MonkeyPatch, line: str, said: str
+    register: LoopbackCluster, monkeypatch: pytest.MonkeyPatch, line: str, message: str
 ) -> None:
-    """The other knows old rules, sees no change end, and takes the majority for lost."""
+    """A partitioned server has stale settings, sees no change finish, and reports no quorum."""
     monkeypatch.setattr("multipaxos.cli.members.POLL_SECONDS", 0)
     members = tuple(
         Member(uid=uid, birth="1", peer=f"{uid}:1", client=f"127.0.0.1:{server.endpoint[1]}")
@@ -37,4 +43,4 @@ def test_admin_commands_skip_a_partitioned_server(
 
     result = CliRunner().invoke(main, [*line.split(), "--config", str(register.config_path)])
 
-    assert said in " ".join(result.output.split())
+    assert message in " ".join(result.output.split())

@@ -1,4 +1,4 @@
-"""Users without a home directory: services, and containers with an arbitrary user id."""
+"""Tests starting servers without a home directory, as in a service or a container."""
 
 import pwd
 
@@ -12,8 +12,6 @@ from multipaxos.cli import main
 def test_a_user_without_a_home_is_asked_for_a_directory(
     command: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A sentence and exit code 2, before anything is started."""
-
     def fail(_: int) -> None:
         raise KeyError
 

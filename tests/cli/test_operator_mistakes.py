@@ -1,4 +1,19 @@
-"""One slip of an operator neither stops production nor empties it. ``tools/hosts`` plays them."""
+"""
+Tests that a single operator mistake neither stops a production cluster nor empties it.
+
+``setup`` writes a deployment folder, here ``main``, and ``install`` rolls it out to the hosts.
+``restore`` starts a successor chain from a backup (``9c61.2`` succeeds ``9c61``). That stops the
+servers of the old chain, unless ``--copy`` is given, as it should be in a drill (a practice
+restore). A server with "no memory" has no stored state yet.
+
+``simulate_install`` runs ``install`` with fake hosts, and returns its steps and its result. In
+steps and in the keys of exit codes, ``a`` installs server A without a restart, ``(A)`` installs it
+without starting it, ``?a`` checks its host, and ``!a`` asks whether the host has data. Code 255
+means that ssh failed. ``fake_statuses`` takes the members, and then the servers that respond. The
+fixture ``host`` is the root directory of a fake host on which A is installed.
+
+``tools/hosts`` tests such mistakes end to end.
+"""
 
 import shutil
 from functools import partial
@@ -42,12 +57,12 @@ def chain(monkeypatch: pytest.MonkeyPatch) -> str:
 
 
 def restore(options: str = "") -> Result:
-    """Give D the backup."""
+    """Restore the backup on server D."""
     return run(f"restore monday.backup D --config main/D/cluster.toml --state-dir state {options}")
 
 
 @pytest.mark.parametrize(
-    "answer, takes_connections, code",
+    "answer, is_listening, code",
     [
         ({"phase": "serving"}, True, 2),
         (AuthenticationError(), True, 2),
@@ -59,16 +74,16 @@ def restore(options: str = "") -> Result:
     ],
 )
 def test_servers_that_were_last_seen_serving_are_replaced_only_by_force(
-    chain: str, monkeypatch: pytest.MonkeyPatch, answer: Any, takes_connections: bool, code: int
+    chain: str, monkeypatch: pytest.MonkeyPatch, answer: Any, is_listening: bool, code: int
 ) -> None:
-    """Their silence at the restore proves nothing. Lost servers need no option."""
+    """A server that is unreachable during the restore may still be running."""
     response = {"chain": chain} | answer if isinstance(answer, dict) else answer
     with monkeypatch.context() as patch:
         patch.setattr(setup, "fetch_target_statuses", lambda _: {"B": response})
         patch.setattr(
             setup,
             "accepts_connections",
-            lambda endpoint: takes_connections and endpoint[0] == "10.0.0.2",
+            lambda endpoint: is_listening and endpoint[0] == "10.0.0.2",
         )
         run(f"setup main {REPLACE_ALL_SERVERS}")
     run("setup main E=10.0.0.5")
@@ -88,7 +103,7 @@ def test_servers_that_were_last_seen_serving_are_replaced_only_by_force(
 def test_a_server_dropped_by_its_cluster_no_longer_blocks_a_restore(
     chain: str, monkeypatch: pytest.MonkeyPatch, suffix: str | None, peers: str, code: int
 ) -> None:
-    """So a later loss of all hosts needs no --force. A drill's own cluster clears nothing."""
+    """Otherwise a later loss of all hosts would need --force. A drill's cluster is ignored."""
     with monkeypatch.context() as patch:
         patch.setattr(
             setup, "fetch_target_statuses", lambda _: {"B": {"phase": "serving", "chain": chain}}
@@ -110,7 +125,7 @@ def test_a_pending_restore_does_not_start_if_a_removed_server_was_serving(
     host: Path,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The operator gave it the backup first, and took production out of the folder afterwards."""
+    """The operator ran ``restore`` first, and only then removed a production server."""
     (host / "var/A.state").rename(host / "var/A.backup")
     monkeypatch.setattr(
         setup, "fetch_target_statuses", lambda _: {"B": {"phase": "serving", "chain": "9c61"}}
@@ -144,7 +159,7 @@ def install(
 
 @pytest.mark.parametrize("before", [STOPPED, WAITING])
 @pytest.mark.parametrize(
-    "words, codes, is_refused",
+    "arguments, codes, is_refused",
     [
         ("", EMPTY_HOST_CODES, True),
         ("", EMPTY_HOST_CODES | {"!c": 255}, True),
@@ -154,13 +169,12 @@ def install(
     ],
 )
 def test_a_deployment_that_had_data_does_not_bootstrap_an_empty_cluster(
-    words: str, codes: dict[str, int], before: StatusResponses, is_refused: bool
+    arguments: str, codes: dict[str, int], before: StatusResponses, is_refused: bool
 ) -> None:
-    """Its first installation does."""
     run(f"setup main {THREE_HOSTS}")
     assert install("", EMPTY_HOST_CODES, STOPPED, "9c61")[1].exit_code == 0
 
-    steps, result = install(words, codes, before, "9c61.2")
+    steps, result = install(arguments, codes, before, "9c61.2")
 
     assert (steps, result.exit_code) == (("", 1) if is_refused else ("abc", 0))
     assert ("neither a state nor a backup on A, B" in result.output) == is_refused
@@ -168,7 +182,7 @@ def test_a_deployment_that_had_data_does_not_bootstrap_an_empty_cluster(
 
 @pytest.mark.parametrize("codes", [EMPTY_HOST_CODES, dict.fromkeys(EMPTY_HOST_CODES, 255)])
 def test_rebuilt_hosts_are_installed_without_being_started(codes: dict[str, int]) -> None:
-    """They need the program for a restore. A host that is still booting may be empty too."""
+    """A restore needs the program installed. A host that is still booting may be empty too."""
     run(f"setup main {THREE_HOSTS}")
     install("", EMPTY_HOST_CODES, STOPPED, "9c61")
 
@@ -180,7 +194,6 @@ def test_rebuilt_hosts_are_installed_without_being_started(codes: dict[str, int]
 
 
 def test_a_host_installed_with_no_start_has_only_a_lock_file(host: Path) -> None:  # noqa: F811
-    """That file is not taken for data."""
     shutil.rmtree(host / "var")
     (host / "state").write_text("dead\n")
 
@@ -192,7 +205,7 @@ def test_a_host_installed_with_no_start_has_only_a_lock_file(host: Path) -> None
 
 
 def test_a_host_that_lost_data_blocks_install_even_if_no_cluster_is_recorded() -> None:
-    """Release 0.9.0 made such folders."""
+    """Deployment folders of release 0.9.0 record no cluster."""
     run(f"setup main {THREE_HOSTS}")
 
     steps, result = install("", EMPTY_HOST_CODES | {"!a": EXIT_LOST_DATA}, STOPPED, "9c61")
@@ -201,7 +214,7 @@ def test_a_host_that_lost_data_blocks_install_even_if_no_cluster_is_recorded() -
 
 
 def test_a_deployment_adopts_a_new_empty_cluster_only_by_force() -> None:
-    """Hosts that reboot may form it. No proxy is sent there."""
+    """Empty hosts that reboot may form a new cluster. No proxy must be pointed at it."""
     run(f"setup main {THREE_HOSTS} --proxy P=10.0.0.7")
     install("", EMPTY_HOST_CODES, STOPPED, "9c61")
     empty = fake_statuses("ABC", "ABC", chain="e0")
@@ -211,15 +224,11 @@ def test_a_deployment_adopts_a_new_empty_cluster_only_by_force() -> None:
         steps, result = install("", {}, before, "e0")
         assert (steps, result.exit_code) == (order, 1)
         assert "has had the cluster 9c61, but a new one has begun without data" in result.output
-    assert [install(arguments, {}, empty, "e0")[1].exit_code for arguments in ("--force", "")] == [
-        0,
-        0,
-    ]
+    exit_codes = [install(arguments, {}, empty, "e0")[1].exit_code for arguments in ("--force", "")]
+    assert exit_codes == [0, 0]
 
 
 def test_the_install_script_reports_whether_the_host_has_data(host: Path) -> None:  # noqa: F811
-    """The state of a server that waits for the others has none."""
-
     def code() -> int:
         return run_install_script(host, "--check", "--has-data")[0]
 
@@ -243,7 +252,7 @@ WITHOUT_B = [*map(make_member, "ACD")]
 
 
 @pytest.mark.parametrize(
-    "line, found",
+    "line, current_members",
     [
         ("members replace B D", WITHOUT_B),
         ("members replace B D", [*map(make_member, "ABC"), make_member("D", replaces="B")]),
@@ -251,11 +260,11 @@ WITHOUT_B = [*map(make_member, "ACD")]
     ],
 )
 def test_repeating_an_interrupted_membership_change_updates_the_deployment(
-    line: str, found: list[Member], monkeypatch: pytest.MonkeyPatch
+    line: str, current_members: list[Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The servers would refuse the change a second time."""
     run(f"setup main {THREE_HOSTS} D=10.0.0.4")
-    monkeypatch.setattr(members, "run_admin_request", lambda *_, is_read: found)  # noqa: ARG005
+    monkeypatch.setattr(members, "run_admin_request", lambda *_, is_read: current_members)  # noqa: ARG005
     monkeypatch.setattr(members, "_wait_until_voter", lambda *_: None)
 
     result = run(f"{line} --config main/cluster.toml")
@@ -265,15 +274,13 @@ def test_repeating_an_interrupted_membership_change_updates_the_deployment(
 
 
 def test_a_new_cluster_that_waits_for_a_lost_server_names_the_remedy() -> None:
-    """Both ``install`` and ``status`` do."""
     run(f"setup main {THREE_HOSTS}")
     blank = dict.fromkeys(("master", "lease", "promised", "accepted", "value"))
     responses = fake_statuses("", "AB", chain="", phase="no memory: waiting for C", **blank)
 
-    assert (
-        "setup DIR --remove C"
-        in simulate_install("", lambda _: responses, {"?c": 255, "a": 0, "b": 0})[1].output
-    )
+    _, result = simulate_install("", lambda _: responses, {"?c": 255, "a": 0, "b": 0})
+
+    assert "setup DIR --remove C" in result.output
     assert "setup DIR --remove C" in " ".join(map(str, format_statuses(responses, 200)))
 
 
@@ -281,14 +288,13 @@ def test_a_new_cluster_that_waits_for_a_lost_server_names_the_remedy() -> None:
 
 
 def edit(path: str, old: str, new: str) -> None:
-    """Replace *old* in a file."""
     text = Path(path).read_text()
     assert old in text
     Path(path).write_text(text.replace(old, new))
 
 
 @pytest.mark.parametrize(
-    "given, bound",
+    "state_dir, bind_path",
     [
         ("/srv/a 100%/", '"/srv/a 100%%"'),
         ("/var/lib/multipaxos-2", '"/var/lib/multipaxos-2"'),
@@ -296,20 +302,19 @@ def edit(path: str, old: str, new: str) -> None:
         ("/var/lib/multipaxos/monday", None),
     ],
 )
-def test_the_unit_can_write_to_any_state_directory(given: str, bound: str | None) -> None:
-    """It makes all else read-only."""
+def test_the_unit_can_write_to_any_state_directory(state_dir: str, bind_path: str | None) -> None:
+    """The systemd unit makes all other paths read-only."""
     run(f"setup main {THREE_HOSTS}")
-    edit("main/cluster.toml", "/var/lib/multipaxos", given)
+    edit("main/cluster.toml", "/var/lib/multipaxos", state_dir)
 
     run("setup main")
 
     unit = Path("main/A/multipaxos@.service").read_text()
-    assert f"RequiresMountsFor={bound or '/var/lib/multipaxos'}\n" in unit
-    assert (f"BindPaths={bound}\n" in unit) if bound else ("BindPaths" not in unit)
+    assert f"RequiresMountsFor={bind_path or '/var/lib/multipaxos'}\n" in unit
+    assert (f"BindPaths={bind_path}\n" in unit) if bind_path else ("BindPaths" not in unit)
 
 
 def test_a_state_directory_with_other_files_is_refused(host: Path) -> None:  # noqa: F811
-    """The server keeps running."""
     (host / "var/A.state").rename(host / "A.state")
     edit("main/cluster.toml", str(host / "var"), str(host))
 
@@ -318,11 +323,15 @@ def test_a_state_directory_with_other_files_is_refused(host: Path) -> None:  # n
 
 
 @pytest.mark.parametrize(
-    "written", ['"state_dir" = "{}"', "state_dir = '''{}'''", 'state_dir = "{}" # state_dir = "x"']
+    "toml_line",
+    ['"state_dir" = "{}"', "state_dir = '''{}'''", 'state_dir = "{}" # state_dir = "x"'],
 )
-def test_the_script_finds_the_state_directory_in_any_toml_syntax(host: Path, written: str) -> None:  # noqa: F811
+def test_the_script_finds_the_state_directory_in_any_toml_syntax(
+    host: Path,  # noqa: F811
+    toml_line: str,
+) -> None:
     """Otherwise a new directory would leave the state behind."""
-    edit("main/cluster.toml", f'state_dir = "{host}/var"', written.format(host / "var"))
+    edit("main/cluster.toml", f'state_dir = "{host}/var"', toml_line.format(host / "var"))
     assert run_install_script(host)[0] == 0
 
     edit("main/cluster.toml", f"{host}/var", f"{host}/new")
@@ -331,7 +340,7 @@ def test_the_script_finds_the_state_directory_in_any_toml_syntax(host: Path, wri
 
 
 def test_the_script_finds_the_servers_in_inline_tables(host: Path) -> None:  # noqa: F811
-    """It tells by them whether a folder is a drill's."""
+    """The install script recognizes a drill's folder by the servers that it lists."""
     start = Path("main/clients/cluster.toml").read_text().partition("[servers.A]")[0]
     inline = '{} = {{ peer = "10.0.0.{n}:7101", "client" = "10.0.0.{n}:7001" }}\n'
     servers = "".join(inline.format(uid, n=n) for n, uid in enumerate("ABC", 1))
@@ -345,7 +354,7 @@ def test_the_script_finds_the_servers_in_inline_tables(host: Path) -> None:  # n
 
 
 def test_connect_takes_the_administrator_s_configuration() -> None:
-    """Its certificate is each server's own. One that a client's file names must exist."""
+    """That file names a certificate that exists only in each server's own folder."""
     run(f"setup main {THREE_HOSTS}")
     edit("main/clients/cluster.toml", "[tls]", '[tls]\ncertificate_file = "mine.crt"')
 

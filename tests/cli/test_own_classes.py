@@ -1,4 +1,12 @@
-"""The commands that study runs, with a user's messages and a user's state machine."""
+"""
+Tests the analysis commands with user-defined messages and state machines.
+
+``simulate`` runs a cluster under random faults, and ``explore`` is the model checker. ``diagram``
+draws a trace, and ``conform`` checks it against the invariants, which have numbers such as I9.
+``--with`` adds a strategy: a mixin that extends the protocol, possibly with messages of its own. A
+state machine's ``forms`` declare its commands, and ``--swaps`` counts compare-and-set requests. A
+campaign is a series of simulated runs, derived from one template plan (``pattern``).
+"""
 
 from dataclasses import dataclass
 from itertools import count
@@ -34,7 +42,7 @@ def run(*arguments: object) -> tuple[int, str]:
 
 
 def test_a_users_messages_are_simulated_drawn_and_explained(tmp_path: Path) -> None:
-    """The readers of the trace are not given the strategy."""
+    """``PreVoting`` sends PreVote and Willing, which the trace's readers do not know."""
     trace = tmp_path / "run.ndjson"
 
     assert run(*SIMULATE, "--faults", "rough", *PRE_VOTING, "--trace", trace)[0] == 0
@@ -49,7 +57,6 @@ def test_a_users_messages_are_simulated_drawn_and_explained(tmp_path: Path) -> N
 def test_an_import_error_shows_only_the_users_traceback(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With the user's own lines, and none of ours."""
     (tmp_path / "unloadable.py").write_text("rates = {}\nrates['EUR']\n")
     monkeypatch.syspath_prepend(tmp_path)
 
@@ -61,7 +68,6 @@ def test_an_import_error_shows_only_the_users_traceback(
 
 
 def test_a_users_messages_are_explored() -> None:
-    """The search is complete."""
     code, output = run(*EXPLORE, *PRE_VOTING)
 
     assert (code, "Complete: no invariant breaks" in output) == (0, True)
@@ -69,7 +75,7 @@ def test_a_users_messages_are_explored() -> None:
 
 @dataclass(frozen=True)
 class Height:
-    """Holds a number."""
+    """A user-defined message."""
 
     number: int
 
@@ -88,7 +94,6 @@ class SendsOversizedNumber(BaseReplicatedValue):
 
 @pytest.mark.parametrize("command", [SIMULATE, EXPLORE], ids=["simulate", "explore"])
 def test_a_message_that_real_servers_cannot_send_fails_the_run(command: tuple[str, ...]) -> None:
-    """The output names the field."""
     code, output = run(*command, "--with", f"{THIS_MODULE}:SendsOversizedNumber")
 
     assert code == 1
@@ -99,7 +104,7 @@ class ProposesAsNonMember(BaseReplicatedValue):
     """Begins a round although it may not vote."""
 
     def timeout_hurry(self) -> None:
-        """Ignore the precondition."""
+        """Leave the membership, and then propose anyway."""
         self.become_stranger()
         self.start_round()
 
@@ -110,7 +115,6 @@ class ProposesAsNonMember(BaseReplicatedValue):
 
 
 def test_a_broken_precondition_names_the_line_of_the_call() -> None:
-    """The sentence takes the place of a traceback."""
     code, output = run(*SIMULATE, "--with", f"{THIS_MODULE}:ProposesAsNonMember")
 
     assert code == 1
@@ -151,7 +155,7 @@ class WriteOnlyCounter(Counter):
 
 
 @pytest.mark.parametrize(
-    "options, code, words",
+    "options, code, message",
     [
         (("dictionary", "--swaps", "1"), 0, "on the state machine dictionary (SET k v1; CAS k s1)"),
         ((f"{THIS_MODULE}:Counter", "--reads", "1"), 0, "on the state machine counter (ADD; GET)"),
@@ -165,16 +169,15 @@ class WriteOnlyCounter(Counter):
         (("dictionary", "--model", "roles"), 2, "--state-machine needs the chain model"),
     ],
 )
-def test_explore_takes_a_state_machine(options: tuple[str, ...], code: int, words: str) -> None:
-    """The title shows the commands that the clients send."""
+def test_explore_takes_a_state_machine(options: tuple[str, ...], code: int, message: str) -> None:
     exit_code, output = run(*EXPLORE, "--state-machine", *options)
 
-    assert (exit_code, words in output) == (code, True), output
+    assert (exit_code, message in output) == (code, True), output
 
 
 @pytest.mark.parametrize("name", ["CounterByTen", "OnlyTheNewest"])
 def test_a_later_machine_version_is_not_simulated_on_a_legacy_chain(name: str) -> None:
-    """That chain would run version 1, which has other results, or is gone."""
+    """A legacy chain (``--inherited``) runs version 1, which differs or no longer exists."""
     state = f"{VERSIONS_MODULE}:{name}"
     campaign = CampaignPlan(seed=1, runs=100, pattern=RunPlan(seed=0, state=state))
 
@@ -185,7 +188,7 @@ def test_a_later_machine_version_is_not_simulated_on_a_legacy_chain(name: str) -
 
 
 def test_a_simulated_operator_needs_no_earlier_version_of_a_machine() -> None:
-    """It writes to see that a majority decides."""
+    """The operator (``--operations``) sends a write to check that a majority is available."""
     options = (
         "--operations",
         "--seconds",

@@ -1,4 +1,4 @@
-"""``multipaxos practice``: from the list of exercises to a right solution."""
+"""Tests ``multipaxos practice``, which lists, starts and checks Paxos exercises for students."""
 
 from pathlib import Path
 
@@ -16,12 +16,10 @@ def _in_a_folder_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def practice(*arguments: str) -> Result:
-    """Run the command with *arguments*."""
     return CliRunner().invoke(main, ["practice", *arguments])
 
 
 def test_starting_an_exercise_never_overwrites_a_solution() -> None:
-    """What somebody has written is worth more than a skeleton."""
     assert practice("start", "promise").exit_code == 0
     Path("promise.py").write_text("mine\n")
 
@@ -34,7 +32,6 @@ def test_starting_an_exercise_never_overwrites_a_solution() -> None:
 
 @pytest.mark.slow
 def test_progress_is_remembered_until_the_solution_changes() -> None:
-    """The list says what is right, also on the next day."""
     source = (SOLUTIONS / "quorum.py").read_text()
     Path("quorum.py").write_text(source)
     assert "begun" in practice().output
@@ -47,7 +44,7 @@ def test_progress_is_remembered_until_the_solution_changes() -> None:
 
 
 @pytest.mark.parametrize(
-    "arguments, said",
+    "arguments, message",
     [
         (
             ("check", "promise"),
@@ -59,9 +56,8 @@ def test_progress_is_remembered_until_the_solution_changes() -> None:
         (("--csv",), "--csv is only for grades"),
     ],
 )
-def test_invalid_arguments_get_a_clear_error(arguments: tuple[str, ...], said: str) -> None:
-    """With exit code 2, and without a traceback."""
+def test_invalid_arguments_get_a_clear_error(arguments: tuple[str, ...], message: str) -> None:
     result = practice(*arguments)
 
     assert result.exit_code == 2
-    assert said in result.output
+    assert message in result.output

@@ -1,4 +1,11 @@
-"""What ``multipaxos restore`` refuses, before any server runs."""
+"""
+Tests the checks that ``multipaxos restore`` makes before any server runs.
+
+The command puts a backup into one server's state directory, and the cluster then starts a new chain
+from it. The new chain replaces the old chain and stops its servers, unless ``--copy`` is given. So
+the command first probes the former servers, listed in ``cluster.former``. They reply with a
+``RemovalNotice``, which names their chain and its members' incarnation ids (``births``).
+"""
 
 import os
 from hashlib import sha256
@@ -30,14 +37,14 @@ def config(tmp_path: Path) -> Path:
 
 
 def restore(config: Path, backup: Path, uid: str, *options: str) -> Result:
-    """Give *uid* the *backup*."""
+    """Restore *backup* on the server *uid*."""
     state = str(config.parent / "state")
     arguments = ["restore", str(backup), uid, "--config", str(config), "--state-dir", state]
     return CliRunner().invoke(main, [*arguments, *options])
 
 
 def test_only_one_server_may_be_given_the_backup(config: Path, tmp_path: Path) -> None:
-    """A second server gets none: it could be another backup."""
+    """A second server could be given a different backup."""
     backup = tmp_path / "monday"
     backup.write_bytes(make_backup(SMALL_STATE))
 
@@ -56,7 +63,6 @@ def test_only_one_server_may_be_given_the_backup(config: Path, tmp_path: Path) -
 def test_a_broken_backup_leaves_nothing_behind(
     config: Path, tmp_path: Path, content: bytes
 ) -> None:
-    """The message names the file as it was given."""
     backup = tmp_path / "monday"
     backup.write_bytes(content)
 
@@ -68,10 +74,11 @@ def test_a_broken_backup_leaves_nothing_behind(
 
 
 def test_root_restores_for_the_owner_of_the_directory(config: Path, tmp_path: Path) -> None:
-    """That is the service's user, on a host."""
+    """On a real host, the directory belongs to the service's user."""
     (tmp_path / "monday").write_bytes(make_backup(SMALL_STATE))
     (tmp_path / "state").mkdir(0o700)
-    os.chown(tmp_path / "state", owner := os.geteuid() or 4242, -1)
+    owner = os.geteuid() or 4242
+    os.chown(tmp_path / "state", owner, -1)
 
     restore(config, tmp_path / "monday", "B")
 
@@ -81,7 +88,7 @@ def test_root_restores_for_the_owner_of_the_directory(config: Path, tmp_path: Pa
 def test_a_server_that_requires_a_login_counts_as_running(
     config: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A host has no password to ask it with."""
+    """A server's host has no client password with which to request the status."""
     monkeypatch.setattr(
         "multipaxos.cli.restore.fetch_target_statuses", lambda _: {"A": AuthenticationError()}
     )
@@ -91,9 +98,8 @@ def test_a_server_that_requires_a_login_counts_as_running(
 
 def test_a_backup_of_a_later_release_is_refused(config: Path, tmp_path: Path) -> None:
     """Otherwise the operator would find out only when the server does not start."""
-    *lines, _ = (
-        make_backup(SMALL_STATE).replace(b'"version":2', b'"version":99').splitlines(keepends=True)
-    )
+    content = make_backup(SMALL_STATE).replace(b'"version":2', b'"version":99')
+    *lines, _ = content.splitlines(keepends=True)
     backup = tmp_path / "monday"
     backup.write_bytes(b"".join([*lines, trailer_line(sha256(b"".join(lines)).hexdigest())]))
 
@@ -105,7 +111,6 @@ def test_a_backup_of_a_later_release_is_refused(config: Path, tmp_path: Path) ->
 
 
 def test_a_server_that_has_a_state_keeps_it(config: Path, tmp_path: Path) -> None:
-    """The error says how to proceed."""
     backup = tmp_path / "monday"
     backup.write_bytes(make_backup(SMALL_STATE))
     (tmp_path / "state").mkdir(mode=0o700)
@@ -133,7 +138,7 @@ def test_the_latest_restore_decides_between_copy_and_replacement(
 
 
 def test_an_unreadable_list_of_former_servers_is_refused(config: Path, tmp_path: Path) -> None:
-    """Nobody could tell which servers the restore would stop."""
+    """Without the list, it is unknown which servers the restore would stop."""
     (backup := tmp_path / "monday").write_bytes(make_backup(SMALL_STATE))
     config.with_suffix(".former").symlink_to("gone")
 
@@ -143,19 +148,21 @@ def test_an_unreadable_list_of_former_servers_is_refused(config: Path, tmp_path:
 
 
 @pytest.mark.parametrize(
-    "number, options, code", [(6, "", 2), (7, "", 0), (6, "--force", 0), (6, "--copy", 0)]
+    "users_version, options, code", [(6, "", 2), (7, "", 0), (6, "--force", 0), (6, "--copy", 0)]
 )
 def test_a_users_file_older_than_the_backup_is_refused(
-    config: Path, tmp_path: Path, number: int, options: str, code: int
+    config: Path, tmp_path: Path, users_version: int, options: str, code: int
 ) -> None:
-    """The servers' files are all that the new chain knows of users."""
+    """The new chain takes its users from the file. The backup records users version 7."""
     rules_with_users = b'"rules":{"users_number":7,"users_digest":1,'
-    *lines, _ = (
-        make_backup(SMALL_STATE).replace(b'"rules":{', rules_with_users).splitlines(keepends=True)
-    )
-    backup, users = tmp_path / "monday", tmp_path / "users.toml"
+    content = make_backup(SMALL_STATE).replace(b'"rules":{', rules_with_users)
+    *lines, _ = content.splitlines(keepends=True)
+    backup = tmp_path / "monday"
+    users = tmp_path / "users.toml"
     backup.write_bytes(b"".join([*lines, trailer_line(sha256(b"".join(lines)).hexdigest())]))
-    users.write_text(with_new_stamp("[users.leaver]\n", old_text="", now_milliseconds=number))
+    users.write_text(
+        with_new_stamp("[users.leaver]\n", old_text="", now_milliseconds=users_version)
+    )
     users.chmod(0o600)
     config.write_text(f'users_file = "users.toml"\n{config.read_text()}')
 
@@ -172,7 +179,7 @@ REPLY_WITHOUT_QUORUM = structs.replace(REPLY_WITH_QUORUM, lacks_majority=True)
 
 
 @pytest.mark.parametrize(
-    "told, may_decide",
+    "replies, may_decide",
     [
         ([], False),
         ([REPLY_WITHOUT_QUORUM], False),
@@ -183,10 +190,10 @@ REPLY_WITHOUT_QUORUM = structs.replace(REPLY_WITH_QUORUM, lacks_majority=True)
     ],
 )
 def test_old_servers_count_as_inactive_only_if_a_minority_that_reports_no_quorum(
-    monkeypatch: pytest.MonkeyPatch, told: list[RemovalNotice | None], may_decide: bool
+    monkeypatch: pytest.MonkeyPatch, replies: list[RemovalNotice | None], may_decide: bool
 ) -> None:
-    """A server of 0.7.0 does not say, a frozen one sends nothing, and two may find each other."""
-    running = {Address(host="old", port=port): reply for port, reply in enumerate(told, 1)}
+    """Release 0.7.0 reports no lost quorum, a hung server is silent, and two may reconnect."""
+    running = {Address(host="old", port=port): reply for port, reply in enumerate(replies, 1)}
     monkeypatch.setattr(liveness_probes, "accepts_connections", lambda _: True)
     monkeypatch.setattr(liveness_probes, "_probe_peer", lambda _, peer: running[peer])
 
@@ -196,7 +203,7 @@ def test_old_servers_count_as_inactive_only_if_a_minority_that_reports_no_quorum
 
 
 def test_advice_for_join_mentions_no_server_options(config: Path, tmp_path: Path) -> None:
-    """Nobody can give options to a server that join starts."""
+    """``multipaxos.join()`` starts a server from a program, without command-line options."""
     write_config(config, Config(cluster=JOIN_CLUSTER_NAME, servers=loopback_servers("ABC")))
     backup = tmp_path / "monday"
     backup.write_bytes(make_backup(SMALL_STATE))

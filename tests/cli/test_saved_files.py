@@ -1,4 +1,9 @@
-"""Files that people saved, compressed or piped: each command reads them as what they were."""
+"""
+Tests that commands read their input in any common encoding, also compressed or from a pipe.
+
+A trace is the event log of a run. ``conform`` checks it, ``diagram`` draws it, and ``lab`` shows it
+as an interactive web page. ``lab`` also runs scripts, which list proposals and message deliveries.
+"""
 
 import gzip
 import json
@@ -27,14 +32,13 @@ ENCODERS: dict[str, Callable[[str], bytes]] = {
 
 
 @pytest.fixture(autouse=True)
-def small_page(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the lab's page be a small one."""
+def fake_static_files(monkeypatch: pytest.MonkeyPatch) -> None:
     use_fake_static_files(monkeypatch)
 
 
 @pytest.fixture(scope="module")
 def trace(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """Return the trace of a short run."""
+    """Return the trace of a short run on a cluster that is already bootstrapped (founded)."""
     cluster = SimulatedCluster(seed=1, founded=True)
     cluster.start()
     call = cluster.submit("A", ("SET", "hello"))
@@ -59,7 +63,6 @@ def command_output(command: str, name: object, tmp_path: Path, stdin: bytes | No
 @pytest.mark.slow
 @pytest.mark.parametrize("command", ["conform", "diagram", "lab"])
 def test_a_trace_is_read_in_any_file_encoding(command: str, trace: str, tmp_path: Path) -> None:
-    """Saved by an editor, compressed, or out of a pipe, which can be read once."""
     path = tmp_path / "run.ndjson"
     path.write_text(trace, encoding="ascii")
     expected = command_output(command, path, tmp_path)
@@ -75,11 +78,10 @@ def test_a_trace_is_read_in_any_file_encoding(command: str, trace: str, tmp_path
     os.close(read_fd)
 
 
-@pytest.mark.parametrize("how", ENCODERS)
-def test_a_script_is_read_in_any_file_encoding(how: str, tmp_path: Path) -> None:
-    """The lab shows it, with its title."""
+@pytest.mark.parametrize("encoding_name", ENCODERS)
+def test_a_script_is_read_in_any_file_encoding(encoding_name: str, tmp_path: Path) -> None:
     path, page = tmp_path / "mine.txt", tmp_path / "page.html"
-    path.write_bytes(ENCODERS[how](SCRIPT))
+    path.write_bytes(ENCODERS[encoding_name](SCRIPT))
 
     for name, stdin in ((str(path), None), ("-", path.read_bytes())):
         options = ["--script", name, "--save", str(page)]
@@ -90,12 +92,12 @@ def test_a_script_is_read_in_any_file_encoding(how: str, tmp_path: Path) -> None
         assert run["script"].rstrip("\n") == SCRIPT.rstrip("\n")
 
 
-@pytest.mark.parametrize("how", ENCODERS)
-def test_a_configuration_is_read_in_any_file_encoding(how: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("encoding_name", ENCODERS)
+def test_a_configuration_is_read_in_any_file_encoding(encoding_name: str, tmp_path: Path) -> None:
     """The error for an unknown server shows that the file was parsed."""
     path = tmp_path / "cluster.toml"
     toml = '# Größer\ncluster = "main"\n[servers.X]\npeer = "127.0.0.1:1"\nclient = "127.0.0.1:2"\n'
-    path.write_bytes(ENCODERS[how](toml))
+    path.write_bytes(ENCODERS[encoding_name](toml))
 
     result = CliRunner().invoke(main, ["server", "B", "--config", str(path)])
 

@@ -1,4 +1,12 @@
-"""``multipaxos setup``, and the options that its configuration gives to a server."""
+"""
+Tests ``multipaxos setup``, and the server options in the configuration that it writes.
+
+The command creates or updates a deployment folder, here ``main``. The operator's source files are
+at the top. From them it generates a subfolder for each server, each proxy and the clients, with
+configuration, certificates and secrets, and for hosts a systemd unit and an install script.
+``hold_version`` keeps the cluster from switching to a newer state machine version by itself. A
+drill is a practice restore of a backup.
+"""
 
 import ssl
 import stat
@@ -25,7 +33,7 @@ THREE_HOSTS = "A=10.0.0.1 B=10.0.0.2,b.example.org C=10.0.0.3"
 
 @pytest.fixture(autouse=True)
 def in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Work in an empty folder, with quick hashes and no servers."""
+    """Work in an empty folder, with cheap password hashes and no reachable servers."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(file_contents, "hash_password", lambda text: hash_password(text, cost=1))
     monkeypatch.setattr("multipaxos.cli.deployment.setup.fetch_target_statuses", lambda _: {})
@@ -33,7 +41,6 @@ def in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def run(line: str) -> Result:
-    """Run the command line."""
     return CliRunner().invoke(main, line, catch_exceptions=False)
 
 
@@ -43,7 +50,7 @@ def read_all_files() -> dict[str, bytes]:
 
 
 def tls_handshake(uid: str, host: str) -> None:
-    """Let a strict client with the clients' folder greet the server *uid* as *host*."""
+    """Do a strict TLS handshake with the server *uid* as *host*, trusting the clients' CA."""
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(f"main/{uid}/server.crt", f"main/{uid}/server.key")
     client = ssl.create_default_context(cafile="main/clients/ca.crt")
@@ -57,16 +64,15 @@ def tls_handshake(uid: str, host: str) -> None:
 
 
 def test_each_folder_has_only_the_secrets_that_it_needs() -> None:
-    """The CA's key and the admin's password go nowhere, and clients get no cluster key."""
     run(f"setup main {THREE_HOSTS}")
 
-    host, clients = load_config("main/B/cluster.toml"), load_config("main/clients/cluster.toml")
+    host = load_config("main/B/cluster.toml")
+    clients = load_config("main/clients/cluster.toml")
     users = read_users(Path("main/B/users.toml"))
     private = {name for name in read_all_files() if not Path(name).stat().st_mode & 0o077}
     admin = read_all_files()["main/admin.password"].strip()
-    assert [name for name, contents in read_all_files().items() if admin in contents] == [
-        "main/admin.password"
-    ]
+    files_with_password = [name for name, contents in read_all_files().items() if admin in contents]
+    assert files_with_password == ["main/admin.password"]
     assert host.servers == clients.servers
     assert str(host.server("C").metrics) == "10.0.0.3:9101"
     assert host.hold_version
@@ -86,7 +92,7 @@ def test_each_folder_has_only_the_secrets_that_it_needs() -> None:
 
 
 def test_the_manual_shows_the_commands_that_are_printed() -> None:
-    """They follow the two that make the set-up."""
+    """The manual's first two commands, which create the deployment, are skipped."""
     _, _, *later_lines = blocks_in("docs/running.md")[0].text.splitlines()
 
     output = run(f"setup main {THREE_HOSTS}").output.replace(str(Path.cwd()), "~")
@@ -96,7 +102,6 @@ def test_the_manual_shows_the_commands_that_are_printed() -> None:
 
 
 def test_a_certificate_is_valid_only_for_its_own_host() -> None:
-    """It has each name that was given, also for a host that is added later."""
     run(f"setup main {THREE_HOSTS}")
     run("setup main D=D.example.org.,2001:db8::4")
 
@@ -107,14 +112,13 @@ def test_a_certificate_is_valid_only_for_its_own_host() -> None:
 
 
 def test_servers_on_one_host_get_a_warning() -> None:
-    """It is right for a trial, and more often a typo."""
+    """Sharing a host is fine for an experiment, but is more often a typo."""
     assert "share a host" not in run(f"setup main {THREE_HOSTS}").stderr
     assert "share a host" in run("setup main D=10.0.0.1").stderr
 
 
 @pytest.mark.slow
 def test_all_hosts_get_what_the_operator_has_changed() -> None:
-    """Old and new ones have today's users, settings and servers. Certificates stay."""
     run(f"setup main {THREE_HOSTS}")
     run("users main/users.toml add team --certificate team")
     config = Path("main/cluster.toml")
@@ -139,7 +143,7 @@ def test_all_hosts_get_what_the_operator_has_changed() -> None:
 
 
 def test_a_renewed_certificate_keeps_its_names() -> None:
-    """The configuration has only the first of them."""
+    """The configuration lists only the first of a host's names."""
     run(f"setup main {THREE_HOSTS}")
     before = read_all_files()
 
@@ -154,7 +158,6 @@ def test_a_renewed_certificate_keeps_its_names() -> None:
     "line", ["members replace B D", "members remove B", "setup main --remove B"]
 )
 def test_no_configuration_lists_a_former_member(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The operator's comments stay."""
     run(f"setup main {THREE_HOSTS} D=10.0.0.4")
     config = Path("main/cluster.toml")
     config.write_text(config.read_text().replace("[servers.C]", "# In Oslo.\n[servers.C]"))
@@ -172,11 +175,12 @@ def test_no_configuration_lists_a_former_member(line: str, monkeypatch: pytest.M
 
 
 def test_a_folder_of_release_0_5_0_is_migrated() -> None:
-    """It lists a later host only in that host's folder, and its wheel may be out of date."""
+    """Release 0.5.0 listed an added host only in that host's own folder."""
     run(f"setup main {THREE_HOSTS}")
     first = read_all_files()
     run("setup main D=10.0.0.4")
-    Path("main/D/cluster.toml").write_bytes(old := read_all_files()["main/cluster.toml"])
+    old = read_all_files()["main/cluster.toml"]
+    Path("main/D/cluster.toml").write_bytes(old)
     Path("main/cluster.toml").write_bytes(first["main/cluster.toml"])
     Path("main/D/admin.password").write_bytes(first["main/admin.password"])
     Path("main/D/multipaxos-0.5.0-py3-none-any.whl").touch()
@@ -190,7 +194,6 @@ def test_a_folder_of_release_0_5_0_is_migrated() -> None:
 
 
 def test_hosts_get_the_last_wheel_with_its_own_locked_dependencies() -> None:
-    """A wheel that has none gets ours."""
     ZipFile("multipaxos-1.whl", "w").close()
     with ZipFile("multipaxos-2.whl", "w") as wheel:
         wheel.writestr("multipaxos/cli/setup_files/runtime.txt", "click==9")
@@ -209,7 +212,6 @@ def test_hosts_get_the_last_wheel_with_its_own_locked_dependencies() -> None:
     "name", ["users.toml", "cluster.key", "cluster.toml", "B/server.key", "ca.crt"]
 )
 def test_a_damaged_source_file_reaches_no_host(name: str) -> None:
-    """A server would not start with it."""
     run(f"setup main {THREE_HOSTS}")
     Path("main", name).write_text("[oops")
     before = read_all_files()
@@ -221,7 +223,6 @@ def test_a_damaged_source_file_reaches_no_host(name: str) -> None:
 
 
 def test_a_folder_that_was_moved_away_is_made_again() -> None:
-    """That renews its certificate."""
     run(f"setup main {THREE_HOSTS}")
     Path("main/A").rename("old")
 
@@ -234,7 +235,7 @@ def test_a_folder_that_was_moved_away_is_made_again() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "line, said",
+    "line, message",
     [
         ("main --remove X", "no server 'X'"),
         ("main --remove A --remove B --remove C", "C is the last server"),
@@ -262,8 +263,7 @@ def test_a_folder_that_was_moved_away_is_made_again() -> None:
         ("taken A=a B=b", "server.key cannot be written: File exists"),
     ],
 )
-def test_a_refused_setup_writes_nothing(line: str, said: str) -> None:
-    """That holds also if a file is in the way of the very last folder."""
+def test_a_refused_setup_writes_nothing(line: str, message: str) -> None:
     run(f"setup main {THREE_HOSTS}")
     Path("taken/B").mkdir(parents=True)
     Path("taken/B/server.key").write_text("mine")
@@ -272,12 +272,12 @@ def test_a_refused_setup_writes_nothing(line: str, said: str) -> None:
     result = run(f"setup {line}")
 
     assert result.exit_code == 2
-    assert said in result.output
+    assert message in result.output
     assert (read_all_files(), sorted(Path().rglob("*"))) == before
 
 
 def test_the_unit_and_its_script_leave_the_options_to_the_configuration() -> None:
-    """Otherwise a change there would have no effect."""
+    """Otherwise a change to the configuration would have no effect."""
     run(f"setup main {THREE_HOSTS}")
 
     unit = Path("main/A/multipaxos@.service").read_text()
@@ -298,7 +298,6 @@ def server_options_for(line: str, monkeypatch: pytest.MonkeyPatch) -> ServerOpti
 
 
 def test_a_server_needs_only_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The environment names the configuration, and what is typed wins over both."""
     run("setup main A=a.example.org")
     config = Path("main/A/cluster.toml")
     config.write_text(config.read_text().replace("quiet", 'transport = "tcp"\nquiet'))
@@ -312,23 +311,18 @@ def test_a_server_needs_only_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
         "server A --config main/clients/cluster.toml --state-dir here", monkeypatch
     )
 
-    assert (from_config.is_master, from_config.is_quiet, from_config.holds_version) == (
-        True,
-        True,
-        True,
-    )
+    flags = (from_config.is_master, from_config.is_quiet, from_config.holds_version)
+    assert flags == (True, True, True)
     assert (from_config.transport, from_config.listen) == ("tcp", "0.0.0.0")  # noqa: S104
     assert from_config.directory == Path("/var/lib/multipaxos")
-    assert (overridden.transport, overridden.directory, overridden.is_quiet) == (
-        "auto",
-        Path("here"),
-        False,
-    )
+    assert overridden.transport == "auto"
+    assert overridden.directory == Path("here")
+    assert overridden.is_quiet is False
     assert (other.is_master, other.is_quiet, other.transport) == (False, False, "auto")
 
 
 @pytest.mark.parametrize(
-    "key, field, configured, given",
+    "key, field, configured, override",
     [
         ("state_machine", "state", "dictionary", "register"),
         ("log_format", "log_format", "json", "text"),
@@ -336,9 +330,8 @@ def test_a_server_needs_only_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
     ],
 )
 def test_the_command_line_overrides_a_configured_option(
-    key: str, field: str, configured: str, given: str, monkeypatch: pytest.MonkeyPatch
+    key: str, field: str, configured: str, override: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Even if it gives the default."""
     monkeypatch.setattr(
         "multipaxos.runtime.operations.json_log.switch_output_to_json", lambda _: None
     )
@@ -347,13 +340,13 @@ def test_the_command_line_overrides_a_configured_option(
     line = "server A --config c.toml --state-dir here"
 
     from_config = server_options_for(line, monkeypatch)
-    overridden = server_options_for(f"{line} --{key.replace('_', '-')} {given}", monkeypatch)
+    overridden = server_options_for(f"{line} --{key.replace('_', '-')} {override}", monkeypatch)
 
-    assert (getattr(from_config, field), getattr(overridden, field)) == (configured, given)
+    assert (getattr(from_config, field), getattr(overridden, field)) == (configured, override)
 
 
 @pytest.mark.parametrize(
-    "line, said",
+    "line, message",
     [
         ("transport = 'udp'", "options.transport must be auto or tcp"),
         ("log_format = 1", "options.log_format must be text or json"),
@@ -362,19 +355,17 @@ def test_the_command_line_overrides_a_configured_option(
         ("master = true", "options.master is not a known key"),
     ],
 )
-def test_a_bad_option_in_the_configuration_is_named(line: str, said: str) -> None:
-    """The server does not start."""
+def test_a_bad_option_in_the_configuration_is_named(line: str, message: str) -> None:
     servers = "[servers.A]\npeer = '127.0.0.1:1'\nclient = '127.0.0.1:2'"
     Path("c.toml").write_text(f"cluster = 'main'\n{servers}\n[options]\n{line}")
 
     result = run("server A --config c.toml")
 
     assert result.exit_code == 2
-    assert said in result.output
+    assert message in result.output
 
 
 def test_the_help_has_a_section_for_each_audience() -> None:
-    """Each command is in one of them."""
     sections = run("--help").output.split("\nFor ")[1:]
 
     names = [
@@ -390,7 +381,7 @@ def test_the_help_has_a_section_for_each_audience() -> None:
 
 
 def test_a_removed_server_is_added_to_the_list_of_former_servers() -> None:
-    """A successor keeps calling it. A removed proxy is just forgotten."""
+    """After a restore, the new cluster must contact former servers to stop them."""
     run(f"setup main {THREE_HOSTS} --proxy shop=10.0.0.7")
 
     run("setup main --remove B --remove shop")
@@ -403,7 +394,7 @@ def test_a_removed_server_is_added_to_the_list_of_former_servers() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "words, listed, said",
+    "arguments, appended_toml, message",
     [
         ("--proxy a=10.0.0.8", "", "Two folders would be called a"),
         ("shop=10.0.0.8", "", "Two folders would be called shop"),
@@ -415,22 +406,21 @@ def test_a_removed_server_is_added_to_the_list_of_former_servers() -> None:
     ],
 )
 def test_an_invalid_or_conflicting_proxy_changes_nothing(
-    words: str, listed: str, said: str
+    arguments: str, appended_toml: str, message: str
 ) -> None:
-    """Each has its own name and host."""
     run(f"setup main {THREE_HOSTS} --proxy shop=10.0.0.7")
     with Path("main/proxies.toml").open("a") as file:
-        file.write(listed)
+        file.write(appended_toml)
     before = read_all_files()
 
-    result = run(f"setup main {words}")
+    result = run(f"setup main {arguments}")
 
     assert (result.exit_code, read_all_files()) == (2, before)
-    assert said in result.stderr
+    assert message in result.stderr
 
 
 def test_removing_a_serving_server_warns_about_restores(monkeypatch: pytest.MonkeyPatch) -> None:
-    """That is how a drill begins. A dead or retired server is removed without a word."""
+    """A drill begins by removing production servers that are still running."""
     run(f"setup main {THREE_HOSTS}")
     statuses = {"B": {"phase": "serving", "chain": "9c61"}, "C": {"phase": "removed"}}
     monkeypatch.setattr("multipaxos.cli.deployment.setup.fetch_target_statuses", lambda _: statuses)
@@ -442,7 +432,7 @@ def test_removing_a_serving_server_warns_about_restores(monkeypatch: pytest.Monk
 
 
 def test_replacing_all_servers_suggests_a_restore() -> None:
-    """No member is left that could add them, and the proxies must not learn of a drill."""
+    """No member is left that could add the new servers, and proxies must not follow a drill."""
     run(f"setup main {THREE_HOSTS}")
 
     output = run("setup main D=10.0.0.4 --remove A --remove B --remove C").stdout
@@ -453,7 +443,6 @@ def test_replacing_all_servers_suggests_a_restore() -> None:
 
 
 def test_comments_in_the_list_of_proxies_stay() -> None:
-    """They survive a new proxy and a removal, also in a file that Windows has saved."""
     run(f"setup main {THREE_HOSTS} --proxy p=10.0.1.1 --proxy q=10.0.1.2")
     path = Path("main/proxies.toml")
     text = path.read_text().replace("[q]", "# The shop\n[q]")
@@ -466,7 +455,7 @@ def test_comments_in_the_list_of_proxies_stay() -> None:
 
 
 def test_an_edit_keeps_file_permissions() -> None:
-    """The operator may have closed it on purpose."""
+    """The operator may have restricted the permissions on purpose."""
     run(f"setup main {THREE_HOSTS}")
     Path("main/cluster.toml").chmod(0o640)
 

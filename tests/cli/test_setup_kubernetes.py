@@ -1,4 +1,10 @@
-"""A set-up for Kubernetes: its manifests fit each other, and the program."""
+"""
+Tests that the manifests of ``multipaxos setup --kubernetes`` match each other and the program.
+
+The command writes them into a deployment folder, here ``main``, for the namespace ``store``.
+``check_command`` asserts that a command line is valid. ``hold_version`` keeps the cluster from
+switching to a newer state machine version by itself.
+"""
 
 import re
 import shlex
@@ -28,19 +34,18 @@ def spec_of(kind: str) -> Any:
 def mount_secret(folder: str) -> Config:
     """Unpack the Secret in *folder*, as a pod sees it; return its configuration."""
     Path(folder).mkdir()
-    for name, text in yaml.safe_load(read_all_files()[f"main/{folder}/secret.yaml"])[
-        "data"
-    ].items():
+    secret = yaml.safe_load(read_all_files()[f"main/{folder}/secret.yaml"])
+    for name, text in secret["data"].items():
         Path(folder, name).write_bytes(b64decode(text))
         Path(folder, name).chmod(0o440)
     return load_config(f"{folder}/cluster.toml")
 
 
 def test_pods_are_secured_and_get_no_secret_of_the_operator() -> None:
-    """Their certificate has the names that clients in other namespaces use."""
     run(SETUP_COMMAND)
 
-    config, clients = mount_secret("pods"), mount_secret("clients")
+    config = mount_secret("pods")
+    clients = mount_secret("clients")
 
     assert {path.name for path in Path("pods").iterdir()} == {
         *("cluster.toml", "cluster.key", "users.toml", "ca.crt", "server.crt", "server.key"),
@@ -54,11 +59,12 @@ def test_pods_are_secured_and_get_no_secret_of_the_operator() -> None:
 
 
 def test_each_pod_is_a_server_of_the_configuration() -> None:
-    """Its name is the pod's, in the service that tells of pods before they are ready."""
     run(SETUP_COMMAND)
     run("setup main multipaxos-3=multipaxos-3.multipaxos.store.svc")
 
-    config, pods, service = mount_secret("pods"), spec_of("StatefulSet"), spec_of("Service")
+    config = mount_secret("pods")
+    pods = spec_of("StatefulSet")
+    service = spec_of("Service")
 
     (container,) = pods["template"]["spec"]["containers"]
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
@@ -74,29 +80,29 @@ def test_each_pod_is_a_server_of_the_configuration() -> None:
     assert {port["containerPort"] for port in container["ports"]} == PORTS
     assert {port["port"] for port in service["ports"]} == PORTS
     assert service["publishNotReadyAddresses"]
-    assert pods["podManagementPolicy"] == "Parallel", "founding takes all servers"
+    assert pods["podManagementPolicy"] == "Parallel", "bootstrapping needs all servers"
 
 
 def test_the_sidecar_runs_the_proxy_with_the_clients_files() -> None:
-    """They come from the Secret beside it."""
     run(SETUP_COMMAND)
 
     pod = yaml.safe_load(read_all_files()["main/clients/sidecar.yaml"])["spec"]["template"]["spec"]
 
-    (proxy,), (state, volume) = pod["initContainers"], pod["volumes"]
+    (proxy,) = pod["initContainers"]
+    state, volume = pod["volumes"]
     secret = yaml.safe_load(read_all_files()["main/clients/secret.yaml"])
     check_command(shlex.join(["multipaxos", *proxy["args"]]))
     assert f"--config={proxy['volumeMounts'][0]['mountPath']}/cluster.toml" in proxy["args"]
     assert volume["secret"]["secretName"] == secret["metadata"]["name"]
-    # Its root is read-only, so it needs a volume to write down which chain it uses.
+    # The proxy's root file system is read-only, so it needs a volume to record its current chain.
     assert {"name": state["name"], "mountPath": proxy["env"][0]["value"]} in proxy["volumeMounts"]
 
 
 @pytest.mark.slow
 def test_only_a_new_configuration_restarts_the_pods() -> None:
-    """Users and certificates change just the Secret."""
     run(SETUP_COMMAND)
-    first, config = spec_of("StatefulSet"), Path("main/cluster.toml")
+    first = spec_of("StatefulSet")
+    config = Path("main/cluster.toml")
 
     run("users main/users.toml remove app")
     run("setup main --renew")
@@ -126,16 +132,15 @@ def test_the_image_s_tag_is_not_part_of_its_name(image: str, fields: dict[str, s
 
 
 def test_the_files_that_the_manual_names_follow_the_operator_s_image() -> None:
-    """The operator's own file stays as it was edited."""
     run(SETUP_COMMAND)
     kustomization = Path("main/kustomization.yaml")
-    kustomization.write_text(text := kustomization.read_text().replace('newTag: "1"', "newTag: v2"))
+    text = kustomization.read_text().replace('newTag: "1"', "newTag: v2")
+    kustomization.write_text(text)
 
     run("setup main")
 
     assert kustomization.read_text() == text
-    assert {*re.findall(r"~/(main/[\w./]+)", (ROOT / "docs/kubernetes.md").read_text())} < {
-        *read_all_files()
-    }
+    documented = re.findall(r"~/(main/[\w./]+)", (ROOT / "docs/kubernetes.md").read_text())
+    assert set(documented) < set(read_all_files())
     for name in ("pods/restore.yaml", "clients/sidecar.yaml"):
         assert b'"example.org/mp:v2"' in read_all_files()[f"main/{name}"]

@@ -1,4 +1,10 @@
-"""The shell: how lines are cut into words, how results look, and what a pipe of commands does."""
+"""
+Tests ``multipaxos shell``, a REPL like redis-cli: tokenizing, output, hints and piped input.
+
+The fixtures are fake servers on localhost, named after their state machine: ``dictionary`` is the
+key-value store, ``register`` holds a single value, and ``first_register`` is the register of the
+first release, which has no keys. A state machine's ``forms`` declare its commands.
+"""
 
 import doctest
 import json
@@ -33,15 +39,14 @@ UNCLOSED_QUOTE_ERROR = (
 
 @pytest.mark.parametrize("module", [result_formatting, prompt, tokenizer])
 def test_examples_in_docstrings_hold(module: ModuleType) -> None:
-    """Every example is run as it stands."""
     assert doctest.testmod(module).failed == 0
 
 
-# -- words -----------------------------------------------------------------------------------------
+# -- tokenizing ------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    "line, words",
+    "line, arguments",
     [
         ("", []),
         ("  get \t k \n", ["get", "k"]),
@@ -53,13 +58,12 @@ def test_examples_in_docstrings_hold(module: ModuleType) -> None:
         ("a\u00a0b", ["a\u00a0b"]),
     ],
 )
-def test_a_line_is_split_into_arguments(line: str, words: list[str]) -> None:
-    """Blanks separate words; quotes keep them together."""
-    assert split_line(line) == words
+def test_a_line_is_split_into_arguments(line: str, arguments: list[str]) -> None:
+    assert split_line(line) == arguments
 
 
 @pytest.mark.parametrize(
-    "line, sentence",
+    "line, message",
     [
         (
             "set k it's",
@@ -75,17 +79,15 @@ def test_a_line_is_split_into_arguments(line: str, words: list[str]) -> None:
         (r'set k "\U00110000"', r"Unknown escape \U00110000 in"),
     ],
 )
-def test_invalid_quoting_is_refused(line: str, sentence: str) -> None:
-    """The sentence says what to write instead."""
+def test_invalid_quoting_is_refused(line: str, message: str) -> None:
     with pytest.raises(BadInputError) as refused:
         split_line(line)
 
-    assert sentence in str(refused.value)
+    assert message in str(refused.value)
 
 
 @given(st.lists(st.text(st.characters(exclude_categories=["Cs"]))))
 def test_quoted_output_can_be_typed_back(texts: list[str]) -> None:
-    """Every text in quotes, as a result is shown, is one word, and reads as itself."""
     quoted = " ".join(map(quote_string, texts))
 
     assert split_line(quoted) == texts
@@ -96,7 +98,6 @@ def test_quoted_output_can_be_typed_back(texts: list[str]) -> None:
 
 
 def test_each_kind_of_result_looks_different() -> None:
-    """A number and its digits, an empty string and nil, success and failure all differ."""
     lines = [
         result_lines(result) for result in (True, False, None, 3, "3", "", (), Failure("ERR no"))
     ]
@@ -114,7 +115,6 @@ def test_each_kind_of_result_looks_different() -> None:
 
 
 def test_list_numbers_are_aligned() -> None:
-    """A long list, and lists in it, stay readable."""
     assert result_lines((*"abcdefghi", ("x", "y")))[8:] == [
         ' 9) "i"',
         '10) 1) "x"',
@@ -123,7 +123,6 @@ def test_list_numbers_are_aligned() -> None:
 
 
 def test_hints_name_what_is_wrong() -> None:
-    """How a command is written is told where that helps, and only there."""
     usages = {"SET": SET_USAGE}
 
     assert usage_hint("SET", classify_error("syntax error"), usages) == f" Usage: {SET_USAGE}"
@@ -136,16 +135,15 @@ def test_hints_name_what_is_wrong() -> None:
 
 
 @pytest.mark.parametrize(
-    "words, rest",
+    "arguments, rest",
     [
         (["set"], "key value [NX | XX] [GET]"),
         (["set", "k", "v"], "[NX | XX] [GET]"),
         (["set", "k", "v", "NX"], "[NX | XX] [GET]"),
     ],
 )
-def test_the_hint_shows_the_remaining_arguments(words: list[str], rest: str) -> None:
-    """Required ones disappear as they are typed; optional ones stay."""
-    assert remaining_usage(SET_USAGE, words) == rest
+def test_the_hint_shows_the_remaining_arguments(arguments: list[str], rest: str) -> None:
+    assert remaining_usage(SET_USAGE, arguments) == rest
     assert remaining_usage("GET", ["get"]) == ""
 
 
@@ -161,7 +159,6 @@ def test_the_hint_shows_the_remaining_arguments(words: list[str], rest: str) -> 
     ],
 )
 def test_command_names_are_completed(typed: str, names: list[str]) -> None:
-    """Only the first word, in any case, and the word after help."""
     completer = NameCompleter({"SET": SET_USAGE, "status": "status", "help": "help [command]"})
 
     completions = list(completer.get_completions(Document(typed), CompleteEvent()))
@@ -180,7 +177,6 @@ def run(cluster: LoopbackCluster, lines: str | bytes, *options: str) -> Result:
 
 
 def test_a_pipe_has_no_prompt(dictionary: LoopbackCluster) -> None:
-    """Each line is a command, and its result says in which link it is."""
     result = run(dictionary, 'set k "two words"\n\nget k\nMGET k no\nhelp get\nquit\nget k\n')
 
     assert result.stdout == (
@@ -191,7 +187,6 @@ def test_a_pipe_has_no_prompt(dictionary: LoopbackCluster) -> None:
 
 
 def test_a_failure_names_its_line_and_later_lines_still_run(dictionary: LoopbackCluster) -> None:
-    """The exit code is that of the first one that failed."""
     lines = b"cas k a b\nfly\nset k 'v\nincr\nhelp fly\nstatus now\nget k \xff\nset k v\n"
 
     result = run(dictionary, lines)
@@ -221,7 +216,6 @@ def test_an_unknown_outcome_stops_the_remaining_lines(register: LoopbackCluster)
 
 
 def test_a_pipe_can_give_json(dictionary: LoopbackCluster) -> None:
-    """An object a line, for results and for errors."""
     result = run(dictionary, "mset a 1 b 2\nmget a b c\nfly\n", "--json")
 
     assert [json.loads(line) for line in result.stdout.splitlines()] == [
@@ -236,7 +230,6 @@ def test_a_pipe_can_give_json(dictionary: LoopbackCluster) -> None:
 def test_help_names_all_commands(
     register: LoopbackCluster, first_register: LoopbackCluster
 ) -> None:
-    """Those of the state machine, as the servers say it, and the shell's own."""
     assert run(register, "help\n").stdout.splitlines() == [
         *(form.usage for form in Register.forms.values()),
         "help [command]",

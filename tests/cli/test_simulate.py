@@ -1,4 +1,17 @@
-"""``multipaxos simulate``: what it prints, what it refuses, and what a disaster looks like."""
+"""
+Tests ``multipaxos simulate``: its output, its input errors, and its reports of violations.
+
+The command runs a cluster in a deterministic simulation with random faults, and checks numbered
+invariants such as "I9 AppliedOnce". A campaign (``--runs``) is many runs, derived from one template
+plan (``pattern``). A failing run is shrunk, drawn, and printed as a command that reproduces it with
+``--keep-faults``, ``--keep-requests`` and ``--switch-off``.
+
+``--bug`` injects a named, deliberate bug. ``--faults`` sets the fault level: none, calm, rough or
+cruel. ``--focus`` selects a fault profile, ``--variety`` seeds the random settings of swarm
+testing, and ``--founded`` skips the bootstrap. ``--with`` and ``--without`` select strategies, the
+mixins that make up the protocol. In diagrams, ``2.A`` is round 2 of server A, and a "life" is a
+server's incarnation.
+"""
 
 import json
 import re
@@ -39,7 +52,6 @@ def rerun_arguments(result: Result) -> list[str]:
 
 @pytest.mark.slow
 def test_a_run_prints_its_fault_rates_and_then_its_results() -> None:
-    """Then come the counts, and all of it fits a narrow screen."""
     result = simulate("--seed", "7", "--master")
 
     assert result.exit_code == 0
@@ -55,7 +67,6 @@ def test_a_run_prints_its_fault_rates_and_then_its_results() -> None:
 
 @pytest.mark.slow
 def test_a_dictionary_trace_passes_the_conformance_check(tmp_path: Path) -> None:
-    """The trace names the state machine, and how many clients it remembers."""
     trace = tmp_path / "run.ndjson"
 
     run = simulate("--seed", "6", "--state", "dictionary", "--sessions", "2", "--trace", trace)
@@ -63,14 +74,12 @@ def test_a_dictionary_trace_passes_the_conformance_check(tmp_path: Path) -> None
     assert run.exit_code == 0
     assert "state: dictionary" in run.output.splitlines()[0]
     conformance = CliRunner().invoke(main, ["conform", str(trace)])
-    assert (conformance.exit_code, "I11 Linearizable          holds" in conformance.output) == (
-        0,
-        True,
-    )
+    assert conformance.exit_code == 0
+    assert "I11 Linearizable          holds" in conformance.output
 
 
 def test_a_custom_state_machine_is_simulated() -> None:
-    """Commands are drawn from its forms, in a campaign or a single run."""
+    """``Bids`` is an auction, and ``Mute`` refuses every command."""
     name = "tests.simulation.machines:Bids"
 
     assert simulate("--seed", "1", "--state", name, "--seconds", "5").exit_code == 0
@@ -81,7 +90,7 @@ def test_a_custom_state_machine_is_simulated() -> None:
 
 @pytest.mark.parametrize("options", [(), ("--runs", "2", "--jobs", "1")])
 def test_an_error_in_a_custom_state_machine_is_shown_once(options: tuple[str, ...]) -> None:
-    """The command fails alike on all servers, so no invariant would reveal the mistake."""
+    """``Careless`` raises the same error on all servers, so no invariant would reveal it."""
     name = "tests.simulation.machines:Careless"
 
     result = simulate("--seed", "1", "--state", name, "--seconds", "5", *options)
@@ -104,7 +113,6 @@ def test_slow_shrinking_reports_progress(monkeypatch: pytest.MonkeyPatch) -> Non
 
 @pytest.mark.slow
 def test_a_session_expiry_bug_is_found_and_reproduced(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The command that reproduces it includes the session limit and the state machine."""
     monkeypatch.setattr(simulate_run, "Shrinker", partial(Shrinker, attempts_max=20))
 
     result = simulate(
@@ -122,7 +130,6 @@ def test_a_session_expiry_bug_is_found_and_reproduced(monkeypatch: pytest.Monkey
 
 @pytest.mark.slow
 def test_the_same_seed_gives_the_same_output_and_another_does_not() -> None:
-    """Nothing that is printed depends on the machine or the moment."""
     first, again, other = (simulate("--seed", seed) for seed in ("3", "3", "4"))
 
     assert first.output == again.output
@@ -130,7 +137,6 @@ def test_the_same_seed_gives_the_same_output_and_another_does_not() -> None:
 
 
 def test_a_generated_seed_is_printed_and_reproduces_the_run() -> None:
-    """The seed that is printed first is all that one needs."""
     unseeded = simulate("--seconds", "5")
     match = re.match(r"seed (\d+):", unseeded.output)
 
@@ -139,7 +145,7 @@ def test_a_generated_seed_is_printed_and_reproduces_the_run() -> None:
 
 
 def test_a_run_without_the_resolution_strategy_requires_no_replies() -> None:
-    """Nothing can be chosen, and the output says that answers were not required."""
+    """The resolution strategy drives the Paxos rounds, so nothing can be chosen without it."""
     result = simulate("--seed", "1", "--without", "resolution", "--seconds", "10")
 
     assert result.exit_code == 0
@@ -148,7 +154,6 @@ def test_a_run_without_the_resolution_strategy_requires_no_replies() -> None:
 
 @pytest.mark.parametrize("storage", ["simulated", "json"])
 def test_every_storage_survives_the_highest_fault_level(storage: str) -> None:
-    """The record and the real server's code on a simulated file system: both keep what counts."""
     result = simulate("--seed", "2", "--faults", "cruel", "--storage", storage)
 
     assert result.exit_code == 0
@@ -157,7 +162,6 @@ def test_every_storage_survives_the_highest_fault_level(storage: str) -> None:
 
 @pytest.mark.slow
 def test_a_trace_is_written_and_is_the_same_for_the_same_seed(tmp_path: Path) -> None:
-    """The trace says which command makes it; the same command replaces it by the same."""
     path, other = tmp_path / "run.ndjson", tmp_path / "other.ndjson"
 
     for target in (path, path, other):
@@ -171,7 +175,7 @@ def test_a_trace_is_written_and_is_the_same_for_the_same_seed(tmp_path: Path) ->
 
 
 def test_an_unrelated_file_is_not_overwritten_by_the_trace(tmp_path: Path) -> None:
-    """Only a simulation's trace is, because a run can make it again."""
+    """Only a simulation's trace may be overwritten, because it can be reproduced."""
     for text in ("my diary\n", '{"kind": "trace", "engine": "server"}\n', "[]\n", "7\n"):
         path = tmp_path / "file"
         path.write_text(text)
@@ -185,19 +189,17 @@ def test_an_unrelated_file_is_not_overwritten_by_the_trace(tmp_path: Path) -> No
 
 @pytest.mark.usefixtures("search_gives_up")
 def test_an_undecided_linearizability_check_is_reported() -> None:
-    """The search for an order gave up: that is no violation, and no proof either."""
     result = simulate("--seed", "7", "--seconds", "5")
 
     assert result.exit_code == 0
     assert "I11 Linearizable is unknown: cannot tell whether" in " ".join(result.output.split())
 
 
-# -- a disaster ------------------------------------------------------------------------------------
+# -- a violation -----------------------------------------------------------------------------------
 
 
 @pytest.mark.slow
 def test_a_violation_is_explained_drawn_and_reproducible() -> None:
-    """The invariant, the explanation, the smallest run as a diagram, the one command; exit 1."""
     result = simulate(
         "--bug", "own-value", "--seed", "1", "--runs", "200", "--seconds", "4", "--jobs", "1"
     )
@@ -348,7 +350,6 @@ def test_a_violation_is_explained_drawn_and_reproducible() -> None:
 def test_a_counterexample_shows_the_violating_steps_and_little_else(
     command: str, shown: tuple[str, ...], left_out: str
 ) -> None:
-    """It names the facts in conflict, and draws the steps that have made them."""
     report = " ".join(simulate(*command.split()).stdout.split()).partition("The smallest run")[2]
 
     assert [phrase for phrase in shown if phrase not in report] == []
@@ -357,7 +358,6 @@ def test_a_counterexample_shows_the_violating_steps_and_little_else(
 
 
 def test_the_trace_of_a_violation_can_be_drawn(tmp_path: Path) -> None:
-    """What led to a violation can be looked at event by event."""
     path = tmp_path / "disaster.ndjson"
 
     result = simulate("--bug", "saved-after-sent", "--seed", "1", "--trace", path)
@@ -379,7 +379,6 @@ def test_the_search_for_a_rare_bug_begins_with_a_seed_that_shows_it(
 
 @pytest.mark.slow
 def test_a_bug_that_needs_masters_gets_them() -> None:
-    """A lease bug shows only with leases, so the option is implied."""
     result = simulate("--bug", "lease-guards-the-log")
 
     assert BUGS["lease-guards-the-log"].master
@@ -390,7 +389,6 @@ def test_a_bug_that_needs_masters_gets_them() -> None:
 def test_a_bug_brings_its_own_plan_unless_options_override_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Each option replaces only its own part of the plan."""
     bug_plan: dict[str, int | float | str | bool | tuple[str, ...]] = {
         "clients": 9,
         "storage": "json",
@@ -416,7 +414,7 @@ def test_a_bug_brings_its_own_plan_unless_options_override_it(
 
 
 def test_a_bug_that_breaks_nothing_in_a_run_is_reported() -> None:
-    """Without faults, a restart bug cannot show. The output says how to search further."""
+    """Without faults no server restarts, so this bug has no effect."""
     result = simulate("--bug", "forgotten-promise", "--seed", "1", "--faults", "none")
 
     assert result.exit_code == 0
@@ -428,7 +426,6 @@ def test_a_bug_that_breaks_nothing_in_a_run_is_reported() -> None:
 
 @pytest.mark.slow
 def test_a_campaign_ends_with_a_table() -> None:
-    """Each level, each combination, and the sum of all; then what happened sometimes."""
     result = simulate("--runs", "28", "--seconds", "4", "--seed", "9", "--jobs", "1")
 
     assert result.exit_code == 0
@@ -446,8 +443,6 @@ def test_a_campaign_ends_with_a_table() -> None:
 
 @pytest.mark.slow
 def test_a_campaign_is_reproducible() -> None:
-    """The table is the same; only the speed differs."""
-
     def table() -> str:
         output = simulate("--runs", "8", "--seconds", "4", "--seed", "9", "--jobs", "1").output
         speed = re.compile(r"^[^\n]+ were simulated in .*?second\.$", re.MULTILINE | re.DOTALL)
@@ -458,7 +453,6 @@ def test_a_campaign_is_reproducible() -> None:
 
 @pytest.mark.slow
 def test_options_hold_in_every_run_of_a_campaign() -> None:
-    """A value fixed on the command line is not varied."""
     result = simulate(
         *("--runs", "6", "--seconds", "2", "--seed", "1", "--jobs", "1"),
         *("--faults", "calm", "--master", "--servers", "4", "--rate", "2.5"),
@@ -474,7 +468,6 @@ def test_options_hold_in_every_run_of_a_campaign() -> None:
 
 @pytest.mark.slow
 def test_a_large_campaign_fails_without_full_coverage(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Many runs without a takeover have tested too little: exit code 1."""
     monkeypatch.setattr(
         "multipaxos.instruments.simulation.campaigns.campaign.COVERAGE_CHECK_RUNS_MIN", 20
     )
@@ -490,7 +483,6 @@ def test_a_large_campaign_fails_without_full_coverage(monkeypatch: pytest.Monkey
 
 
 def test_a_campaign_stops_at_its_first_violation() -> None:
-    """Which run it was, what broke, the diagram and the command; exit 1."""
     result = simulate("--runs", "50", "--seed", "1", "--jobs", "1", "--bug", "saved-after-sent")
 
     assert result.exit_code == 1
@@ -500,11 +492,12 @@ def test_a_campaign_stops_at_its_first_violation() -> None:
 
 
 @pytest.mark.usefixtures("search_gives_up")
-@pytest.mark.parametrize("is_kept", [False, True])
-def test_a_campaign_counts_the_runs_whose_search_gave_up(tmp_path: Path, is_kept: bool) -> None:
-    """Also where its findings are kept in a folder."""
+@pytest.mark.parametrize("saves_results", [False, True])
+def test_a_campaign_counts_the_runs_whose_search_gave_up(
+    tmp_path: Path, saves_results: bool
+) -> None:
     plan = ["--runs", "2", "--jobs", "1", "--seconds", "5", "--rate", "2", "--seed", "1"]
-    options = ["--keep", str(tmp_path / "campaign")] if is_kept else []
+    options = ["--keep", str(tmp_path / "campaign")] if saves_results else []
 
     result = simulate(*plan, *options)
 
@@ -517,7 +510,7 @@ def test_a_campaign_counts_the_runs_whose_search_gave_up(tmp_path: Path, is_kept
 
 
 @pytest.mark.parametrize(
-    "arguments, sentence",
+    "arguments, message",
     [
         (["--bug", "luck"], "luck"),
         (["--servers", "0"], "number from 1 to 9"),
@@ -557,17 +550,15 @@ def test_a_campaign_counts_the_runs_whose_search_gave_up(tmp_path: Path, is_kept
         (["--dask", "h:1"], "give --runs, too"),
     ],
 )
-def test_bad_input_gets_a_clear_error(arguments: list[str], sentence: str) -> None:
-    """Exit code 2, and what is wrong; nothing is run."""
+def test_bad_input_gets_a_clear_error(arguments: list[str], message: str) -> None:
     result = simulate(*arguments)
 
-    assert sentence.lower() in result.output.lower()
+    assert message.lower() in result.output.lower()
     assert result.exit_code == 2
     assert isinstance(result.exception, SystemExit)
 
 
 def test_a_bug_that_simulation_cannot_find_is_refused() -> None:
-    """Where simulation cannot find a mistake, it says so instead of searching for ever."""
     unsimulated = [bug for bug in BUGS.values() if bug.not_simulated]
     for bug in unsimulated:
         result = simulate("--bug", bug.name)
@@ -576,7 +567,6 @@ def test_a_bug_that_simulation_cannot_find_is_refused() -> None:
 
 
 def test_missing_dask_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the extra: a sentence that says what to install."""
     monkeypatch.setitem(sys.modules, "distributed", None)
 
     result = simulate("--runs", "5", "--dask", "127.0.0.1:8786")
@@ -588,7 +578,7 @@ def test_missing_dask_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("state", ["register", "dictionary"])
 def test_a_run_warns_if_its_fault_profile_gets_no_redis_clients(state: str) -> None:
-    """Otherwise it would seem to have tested the service."""
+    """Otherwise the run would seem to have tested the Redis interface."""
     result = simulate("--focus", "service", "--state", state, "--seconds", "0.1", "--seed", "1")
 
     assert result.exit_code == 0

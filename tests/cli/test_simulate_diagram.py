@@ -1,4 +1,10 @@
-"""The diagram of a run that breaks an invariant."""
+"""
+Tests the message sequence diagram that ``multipaxos simulate`` draws for a violated invariant.
+
+Each test simulates a fault-free run of a bootstrapped (``founded``) cluster, and appends a made-up
+violation to its trace. ``PROMISE_KEPT`` (number I3) and ``HARMLESS_COPY`` are just two examples of
+invariants.
+"""
 
 import pickle
 
@@ -10,7 +16,7 @@ from multipaxos.instruments.simulation.plan import RunPlan
 
 
 def test_a_violation_at_a_link_without_any_traced_step_is_drawn() -> None:
-    """A strategy of somebody's own may break a rule with its first step on a link."""
+    """A user's protocol extension may violate an invariant with its first step on a link."""
     plan = RunPlan(seed=1, seconds=1, faults="none", founded=True, traced=True)
     run = build_run(plan)
     run.play()
@@ -27,7 +33,6 @@ def test_a_violation_at_a_link_without_any_traced_step_is_drawn() -> None:
 
 
 def test_a_long_reason_for_a_halt_takes_few_rows_whatever_its_punctuation() -> None:
-    """Only its length decides where it is cut."""
     plan = RunPlan(seed=1, seconds=1, faults="none", founded=True, traced=True)
     run = build_run(plan)
     run.play()

@@ -1,4 +1,12 @@
-"""How ``multipaxos status`` looks, on screens of every width."""
+"""
+Tests the table, the alarms and the JSON output of ``multipaxos status``.
+
+The input is each server's status reply, or the error from requesting it. In a status, ``state``
+names the state machine, ``rules`` are the replicated settings (such as both phases' quorum sizes),
+``hears`` lists the reachable peers, and ``users`` is a digest of the users file. A "respected"
+lease is another server's lease, and "no memory" means no stored state yet. ``2.A`` is round 2 of
+server A. After a recovery, a successor chain such as ``9c61.2`` replaces the chain ``9c61``.
+"""
 
 from pathlib import Path
 from typing import Any
@@ -40,19 +48,19 @@ WRONG_CLUSTER = OtherServerError(
 
 
 def status_lines(width: int, **responses: dict[str, Any] | ClientError) -> list[str]:
-    """Return the lines for servers of these names."""
+    """Return the output lines for the *responses*, which are keyed by server name."""
     return [line.plain for line in format_statuses(responses, width)]
 
 
 def test_servers_on_different_chains_are_an_alarm() -> None:
-    """Each may have a master, and look healthy by itself."""
+    """Each chain may have a master, and look healthy by itself."""
     lines = status_lines(100, A={**SERVING, "chain": "07be"}, B=SERVING, C=SERVING)
 
     assert lines[-1] == "The servers keep different chains: 07be at A; 9c61 at B, C."
 
 
 def test_an_obsolete_chain_is_reported_even_if_its_successor_is_unreachable(tmp_path: Path) -> None:
-    """The set-up knows of the recovery. So does a server of the successor, of any release."""
+    """Either the file ``cluster.chain`` or a server of the successor reveals the recovery."""
     (tmp_path / "cluster.chain").write_text(
         encode_successor(SuccessorChain("9c61.2", "9c61", 10**15))
     )
@@ -71,7 +79,7 @@ def test_an_obsolete_chain_is_reported_even_if_its_successor_is_unreachable(tmp_
 
 
 def test_differing_users_are_an_alarm_and_non_members_are_named() -> None:
-    """A revoked user may get in at either."""
+    """Either condition may let a revoked user log in."""
     non_members = [{"uid": "C", "host": "10.0.0.3"}]
     responses = {uid: {**SERVING, "users": uid, "outsiders": non_members} for uid in "AB"}
 
@@ -83,7 +91,6 @@ def test_differing_users_are_an_alarm_and_non_members_are_named() -> None:
 
 
 def test_table_fits_80_columns() -> None:
-    """Of servers that serve, all fits into 80 columns but the end of a long value."""
     lines = status_lines(80, A=SERVING, B=SERVING, C=DEAD)
 
     assert lines[0].split()[:4] == ["server", "state", "link", "register"]
@@ -94,7 +101,6 @@ def test_table_fits_80_columns() -> None:
 
 @pytest.mark.parametrize("width", [160, 200])
 def test_a_value_uses_the_available_width(width: int) -> None:
-    """It is not cut if it fits."""
     lines = status_lines(width, A=SERVING, B={**SERVING, "value": "x" * 500})
 
     assert '"the quick brown fox jumps over the lazy dog"' in lines[1]
@@ -103,7 +109,6 @@ def test_a_value_uses_the_available_width(width: int) -> None:
 
 @pytest.mark.parametrize("width", [40, 60])
 def test_narrow_screen_gets_paragraphs(width: int) -> None:
-    """On a narrow screen each server has some lines, none of them cut but for the value."""
     lines = status_lines(width, A=SERVING, B=WITHOUT_STATE, C=WRONG_CLUSTER)
 
     assert all(len(line) <= width for line in lines)
@@ -117,12 +122,10 @@ def test_narrow_screen_gets_paragraphs(width: int) -> None:
 
 
 def test_the_long_phase_of_an_empty_server_is_not_truncated() -> None:
-    """A long state leaves no room for a table on 80 columns: nothing is cut there."""
     assert "A  no memory: waiting for B, C" in status_lines(80, A=WITHOUT_STATE)
 
 
 def test_a_dictionary_is_shown_as_a_key_count() -> None:
-    """The column is named after the state machine, and the count has no quotes."""
     keys = {**SERVING, "state": "dictionary", "value": "3 keys"}
 
     assert status_lines(80, A=keys)[0].split()[3] == "dictionary"
@@ -132,12 +135,10 @@ def test_a_dictionary_is_shown_as_a_key_count() -> None:
 
 
 def test_unreachable_servers_are_listed_without_a_table() -> None:
-    """Without any answer there are no columns, but the reasons."""
     assert status_lines(80, A=DEAD) == ["A       not reachable: 127.0.0.1:7003: Connection refused"]
 
 
 def voting_member(uid: str) -> dict[str, Any]:
-    """Return a member that votes."""
     return {"uid": uid, "votes": True, "client": None}
 
 
@@ -149,12 +150,10 @@ HEALTHY_MEMBER: dict[str, Any] = {
 
 
 def test_a_healthy_cluster_has_no_alarm() -> None:
-    """Nothing stands below the table."""
     assert len(status_lines(80, A=HEALTHY_MEMBER, B=HEALTHY_MEMBER, C=HEALTHY_MEMBER)) == 4
 
 
 def test_differing_users_files_are_a_warning() -> None:
-    """A server without users differs, too."""
     new = {**HEALTHY_MEMBER, "users": "0a1b2c3d"}
 
     *_, warning = status_lines(200, A=new, B=HEALTHY_MEMBER, C=new)
@@ -164,16 +163,14 @@ def test_differing_users_files_are_a_warning() -> None:
 
 
 def test_querying_one_server_raises_no_alarm_about_the_others() -> None:
-    """Their state is unknown."""
     assert len(status_lines(80, A=HEALTHY_MEMBER)) == 2
 
 
-@pytest.mark.parametrize("gone", [DEAD, {**HEALTHY_MEMBER, "phase": "joining"}])
+@pytest.mark.parametrize("third_response", [DEAD, {**HEALTHY_MEMBER, "phase": "joining"}])
 def test_tolerating_no_further_failure_is_an_alarm(
-    gone: dict[str, Any] | ClientError,
+    third_response: dict[str, Any] | ClientError,
 ) -> None:
-    """Also where the third one runs, but does not vote yet."""
-    lines = status_lines(120, A=HEALTHY_MEMBER, B=HEALTHY_MEMBER, C=gone)
+    lines = status_lines(120, A=HEALTHY_MEMBER, B=HEALTHY_MEMBER, C=third_response)
 
     assert lines[4:] == [
         "One more failure, and nothing can be decided: 2 of A, B, C must take part, and C does not."
@@ -187,13 +184,11 @@ def test_tolerating_no_further_failure_is_an_alarm(
 def test_only_servers_with_state_count_toward_the_quorum(
     others: tuple[Any, Any], is_enough: bool
 ) -> None:
-    """A server that answers but has no state does not count, and neither does a new cluster."""
     assert has_quorum({"A": HEALTHY_MEMBER, "B": others[0], "C": others[1]}) is is_enough
     assert not has_quorum({"A": WITHOUT_STATE, "B": WITHOUT_STATE, "C": DEAD})
 
 
 def test_a_lost_quorum_is_an_alarm() -> None:
-    """A server that was cut off says so itself."""
     cut_off = {
         **HEALTHY_MEMBER,
         "alarms": {"MultipaxosServerMissing": "does not take part: it is alone"},
@@ -212,7 +207,7 @@ AUTH_FAILED = AuthenticationError("the password is wrong")
 
 
 def test_an_inaccessible_server_counts_toward_the_quorum_if_a_peer_reaches_it() -> None:
-    """Halfway through a change of password, the cluster works."""
+    """Logins fail halfway through a password change, although the cluster works."""
     connected_peer = {**HEALTHY_MEMBER, "hears": ["A", "B", "C"]}
 
     lines = status_lines(120, A=connected_peer, B=AUTH_FAILED, C=DEAD)
@@ -222,13 +217,12 @@ def test_an_inaccessible_server_counts_toward_the_quorum_if_a_peer_reaches_it() 
         f"C       takes part (heard by A), but cannot be asked: {DEAD}",
     ]
     assert has_quorum({"A": connected_peer, "B": AUTH_FAILED, "C": DEAD}) is True
-    assert statuses_as_json({"A": connected_peer, "B": AUTH_FAILED, "C": DEAD})["B"][
-        "heard_by"
-    ] == ["A"]
+    report = statuses_as_json({"A": connected_peer, "B": AUTH_FAILED, "C": DEAD})
+    assert report["B"]["heard_by"] == ["A"]
 
 
 def test_quorum_is_unknown_if_servers_refuse_login_and_no_peer_reaches_them() -> None:
-    """They may be a majority on the other side of a partition."""
+    """The refusing servers may form a majority on the other side of a partition."""
     isolated = {**HEALTHY_MEMBER, "hears": ["A"]}
 
     lines = status_lines(120, A=isolated, B=AUTH_FAILED, C=AUTH_FAILED)
@@ -242,11 +236,12 @@ def test_quorum_is_unknown_if_servers_refuse_login_and_no_peer_reaches_them() ->
 
 
 def test_releases_and_an_unfinished_upgrade_are_shown() -> None:
-    """An earlier release does not tell its number, but its machine gives it away."""
+    """An old server does not report its release, but its state machine version implies it."""
     old = {**HEALTHY_MEMBER, "machine_version": 4, "rules": {"machine_version": 4}}
     new = {**old, "machine_version": 5, "release": "0.5.0", "holds_version": True}
 
-    wide, narrow = status_lines(120, A=new, B=old, C=old), status_lines(80, A=new, B=old, C=old)
+    wide = status_lines(120, A=new, B=old, C=old)
+    narrow = status_lines(80, A=new, B=old, C=old)
 
     assert [line.split()[-1] for line in wide[:4]] == ["release", "0.5.0", "0.4.0", "0.4.0"]
     assert narrow[4:] == [
@@ -256,17 +251,15 @@ def test_releases_and_an_unfinished_upgrade_are_shown() -> None:
 
 
 def test_alarms_use_the_quorum_sizes_of_the_chain() -> None:
-    """If all must promise, one failure stops the cluster."""
     strict = {**HEALTHY_MEMBER, "rules": {"promise_size": 3, "accept_size": 1}}
 
-    assert status_lines(80, A=strict, B=strict, C=DEAD)[4].startswith(
-        "Nothing can be decided: 3 of"
-    )
+    lines = status_lines(80, A=strict, B=strict, C=DEAD)
+
+    assert lines[4].startswith("Nothing can be decided: 3 of")
     assert len(status_lines(80, A=strict, B=strict, C=strict)) == 4
 
 
 def test_json_lists_each_alarm_by_name() -> None:
-    """Cluster alarms appear under every server that answered."""
     full = {**HEALTHY_MEMBER, "alarms": {"MultipaxosDiskNearlyFull": "has 0.1 GB of disk left"}}
 
     report = statuses_as_json({"A": full, "B": HEALTHY_MEMBER, "C": DEAD})
@@ -278,7 +271,7 @@ def test_json_lists_each_alarm_by_name() -> None:
 
 @pytest.mark.parametrize("width", [40, 120])
 def test_servers_with_fault_injection_are_named(width: int) -> None:
-    """A cluster started for the lab must not be mistaken for a reliable one."""
+    """A cluster started for the lab, a teaching tool, must not be mistaken for a reliable one."""
     faults = {"blocked": [], "loss": 0.0, "delay_seconds": 0.0}
 
     lines = status_lines(

@@ -1,4 +1,15 @@
-"""``--with`` and ``--without``: every command that runs servers takes them, and means the same."""
+"""
+Tests that ``--with`` and ``--without`` work the same in every command that runs servers.
+
+They add and remove strategies: the mixins that make up the protocol. Lowercase names, such as
+``thrifty``, ``replay`` and ``express``, are built-in strategies, and ``module:Class`` is a user's.
+``--plain`` leaves out the optimizations. Among the test strategies, ``Favourite`` and ``Backwards``
+change which server proposes, ``Elective`` needs a master, ``Hoarder`` keeps an object that cannot
+be copied, and ``Gambling`` makes random decisions.
+
+``simulate`` runs a cluster under random faults (a campaign is many runs), ``explore`` is the model
+checker, ``conform`` checks a trace, and ``lab`` shows a run as a web page.
+"""
 
 import shlex
 import sys
@@ -38,7 +49,6 @@ def state_counts(result: Result) -> list[str]:
 def test_a_strategy_loads_from_the_current_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nothing has to be installed, and nothing in this package is touched."""
     (tmp_path / "file_of_mine.py").write_text(STRATEGY_SOURCE, encoding="utf-8")
     monkeypatch.chdir(tmp_path)
 
@@ -51,7 +61,6 @@ def test_a_strategy_loads_from_the_current_folder(
 def test_a_script_finds_a_strategy_in_the_current_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As the option --with does."""
     (tmp_path / "file_of_a_script.py").write_text(STRATEGY_SOURCE, encoding="utf-8")
     (tmp_path / "run.txt").write_text("with file_of_a_script:Mine\npropose A x\n", encoding="utf-8")
     monkeypatch.chdir(tmp_path)
@@ -68,7 +77,6 @@ def test_a_strategy_that_needs_a_master_is_simulated_with_masters() -> None:
 
 
 def test_a_simulation_is_repeated_with_its_strategies(tmp_path: Path) -> None:
-    """Also the smallest run that breaks a rule; and its trace tells which ones there were."""
     trace = tmp_path / "run.ndjson"
     options = ("--with", f"{CUSTOM_MODULE}:Favourite", "--without", "replay")
 
@@ -84,7 +92,6 @@ def test_a_simulation_is_repeated_with_its_strategies(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_campaign_keeps_the_dependencies_of_an_added_strategy() -> None:
-    """Its stacks keep what an added strategy needs."""
     campaign = ("--runs", "24", "--seconds", "1", "--jobs", "1", "--seed", "1")
 
     result = run("simulate", *campaign, "--with", "fixed-order")
@@ -95,7 +102,6 @@ def test_a_campaign_keeps_the_dependencies_of_an_added_strategy() -> None:
 
 
 def test_swarm_configs_keep_the_dependencies_of_an_added_strategy() -> None:
-    """Whatever else it lacks."""
     strategies = strategy_names(master=True, extra=("fixed-order",))
     configs = [random_swarm_config(number, "ABC", strategies) for number in range(100)]
 
@@ -105,39 +111,36 @@ def test_swarm_configs_keep_the_dependencies_of_an_added_strategy() -> None:
 
 
 def test_explore_uses_an_added_strategy() -> None:
-    """The number of states differs."""
     small = ("explore", "--model", "chain", "--links", "1", "--writes", "2")
 
-    default, custom = run(*small), run(*small, "--with", f"{CUSTOM_MODULE}:Backwards")
+    default = run(*small)
+    custom = run(*small, "--with", f"{CUSTOM_MODULE}:Backwards")
 
     assert (default.exit_code, custom.exit_code) == (0, 0)
     assert "Complete: no invariant breaks" in custom.output
-    assert f"kept by the real servers with {CUSTOM_MODULE}:Backwards" in " ".join(
-        custom.output.split()
-    )
+    output = " ".join(custom.output.split())
+    assert f"kept by the real servers with {CUSTOM_MODULE}:Backwards" in output
     assert state_counts(default) != state_counts(custom)
 
 
 @pytest.mark.parametrize(
-    "name, sentence",
+    "name, message",
     [
         ("Hoarder", "The explorer cannot compare objects of type object: servers may keep"),
         ("Hoarder", "(attribute '"),
         ("Gambling", "The explorer supports randomness only in timer delays"),
     ],
 )
-def test_a_strategy_that_cannot_be_explored_is_refused(name: str, sentence: str) -> None:
-    """The error tells its author what to do instead."""
+def test_a_strategy_that_cannot_be_explored_is_refused(name: str, message: str) -> None:
     result = run("explore", "--model", "chain", "--links", "1", "--with", f"{CUSTOM_MODULE}:{name}")
 
     assert result.exit_code == 2
-    assert sentence in result.output
+    assert message in result.output
 
 
 def test_the_lab_runs_a_script_with_an_added_strategy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The strategy is added to the script, so the page keeps using it."""
     use_fake_static_files(monkeypatch)
     script, page = tmp_path / "mine.txt", tmp_path / "run.html"
     script.write_text("# Mine\nservers A B C\npropose A x\nexpect at A 1\n", encoding="utf-8")
@@ -152,7 +155,7 @@ def test_the_lab_runs_a_script_with_an_added_strategy(
 def test_the_lab_simulates_an_added_strategy_without_a_script(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Other servers may send other messages than a scenario delivers."""
+    """With other strategies, servers may not send the messages that a script delivers."""
     use_fake_static_files(monkeypatch)
 
     result = run("lab", "--save", tmp_path / "run.html", "--with", "thrifty", "--without", "replay")
@@ -164,7 +167,7 @@ def test_the_lab_simulates_an_added_strategy_without_a_script(
 
 @pytest.fixture(scope="module")
 def trace(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Trace a short run of thrifty servers that keep no links."""
+    """Return the trace of a short run with one strategy added and another removed."""
     path = tmp_path_factory.mktemp("traces") / "run.ndjson"
     options = ("--seed", "1", "--seconds", "2", "--with", "thrifty", "--without", "replay")
     assert run("simulate", *options, "--trace", path).exit_code == 0
@@ -172,7 +175,7 @@ def trace(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize(
-    "options, sentence",
+    "options, message",
     [
         (("--with", "thrifty", "--without", "replay"), ""),
         (("--with", "reads"), "is of servers without the strategy reads"),
@@ -180,13 +183,12 @@ def trace(tmp_path_factory: pytest.TempPathFactory) -> Path:
     ],
 )
 def test_conform_checks_the_strategies_of_a_trace(
-    trace: Path, options: tuple[str, ...], sentence: str
+    trace: Path, options: tuple[str, ...], message: str
 ) -> None:
-    """An experiment that compares two kinds of servers cannot mistake one for the other."""
     result = run("conform", trace, *options)
 
-    assert result.exit_code == (2 if sentence else 0)
-    assert sentence in " ".join(result.output.split())
+    assert result.exit_code == (2 if message else 0)
+    assert message in " ".join(result.output.split())
 
 
 @pytest.mark.parametrize(
@@ -200,7 +202,7 @@ def test_conform_checks_the_strategies_of_a_trace(
     ],
 )
 @pytest.mark.parametrize(
-    "options, sentence",
+    "options, message",
     [
         (("--with", "luck"), "There is no strategy 'luck'; the strategies are "),
         (("--with", "no.such:Thing"), "Cannot import no.such: No module named 'no'"),
@@ -217,17 +219,16 @@ def test_conform_checks_the_strategies_of_a_trace(
     ],
 )
 def test_all_commands_refuse_a_bad_strategy_with_the_same_error(
-    command: tuple[str, ...], options: tuple[str, ...], sentence: str
+    command: tuple[str, ...], options: tuple[str, ...], message: str
 ) -> None:
-    """Before anything runs."""
     result = run(*command, *options)
 
     assert result.exit_code == 2
-    assert sentence in " ".join(result.output.split())
+    assert message in " ".join(result.output.split())
 
 
 @pytest.mark.parametrize(
-    "arguments, sentence",
+    "arguments, message",
     [
         (("explore", "--with", "thrifty"), "--with needs the chain model"),
         (("explore", "--without", "reads"), "--without needs the chain model"),
@@ -235,16 +236,15 @@ def test_all_commands_refuse_a_bad_strategy_with_the_same_error(
     ],
 )
 def test_strategies_are_refused_without_the_chain_model(
-    arguments: tuple[str, ...], sentence: str
+    arguments: tuple[str, ...], message: str
 ) -> None:
-    """The explorer's usual model has bare roles."""
+    """The default model has only the single-decree Paxos roles."""
     result = run(*arguments)
 
-    assert (result.exit_code, sentence in result.output) == (2, True)
+    assert (result.exit_code, message in result.output) == (2, True)
 
 
 def test_the_strategies_of_a_recorded_trace_cannot_be_changed(trace: Path) -> None:
-    """The lab does not play it again."""
     result = run("lab", trace, "--with", "thrifty", "--no-browser")
 
     assert (result.exit_code, "cannot change a recorded trace" in result.output) == (2, True)

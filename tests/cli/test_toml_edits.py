@@ -1,4 +1,4 @@
-"""Commands change TOML files in whatever layout people have given them."""
+"""Tests that commands edit TOML files, such as the users file, in any layout and keep comments."""
 
 from dataclasses import replace
 
@@ -26,7 +26,6 @@ LAYOUTS = {
 @pytest.mark.parametrize("ending", ["\n", ""])
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_users_are_edited_in_any_layout(layout: str, ending: str) -> None:
-    """Each user can be added, changed and removed. The others stay, and so do comments."""
     if layout == "dotted in inline" and Version(tomlkit.__version__) < Version("0.15.3"):
         pytest.skip("with this tomlkit, the command asks for headings instead")
     text = LAYOUTS[layout].rstrip() + ending
@@ -42,7 +41,6 @@ def test_users_are_edited_in_any_layout(layout: str, ending: str) -> None:
 
 
 def test_a_comment_stays_above_its_table() -> None:
-    """Neither a new key, a new table nor a removal separates them."""
     text = "[servers.A]\nx = 1\n\n# Ours\n[tls]\n\n[servers.B]\nx = 2\n"
 
     for keys, value in (("A", None), ("Ay", 2), ("C", {"x": 3})):
@@ -51,7 +49,6 @@ def test_a_comment_stays_above_its_table() -> None:
 
 @pytest.mark.parametrize("items", [["x", "y", "z"], ["a", "x"], ["x"], ["z", "x", "y"]])
 def test_comments_within_an_array_stay(items: list[str]) -> None:
-    """So does the comment beside an item that stays."""
     text = "read = [\n  # first\n  'x', # beside\n  # second\n  'y'\n]\n"
 
     changed = edit_toml(text, ("read",), items)
@@ -60,7 +57,7 @@ def test_comments_within_an_array_stay(items: list[str]) -> None:
 
 
 def test_a_prefix_without_its_star_keeps_its_comment() -> None:
-    """It is the same right."""
+    """``x/`` and ``x/*`` grant access to the same key prefix."""
     text = "[users.a]\nread = [\n  'x/', # ticket\n]\n"
 
     assert "'x/', # ticket" in with_user(text, "a", User(read=("x/", "y/")))

@@ -1,4 +1,10 @@
-"""``multipaxos users``: the users' file, and the command that edits it."""
+"""
+Tests the users file, and the command ``multipaxos users`` that edits it.
+
+The file lists each user's password hashes, certificate names, and readable and writable key
+prefixes. Each edit writes a version stamp, the "edition" comment, by which servers tell which copy
+of the file is newer.
+"""
 
 import gzip
 from concurrent.futures import ThreadPoolExecutor
@@ -54,7 +60,6 @@ def write_users_file(directory: Path, content: bytes) -> Path:
 
 
 def run_users(*arguments: object) -> Any:
-    """Run the command."""
     return CliRunner().invoke(main, ["users", *map(str, arguments)])
 
 
@@ -63,10 +68,8 @@ def run_users(*arguments: object) -> Any:
 def test_a_stored_file_opens_however_it_was_saved(
     tmp_path: Path, encoding: str, newline: str
 ) -> None:
-    """Its digest does not depend on that either."""
-    parsed_users = read_users(
-        write_users_file(tmp_path, USERS_TOML.replace("\n", newline).encode(encoding))
-    )
+    content = USERS_TOML.replace("\n", newline).encode(encoding)
+    parsed_users = read_users(write_users_file(tmp_path, content))
 
     (hashed,) = parsed_users["ann"].passwords
     assert parsed_users["ann"] == User(
@@ -98,10 +101,9 @@ def test_a_stored_file_opens_however_it_was_saved(
         (gzip.compress(USERS_TOML.encode(), mtime=0), "is not UTF-8"),
         (b"#" * (2**20 + 1), "has more than 1048576 bytes"),
     ],
-    ids=lambda one: one if isinstance(one, str) else "",
+    ids=lambda parameter: parameter if isinstance(parameter, str) else "",
 )
 def test_a_bad_file_is_refused_with_its_cause(tmp_path: Path, content: bytes, cause: str) -> None:
-    """The message never shows a password that somebody has written into the file."""
     with pytest.raises(ConfigError) as refused:
         read_users(write_users_file(tmp_path, content))
 
@@ -111,19 +113,19 @@ def test_a_bad_file_is_refused_with_its_cause(tmp_path: Path, content: bytes, ca
 
 @pytest.mark.parametrize("prefix", ["", "*", 'a"\\b', "é🙂", "\x7f\n\0", "# ]"])
 def test_any_prefix_reads_back_as_it_was_written(prefix: str) -> None:
-    """So does a name with a dot, which TOML would take for a table within a table."""
+    """The user's name has a dot, which TOML would read as a nested table unless it is quoted."""
     parsed_users = {"ann@example.org": User(read=(prefix,))}
 
     assert parse_users(format_users_file(parsed_users)) == parsed_users
 
 
 def test_the_first_user_makes_a_private_file_without_the_password(tmp_path: Path) -> None:
-    """The password alone goes to standard output."""
     path = tmp_path / "users.toml"
 
     result = run_users(path, "add", "bob", "--write", "bob/", "--read", "*")
 
-    bob, password = read_users(path)["bob"], result.stdout.strip()
+    bob = read_users(path)["bob"]
+    password = result.stdout.strip()
     assert (bob.read, bob.write, bob.admin) == (("",), ("bob/",), False)
     assert verify_password(password.encode(), *bob.passwords)
     assert password not in path.read_text()
@@ -131,7 +133,6 @@ def test_the_first_user_makes_a_private_file_without_the_password(tmp_path: Path
 
 
 def test_a_password_is_changed_in_two_steps(path: Path) -> None:
-    """Between them, both passwords are valid."""
     new = path.with_name("new")
 
     run_users(path, "add-password", "ann", "--password-file", new)
@@ -146,7 +147,6 @@ def test_a_password_is_changed_in_two_steps(path: Path) -> None:
 
 
 def test_edits_keep_comments_and_permissions(tmp_path: Path) -> None:
-    """Only the lines of the edited user change."""
     text = (
         "# Ops\n[users.ann]\n# till May\nread = [\n 'a/',\n]\n\n# Cron\n[users.bob]  # ticket 7\n"
     )
@@ -166,14 +166,12 @@ def test_edits_keep_comments_and_permissions(tmp_path: Path) -> None:
 
 
 def test_the_last_user_can_be_removed(path: Path) -> None:
-    """The file stays valid, so that the servers load it."""
     run_users(path, "remove", "ann")
 
     assert read_users(path) == {}
 
 
 def test_the_list_shows_rights_and_the_digest(path: Path) -> None:
-    """It shows no hash."""
     assert run_users(path).stdout.splitlines() == [
         "user  passwords  certificates     read      write  admin  databases",
         "ann   1          ann.example.org  shared/*  ann/*  yes    0",
@@ -195,7 +193,7 @@ def test_edits_at_the_same_time_are_all_kept(path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "words, cause",
+    "arguments, cause",
     [
         (["add", "ann"], "has a user ann already"),
         (["add"], "Use 'users FILE'"),
@@ -209,16 +207,14 @@ def test_edits_at_the_same_time_are_all_kept(path: Path) -> None:
         (["revoke", "ann", "--read", "ann/"], "Nothing was revoked"),
     ],
 )
-def test_a_bad_edit_changes_nothing(path: Path, words: list[str], cause: str) -> None:
-    """The exit code is 2."""
-    result = run_users(path, *words)
+def test_a_bad_edit_changes_nothing(path: Path, arguments: list[str], cause: str) -> None:
+    result = run_users(path, *arguments)
 
     assert (result.exit_code, path.read_text()) == (2, USERS_TOML)
     assert cause in result.stderr
 
 
 def test_databases_are_granted_and_revoked_like_prefixes(path: Path) -> None:
-    """A new user gets only those that are named."""
     run_users(path, "add", "bob", "--write", "*", "--database", 2, "--database", 1)
     run_users(path, "grant", "ann", "--database", "*")
     run_users(path, "revoke", "ann", "--database", 0)
@@ -230,7 +226,6 @@ def test_databases_are_granted_and_revoked_like_prefixes(path: Path) -> None:
 def test_each_change_is_newer_than_the_last_even_if_the_clock_goes_back(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """So is a file that is only touched, also after Windows has saved it."""
     run_users(path, "add", "cy", "--certificate", "cy")
     before = edition_of(path.read_text())
     path.write_bytes(path.read_text().replace("\n", "\r\n").encode("utf-8-sig"))

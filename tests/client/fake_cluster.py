@@ -1,4 +1,12 @@
-"""A cluster for the client library's tests: it speaks RESP, keeps one chain, and fails as told."""
+"""
+A fake cluster for the client library's tests: it speaks RESP, and has scripted faults.
+
+There is no consensus: all servers share one chain, and apply each request at once. A request
+carries a client id and a sequence number for deduplication, and ``since``, the earliest link that
+can contain it. The charter is the membership and the replicated settings (rules). A member's
+``birth`` is its incarnation id, which is empty until it votes. A state machine's ``forms`` declare
+its commands.
+"""
 
 import heapq
 import itertools
@@ -49,48 +57,41 @@ from multipaxos.machines.texts import bytes_of, text_of
 A, B, C = (("a", 1), ("b", 2), ("c", 3))
 ALL_ENDPOINTS = (A, B, C)
 
+# Faults that a test can put into ``FakeServer.scripted_replies``, in place of a RESP reply.
 LOSE_REPLY = b"take it and lose the connection"
 DROP_REQUEST = b"lose the connection and do not take it"
 HANG = b"do not take it and say nothing"
-"""What a server can do with a proposal, beside answering something."""
 
 Position = tuple[int, int]
 
 
 class FakeServer:
-    """
-    One server of the cluster; what it should do wrong is set from outside.
-
-    State: *is_down*, true if it refuses connections; *is_hung*, true if it accepts them but never
-    replies; *is_silent*, true if it sends no heartbeat or change; *cut_off_at*, the first link that
-    it does not see; the link below which it lacks changes; the *readable* prefixes for a watch;
-    what to do with the next proposals; what was asked of it.
-    """
+    """One fake server. Tests inject faults by setting its attributes."""
 
     def __init__(self, cluster: "FakeCluster", endpoint: Endpoint) -> None:
         self.cluster = cluster
         self.endpoint = endpoint
-        self.is_down = False
-        self.is_hung = False
-        self.is_watch_stalled = False
-        self.partitioned_at_link: int | None = None
-        self.first_retained_link = 0
-        self.readable_prefixes: tuple[str, ...] = ("",)
+        self.is_down = False  # Refuses connections.
+        self.is_hung = False  # Accepts connections, but never replies.
+        self.is_watch_stalled = False  # Sends no heartbeats or changes.
+        self.partitioned_at_link: int | None = None  # The first link that it does not see.
+        self.first_retained_link = 0  # It lacks the changes of earlier links.
+        self.readable_prefixes: tuple[str, ...] = ("",)  # The keys that may be watched.
         self.password: str | None = None
         self.hello_reply: bytes | None = None
         self.is_old_release = False
         self.status: dict[str, Any] = {"uid": endpoint[0]}
-        self.scripted_replies: deque[bytes] = deque()
+        self.scripted_replies: deque[bytes] = deque()  # For the next proposals; b"" is no fault.
         self.received: list[list[str]] = []
 
     @property
     def link_in_progress(self) -> int:
-        """The link that is in progress as far as this server knows."""
+        """The first link that this server does not know to be chosen."""
         newest = len(self.cluster.links)
         return newest if self.partitioned_at_link is None else min(newest, self.partitioned_at_link)
 
     def proposals(self) -> list[list[str]]:
-        """Return the proposals that were asked of it: client, sequence, since, command."""
+        """Return the proposals received, each as client id, sequence, earliest link, command."""
         return [arguments[2:] for arguments in self.received if arguments[1:2] == ["PROPOSE"]]
 
 
@@ -107,7 +108,7 @@ class FakeConnection:
         self.watched: tuple[Position, tuple[str, ...]] | None = None
 
     def feed(self, received: bytes) -> None:
-        """Take bytes of the client, and reply."""
+        """Parse bytes from the client, and append the replies to the output."""
         self.reader.feed(received)
         while not self.is_closed and (request := self.reader.next_request()) is not None:
             arguments = [text_of(argument) for argument in request]
@@ -116,7 +117,7 @@ class FakeConnection:
                 self.output += self._reply(arguments)
 
     def push_changes(self) -> None:
-        """Write the changes that the watch has not been told of."""
+        """Write the changes that the watching client has not been sent yet."""
         if self.watched is None or self.server.is_watch_stalled or self.server.is_down:
             return
         position, keys = self.watched
@@ -127,7 +128,7 @@ class FakeConnection:
                     self.output += _encode_change(change_position, change)
 
     def send_heartbeat(self) -> None:
-        """Write a sign of life to a client that watches."""
+        """Write a heartbeat if the client is watching."""
         if self.watched is not None and not (self.server.is_watch_stalled or self.server.is_down):
             self.output += resp.array(
                 [resp.bulk("beat"), resp.integer(self.server.link_in_progress)]
@@ -165,9 +166,9 @@ class FakeConnection:
     def _propose(
         self, request_id: RequestID, earliest_link: int, command: tuple[str, ...]
     ) -> bytes:
-        scripted_reply = (
-            self.server.scripted_replies.popleft() if self.server.scripted_replies else b""
-        )
+        scripted_reply = b""
+        if self.server.scripted_replies:
+            scripted_reply = self.server.scripted_replies.popleft()
         if scripted_reply == HANG:
             return b""
         if scripted_reply not in {b"", LOSE_REPLY, DROP_REQUEST}:
@@ -176,11 +177,9 @@ class FakeConnection:
             command = self.validate_command(command)
         except InvalidCommandError as error:
             return resp.error(str(error))
-        outcome = (
-            None
-            if scripted_reply == DROP_REQUEST
-            else self.server.cluster.propose(request_id, earliest_link, command)
-        )
+        outcome: Outcome | None = None
+        if scripted_reply != DROP_REQUEST:
+            outcome = self.server.cluster.propose(request_id, earliest_link, command)
         if scripted_reply:
             self.is_closed = True
             return b""
@@ -190,7 +189,7 @@ class FakeConnection:
         return failure_reply(outcome, with_code=self.wants_error_codes)
 
     def validate_command(self, command: tuple[str, ...]) -> tuple[str, ...]:
-        """Return *command* as it would be proposed, or raise RefusedError."""
+        """Return *command* as it would be proposed, or raise InvalidCommandError."""
         machine = self.server.cluster.machine
         if command[:2] == (MULTIPAXOS, BATCH_SUBCOMMAND):
             if self.server.is_old_release:
@@ -212,7 +211,7 @@ class FakeConnection:
 
 
 def _is_watched(keys: tuple[str, ...], changed: str) -> bool:
-    """Tell whether somebody watches the key that was *changed*: it, its prefix, or all keys."""
+    """Return whether a watch on *keys* (a key, a prefix, or all) covers the key *changed*."""
     match keys:
         case ("PREFIX", prefix):
             return changed.startswith(prefix)
@@ -223,7 +222,7 @@ def _is_watched(keys: tuple[str, ...], changed: str) -> bool:
 
 
 class NewestVersionMachine(PipelinedMachine):
-    """A state machine that is of its newest version though the chain has no rules."""
+    """A state machine that runs its newest version, whichever version the chain asks for."""
 
     @override
     def of_version(self, version: int) -> StateMachine:
@@ -232,11 +231,11 @@ class NewestVersionMachine(PipelinedMachine):
 
 class FakeCluster:
     """
-    Servers at *endpoints* that share one chain: whatever one takes is chosen at once.
+    Servers at *endpoints* that share one chain, in which every proposal is chosen at once.
 
-    It has link 0, as every chain. State: the links, each as the changes that it made; the *chain*'s
-    name, and that of the one that it *succeeds*; of the members those that are *newborn*, without
-    their votes, and the *progress* of those that are not at link 1.
+    ``links`` holds the key changes of each link, starting with an empty link 0. ``chain`` is the
+    chain's id, and ``predecessor_chain`` is the id of the chain that it replaced in a recovery. The
+    member list reports each member at link 1, unless ``link_by_member`` overrides that.
     """
 
     def __init__(
@@ -259,7 +258,7 @@ class FakeCluster:
     def propose(
         self, request_id: RequestID, earliest_link: int, command: tuple[str, ...]
     ) -> Outcome:
-        """Propose *command*, unless it is found at once that the chain may have forgotten it."""
+        """Apply *command*, unless the session that would deduplicate it may have been evicted."""
         update = Update(request_id=request_id, command=command, since=earliest_link)
         newest = self.snapshots[-1]
         if recorded_outcome(update, newest.sessions, newest.forgotten_before) == FORGOTTEN:
@@ -267,7 +266,7 @@ class FakeCluster:
         return self.apply(request_id, earliest_link, command)
 
     def apply(self, request_id: RequestID, earliest_link: int, command: tuple[str, ...]) -> Outcome:
-        """Let *command* be the next link, and return what becomes of it."""
+        """Append *command* as the next link, and return its outcome."""
         update = Update(request_id=request_id, command=command, since=earliest_link)
         before = self.snapshots[-1]
         effect = apply_link(
@@ -284,11 +283,11 @@ class FakeCluster:
 
     @property
     def knows_members(self) -> bool:
-        """Whether the chain has a charter: the servers are of this version."""
+        """Whether the chain records its membership, which early releases did not."""
         return self.snapshots[-1].charter is not None
 
     def set_members(self, *endpoints: Endpoint) -> None:
-        """Let the chain know its members, by the hosts of these endpoints."""
+        """Record the membership, naming each member after its endpoint's host."""
         members = tuple(
             Member(uid=host, birth="1", peer=f"{host}:9", client=f"{host}:{port}")
             for host, port in endpoints
@@ -300,7 +299,7 @@ class FakeCluster:
         return ChainRules(sessions_max=256, machine_version=self.machine.version)
 
     def member_list(self, server: FakeServer) -> dict[str, Any]:
-        """Return what *server* tells of the members; of those that are down it hears nothing."""
+        """Return the reply of *server* to ``MULTIPAXOS MEMBERS``."""
         charter = self.snapshots[server.link_in_progress - 1].charter
         assert charter is not None, "the chain knows its members"
         dead = {endpoint[0] for endpoint, other in self.servers.items() if other.is_down}
@@ -335,13 +334,13 @@ class FakeCluster:
         self.apply(RequestID(name, 1), len(self.links), command)
 
     def changes(self) -> Iterator[tuple[Position, tuple[str | None, Any]]]:
-        """Yield where each change stands, and what it is."""
+        """Yield each change with its position: the link, and the index within the link."""
         for number, link in enumerate(self.links):
             for index, change in enumerate(link):
                 yield (number, index), change
 
     def read_stale(self, server: FakeServer, command: tuple[str, ...]) -> bytes:
-        """Return the reply to a read of what *server* has."""
+        """Return the reply to a read of the local, possibly stale state of *server*."""
         refusal = self.machine.refusal(command)
         if refusal is not None:
             return resp.error(refusal)
@@ -372,21 +371,20 @@ def _encode_change(position: Position, change: tuple[str | None, Any]) -> bytes:
 
 @dataclass
 class FakeClock:
-    """Virtual *time*, and what is planned for it."""
+    """A virtual clock with scheduled calls."""
 
     time: float = 100.0
     scheduled: list[tuple[float, int, Callable[[], object]]] = field(default_factory=list)
 
     def now(self) -> float:
-        """Return the time."""
         return self.time
 
     def call_later(self, delay_seconds: float, action: Callable[[], object]) -> None:
-        """Let *action* happen when *delay_seconds* have passed."""
+        """Schedule *action* to run after *delay_seconds*."""
         heapq.heappush(self.scheduled, (self.time + delay_seconds, len(self.scheduled), action))
 
     def advance_to(self, time: float) -> None:
-        """Let all happen that is planned until *time*."""
+        """Advance the clock to *time*, running the calls that become due."""
         while self.scheduled and self.scheduled[0][0] <= time:
             self.time, _, action = heapq.heappop(self.scheduled)
             action()
@@ -394,7 +392,7 @@ class FakeClock:
 
 
 class VirtualBackend(IOBackend):
-    """Talks to a :class:`FakeCluster` in virtual time. It lists what it *opened*, and *pauses*."""
+    """Connects to a :class:`FakeCluster` in virtual time, and records connections and pauses."""
 
     def __init__(self, cluster: FakeCluster, clock: FakeClock) -> None:
         super().__init__(clock=clock.now)
@@ -484,11 +482,11 @@ def make_session(
     )
 
 
-# -- with the real shells --------------------------------------------------------------------------
+# -- with the real I/O backends --------------------------------------------------------------------
 
 
 class SocketCluster(FakeCluster):
-    """The same over pairs of connected sockets: what the real shells need."""
+    """A fake cluster that is served over socket pairs, for the real I/O backends."""
 
     def __init__(self, *endpoints: Endpoint, machine: StateMachine | None = None) -> None:
         super().__init__(*endpoints, machine=machine)
@@ -529,7 +527,7 @@ class SocketCluster(FakeCluster):
         )
 
     def kill(self, endpoint: Endpoint) -> None:
-        """Let a server be gone, and its connections with it."""
+        """Take a server down, and close its connections."""
         with self._lock:
             self.servers[endpoint].is_down = True
             for connection, server_socket in self._connections:

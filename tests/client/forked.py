@@ -1,4 +1,4 @@
-"""To try something in a forked process."""
+"""A helper for tests that run assertions in a forked process."""
 
 import os
 import traceback
@@ -8,14 +8,14 @@ import pytest
 
 FORK_MARKS = [
     pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here"),
-    # Newer Pythons warn of a fork beside threads: that is what is tested.
+    # Newer Pythons warn about forking a process that has threads, which these tests do on purpose.
     pytest.mark.filterwarnings("ignore:This process:DeprecationWarning"),
 ]
 """The marks of a test that forks."""
 
 
 def run_in_child(check: Callable[[], object]) -> None:
-    """Run *check* in a forked process; what fails there fails here."""
+    """Run *check* in a forked process, and fail if it raises there."""
     child = os.fork()
     if child == 0:
         code = 1

@@ -1,4 +1,4 @@
-"""Addresses and Redis URLs, as programs and people write them."""
+"""Tests how the client library and the option ``--via`` parse server addresses and Redis URLs."""
 
 import traceback
 
@@ -21,7 +21,6 @@ from multipaxos.client.sessions.addresses import ParsedAddresses, parse_addresse
     ],
 )
 def test_addresses_may_be_a_string_or_a_list(addresses: str | list[str]) -> None:
-    """All forms name the same servers, in their order."""
     assert parse_addresses(addresses).endpoints() == (("a", 1), ("b", 2), ("::1", 3))
 
 
@@ -38,7 +37,6 @@ def test_addresses_may_be_a_string_or_a_list(addresses: str | list[str]) -> None
     ],
 )
 def test_a_url_may_hold_the_password(login: str, password: str | None) -> None:
-    """It may be escaped or not. Without a port, a URL means Redis' default."""
     parsed = parse_addresses(f"rediss://{login}host/0")
 
     assert parsed == ParsedAddresses(
@@ -47,7 +45,6 @@ def test_a_url_may_hold_the_password(login: str, password: str | None) -> None:
 
 
 def test_a_url_may_name_a_user() -> None:
-    """Like its password, the user applies to all servers."""
     parsed = parse_addresses("redis://ann%40example.org:secret@a:1, b:2")
 
     assert (parsed.user, parsed.password) == ("ann@example.org", "secret")
@@ -58,7 +55,6 @@ def test_a_url_may_name_a_user() -> None:
     ["", [], "a", "a:0", "a:70000", "a:1,,b:2", [7], None, 7, b"a:1", "0.0.0.0:1", ["a:1,b:2"]],
 )
 def test_an_invalid_address_is_refused(addresses: str | list[str]) -> None:
-    """The error comes as soon as the address is given."""
     with pytest.raises(BadArgumentError, match="addresses"):
         parse_addresses(addresses).endpoints()
 
@@ -82,7 +78,6 @@ def test_an_invalid_address_is_refused(addresses: str | list[str]) -> None:
     ],
 )
 def test_an_error_names_the_cause_but_never_the_password(url: str, cause: str) -> None:
-    """That holds for the library's traceback and for the commands."""
     with pytest.raises(BadArgumentError, match=cause) as caught:
         connect(url)
     runs = [CliRunner().invoke(main, [name, "--via", url]) for name in ("get", "watch", "bench")]

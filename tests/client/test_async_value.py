@@ -1,4 +1,9 @@
-"""The value for asyncio over connected sockets: tasks, watches, cancellation, closing."""
+"""
+Tests ``AsyncValue``, the asyncio client: concurrent tasks, watches, cancellation and closing.
+
+It connects over socket pairs to fake servers, which replicate a register (a single value) or a
+dictionary (the key-value store). ``Value`` is the blocking client.
+"""
 
 import asyncio
 import inspect
@@ -41,7 +46,7 @@ def run_with_cluster(
     main: Callable[[SocketCluster, AsyncValue], Coroutine[Any, Any, T]],
     machine: StateMachine | None = None,
 ) -> T:
-    """Run *main* with a cluster and the value that it keeps."""
+    """Run *main* with a fake cluster and a client that is connected to it."""
     cluster = SocketCluster(A, B, C, machine=machine)
 
     async def connect_and_run() -> T:
@@ -55,8 +60,6 @@ def run_with_cluster(
 
 
 def test_register_is_set_and_read() -> None:
-    """The methods without a key are those of a register."""
-
     async def main(_: SocketCluster, value: AsyncValue) -> None:
         assert await value.get() is None
         assert await value.set("hé")
@@ -71,8 +74,6 @@ def test_register_is_set_and_read() -> None:
 
 
 def test_dictionary_has_the_methods_with_keys() -> None:
-    """The methods with keys are those of a dictionary."""
-
     async def main(_: SocketCluster, value: AsyncValue) -> None:
         assert await value.set("k", "v", nx=True)
         assert await value.call("GET", "k") == "v"
@@ -92,7 +93,6 @@ def test_dictionary_has_the_methods_with_keys() -> None:
 
 
 def test_methods_are_those_of_the_blocking_value() -> None:
-    """Their names and parameters are the same."""
     for name, method in inspect.getmembers(Value, inspect.isfunction):
         if not name.startswith("_"):
             async_method = getattr(AsyncValue, name)
@@ -102,8 +102,6 @@ def test_methods_are_those_of_the_blocking_value() -> None:
 
 
 def test_a_lost_connection_is_retried_transparently() -> None:
-    """If its server dies, a request is applied once, through another server."""
-
     async def main(cluster: SocketCluster, value: AsyncValue) -> None:
         cluster.servers[A].scripted_replies.append(LOSE_REPLY)
         cluster.servers[B].scripted_replies.append(DROP_REQUEST)
@@ -125,8 +123,6 @@ def test_tasks_share_a_value() -> None:
 
 
 def test_a_hung_server_is_abandoned_in_time() -> None:
-    """A server that says nothing takes its share of the time, and no more."""
-
     async def main(cluster: SocketCluster, _: AsyncValue) -> object:
         cluster.servers[A].is_hung = True
         async with _connect(cluster, timeout_seconds=0.3) as value:
@@ -136,7 +132,7 @@ def test_a_hung_server_is_abandoned_in_time() -> None:
 
 
 def test_a_cancelled_request_discards_its_connection() -> None:
-    """Its late reply must not be taken for the answer to the next request."""
+    """A late reply must not be mistaken for the reply to the next request."""
 
     async def main(cluster: SocketCluster, value: AsyncValue) -> object:
         cluster.servers[A].scripted_replies.append(HANG)
@@ -153,8 +149,6 @@ def test_a_cancelled_request_discards_its_connection() -> None:
 
 
 def test_connect_fails_early_on_a_bad_argument_or_password() -> None:
-    """The error comes at the call, or when it is awaited."""
-
     async def main(cluster: SocketCluster, _: AsyncValue) -> None:
         with pytest.raises(BadArgumentError):
             connect_async("a")
@@ -172,8 +166,6 @@ def test_connect_fails_early_on_a_bad_argument_or_password() -> None:
 
 
 def test_value_can_be_awaited() -> None:
-    """Awaiting replaces the async with block; the caller must then close the value."""
-
     async def main(cluster: SocketCluster, _: AsyncValue) -> bool:
         value = await _connect(cluster)
         async with value:
@@ -183,8 +175,6 @@ def test_value_can_be_awaited() -> None:
 
 
 def test_watch_begins_when_it_is_entered() -> None:
-    """It reports changes made inside the block, not earlier ones."""
-
     async def main(_: SocketCluster, value: AsyncValue) -> Change:
         await value.set("before")
         async with value.watch() as changes:
@@ -195,8 +185,6 @@ def test_watch_begins_when_it_is_entered() -> None:
 
 
 def test_a_watch_continues_at_another_server() -> None:
-    """It moves when its server dies."""
-
     async def main(cluster: SocketCluster, value: AsyncValue) -> list[str | None]:
         async with value.watch() as changes:
             await value.set("x")
@@ -208,10 +196,8 @@ def test_a_watch_continues_at_another_server() -> None:
     assert run_with_cluster(main) == ["x", "y"]
 
 
-@pytest.mark.parametrize("what", ["watch", "value"])
-def test_close_from_another_task_ends_a_watch(what: str) -> None:
-    """A loop over changes ends when the watch, or the whole value, is closed."""
-
+@pytest.mark.parametrize("closed_object", ["watch", "value"])
+def test_close_from_another_task_ends_a_watch(closed_object: str) -> None:
     async def main(_: SocketCluster, value: AsyncValue) -> list[str | None]:
         async with value.watch() as changes:
             await value.set("x")
@@ -225,7 +211,7 @@ def test_close_from_another_task_ends_a_watch(what: str) -> None:
 
             task = asyncio.create_task(follow())
             await first.wait()
-            await (changes if what == "watch" else value).close()
+            await (changes if closed_object == "watch" else value).close()
             await task
             return seen
 
@@ -233,8 +219,6 @@ def test_close_from_another_task_ends_a_watch(what: str) -> None:
 
 
 def test_cancelled_step_of_a_watch_loses_no_change() -> None:
-    """The caller can stop waiting and wait again."""
-
     async def main(_: SocketCluster, value: AsyncValue) -> str | None:
         async with value.watch() as changes:
             task = asyncio.create_task(anext(changes))
@@ -250,8 +234,6 @@ def test_cancelled_step_of_a_watch_loses_no_change() -> None:
 
 
 def test_a_closed_value_raises() -> None:
-    """After close every call is an error."""
-
     async def main(_: SocketCluster, value: AsyncValue) -> None:
         await value.close()
         with pytest.raises(ClosedError):
@@ -261,7 +243,7 @@ def test_a_closed_value_raises() -> None:
 
 
 def test_closing_makes_a_pending_request_unknown() -> None:
-    """A request that was sent may be chosen, closed or not."""
+    """A request that was sent may still be chosen after the client has closed."""
 
     async def main(cluster: SocketCluster, value: AsyncValue) -> object:
         cluster.servers[A].is_hung = True
@@ -278,6 +260,6 @@ async def _as_object(answer: Awaitable[object]) -> object:
 
 
 async def _wait_for_proposal(cluster: SocketCluster) -> None:
-    """Wait until a server was asked something: its threads tell nobody."""
+    """Poll until server A has received a proposal: its thread signals no event."""
     while not cluster.servers[A].proposals():  # noqa: ASYNC110
         await asyncio.sleep(0)

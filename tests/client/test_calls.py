@@ -1,4 +1,9 @@
-"""The commands that the methods send, and what clients check before and after they ask."""
+"""
+Tests the commands that the client's methods send, and the checks on arguments and replies.
+
+A request's outcome is ``Chosen`` (committed), ``Refused`` (certainly not applied) or ``Unknown``.
+Calls without a key address a register, which holds a single value.
+"""
 
 from collections.abc import Callable
 
@@ -92,7 +97,6 @@ Call = Callable[[StubStore], object]
     ],
 )
 def test_method_sends_its_command(call: Call, command: str) -> None:
-    """Each method maps to a Redis command, or to one in the same style."""
     store = StubStore(Refused(reason="busy"))
 
     with pytest.raises(RefusedError):
@@ -102,7 +106,6 @@ def test_method_sends_its_command(call: Call, command: str) -> None:
 
 
 def test_ambiguous_arguments_raise_a_type_error() -> None:
-    """The error comes before anything is sent."""
     store = StubStore(Refused(reason="busy"))
 
     for bad_call in (
@@ -137,7 +140,6 @@ def test_ambiguous_arguments_raise_a_type_error() -> None:
 def test_outcome_without_a_result_is_an_error(
     outcome: Outcome, error: type[ClientError], text: str
 ) -> None:
-    """Each kind has its own error class, all under one base class."""
     with pytest.raises(error, match=text) as raised:
         StubStore(outcome).get()
 
@@ -154,13 +156,12 @@ def test_outcome_without_a_result_is_an_error(
     ],
 )
 def test_a_result_of_the_wrong_type_is_a_protocol_error(call: Call, result: Result) -> None:
-    """A server that answers a count with a text is no server of this version."""
     with pytest.raises(ProtocolError):
         call(StubStore(Chosen(link=1, result=result)))
 
 
 def test_an_unknown_outcome_from_the_chain_is_final() -> None:
-    """No other server would answer differently."""
+    """Client c has sent a later request, and the session of client d may have been evicted."""
     session = Session(sequence=2, link=5, result=True)
     snapshot = Snapshot(sessions={"c": session}, forgotten_before=9)
 
@@ -173,7 +174,6 @@ def test_an_unknown_outcome_from_the_chain_is_final() -> None:
 
 
 def test_a_request_without_any_attempt_is_not_reachable() -> None:
-    """If there was no time to try anything, nothing was sent."""
     with pytest.raises(NotReachableError, match="no time"):
         RequestState().outcome_at_timeout()
 
@@ -186,20 +186,17 @@ def _error(text: str) -> object:
 
 @pytest.mark.parametrize("seconds", [0, -1, float("nan"), float("inf"), "5", None, True])
 def test_an_invalid_timeout_is_refused(seconds: float) -> None:
-    """It must be a positive number of seconds."""
     with pytest.raises(ValueError, match="timeout_seconds must be a positive number"):
         check_timeout(seconds)
 
 
 @pytest.mark.parametrize("name", ["", "a b", "ü", "x" * 24])
 def test_an_invalid_name_is_refused(name: str) -> None:
-    """A name that the servers would not take is found when it is given."""
     with pytest.raises(BadArgumentError, match="name must be"):
         check_name(name)
 
 
 def test_servers_are_tried_in_rotation() -> None:
-    """Each is preferred until it fails; a server that is named twice is one server."""
     servers = Servers([A, B, A, C])
 
     servers.record_failure(B)
@@ -210,7 +207,6 @@ def test_servers_are_tried_in_rotation() -> None:
 
 
 def test_progress_never_goes_back() -> None:
-    """It keeps the newest link in progress, and the server that reported it."""
     progress = ChainProgress()
     progress.observe(5, A)
     progress.observe(3, B)
@@ -219,12 +215,10 @@ def test_progress_never_goes_back() -> None:
 
 
 def test_addresses_are_shown_as_they_are_written() -> None:
-    """Brackets belong to an IPv6 address."""
     assert [format_endpoint(A), format_endpoint(("::1", 3))] == ["a:1", "[::1]:3"]
 
 
 def test_a_text_reply_is_a_string_or_none() -> None:
-    """Other types are an error; bytes that are not UTF-8 become surrogate escapes."""
     assert [
         decode_optional_string(b"x"),
         decode_optional_string(None),
@@ -235,5 +229,4 @@ def test_a_text_reply_is_a_string_or_none() -> None:
 
 
 def test_empty_command_is_refused() -> None:
-    """It is refused before it is sent."""
     assert refusal_if_invalid(()) == Refused(reason="ERR there is no command")

@@ -1,4 +1,11 @@
-"""What a client knows of recoveries and restores from before its start."""
+"""
+Tests the chain record: a file in which clients remember that a cluster's chain was replaced.
+
+A restore or a forced recovery starts a successor chain. A client that has seen the successor must
+refuse servers of the old chain, even after a restart. ``adopt_chain`` returns whether the client
+accepts a server's chain. An operator can also put a record beside the configuration, as
+``cluster.chain``, or with server addresses as ``cluster.chains``.
+"""
 
 from hashlib import sha256
 from pathlib import Path
@@ -15,11 +22,9 @@ from multipaxos.client.discovery.chain_record import (
 from multipaxos.client.servers import Servers
 
 A, B, STAGING = ("a", 7001), ("b", 7001), ("staging", 7001)
-FIRST_CHAIN, SECOND_CHAIN, THIRD_CHAIN = (
-    "0123456789abcdef",
-    "0123456789abcde.2",
-    "0123456789abcde.3",
-)
+FIRST_CHAIN = "0123456789abcdef"
+SECOND_CHAIN = "0123456789abcde.2"
+THIRD_CHAIN = "0123456789abcde.3"
 
 
 @pytest.fixture(autouse=True)
@@ -35,14 +40,12 @@ def start_client(config: Path | None = None, *endpoints: tuple[str, int]) -> Ser
 
 
 def test_nothing_is_written_before_a_recovery_or_restore(home: Path) -> None:
-    """Most programs never leave a file behind."""
     assert start_client().adopt_chain(FIRST_CHAIN, predecessor="", link=7)
 
     assert not home.exists()
 
 
 def test_a_later_client_refuses_all_earlier_chains_but_no_other() -> None:
-    """It follows further disasters, and may use a cluster that has begun anew."""
     start_client().adopt_chain(THIRD_CHAIN, predecessor=FIRST_CHAIN, link=3000)
 
     assert not start_client(None, B, A).adopt_chain(FIRST_CHAIN, predecessor="", link=9)
@@ -53,15 +56,12 @@ def test_a_later_client_refuses_all_earlier_chains_but_no_other() -> None:
 
 
 def test_a_restore_drill_does_not_affect_clients_of_another_configuration(tmp_path: Path) -> None:
-    """Unless it was restored as a copy, it is a successor of the real cluster."""
-    start_client(tmp_path / "drill.toml").adopt_chain(
-        SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000
-    )
+    """A practice restore without ``--copy`` creates a successor of the production chain."""
+    drill = tmp_path / "drill.toml"
+    start_client(drill).adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000)
 
     assert start_client(tmp_path / "real.toml").adopt_chain(FIRST_CHAIN, predecessor="", link=9)
-    assert not start_client(tmp_path / "drill.toml").adopt_chain(
-        FIRST_CHAIN, predecessor="", link=9
-    )
+    assert not start_client(drill).adopt_chain(FIRST_CHAIN, predecessor="", link=9)
 
 
 @pytest.mark.parametrize(
@@ -76,18 +76,15 @@ def test_a_restore_drill_does_not_affect_clients_of_another_configuration(tmp_pa
 def test_a_chain_file_beside_the_configuration_is_obeyed_if_valid(
     tmp_path: Path, text: str, is_refused: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """An unusable file does not keep the client from working, but gets a warning."""
     (tmp_path / "cluster.chain").write_text(text)
 
-    assert (
-        start_client(tmp_path / "cluster.toml").adopt_chain(FIRST_CHAIN, predecessor="", link=9)
-        != is_refused
-    )
+    servers = start_client(tmp_path / "cluster.toml")
+
+    assert servers.adopt_chain(FIRST_CHAIN, predecessor="", link=9) != is_refused
     assert (f"Cannot read {tmp_path / 'cluster.chain'}" in caplog.text) != is_refused
 
 
 def test_a_client_that_cannot_write_its_record_still_refuses_old_chains(home: Path) -> None:
-    """It still never goes back while it runs."""
     home.touch()
     servers = start_client()
 
@@ -99,7 +96,6 @@ def test_a_client_that_cannot_write_its_record_still_refuses_old_chains(home: Pa
 
 
 def test_a_write_that_failed_is_tried_again(home: Path) -> None:
-    """The client learns the members again from time to time."""
     home.touch()
     servers = start_client()
     servers.adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000)
@@ -113,7 +109,6 @@ def test_a_write_that_failed_is_tried_again(home: Path) -> None:
 
 
 def test_a_record_is_found_from_any_working_directory(tmp_path: Path) -> None:
-    """The path of the configuration may then lead through a parent."""
     start_client(tmp_path / "cluster.toml").adopt_chain(
         SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000
     )
@@ -126,7 +121,7 @@ def test_a_record_is_found_from_any_working_directory(tmp_path: Path) -> None:
 def test_unlisted_addresses_obey_the_configuration_but_keep_their_own_record(
     tmp_path: Path,
 ) -> None:
-    """They may be those of an old server, or of a drill."""
+    """Such addresses may belong to a former server, or to a practice restore."""
     config = tmp_path / "cluster.toml"
     start_client(config).adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000)
 
@@ -156,21 +151,17 @@ def test_a_record_applies_only_to_the_cluster_that_it_was_made_for(tmp_path: Pat
 
 
 def test_a_record_copied_from_staging_does_not_affect_production(tmp_path: Path) -> None:
-    """Only the configuration was overwritten with that of production."""
     staging = SuccessorChain(SECOND_CHAIN, FIRST_CHAIN, 2000)
     (tmp_path / "cluster.chain").write_text(encode_successor(staging))
     (tmp_path / "cluster.chains").write_text(encode_entries({staging: format_addresses([STAGING])}))
 
-    assert start_client(tmp_path / "cluster.toml", A).adopt_chain(
-        FIRST_CHAIN, predecessor="", link=9
-    )
-    assert not start_client(tmp_path / "cluster.toml", STAGING).adopt_chain(
-        FIRST_CHAIN, predecessor="", link=9
-    )
+    config = tmp_path / "cluster.toml"
+    assert start_client(config, A).adopt_chain(FIRST_CHAIN, predecessor="", link=9)
+    assert not start_client(config, STAGING).adopt_chain(FIRST_CHAIN, predecessor="", link=9)
 
 
 def test_a_legacy_record_is_obeyed_and_the_error_names_its_file(home: Path, tmp_path: Path) -> None:
-    """It has no addresses, until a client meets its chain again."""
+    """A legacy record has no addresses until a client connects to its chain again."""
     config = tmp_path / "cluster.toml"
     legacy_path = home / "multipaxos-chains" / sha256(bytes(config)).hexdigest()[:16]
     legacy_path.parent.mkdir(parents=True)
@@ -193,7 +184,7 @@ def test_a_legacy_record_is_obeyed_and_the_error_names_its_file(home: Path, tmp_
 def test_a_damaged_record_gets_one_warning(
     home: Path, text: str | None, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A proxy reads it every second."""
+    """A proxy reads the record every second."""
     start_client().adopt_chain(SECOND_CHAIN, predecessor=FIRST_CHAIN, link=2000)
     (path,) = home.rglob("*.chains")
     path.unlink()

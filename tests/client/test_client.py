@@ -1,4 +1,12 @@
-"""The simple client, against a server with scripted replies."""
+"""
+Tests ``Client``, which sends one request at a time, against a server with scripted replies.
+
+The handshake is ``MULTIPAXOS HELLO``, which returns the next link's number, and ``MULTIPAXOS
+CODES``, which enables error codes. A request carries a client id and a sequence number for
+deduplication, and ``since``, the earliest link that can contain it. The reply has the link and the
+result as JSON. ``go_on_alone`` forces a new cluster from one surviving server, and ``hand_over``
+transfers the mastership.
+"""
 
 import socket
 import threading
@@ -30,7 +38,6 @@ SERVER = ("server", 1)
 HELLO_REQUEST = b"*2\r\n$10\r\nMULTIPAXOS\r\n$5\r\nHELLO\r\n"
 CODES_REQUEST = b"*2\r\n$10\r\nMULTIPAXOS\r\n$5\r\nCODES\r\n"
 HANDSHAKE_REPLIES = b":4\r\n+OK\r\n"
-"""The replies to the greeting on a new connection."""
 
 
 @contextmanager
@@ -44,7 +51,7 @@ def scripted_client(*replies: bytes, **options: object) -> Iterator[tuple[Client
     requests: list[bytes] = []
 
     def serve() -> None:
-        # Who does not wait for a reply may be gone before it comes.
+        # A client that does not wait for the reply may have disconnected already.
         with server_socket, suppress(BrokenPipeError, ConnectionResetError):
             for reply in replies:
                 requests.append(server_socket.recv(65_536))
@@ -66,7 +73,7 @@ def scripted_client(*replies: bytes, **options: object) -> Iterator[tuple[Client
 
 @contextmanager
 def client_hanging_after(*replies: bytes) -> Iterator[Client]:
-    """Yield a client whose server gives *replies*, whatever it is asked, and then says nothing."""
+    """Yield a client whose server sends *replies* regardless of the requests, and then hangs."""
     client_socket, server_socket = socket.socketpair()
     server_socket.sendall(b"".join(replies))
     with server_socket, Client([SERVER], connect=lambda *_: client_socket) as client:
@@ -81,7 +88,6 @@ def _failing_connect(error: Exception) -> Callable[..., socket.socket]:
 
 
 def test_value_is_sent_under_a_request_id_and_chosen() -> None:
-    """Each request has the client's next id; the reply says which link holds it."""
     chosen = (b"*2\r\n:5\r\n$4\r\ntrue\r\n", b"*2\r\n:6\r\n$4\r\ntrue\r\n")
     with scripted_client(HANDSHAKE_REPLIES, *chosen) as (client, requests):
         assert client.propose("hé") == Chosen(link=5, result=True)
@@ -96,7 +102,6 @@ def test_value_is_sent_under_a_request_id_and_chosen() -> None:
 
 
 def test_request_can_be_repeated() -> None:
-    """A retry carries all names of the first attempt, so that it is applied once."""
     with (
         scripted_client(HANDSHAKE_REPLIES, b"*2\r\n:5\r\n$4\r\ntrue\r\n") as (client, _),
         scripted_client(b":7\r\n+OK\r\n", b"*2\r\n:5\r\n$4\r\ntrue\r\n") as (other, requests),
@@ -112,7 +117,6 @@ def test_request_can_be_repeated() -> None:
 
 
 def test_any_command_can_be_proposed() -> None:
-    """Whatever the servers' state machine knows can be asked of it."""
     with scripted_client(HANDSHAKE_REPLIES, b"*2\r\n:5\r\n$1\r\n3\r\n") as (client, requests):
         assert client.execute("INCRBY", "visits", "3") == Chosen(link=5, result=3)
 
@@ -124,7 +128,6 @@ def test_any_command_can_be_proposed() -> None:
     [(b'*2\r\n:5\r\n$7\r\n"hello"\r\n', "hello"), (b"*2\r\n:0\r\n$4\r\nnull\r\n", None)],
 )
 def test_read_gives_the_value_and_its_link(reply: bytes, result: str | None) -> None:
-    """A read's result is the value, None before the first one."""
     with scripted_client(HANDSHAKE_REPLIES, reply) as (client, _):
         outcome = client.get()
 
@@ -133,31 +136,26 @@ def test_read_gives_the_value_and_its_link(reply: bytes, result: str | None) -> 
 
 
 def test_refusal_has_its_reason() -> None:
-    """A refused request is in no link; the reason is the server's."""
     with scripted_client(HANDSHAKE_REPLIES, b"-REFUSED the queue is full\r\n") as (client, _):
         assert client.propose("x") == Refused(reason="the queue is full")
 
 
 def test_malformed_command_is_refused() -> None:
-    """What means nothing to the servers was not proposed; the reason has Redis' words."""
     with scripted_client(HANDSHAKE_REPLIES, b"-ERR unknown command 'FOO'\r\n") as (client, _):
         assert client.execute("FOO") == Refused(reason="ERR unknown command 'FOO'")
 
 
 def test_an_unknown_reply_gives_an_unknown_outcome() -> None:
-    """A server that cannot say what became of a request says so."""
     with scripted_client(HANDSHAKE_REPLIES, b"-UNKNOWN too long ago\r\n") as (client, _):
         assert client.propose("x") == Unknown(reason="too long ago")
 
 
 def test_no_answer_in_time_is_unknown() -> None:
-    """After the request was sent, silence is no failure: the outcome is unknown."""
     with client_hanging_after(HANDSHAKE_REPLIES) as client:
         assert client.propose("x", timeout_seconds=0.05) == Unknown(reason="no answer in time")
 
 
 def test_connection_that_ends_leaves_the_outcome_unknown() -> None:
-    """If the server dies with the request, nobody here knows whether it is in the chain."""
     with scripted_client(HANDSHAKE_REPLIES, b"") as (client, _):
         outcome = client.propose("x", timeout_seconds=10)
 
@@ -165,7 +163,6 @@ def test_connection_that_ends_leaves_the_outcome_unknown() -> None:
 
 
 def test_late_reply_is_not_taken_for_the_next() -> None:
-    """After a timeout the connection is left: the late reply belongs to the old request."""
     client_socket, server_socket = socket.socketpair()
     second_client_socket, second_server_socket = socket.socketpair()
     connections = [client_socket, second_client_socket]
@@ -185,7 +182,6 @@ def test_late_reply_is_not_taken_for_the_next() -> None:
 
 
 def test_the_reply_to_an_unawaited_request_is_discarded() -> None:
-    """The reply that nobody waits for is not taken for that to the next request."""
     client_socket, server_socket = socket.socketpair()
     second_client_socket, second_server_socket = socket.socketpair()
     connections = [client_socket, second_client_socket]
@@ -202,7 +198,6 @@ def test_the_reply_to_an_unawaited_request_is_discarded() -> None:
 
 
 def test_server_that_closed_an_idle_connection_is_connected_again() -> None:
-    """A server may restart between two requests: the next one opens a new connection."""
     client_socket, server_socket = socket.socketpair()
     second_client_socket, second_server_socket = socket.socketpair()
     connections = [client_socket, second_client_socket]
@@ -216,7 +211,6 @@ def test_server_that_closed_an_idle_connection_is_connected_again() -> None:
 
 
 def test_refused_connection_means_that_nothing_was_sent() -> None:
-    """A server that cannot be reached is an error that says so, for each server."""
     connect = _failing_connect(ConnectionRefusedError(111, "Connection refused"))
     client = Client([("a", 1), ("b", 2)], connect=connect)
 
@@ -225,7 +219,6 @@ def test_refused_connection_means_that_nothing_was_sent() -> None:
 
 
 def test_a_server_that_hangs_in_the_handshake_gets_no_request() -> None:
-    """The client therefore knows that nothing was sent."""
     with (
         client_hanging_after() as client,
         pytest.raises(NotReachableError, match="no answer in time"),
@@ -234,19 +227,16 @@ def test_a_server_that_hangs_in_the_handshake_gets_no_request() -> None:
 
 
 def test_an_invalid_client_id_is_refused_at_once() -> None:
-    """No server would take it: the error comes before anything is sent."""
     with pytest.raises(BadArgumentError, match="client_id must be 1 to 40 letters"):
         Client([SERVER], client_id="bad id!")
 
 
 def test_a_client_without_servers_raises() -> None:
-    """Without any server nothing can be sent."""
     with pytest.raises(NotReachableError, match="there is no server to ask"):
         Client([]).propose("x")
 
 
 def test_next_server_is_tried() -> None:
-    """The first server that can be reached takes the request."""
     client_socket, server_socket = socket.socketpair()
 
     def connect(endpoint: tuple[str, int], _: float) -> socket.socket:
@@ -272,13 +262,11 @@ def test_next_server_is_tried() -> None:
     ],
 )
 def test_an_unexpected_reply_is_a_protocol_error(reply: bytes) -> None:
-    """The error quotes the reply."""
     with scripted_client(HANDSHAKE_REPLIES, reply) as (client, _), pytest.raises(ProtocolError):
         client.propose("x")
 
 
 def test_an_unsendable_value_is_refused_at_once() -> None:
-    """It has lone surrogates, or exceeds what any server reads."""
     client = Client([], connect=_failing_connect(AssertionError("nothing may be sent")))
 
     for value in ("\ud800", "x" * (64 * 1024 * 1024 + 1)):
@@ -287,12 +275,9 @@ def test_an_unsendable_value_is_refused_at_once() -> None:
 
 
 def test_history_and_status_are_json() -> None:
-    """Status and history come as JSON, and are asked with the count."""
     history = b'[{"link": 3, "holds": {"type": "Nothing"}}]'
-    with scripted_client(HANDSHAKE_REPLIES, b"$%d\r\n%b\r\n" % (len(history), history)) as (
-        client,
-        requests,
-    ):
+    reply = b"$%d\r\n%b\r\n" % (len(history), history)
+    with scripted_client(HANDSHAKE_REPLIES, reply) as (client, requests):
         (link,) = client.history(7)
 
     assert (link.number, link.holds) == (3, {"type": "Nothing"})
@@ -300,7 +285,6 @@ def test_history_and_status_are_json() -> None:
 
 
 def test_an_unanswered_status_raises_not_reachable() -> None:
-    """A status that does not come changes nothing: the server counts as not reachable."""
     with (
         client_hanging_after(HANDSHAKE_REPLIES) as client,
         pytest.raises(NotReachableError, match="no answer in time"),
@@ -312,7 +296,7 @@ def test_an_unanswered_status_raises_not_reachable() -> None:
 def test_an_unanswered_recovery_or_hand_over_has_an_unknown_outcome(
     method: Callable[..., object],
 ) -> None:
-    """The server may have done it, so the operator must not be told that nothing was done."""
+    """The server may have executed the request, so the client must not report a failure."""
     with client_hanging_after(HANDSHAKE_REPLIES) as client, pytest.raises(UnknownOutcomeError):
         method(client, "B", timeout_seconds=0.05)
 
@@ -324,12 +308,9 @@ def _client_expecting_server_a(client_socket: socket.socket) -> Client:
 
 
 def test_the_handshake_names_the_expected_server() -> None:
-    """It is sent once, before the first request."""
     replies = (HANDSHAKE_REPLIES, b"*2\r\n:5\r\n$4\r\ntrue\r\n", b"*2\r\n:6\r\n$4\r\ntrue\r\n")
-    with scripted_client(*replies, identities={SERVER: Identity("main", "A")}) as (
-        client,
-        requests,
-    ):
+    identities = {SERVER: Identity("main", "A")}
+    with scripted_client(*replies, identities=identities) as (client, requests):
         client.propose("first")
         client.propose("second")
 
@@ -337,11 +318,10 @@ def test_the_handshake_names_the_expected_server() -> None:
     assert not any(b"HELLO" in request for request in requests[1:])
 
 
-@pytest.mark.parametrize("ask", [Client.propose, Client.propose_without_waiting])
+@pytest.mark.parametrize("method", [Client.propose, Client.propose_without_waiting])
 def test_the_error_for_a_wrong_server_names_both_servers(
-    ask: Callable[[Client, str], object],
+    method: Callable[[Client, str], object],
 ) -> None:
-    """It is raised even if the caller does not wait for the outcome."""
     client_socket, server_socket = socket.socketpair()
     server_socket.sendall(b"-OTHER server A of cluster main-of-5\r\n")
     with (
@@ -349,7 +329,7 @@ def test_the_error_for_a_wrong_server_names_both_servers(
         _client_expecting_server_a(client_socket) as client,
         pytest.raises(OtherServerError) as raised,
     ):
-        ask(client, "x")
+        method(client, "x")
 
     assert str(raised.value) == (
         "server:1 is server A of cluster main-of-5, but the configuration says A of cluster main"
@@ -357,7 +337,6 @@ def test_the_error_for_a_wrong_server_names_both_servers(
 
 
 def test_a_server_without_hello_is_a_protocol_error() -> None:
-    """It must be of another version."""
     client_socket, server_socket = socket.socketpair()
     server_socket.sendall(b"-ERR unknown subcommand 'HELLO'.\r\n")
     with (
@@ -369,13 +348,10 @@ def test_a_server_without_hello_is_a_protocol_error() -> None:
 
 
 def test_the_password_is_sent_before_hello() -> None:
-    """Both travel in one packet; a wrong password is an error that says so."""
     wrong = b"-WRONGPASS invalid username-password pair or user is disabled.\r\n"
+    replies = wrong + b"-NOAUTH Authentication required.\r\n"
     with (
-        scripted_client(wrong + b"-NOAUTH Authentication required.\r\n", password="p") as (
-            client,
-            requests,
-        ),
+        scripted_client(replies, password="p") as (client, requests),
         pytest.raises(AuthenticationError, match="invalid username-password pair"),
     ):
         client.status()
@@ -390,7 +366,6 @@ COMMAND_DOCS_REPLY = (
 
 
 def test_usages_list_only_state_machine_commands() -> None:
-    """Commands about the connection are left out."""
     with scripted_client(HANDSHAKE_REPLIES, COMMAND_DOCS_REPLY) as (client, requests):
         assert client.usages() == {"GET": "GET key"}
 
@@ -398,7 +373,6 @@ def test_usages_list_only_state_machine_commands() -> None:
 
 
 def test_a_server_without_command_docs_is_a_protocol_error() -> None:
-    """An answer that describes nothing is an error, not an empty description."""
     with (
         scripted_client(HANDSHAKE_REPLIES, b"-ERR unknown subcommand 'DOCS'.\r\n") as (client, _),
         pytest.raises(ProtocolError, match="COMMAND DOCS"),
@@ -419,7 +393,7 @@ def test_a_client_whose_session_was_evicted_resends_under_a_new_id() -> None:
 
 
 def test_a_repeated_request_keeps_its_id() -> None:
-    """It may have been applied before it was forgotten."""
+    """The request may have been applied before its session was evicted."""
     evicted_reply = f"-UNKNOWN {NOT_PROPOSED.reason}\r\n".encode()
     with scripted_client(HANDSHAKE_REPLIES, evicted_reply) as (client, requests):
         request = Request(request_id=RequestID("c", 1), since=1, command=("SET", "x"))
@@ -441,7 +415,6 @@ def test_a_repeated_request_keeps_its_id() -> None:
     ids=["today", "release 0.8"],
 )
 def test_a_recovery_that_must_wait_has_a_code(replies: list[bytes]) -> None:
-    """The caller need not read the server's words."""
     with (
         scripted_client(HANDSHAKE_REPLIES, *replies) as (client, _),
         pytest.raises(RefusedError) as refused,
@@ -460,7 +433,7 @@ def test_a_recovery_that_must_wait_has_a_code(replies: list[bytes]) -> None:
     ids=["today", "release 0.8"],
 )
 def test_a_lack_of_memory_has_a_code(error: bytes) -> None:
-    """A keeper goes by it."""
+    """The process that replicates a Valkey server through the cluster relies on this code."""
     with scripted_client(HANDSHAKE_REPLIES, error) as (client, _):
         assert client.propose("x").code == "NO_MEMORY"
 

@@ -1,4 +1,9 @@
-"""Calls that are made at a time share requests, and each has an outcome of its own."""
+"""
+Tests coalescing: the client batches concurrent calls, and each call gets its own outcome.
+
+``value`` is the client (``Value`` or its asyncio counterpart), connected to fake servers with a
+key-value store. An outcome is ``Chosen`` (committed), ``Refused`` (not applied) or ``Unknown``.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
@@ -34,7 +39,7 @@ T = TypeVar("T")
 CommandArguments = Sequence[str | bytes]
 
 ADDRESSES = "a:1,b:2,c:3"
-TASKS_AND_THREADS = pytest.mark.parametrize("way", ["tasks", "threads"])
+TASKS_AND_THREADS = pytest.mark.parametrize("concurrency", ["tasks", "threads"])
 INCREMENTS = [("INCR", "n")] * 100
 NOT_INTEGER_ERROR = Failure("ERR value is not an integer or out of range")
 
@@ -51,17 +56,17 @@ class ThreadedValue:
 
 def run_with_cluster(
     main: Callable[[SocketCluster, Any], Coroutine[Any, Any, T]],
-    way: str = "tasks",
+    concurrency: str = "tasks",
     **options: Any,
 ) -> T:
-    """Run *main* with a dictionary on three servers, whose callers are *tasks* or *threads*."""
+    """Run *main* with three fake servers and a client; *concurrency* is "tasks" or "threads"."""
     cluster = SocketCluster(A, B, C, machine=Dictionary())
 
     async def open_streams(server: Endpoint) -> Streams:
         return await asyncio.open_connection(sock=cluster.connect(server))
 
     async def connect_and_run() -> T:
-        if way == "threads":
+        if concurrency == "threads":
             asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(128))
             with connect(ADDRESSES, open_socket=cluster.connect, **options) as value:
                 return await main(cluster, ThreadedValue(value))
@@ -75,7 +80,7 @@ def run_with_cluster(
 
 
 async def execute_concurrently(value: Any, commands: Sequence[CommandArguments]) -> list[Any]:
-    """Ask for *commands* at one time, and return their outcomes or errors, in order."""
+    """Execute *commands* concurrently, and return their outcomes or errors in order."""
     calls = (value.execute(*command) for command in commands)
     return await asyncio.gather(*calls, return_exceptions=True)
 
@@ -83,7 +88,7 @@ async def execute_concurrently(value: Any, commands: Sequence[CommandArguments])
 def run_concurrent_commands(
     *commands: CommandArguments, **options: Any
 ) -> tuple[SocketCluster, list[Any]]:
-    """Return the outcomes of *commands* that were asked for at one time, and the cluster."""
+    """Execute *commands* concurrently on a new cluster; return the cluster and the outcomes."""
 
     async def main(cluster: SocketCluster, value: Any) -> tuple[SocketCluster, list[Any]]:
         return cluster, await execute_concurrently(value, commands)
@@ -92,13 +97,13 @@ def run_concurrent_commands(
 
 
 def results(outcomes: Sequence[Outcome]) -> list[Any]:
-    """Return the results of *outcomes*, all of which have one."""
+    """Assert that all *outcomes* are ``Chosen``, and return their results."""
     assert all(isinstance(outcome, Chosen) for outcome in outcomes), outcomes
     return [outcome.result for outcome in outcomes if isinstance(outcome, Chosen)]
 
 
 def test_concurrent_calls_are_coalesced_into_few_requests() -> None:
-    """Two go at once, and the others together; each is done, and has its own result."""
+    """The first two calls are sent immediately, and the rest share the third request."""
     cluster, outcomes = run_concurrent_commands(*INCREMENTS)
 
     assert sorted(results(outcomes)) == list(range(1, 101))
@@ -106,23 +111,19 @@ def test_concurrent_calls_are_coalesced_into_few_requests() -> None:
 
 
 @TASKS_AND_THREADS
-def test_calls_of_a_lost_request_are_applied_once(way: str) -> None:
-    """Its server did them all and died with the answer; another one knows the answer of each."""
-
+def test_calls_of_a_lost_request_are_applied_once(concurrency: str) -> None:
     async def main(cluster: SocketCluster, value: Any) -> tuple[list[Any], str | None]:
         await value.get("n")
         cluster.servers[A].scripted_replies.extend([LOSE_REPLY, DROP_REQUEST, LOSE_REPLY])
         return results(await execute_concurrently(value, INCREMENTS)), await value.get("n")
 
-    counted, total = run_with_cluster(main, way)
+    counted, total = run_with_cluster(main, concurrency)
 
     assert sorted(counted) == list(range(1, 101))
     assert total == "100"
 
 
 def test_a_watch_sees_each_coalesced_change() -> None:
-    """Coalescing is invisible to watchers."""
-
     async def main(_: SocketCluster, value: Any) -> list[Any]:
         async with value.watch("n") as changes:
             await execute_concurrently(value, INCREMENTS)
@@ -132,9 +133,7 @@ def test_a_watch_sees_each_coalesced_change() -> None:
 
 
 @TASKS_AND_THREADS
-def test_each_caller_gets_its_result_after_a_lost_batch_reply(way: str) -> None:
-    """If a lost request has some long results, the other callers still get theirs."""
-
+def test_each_caller_gets_its_result_after_a_lost_batch_reply(concurrency: str) -> None:
     async def main(cluster: SocketCluster, value: Any) -> list[Any]:
         cluster.set_members(A, B, C)
         await value.set("text", "x")
@@ -142,19 +141,20 @@ def test_each_caller_gets_its_result_after_a_lost_batch_reply(way: str) -> None:
         cluster.servers[A].scripted_replies.extend([LOSE_REPLY] * 3)
         return results(await execute_concurrently(value, mixed))
 
-    replies = run_with_cluster(main, way)
+    replies = run_with_cluster(main, concurrency)
 
     assert replies[:50] == [NOT_INTEGER_ERROR] * 50
     assert sorted(replies[50:]) == list(range(1, 51))
 
 
 @TASKS_AND_THREADS
-def test_an_invalid_command_does_not_affect_the_others(way: str) -> None:
-    """It is refused, with the reason that it would have had alone."""
+def test_an_invalid_command_does_not_affect_the_others(concurrency: str) -> None:
     wrong = [("SET", "k"), ("SET", "k", "v", "SOON"), ("SET", "k" * 5000, "v"), ("SET", "\ud800")]
     right = [("SET", f"k{number}", "v") for number in range(10)]
 
-    _, outcomes = run_concurrent_commands(*right, *wrong, ("SING",), (), *right, way=way)
+    _, outcomes = run_concurrent_commands(
+        *right, *wrong, ("SING",), (), *right, concurrency=concurrency
+    )
 
     assert results(outcomes[:10] + outcomes[16:]) == [True] * 20
     assert outcomes[10:16] == [
@@ -168,12 +168,11 @@ def test_an_invalid_command_does_not_affect_the_others(way: str) -> None:
 
 
 @TASKS_AND_THREADS
-def test_a_type_error_reaches_only_its_caller(way: str) -> None:
-    """The others are sent without it."""
+def test_a_type_error_reaches_only_its_caller(concurrency: str) -> None:
     nothing: Any = None
 
     _, outcomes = run_concurrent_commands(
-        *INCREMENTS[:5], ("INCR", nothing), *INCREMENTS[:5], way=way
+        *INCREMENTS[:5], ("INCR", nothing), *INCREMENTS[:5], concurrency=concurrency
     )
 
     assert isinstance(outcomes.pop(5), TypeError)
@@ -181,8 +180,7 @@ def test_a_type_error_reaches_only_its_caller(way: str) -> None:
 
 
 @TASKS_AND_THREADS
-def test_strings_and_bytes_round_trip(way: str) -> None:
-    """Also bytes that are no UTF-8, which come back as bytes to whoever sent bytes."""
+def test_strings_and_bytes_round_trip(concurrency: str) -> None:
     texts: list[str | bytes] = [
         "",
         "é",
@@ -204,13 +202,11 @@ def test_strings_and_bytes_round_trip(way: str) -> None:
         assert results(await execute_concurrently(value, sets)) == [True] * len(texts)
         return results(await execute_concurrently(value, gets))
 
-    assert run_with_cluster(main, way) == texts
+    assert run_with_cluster(main, concurrency) == texts
 
 
 @TASKS_AND_THREADS
-def test_values_too_large_for_one_batch_reply_still_reach_their_callers(way: str) -> None:
-    """One reply carries only so much: the rest is asked for one by one."""
-
+def test_values_too_large_for_one_batch_reply_still_reach_their_callers(concurrency: str) -> None:
     async def main(cluster: SocketCluster, value: Any) -> tuple[list[int], int]:
         await execute_concurrently(
             value, [("SET", f"k{number}", "v" * 50_000) for number in range(12)]
@@ -223,19 +219,19 @@ def test_values_too_large_for_one_batch_reply_still_reach_their_callers(way: str
         ]
         return [*map(len, texts)], len(batches)
 
-    assert run_with_cluster(main, way)[0] == [50_000] * 12
+    assert run_with_cluster(main, concurrency)[0] == [50_000] * 12
 
 
 @TASKS_AND_THREADS
-def test_an_older_server_gets_the_commands_separately(way: str) -> None:
-    """It refuses a coalesced request without running any of it."""
+def test_an_older_server_gets_the_commands_separately(concurrency: str) -> None:
+    """An older server refuses a batch without running any of its commands."""
 
     async def main(cluster: SocketCluster, value: Any) -> list[Any]:
         for server in cluster.servers.values():
             server.is_old_release = True
         return results(await execute_concurrently(value, INCREMENTS[:20]))
 
-    assert sorted(run_with_cluster(main, way)) == list(range(1, 21))
+    assert sorted(run_with_cluster(main, concurrency)) == list(range(1, 21))
 
 
 @pytest.mark.parametrize(
@@ -245,7 +241,7 @@ def test_an_older_server_gets_the_commands_separately(way: str) -> None:
 def test_slow_commands_and_those_with_long_results_are_not_coalesced(
     command: CommandArguments,
 ) -> None:
-    """A retry then gets the long result, and no caller waits for a slow search."""
+    """A retry must be able to get the long result, and no caller should wait for a slow scan."""
     cluster, outcomes = run_concurrent_commands(*[command] * 10)
 
     assert len(results(outcomes)) == 10
@@ -253,8 +249,6 @@ def test_slow_commands_and_those_with_long_results_are_not_coalesced(
 
 
 def test_transactions_are_not_coalesced() -> None:
-    """Their commands form one step, without those of other callers."""
-
     async def main(cluster: SocketCluster, value: Any) -> list[Any]:
         calls = (value.transaction({}, ("INCR", "n"), ("INCR", "n")) for _ in range(10))
         replies = await asyncio.gather(*calls)
@@ -265,15 +259,13 @@ def test_transactions_are_not_coalesced() -> None:
 
 
 async def _wait_for_proposals(cluster: SocketCluster, count: int) -> None:
-    """Wait until so many requests came: the servers' threads tell nobody."""
+    """Poll until the servers have received *count* proposals: their threads signal no event."""
     while sum(len(server.proposals()) for server in cluster.servers.values()) < count:  # noqa: ASYNC110
         await asyncio.sleep(0)
 
 
 @TASKS_AND_THREADS
-def test_a_slow_request_does_not_block_later_ones(way: str) -> None:
-    """Those that came later go all the same, and are answered first."""
-
+def test_a_slow_request_does_not_block_later_ones(concurrency: str) -> None:
     async def main(cluster: SocketCluster, value: Any) -> tuple[list[Any], list[Any]]:
         cluster.servers[A].scripted_replies.extend([HANG] * 2)
         slow = [asyncio.create_task(value.set(f"slow{number}", "v")) for number in range(2)]
@@ -283,11 +275,11 @@ def test_a_slow_request_does_not_block_later_ones(way: str) -> None:
         cluster.kill(A)
         return quick, await asyncio.gather(*slow)
 
-    assert run_with_cluster(main, way, timeout_seconds=60) == ([True] * 10, [True] * 2)
+    assert run_with_cluster(main, concurrency, timeout_seconds=60) == ([True] * 10, [True] * 2)
 
 
 def test_cancelling_a_call_does_not_affect_the_others() -> None:
-    """One that waits is never sent; one that is under way with others leaves them alone."""
+    """A cancelled call is never sent if it is still queued, but is applied if it is in flight."""
 
     async def main(cluster: SocketCluster, value: Any) -> tuple[Any, Any]:
         tasks = [asyncio.create_task(value.increment("n")) for _ in range(20)]
@@ -325,8 +317,6 @@ def test_callers_finish_when_the_coalescing_tasks_are_cancelled() -> None:
 
 
 def test_each_call_keeps_its_own_timeout() -> None:
-    """A call with a short timeout does not wait for one with a long timeout."""
-
     async def main(cluster: SocketCluster, value: Any) -> None:
         for server in cluster.servers.values():
             server.scripted_replies.extend([HANG] * 100)
@@ -344,28 +334,25 @@ def test_each_call_keeps_its_own_timeout() -> None:
 
 @pytest.mark.slow
 @TASKS_AND_THREADS
-def test_each_coalesced_caller_gets_its_own_error(way: str) -> None:
-    """If nobody can be reached, certainly nothing was done, and each caller knows that."""
-
+def test_each_coalesced_caller_gets_its_own_error(concurrency: str) -> None:
     async def main(cluster: SocketCluster, value: Any) -> list[Any]:
         for endpoint in cluster.servers:
             cluster.kill(endpoint)
-        # The timeout is short only from now on, because the first greeting had to succeed.
-        (value.value if way == "threads" else value).timeout_seconds = 0.2
+        # The timeout is short only from now on, because the first handshake had to succeed.
+        client = value.value if concurrency == "threads" else value
+        client.timeout_seconds = 0.2
         with pytest.raises(ClientError):
             await value.get("n")
         return await execute_concurrently(value, INCREMENTS[:20])
 
-    errors = run_with_cluster(main, way, timeout_seconds=60)
+    errors = run_with_cluster(main, concurrency, timeout_seconds=60)
 
     assert all(isinstance(error, NotReachableError) for error in errors)
     assert len({id(error) for error in errors}) == 20
 
 
 @TASKS_AND_THREADS
-def test_closing_the_value_ends_all_calls(way: str) -> None:
-    """A call that was sent is unknown; the others raise."""
-
+def test_closing_the_value_ends_all_calls(concurrency: str) -> None:
     async def main(cluster: SocketCluster, value: Any) -> list[Any]:
         cluster.servers[A].scripted_replies.extend([HANG] * 20)
         task = asyncio.create_task(execute_concurrently(value, INCREMENTS[:20]))
@@ -375,22 +362,22 @@ def test_closing_the_value_ends_all_calls(way: str) -> None:
 
     assert all(
         isinstance(outcome, Unknown | ClosedError)
-        for outcome in run_with_cluster(main, way, timeout_seconds=600)
+        for outcome in run_with_cluster(main, concurrency, timeout_seconds=600)
     )
 
 
 @pytest.mark.slow
 @TASKS_AND_THREADS
 @pytest.mark.parametrize("seed", range(3))
-def test_coalesced_calls_are_linearizable(seed: int, way: str) -> None:
-    """Whatever is lost, each call takes effect once, between its start and its end."""
+def test_coalesced_calls_are_linearizable(seed: int, concurrency: str) -> None:
     rng = Random(seed)
     history: list[Operation] = []
     clock = iter(range(1_000_000))
 
     async def call_often(value: Any, caller_id: int) -> None:
         for number in range(12):
-            key, text = f"k{rng.randrange(3)}", f"{caller_id}-{number}"
+            key = f"k{rng.randrange(3)}"
+            text = f"{caller_id}-{number}"
             command = rng.choice(
                 [("SET", key, text), ("GET", key), ("APPEND", key, "."), ("SET", key, text, "NX")]
             )
@@ -415,7 +402,7 @@ def test_coalesced_calls_are_linearizable(seed: int, way: str) -> None:
             )
         await asyncio.gather(*(call_often(value, caller_id) for caller_id in range(16)))
 
-    run_with_cluster(main, way, timeout_seconds=60)
+    run_with_cluster(main, concurrency, timeout_seconds=60)
 
     assert len(history) == 16 * 12
     check_linearizable(history, Dictionary())

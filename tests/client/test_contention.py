@@ -1,4 +1,9 @@
-"""A crowd of calls with their own timeouts fails no call that the cluster could answer."""
+"""
+Tests that the client's connection pool, under load, fails no call that the cluster could serve.
+
+``AsyncValue`` is the asyncio client. A call with its own timeout is not batched with other calls,
+so it needs a connection to itself. The servers are fakes, and time is virtual.
+"""
 
 import asyncio
 from itertools import count
@@ -25,7 +30,7 @@ def _seeded_sessions(monkeypatch):
 
 
 class SlowCluster(FakeCluster):
-    """Each server works in the order of arrival, even for a client that has left."""
+    """Each server handles requests in order of arrival, even if their client has timed out."""
 
     def __init__(self):
         super().__init__(machine=Dictionary(), sessions_max=10_000)
@@ -39,7 +44,6 @@ class SlowCluster(FakeCluster):
             await asyncio.sleep(self.busy_until[server] - now())
 
     def new_store(self):
-        """Return a new client."""
         pool = SessionPool(
             name="store",
             servers=Servers(ALL_ENDPOINTS),
@@ -86,8 +90,6 @@ class SlowBackend(AsyncioBackend):
 
 
 def test_the_calls_that_wait_through_an_outage_name_its_cause():
-    """Afterwards, the store connects again."""
-
     async def main():
         cluster = SlowCluster()
         store = cluster.new_store()
@@ -107,8 +109,6 @@ def test_the_calls_that_wait_through_an_outage_name_its_cause():
 
 
 def test_a_short_call_does_not_wait_for_long_calls_at_a_hung_server():
-    """It has a connection of its own."""
-
     async def main():
         cluster = SlowCluster()
         cluster.busy_until[ALL_ENDPOINTS[0]] = 1000
@@ -186,8 +186,6 @@ async def keep_writing_until(end, store, *, callers, seconds):
 
 @pytest.mark.parametrize("round_trip, callers, timeout", [(0.15, 300, 5), (0.3, 100, 5)])
 def test_a_high_latency_cluster_serves_many_concurrent_callers(round_trip, callers, timeout):
-    """No call fails, because the pool soon has all its connections."""
-
     async def main():
         cluster = SlowCluster()
         cluster.work = lambda _server, _seconds, timeout_seconds: asyncio.wait_for(
@@ -202,7 +200,7 @@ def test_a_high_latency_cluster_serves_many_concurrent_callers(round_trip, calle
 
 
 def test_calls_that_have_waited_through_an_outage_are_not_overtaken_afterwards():
-    """They have two seconds left, which is plenty for a cluster that is quick again."""
+    """The waiting calls have two seconds left, which is plenty once the cluster has recovered."""
 
     async def work(_server, _seconds, timeout_seconds):
         is_frozen = 1 < now() < 4

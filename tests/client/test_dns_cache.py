@@ -1,4 +1,4 @@
-"""What a client does while DNS is slow or down."""
+"""Tests the client's DNS cache, which keeps servers reachable while DNS is slow or down."""
 
 import asyncio
 import socket
@@ -15,7 +15,7 @@ from multipaxos.client.transport.blocking_backend import connect_with_timeout
 
 
 class FakeDns:
-    """A name server with *records*. Every connection is refused, with the address as the reason."""
+    """A name server that answers from ``records``, and logs its ``queries``."""
 
     def __init__(self):
         self.records = {"a.invalid": "127.0.0.2", "b.invalid": "127.0.0.3"}
@@ -24,7 +24,7 @@ class FakeDns:
         self.may_answer.set()
 
     def getaddrinfo(self, host, *_, flags=0, **__):
-        """Answer once *answers* is set."""
+        """Answer once ``may_answer`` is set."""
         if not flags & socket.AI_NUMERICHOST:
             self.queries.append(host)
             self.may_answer.wait()
@@ -35,13 +35,13 @@ class FakeDns:
     def finish_lookups(self):
         """Let all running lookups end."""
         self.may_answer.set()
-        for host in dns_cache._hosts.values():  # noqa: SLF001 - look_up would begin another
+        for host in dns_cache._hosts.values():  # noqa: SLF001 - start_lookup would start another
             host._lookup.result()  # noqa: SLF001
 
 
 @pytest.fixture
-def network(monkeypatch) -> Iterator[FakeDns]:
-    """Yield a network of which this process knows nothing yet."""
+def fake_dns(monkeypatch) -> Iterator[FakeDns]:
+    """Yield a fake name server, and refuse each connection with its address as the message."""
 
     def refuse(address, *_):
         raise ConnectionRefusedError(0, address if isinstance(address, str) else address[0])
@@ -57,7 +57,7 @@ def network(monkeypatch) -> Iterator[FakeDns]:
 
 @pytest.fixture(params=["blocking", "asyncio"])
 def dial(request):
-    """Return a function that tells which address a client calls for a host, or why it cannot."""
+    """Return a function that connects to a host, and returns the address tried or the error."""
 
     def attempt(host, seconds=100.0):
         try:
@@ -70,31 +70,29 @@ def dial(request):
     return attempt
 
 
-def test_a_cached_address_survives_a_dns_outage(network, dial):
-    """Whether DNS denies the name or is silent. A silent name server is asked only once."""
+def test_a_cached_address_survives_a_dns_outage(fake_dns, dial):
     assert dial("a.invalid") == "127.0.0.2"
-    network.records.clear()
+    fake_dns.records.clear()
     assert dial("a.invalid") == "127.0.0.2"
     assert dial("b.invalid") == "unknown name"
-    network.finish_lookups()
-    network.may_answer.clear()
-    network.queries.clear()
+    fake_dns.finish_lookups()
+    fake_dns.may_answer.clear()
+    fake_dns.queries.clear()
 
     assert {dial("a.invalid") for _ in range(5)} == {"127.0.0.2"}
-    network.finish_lookups()
-    assert network.queries == ["a.invalid"]
+    fake_dns.finish_lookups()
+    assert fake_dns.queries == ["a.invalid"]
 
 
-def test_a_late_answer_serves_the_next_attempt(network, dial):
-    """Also when the server has moved."""
-    network.may_answer.clear()
+def test_a_late_answer_serves_the_next_attempt(fake_dns, dial):
+    fake_dns.may_answer.clear()
     assert dial("a.invalid", 0.01) == "timeout"
 
     for address in ("127.0.0.2", "127.0.0.9"):
         dns_cache.cached_host("a.invalid").start_lookup()
-        network.records["a.invalid"] = address
-        network.finish_lookups()
-        network.may_answer.clear()
+        fake_dns.records["a.invalid"] = address
+        fake_dns.finish_lookups()
+        fake_dns.may_answer.clear()
 
         assert dial("a.invalid") == address
 

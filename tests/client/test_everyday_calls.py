@@ -1,4 +1,10 @@
-"""The calls that a Python developer tries first: numbers, nothing, prefixes, a file, a dict."""
+"""
+Tests the client's convenience features: numbers, prefixes, config files, versions, timeouts.
+
+``Value`` is the blocking client and ``AsyncValue`` the asyncio client. ``ReplicatedDict`` presents
+the keys under a prefix as a dict of JSON values. ``transaction`` runs its commands only if the
+given keys have the given values or versions, and otherwise returns None. The servers are fakes.
+"""
 
 import asyncio
 import inspect
@@ -46,7 +52,6 @@ peer = "127.0.0.1:7101"
 
 @pytest.fixture
 def cluster() -> Iterator[SocketCluster]:
-    """Give three servers with a dictionary."""
     cluster = SocketCluster(*ENDPOINTS, machine=Dictionary())
     yield cluster
     cluster.close()
@@ -54,13 +59,11 @@ def cluster() -> Iterator[SocketCluster]:
 
 @pytest.fixture
 def store(cluster: SocketCluster) -> Iterator[Value]:
-    """Give a client of that cluster."""
     with closing(connect(ADDRESSES, open_socket=cluster.connect, timeout_seconds=60)) as store:
         yield store
 
 
 def test_numbers_are_stored_as_their_digits(store: Value) -> None:
-    """In every call that takes a value."""
     store.set("a", 1)
     store.set_many({"b": 0.1, "c": HTTPStatus.OK})
 
@@ -72,7 +75,6 @@ def test_numbers_are_stored_as_their_digits(store: Value) -> None:
 
 @pytest.mark.parametrize("value", [True, None, [1]])
 def test_other_objects_are_refused(store: Value, value: Any) -> None:
-    """Nobody could guess how they are stored."""
     with pytest.raises(TypeError):
         store.set("a", value)
 
@@ -80,14 +82,13 @@ def test_other_objects_are_refused(store: Value, value: Any) -> None:
 
 
 def test_calls_without_keys_do_nothing(store: Value) -> None:
-    """So that the result of keys() can be passed on as it is."""
+    """Callers can pass on the result of keys() even if it is empty."""
     store.set_many({})
 
     assert (store.delete(), store.exists(), store.get_many()) == (0, 0, [])
 
 
 def test_a_prefix_is_not_a_pattern(store: Value, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Bytes work too, and a deletion may take several steps."""
     monkeypatch.setattr(methods, "KEYS_PER_DELETE", 2)
     store.set_many({"a*/1": "x", "a*/2": "y", "a*/3": "z", "ab/1": "other"})
     store.set(b"\xff/1", b"\xfe")
@@ -100,21 +101,19 @@ def test_a_prefix_is_not_a_pattern(store: Value, monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.parametrize("link", [-1, "5", 1.5, 2**63])
 def test_a_watch_refuses_an_invalid_link(store: Value, link: Any) -> None:
-    """At once."""
     with pytest.raises(BadArgumentError, match="from_link"):
         store.watch(from_link=link)
 
 
 def test_blocking_and_asyncio_stores_have_the_same_methods() -> None:
-    """With the same arguments."""
     for name in (name for name in vars(AsyncMethods) if not name.startswith("_")):
-        blocking, awaited = getattr(Value, name), getattr(AsyncValue, name)
+        blocking = getattr(Value, name)
+        awaited = getattr(AsyncValue, name)
         assert not inspect.iscoroutinefunction(blocking)
         assert inspect.signature(blocking).parameters == inspect.signature(awaited).parameters
 
 
 def test_a_configuration_gives_addresses_names_and_the_password(tmp_path: Path) -> None:
-    """As a path, a text or an object. A password that is passed needs no file."""
     path = tmp_path / "cluster.toml"
     path.write_text(TOML)
 
@@ -123,10 +122,11 @@ def test_a_configuration_gives_addresses_names_and_the_password(tmp_path: Path) 
         pool = build_pool(
             config, lambda _: BlockingBackend(), name="c", password=password, tls_files=files
         )
-        return {
+        identities = {
             endpoint: pool.servers.expected_identity(endpoint)
             for endpoint in pool.servers.endpoints
-        }, pool.password
+        }
+        return identities, pool.password
 
     assert identities_and_password(path, "mine") == ({ENDPOINTS[0]: Identity("shop", "A")}, "mine")
     (tmp_path / "password").write_text("secret\n")
@@ -141,7 +141,6 @@ def test_a_configuration_gives_addresses_names_and_the_password(tmp_path: Path) 
 
 
 def test_a_replicated_dict_behaves_like_a_dict(store: Value) -> None:
-    """The same operations give the same results; other keys of the store are left alone."""
     store.set("s1/other", "not JSON")
     results = []
     for mapping in (dict[str, Any](), ReplicatedDict(store, "s?/")):
@@ -179,7 +178,6 @@ def test_a_replicated_dict_behaves_like_a_dict(store: Value) -> None:
 def test_an_atomic_call_of_a_replicated_dict_is_one_request(
     cluster: SocketCluster, store: Value
 ) -> None:
-    """So no other client can come between, and nothing is served from a cache."""
     shared = ReplicatedDict(store)
     calls: list[Callable[[], object]] = [
         lambda: shared.update(a=1, b=2),
@@ -198,7 +196,6 @@ def test_an_atomic_call_of_a_replicated_dict_is_one_request(
 
 
 def test_a_replicated_dict_names_what_is_not_json(store: Value) -> None:
-    """A failed update changes nothing."""
     shared: Any = ReplicatedDict(store)
     store.set("dict/raw", "hello")
 
@@ -212,7 +209,7 @@ def test_a_replicated_dict_names_what_is_not_json(store: Value) -> None:
 
 
 def test_a_replicated_dict_never_converts_a_value_silently(store: Value) -> None:
-    """JSON would turn other keys into texts, and turns tuples into lists."""
+    """JSON would turn other keys into strings, and turns tuples into lists."""
     shared = ReplicatedDict(store)
 
     for key in (80, None, True, 0.5):
@@ -242,7 +239,6 @@ def test_an_asyncio_store_has_prefix_calls_but_no_dict(cluster: SocketCluster) -
 
 
 def test_a_version_detects_a_change_that_was_reverted(store: Value) -> None:
-    """Whoever writes, and with whichever command; a comparison of values sees nothing."""
     store.set("n", 1)
     versions = store.get_versions("n")
     assert store.get_versions("n") == versions
@@ -257,13 +253,14 @@ def test_a_version_detects_a_change_that_was_reverted(store: Value) -> None:
 
 
 def test_the_version_of_a_missing_key_requires_that_it_is_missing(store: Value) -> None:
-    """A new key has no stamp either, but is no match. Bytes work as texts do."""
+    """A newly created key has no version stamp either, but must not match."""
     versions = store.get_versions(b"\xff")
     store.set(b"\xff", b"\xfe")
 
     assert versions == {b"\xff": Version(None, None)}
     assert store.transaction(versions) is None
-    assert (versions := store.get_versions(b"\xff"))[b"\xff"].value == b"\xfe"
+    versions = store.get_versions(b"\xff")
+    assert versions[b"\xff"].value == b"\xfe"
     assert store.transaction(versions) == []
 
 
@@ -277,7 +274,6 @@ def test_the_version_of_a_missing_key_requires_that_it_is_missing(store: Value) 
     ],
 )
 def test_a_call_has_a_timeout_of_its_own(cluster: SocketCluster, call: str) -> None:
-    """Without it, this client would wait for an hour."""
     name, *words = call.split()
     arguments = [{"{}": {"k": "v"}, "1": 1}.get(word, word) for word in words]
     with connect(ADDRESSES, open_socket=cluster.connect, timeout_seconds=3600) as store:
@@ -289,7 +285,6 @@ def test_a_call_has_a_timeout_of_its_own(cluster: SocketCluster, call: str) -> N
 
 
 def test_a_timeout_includes_the_lookup_of_a_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The name server answers only after the call has given up."""
     has_given_up = threading.Event()
 
     def look_up(*_: object, flags: int = 0, **__: object) -> None:

@@ -1,4 +1,9 @@
-"""What is left of a client in a forked process: its servers, and nothing that its parent uses."""
+"""
+Tests that a client in a forked process shares no connection, id or lock with its parent.
+
+``Value`` is the thread-safe client with a connection pool. ``Client`` is the simple client, which
+sends one request at a time.
+"""
 
 import socket
 import threading
@@ -19,12 +24,7 @@ pytestmark = FORK_MARKS
 
 
 class ParentOnlyCluster(SocketCluster):
-    """
-    Servers that a child cannot reach: their threads are the parent's.
-
-    State: *opened*, the number of connections made in this process; and *is_there*, false to refuse
-    new ones.
-    """
+    """Fake servers that a child process cannot use, because their threads run in the parent."""
 
     connections_opened = 0
     accepts_connections = True
@@ -39,7 +39,7 @@ class ParentOnlyCluster(SocketCluster):
 
 @contextmanager
 def connected_cluster(**options: Any) -> Iterator[tuple[ParentOnlyCluster, Value]]:
-    """Run servers, and a value on them."""
+    """Yield a fake cluster, and a client that is connected to it."""
     servers = ParentOnlyCluster(A)
     with connect("a:1", open_socket=servers.connect, **options) as value:
         yield servers, value
@@ -49,7 +49,7 @@ def connected_cluster(**options: Any) -> Iterator[tuple[ParentOnlyCluster, Value
 def new_connection_check(
     servers: ParentOnlyCluster, send_request: Callable[[], object]
 ) -> Callable[[], None]:
-    """Return a check that *send_request* does not go over a connection that is there already."""
+    """Return a check that *send_request* does not reuse an existing connection."""
 
     def check() -> None:
         servers.accepts_connections = False
@@ -69,7 +69,6 @@ def client_ids(pool: SessionPool) -> set[str]:
 
 
 def test_a_child_does_not_use_the_connection_of_its_parent() -> None:
-    """It opens one of its own; whatever it does or closes, the parent's goes on."""
     with connected_cluster(timeout_seconds=60.0) as (servers, value):
         value.set("x")
 
@@ -85,10 +84,10 @@ def test_a_child_does_not_use_the_connection_of_its_parent() -> None:
 
 
 def test_a_child_uses_new_client_ids() -> None:
-    """Else the chain would take its requests for repetitions of its parent's."""
+    """Otherwise the servers would mistake the child's requests for retries of the parent's."""
     with connected_cluster() as (_, value):
         value.set("x")
-        pool = value._pool  # noqa: SLF001 - names show at servers, which the child cannot reach
+        pool = value._pool  # noqa: SLF001 - the child cannot reach a server that would show the ids
         parent_ids = client_ids(pool)
 
         def check() -> None:
@@ -128,7 +127,6 @@ def test_a_child_does_not_wait_for_the_threads_of_its_parent() -> None:
 
 
 def test_a_client_gets_a_new_id_in_a_child() -> None:
-    """Even if its id was set explicitly."""
     servers = ParentOnlyCluster(A)
     with Client([A], client_id="shop", sequence=7, connect=servers.connect) as client:
         client.propose("x")
@@ -146,7 +144,6 @@ def test_a_client_gets_a_new_id_in_a_child() -> None:
 
 
 def test_a_watch_continues_in_both_processes() -> None:
-    """Each sees every change, over a connection of its own."""
     with connected_cluster() as (servers, value), value.watch() as changes:
         value.set("x")
         assert next(changes).value == "x"

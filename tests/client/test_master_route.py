@@ -1,4 +1,4 @@
-"""A store sends its commands to the master, if it was given that address and can reach it."""
+"""Tests that a client sends commands straight to the master, if it has the master's address."""
 
 import pytest
 from tests.client.fake_cluster import A, B, C, FakeClock, FakeCluster, VirtualBackend
@@ -12,10 +12,11 @@ from multipaxos.machines.keyspace.lock_records import wakeup_key
 
 
 class Harness:
-    """A store that was *given* some addresses of a cluster whose master is C."""
+    """A client (``store``) configured with *endpoints* of a fake cluster whose master is C."""
 
     def __init__(self, *endpoints: Endpoint) -> None:
-        self.cluster, self.clock = FakeCluster(machine=Dictionary()), FakeClock()
+        self.cluster = FakeCluster(machine=Dictionary())
+        self.clock = FakeClock()
         self.cluster.set_members(A, B, C)
         self.cluster.master = "c"
         pool = SessionPool(
@@ -34,14 +35,14 @@ class Harness:
         for _ in range(seconds):
             for server in self.cluster.servers.values():
                 server.received.clear()
-            self.clock.advance_to(started_at := self.clock.time + 1)
+            started_at = self.clock.time + 1
+            self.clock.advance_to(started_at)
             self.store.increment("n")
             self.latencies.append(self.clock.time - started_at)
         return [endpoint for endpoint in (A, B, C) if self.cluster.servers[endpoint].proposals()]
 
 
 def test_commands_follow_the_master_but_status_and_stale_reads_do_not() -> None:
-    """``status`` and ``stale_get`` still ask the first server."""
     harness = Harness(A, B, C)
 
     assert harness.write_for(2) == [C]
@@ -51,12 +52,12 @@ def test_commands_follow_the_master_but_status_and_stale_reads_do_not() -> None:
 
 
 def test_a_master_at_an_unconfigured_address_is_not_contacted() -> None:
-    """Its address may be closed to this program."""
+    """The master's address may be firewalled from this program."""
     assert Harness(A, B).write_for(10) == [A]
 
 
 def test_the_master_is_found_under_another_name() -> None:
-    """The store asks who answers at the addresses that the servers do not list."""
+    """The client asks which server is behind each address that the member list lacks."""
     harness = Harness(A, ("beta", 2), ("gamma", 3))
     servers = harness.cluster.servers
     servers["beta", 2], servers["gamma", 3] = servers[B], servers[C]
@@ -65,7 +66,6 @@ def test_the_master_is_found_under_another_name() -> None:
 
 
 def test_a_hung_master_is_tried_briefly_and_with_backoff() -> None:
-    """The store returns to it once it answers."""
     harness = Harness(A, B, C)
     harness.cluster.servers[C].is_hung = True
 
@@ -77,7 +77,7 @@ def test_a_hung_master_is_tried_briefly_and_with_backoff() -> None:
 
 @pytest.mark.parametrize("key, expected", [(wakeup_key("lock", "me"), C), ("other", A)])
 def test_only_the_waiter_for_a_lock_watches_at_the_master(key: str, expected: Endpoint) -> None:
-    """It moves there once it knows the master, and leaves a master that fails."""
+    """A client that waits for a lock watches a wake-up key, which is written at the handoff."""
     harness = Harness(A, B, C)
     watch = harness.store.watch(key, from_link=1)
 

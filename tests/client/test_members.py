@@ -1,4 +1,10 @@
-"""Members as clients see them: learned of, changed, and asked first whether they answer."""
+"""
+Tests how a client discovers the cluster's members, and how it changes them safely.
+
+``Value`` is the blocking client. The charter is the membership and the replicated settings (rules);
+``since`` is the link of its last change. A member's ``birth`` is its incarnation id, which is empty
+until it votes. A restore or a forced recovery replaces the chain by a successor chain.
+"""
 
 from collections.abc import Iterator
 from functools import partial
@@ -32,7 +38,7 @@ NOT_MEMBER_REPLY = b"-REFUSED a is not a member of the cluster: ask b or c\r\n"
 
 
 class Harness:
-    """A cluster of a, b and c, and a client that was told of a alone."""
+    """A fake cluster of a, b and c, and a client that is configured with only a's address."""
 
     def __init__(self) -> None:
         self.cluster = FakeCluster()
@@ -42,7 +48,7 @@ class Harness:
         self.session = make_session(self.backend, A)
 
     def set(self, text: str) -> Outcome:
-        """Return what becomes of a write."""
+        """Write *text*, and return the outcome."""
         deadline = self.clock.time + 6
         return run_blocking(self.session.execute(("SET", text), deadline=deadline))
 
@@ -52,11 +58,10 @@ class Harness:
         return sum(request[1:2] == ["MEMBERS"] for server in servers for request in server.received)
 
 
-# ----------------------------------------------------------------------------------------- learning
+# ---------------------------------------------------------------------------------------- discovery
 
 
 def test_a_client_survives_the_loss_of_its_only_known_server() -> None:
-    """It learned of the other members while that server was up."""
     harness = Harness()
     harness.set("x")
     harness.clock.time += FIRST_DISCOVERY_SECONDS
@@ -67,7 +72,6 @@ def test_a_client_survives_the_loss_of_its_only_known_server() -> None:
 
 
 def test_members_are_refreshed_periodically() -> None:
-    """A client that ends soon never asks; one that works on does so every few seconds."""
     harness = Harness()
     harness.set("x")
     assert harness.member_query_count() == 0
@@ -80,7 +84,6 @@ def test_members_are_refreshed_periodically() -> None:
 
 
 def test_a_removed_server_redirects_its_clients_to_the_members() -> None:
-    """Even a new client learns of them at once."""
     harness = Harness()
     harness.cluster.servers[A].scripted_replies.append(NOT_MEMBER_REPLY)
 
@@ -92,7 +95,6 @@ def test_a_removed_server_redirects_its_clients_to_the_members() -> None:
 def test_a_server_that_stops_after_redirecting_is_skipped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A removed server is about to be stopped. The client goes on to the others that it knows."""
     harness = Harness()
     harness.session = make_session(harness.backend, A, B)
     harness.cluster.servers[A].scripted_replies.append(NOT_MEMBER_REPLY)
@@ -104,7 +106,7 @@ def test_a_server_that_stops_after_redirecting_is_skipped(
 
 
 def test_a_client_works_with_servers_that_list_no_members() -> None:
-    """They are of an older version."""
+    """Servers of early releases have no member list."""
     harness = Harness()
     harness.cluster = harness.backend.cluster = FakeCluster()
     harness.set("x")
@@ -114,7 +116,7 @@ def test_a_client_works_with_servers_that_list_no_members() -> None:
 
 
 def test_another_chain_is_refused_unless_it_is_a_successor() -> None:
-    """What the client knows, such as a fencing token, would be of something else."""
+    """What the client holds, such as a fencing token, means nothing on an unrelated chain."""
     harness = Harness()
     harness.set("x")
     harness.clock.time += FIRST_DISCOVERY_SECONDS
@@ -144,7 +146,6 @@ def test_another_chain_is_refused_unless_it_is_a_successor() -> None:
 def test_client_follows_later_chains_of_the_same_origin(
     chain: str, succeeds: str, link: int, is_followed: bool
 ) -> None:
-    """Never an earlier one, whose servers may still run somewhere."""
     servers = Servers([A])
     assert servers.adopt_chain("first.b", predecessor="first", link=200)
 
@@ -167,7 +168,7 @@ def test_links_of_a_refused_chain_do_not_advance_the_progress() -> None:
     assert harness.session.progress.link == 2
 
 
-# ----------------------------------------------------------------------------------------- changing
+# ---------------------------------------------------------------------------------- reconfiguration
 
 
 @pytest.fixture
@@ -181,7 +182,7 @@ def cluster() -> Iterator[SocketCluster]:
 
 @pytest.fixture
 def value(cluster: SocketCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Value]:
-    """Yield the value that they keep. It soon gives up on a member, but never on a slow machine."""
+    """Yield a client with a short timeout for probing members, and a long one for requests."""
     monkeypatch.setattr(
         "multipaxos.client.sessions.reconfiguration.PROBE_TIMEOUT_SECONDS_MAX", 0.25
     )
@@ -190,7 +191,6 @@ def value(cluster: SocketCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[V
 
 
 def test_members_and_rules_can_be_read_and_changed(value: Value) -> None:
-    """A new member is only expected at first, and can be removed again."""
     assert value.add_member("d", peer="d:9", client="d:4") == 1
     assert [(m.uid, m.votes) for m in value.members()] == [
         ("a", True),
@@ -210,7 +210,7 @@ def test_members_and_rules_can_be_read_and_changed(value: Value) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("force", [False, True])
 def test_a_second_change_is_refused_until_the_first_is_over(value: Value, force: bool) -> None:
-    """Together they could leave fewer voters than either operator meant. Rules still change."""
+    """Together, two changes could leave fewer voters than either operator intended."""
     options: dict[str, Any] = {"peer": "f:9", "client": "f:4", "force": force}
     value.replace_member("b", "e", peer="e:9", client="e:4")
 
@@ -229,7 +229,6 @@ def test_a_second_change_is_refused_until_the_first_is_over(value: Value, force:
 
 
 def test_an_invalid_change_is_refused_with_the_reason(value: Value) -> None:
-    """The chain's own checks run before anything is proposed."""
     with pytest.raises(CommandError, match="there is no member x: the members are a, b, c"):
         value.remove_member("x")
     with pytest.raises(CommandError, match="a is a member already"):
@@ -239,7 +238,6 @@ def test_an_invalid_change_is_refused_with_the_reason(value: Value) -> None:
 def test_a_change_that_would_lose_the_quorum_is_refused(
     cluster: SocketCluster, value: Value
 ) -> None:
-    """Of a, b and c, c is dead: without b, a could do nothing. To remove c is right."""
     cluster.kill(C)
 
     with pytest.raises(
@@ -252,7 +250,6 @@ def test_a_change_that_would_lose_the_quorum_is_refused(
 
 
 def test_force_skips_the_quorum_check(cluster: SocketCluster, value: Value) -> None:
-    """The operator takes the responsibility."""
     cluster.kill(C)
 
     value.remove_member("b", force=True)
@@ -261,12 +258,11 @@ def test_force_skips_the_quorum_check(cluster: SocketCluster, value: Value) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", ["newborn", "behind"])
+@pytest.mark.parametrize("fault", ["lost state", "behind"])
 def test_member_that_cannot_vote_does_not_count(
     cluster: SocketCluster, value: Value, fault: str
 ) -> None:
-    """It answers, but it has lost its votes, or has to learn thousands of links first."""
-    if fault == "newborn":
+    if fault == "lost state":
         cluster.members_without_state.add("c")
     else:
         cluster.link_by_member |= {"a": 5000, "b": 5000, "c": 7}
@@ -276,19 +272,18 @@ def test_member_that_cannot_vote_does_not_count(
 
 
 class ChangingMembershipServer:
-    """A server whose members change between the look and the change."""
+    """A server whose membership changes after the client has read it."""
 
     def __init__(self, *member_lists: MemberList) -> None:
         self.member_lists = list(member_lists)
         self.commands: list[Command] = []
 
     async def fetch_members(self, *, probes_peers: bool) -> MemberList:
-        """Return the next member list."""
         assert not probes_peers
         return self.member_lists.pop(0)
 
     async def execute(self, command: Command) -> Outcome:
-        """Refuse what was decided on an older link than 5."""
+        """Refuse a change unless it is based on the membership of link 5."""
         self.commands.append(command)
         is_late = command[3] != "5"
         text = CONCURRENT_CHANGE_ERROR.format(5)
@@ -306,7 +301,7 @@ class ChangingMembershipServer:
 
 
 def member_list(since: int, *members: str) -> MemberList:
-    """Return a member list: a member in capitals votes, others are expected."""
+    """Return a member list in which uppercase names vote, and lowercase names are pending."""
     return MemberList(
         uid="A",
         cluster="main",
@@ -331,7 +326,6 @@ def member_list(since: int, *members: str) -> MemberList:
 
 
 def test_a_change_is_retried_if_only_a_pending_member_joined() -> None:
-    """No other operator has changed anything."""
     server = ChangingMembershipServer(member_list(3, "A", "b"), member_list(5, "A", "B"))
 
     link = server.remove_b()
@@ -341,7 +335,6 @@ def test_a_change_is_retried_if_only_a_pending_member_joined() -> None:
 
 
 def test_a_change_is_not_retried_after_a_concurrent_change() -> None:
-    """Two operators do not undo each other."""
     server = ChangingMembershipServer(member_list(3, "A", "B"), member_list(5, "A", "B", "c"))
 
     with pytest.raises(CommandError, match="the members or rules changed at link 5"):
@@ -355,7 +348,7 @@ CHANGES = [("ADD", "D", "d:9", "d:4"), ("REPLACE", "B", "E", "e:9", "e:4"), ("RE
 def test_only_one_of_two_concurrent_membership_changes_is_applied(
     first: Command, second: Command
 ) -> None:
-    """Each names the members that its client has checked, so that check cannot be overtaken."""
+    """Each change is conditional on the version of the membership that its client checked."""
     before = member_list(3, "A", "B", "C")
     charter, _ = apply_charter_command(
         to_charter(before), 5, ("MULTIPAXOS", "MEMBERS", first[0], "3", *first[1:])

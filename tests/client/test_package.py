@@ -1,4 +1,4 @@
-"""What the package offers: its names, its cost, and the examples in its docstrings."""
+"""Tests the client package's exported names, its import cost, and its doctests."""
 
 import asyncio
 import doctest
@@ -38,7 +38,6 @@ ADDRESSES = [f"{host}:{port}" for host, port in ENDPOINTS]
 
 @pytest.mark.slow
 def test_import_is_cheap() -> None:
-    """To import the package loads next to nothing; to use the client library loads no Twisted."""
     program = (
         "import sys, multipaxos;"
         "assert not [name for name in sys.modules if name.startswith('multipaxos.')"
@@ -52,7 +51,6 @@ def test_import_is_cheap() -> None:
 
 @pytest.mark.slow
 def test_a_client_does_not_load_the_servers_code() -> None:
-    """Every worker and every script would pay for the commands and the protocol."""
     program = "import sys, multipaxos.recipes; from multipaxos import connect; print(*sys.modules)"
 
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
@@ -62,7 +60,7 @@ def test_a_client_does_not_load_the_servers_code() -> None:
 
 
 def test_a_client_knows_the_kinds_of_the_declared_commands() -> None:
-    """It has a list of its own, so a new command must be added there."""
+    """The client has its own copy of these lists, so a new command must be added there too."""
     assert command_kinds.KEYSPACE_SCANS == keyed_machine.SCANNING_COMMANDS
     assert (
         command_kinds.SLOW_OR_RETURNING_OLD_VALUE
@@ -71,7 +69,6 @@ def test_a_client_knows_the_kinds_of_the_declared_commands() -> None:
 
 
 def test_all_names_can_be_loaded() -> None:
-    """Every name in __all__ loads, and any other raises AttributeError."""
     for name in multipaxos.__all__:
         assert name in dir(multipaxos)
         assert getattr(multipaxos, name).__name__ == name
@@ -80,7 +77,6 @@ def test_all_names_can_be_loaded() -> None:
 
 
 def test_all_errors_share_one_base_class() -> None:
-    """Each also appears in the tree in the module's docstring."""
     for name, error in vars(errors).items():
         if isinstance(error, type) and error.__module__ == errors.__name__:
             assert issubclass(error, MultipaxosError)
@@ -92,7 +88,6 @@ def test_all_errors_share_one_base_class() -> None:
     "module", [client, value, base_value, methods, async_value, mapping, calls, servers]
 )
 def test_examples_in_docstrings_hold(module: ModuleType) -> None:
-    """Every example is run as it stands; each docstring has a cluster of its own."""
     runner = doctest.DocTestRunner(optionflags=doctest.IGNORE_EXCEPTION_DETAIL)
     for example in doctest.DocTestFinder(exclude_empty=True).find(module):
         with _DoctestEnvironment() as names:
@@ -101,7 +96,7 @@ def test_examples_in_docstrings_hold(module: ModuleType) -> None:
 
 
 class _DoctestEnvironment:
-    """A register and a dictionary, each on servers of its own, and what the examples call them."""
+    """Provides the doctests' globals: clients of a fake register and a fake key-value store."""
 
     def __init__(self) -> None:
         self.register = SocketCluster(*ENDPOINTS)

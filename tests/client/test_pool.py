@@ -1,4 +1,9 @@
-"""However many calls a client has, it opens a bounded number of connections."""
+"""
+Tests the session pool, which bounds the connections of a client (``value``, an ``AsyncValue``).
+
+Each session has one I/O backend, which holds one connection. ``run_with_cluster`` calls a coroutine
+with a fake cluster and a connected client.
+"""
 
 import asyncio
 import gc
@@ -23,8 +28,7 @@ def _few_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def pool_of(value: AsyncValue) -> SessionPool:
-    """Return the pool."""
-    return value._pool  # noqa: SLF001 - to see what it keeps
+    return value._pool  # noqa: SLF001 - inspects the pool
 
 
 async def occupy_all_sessions(
@@ -42,7 +46,7 @@ async def occupy_all_sessions(
 
 
 def test_many_tasks_share_the_connections() -> None:
-    """A call with a timeout of its own shares no request."""
+    """Each call has its own timeout, which keeps it from being batched with the others."""
 
     async def main(_: SocketCluster, value: AsyncValue) -> None:
         calls = [value.call("INCR", "n", timeout_seconds=100) for _ in range(50)]
@@ -54,18 +58,17 @@ def test_many_tasks_share_the_connections() -> None:
 
 
 def test_many_threads_share_the_connections() -> None:
-    """The same for the blocking client."""
     cluster = SocketCluster(A, machine=Dictionary())
     with connect("a:1", open_socket=cluster.connect) as value, ThreadPoolExecutor(10) as threads:
         calls = [threads.submit(value.call, "INCR", "n", timeout_seconds=100) for _ in range(50)]
 
         assert sorted(call.result() for call in calls) == list(range(1, 51))
-        assert len(value._pool.backends) <= 2  # noqa: SLF001 - to see what it keeps
+        assert len(value._pool.backends) <= 2  # noqa: SLF001 - inspects the pool
     cluster.close()
 
 
 def test_the_earliest_deadline_goes_first_and_a_cancelled_call_takes_nothing() -> None:
-    """So the renewal of a short lease does not wait behind a crowd."""
+    """The renewal of a short lease must not wait behind many other calls."""
 
     async def main(_: SocketCluster, value: AsyncValue) -> None:
         order: list[float] = []
@@ -94,8 +97,6 @@ def test_the_earliest_deadline_goes_first_and_a_cancelled_call_takes_nothing() -
 
 
 def test_a_call_that_gets_no_session_is_reported_as_not_sent() -> None:
-    """Its timeout ends, or the client is closed."""
-
     async def main(cluster: SocketCluster, value: AsyncValue) -> None:
         done, holders = await occupy_all_sessions(value)
 
@@ -115,7 +116,7 @@ def test_a_call_that_gets_no_session_is_reported_as_not_sent() -> None:
 
 
 def test_a_session_dropped_by_an_interrupt_frees_its_pool_slot() -> None:
-    """Ctrl+C may strike between any two steps of the pool."""
+    """KeyboardInterrupt may be raised between any two steps of the pool."""
 
     async def main(_: SocketCluster, value: AsyncValue) -> None:
         for number in range(5):
@@ -127,7 +128,7 @@ def test_a_session_dropped_by_an_interrupt_frees_its_pool_slot() -> None:
 
 
 def test_hiredis_gets_no_number_to_format(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It would crash the interpreter if a signal handler raised meanwhile."""
+    """If a signal handler raises while hiredis formats a number, the interpreter crashes."""
     monkeypatch.setattr(hiredis, "pack_command", b" ".join)
 
     assert encode_resp("SET", b"k", 7) == b"SET k 7"

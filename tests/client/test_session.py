@@ -1,4 +1,15 @@
-"""The core of the client: retries, request ids, and what is claimed, in virtual time."""
+"""
+Tests ``ClientSession``, the core of the client: retries, failover, request ids and outcomes.
+
+The servers are fakes, and the virtual clock starts at 100. An outcome is ``Chosen`` (committed),
+``Refused`` (certainly not applied) or ``Unknown``.
+
+A proposal is recorded as ``[client id, sequence number, link, *command]``. The link is the earliest
+that can contain the request; the client learns it from ``HELLO`` and from replies. Servers
+deduplicate by client id and sequence number, but keep only ``sessions_max`` sessions. If the link
+is so old that the session may have been evicted, they reply ``NOT_PROPOSED``. ``CODES`` enables
+error codes, and ``PACKED`` enables base64 values.
+"""
 
 import json
 
@@ -44,30 +55,28 @@ class Harness:
         self.session = make_session(self.backend, *endpoints, password=password)
 
     def execute(self, *command: str | bytes) -> Outcome:
-        """Return what becomes of *command*, in the usual time."""
+        """Execute *command* with the default timeout, and return its outcome."""
         deadline = self.clock.time + TIMEOUT_SECONDS
         return run_blocking(self.session.execute(command, deadline=deadline))
 
     def proposals(self) -> list[list[str]]:
-        """Return the proposals that any server was asked."""
+        """Return the proposals that all servers have received."""
         return [
             proposal for server in self.cluster.servers.values() for proposal in server.proposals()
         ]
 
 
 @pytest.fixture
-def scene() -> Harness:
-    """Return a cluster of three servers, and a client session."""
+def harness() -> Harness:
     return Harness()
 
 
-def test_request_is_chosen_by_the_first_server(scene: Harness) -> None:
-    """With all well, the first server is asked, once, and its link is told."""
-    assert scene.execute("SET", "x") == Chosen(link=1, result=True)
-    assert scene.execute("GET") == Chosen(link=2, result="x")
+def test_request_is_chosen_by_the_first_server(harness: Harness) -> None:
+    assert harness.execute("SET", "x") == Chosen(link=1, result=True)
+    assert harness.execute("GET") == Chosen(link=2, result="x")
 
-    assert scene.backend.opened == [A]
-    received = [request[1] for request in scene.cluster.servers[A].received]
+    assert harness.backend.opened == [A]
+    received = [request[1] for request in harness.cluster.servers[A].received]
     assert received == ["HELLO", "CODES", "PROPOSE", "PROPOSE"]
 
 
@@ -95,18 +104,21 @@ def test_request_is_chosen_by_the_first_server(scene: Harness) -> None:
     ],
 )
 def test_the_code_of_an_error_decides_on_a_retry(
-    scene: Harness, error: str, sequences: str
+    harness: Harness, error: str, sequences: str
 ) -> None:
-    """Its words count only if there is none, as with servers up to release 0.4."""
-    scene.cluster.servers[A].scripted_replies.append(f"-{error}\r\n".encode())
+    """
+    The message matters only if there is no code, as with servers up to release 0.4.
 
-    scene.execute("SET", "x")
+    *sequences* has one digit for each attempt: its sequence number.
+    """
+    harness.cluster.servers[A].scripted_replies.append(f"-{error}\r\n".encode())
 
-    assert "".join(request[1] for request in scene.proposals()) == sequences
+    harness.execute("SET", "x")
+
+    assert "".join(request[1] for request in harness.proposals()) == sequences
 
 
 def test_a_request_carries_the_newest_known_link_in_progress() -> None:
-    """Before its first request the client hears of it by a greeting, later from the answers."""
     harness = Harness()
     harness.cluster.links += [()] * 41
     harness.cluster.snapshots += [harness.cluster.snapshots[0]] * 41
@@ -118,7 +130,6 @@ def test_a_request_carries_the_newest_known_link_in_progress() -> None:
 
 
 def test_sessions_share_the_newest_known_link() -> None:
-    """A link that one session has heard of dates the requests of all."""
     harness = Harness()
     servers = Servers(ALL_ENDPOINTS)
     first, second = (make_session(harness.backend, servers=servers) for _ in range(2))
@@ -131,37 +142,34 @@ def test_sessions_share_the_newest_known_link() -> None:
 
 
 @pytest.mark.parametrize(
-    "plan", [LOSE_REPLY, DROP_REQUEST, HANG, b"-UNKNOWN no idea\r\n", b"*bad*\r\n", b"+OK\r\n"]
+    "fault", [LOSE_REPLY, DROP_REQUEST, HANG, b"-UNKNOWN no idea\r\n", b"*bad*\r\n", b"+OK\r\n"]
 )
-def test_retry_goes_to_the_next_server_under_the_same_id(scene: Harness, plan: bytes) -> None:
-    """A request whose attempt came to nothing is repeated unchanged, and applied once."""
-    scene.cluster.servers[A].scripted_replies.append(plan)
+def test_retry_goes_to_the_next_server_under_the_same_id(harness: Harness, fault: bytes) -> None:
+    harness.cluster.servers[A].scripted_replies.append(fault)
 
-    outcome = scene.execute("SET", "x")
-
-    assert outcome == Chosen(link=1, result=True)
-    assert len(list(scene.cluster.changes())) == 1
-    assert scene.cluster.servers[A].proposals() == scene.cluster.servers[B].proposals()
-
-
-def test_a_retry_carries_the_same_link_number_as_the_first_attempt(scene: Harness) -> None:
-    """A retry does not name a newer link, though more were decided meanwhile."""
-    scene.cluster.servers[A].scripted_replies.append(LOSE_REPLY)
-    scene.clock.call_later(0, lambda: None)
-
-    scene.execute("SET", "x")
-
-    assert {request[2] for request in scene.proposals()} == {"1"}
-
-
-def test_a_hung_server_uses_only_its_share_of_the_timeout(scene: Harness) -> None:
-    """A server that takes connections and says nothing leaves time for the two after it."""
-    scene.cluster.servers[A].is_hung = True
-
-    outcome = scene.execute("SET", "x")
+    outcome = harness.execute("SET", "x")
 
     assert outcome == Chosen(link=1, result=True)
-    assert scene.clock.time == 100 + TIMEOUT_SECONDS / 3
+    assert len(list(harness.cluster.changes())) == 1
+    assert harness.cluster.servers[A].proposals() == harness.cluster.servers[B].proposals()
+
+
+def test_a_retry_carries_the_same_link_number_as_the_first_attempt(harness: Harness) -> None:
+    harness.cluster.servers[A].scripted_replies.append(LOSE_REPLY)
+    harness.clock.call_later(0, lambda: None)
+
+    harness.execute("SET", "x")
+
+    assert {request[2] for request in harness.proposals()} == {"1"}
+
+
+def test_a_hung_server_uses_only_its_share_of_the_timeout(harness: Harness) -> None:
+    harness.cluster.servers[A].is_hung = True
+
+    outcome = harness.execute("SET", "x")
+
+    assert outcome == Chosen(link=1, result=True)
+    assert harness.clock.time == 100 + TIMEOUT_SECONDS / 3
 
 
 @pytest.mark.parametrize("endpoints", [(A,), ALL_ENDPOINTS])
@@ -178,34 +186,33 @@ def test_without_retries_the_last_server_gets_all_the_time(endpoints: tuple[Endp
     assert harness.clock.time == deadline
 
 
-def test_a_server_that_hangs_in_the_handshake_gets_no_request(scene: Harness) -> None:
-    """Until a server has said who it is, nothing is proposed to it."""
-    for server in scene.cluster.servers.values():
+def test_a_server_that_hangs_in_the_handshake_gets_no_request(harness: Harness) -> None:
+    for server in harness.cluster.servers.values():
         server.is_hung = True
 
     with pytest.raises(NotReachableError, match="a:1: no answer in time; b:2: no answer in time"):
-        scene.execute("SET", "x")
+        harness.execute("SET", "x")
 
-    assert scene.proposals() == []
+    assert harness.proposals() == []
 
 
-def test_an_unsent_request_is_not_unknown(scene: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
-    """When the connection ended right after the greeting, nothing was sent."""
-    make_request = scene.session.make_request
+def test_an_unsent_request_is_not_unknown(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    make_request = harness.session.make_request
 
     def close_first(command: tuple[str, ...]) -> Request:
-        scene.backend.close()
+        harness.backend.close()
         return make_request(command)
 
-    monkeypatch.setattr(scene.session, "make_request", close_first)
+    monkeypatch.setattr(harness.session, "make_request", close_first)
 
     with pytest.raises(ClosedError):
-        scene.execute("SET", "x")
-    assert (scene.session.sequence, scene.proposals()) == (1, [])
+        harness.execute("SET", "x")
+    assert (harness.session.sequence, harness.proposals()) == (1, [])
 
 
 def test_failed_server_is_not_preferred_any_more() -> None:
-    """The next session does not try the failed server first."""
     harness = Harness()
     servers = Servers(ALL_ENDPOINTS)
     harness.cluster.servers[A].is_hung = True
@@ -218,110 +225,104 @@ def test_failed_server_is_not_preferred_any_more() -> None:
     assert harness.clock.time == before
 
 
-def test_no_reachable_server_raises_not_reachable(scene: Harness) -> None:
-    """Nothing was sent, and the error says so."""
-    for server in scene.cluster.servers.values():
+def test_no_reachable_server_raises_not_reachable(harness: Harness) -> None:
+    for server in harness.cluster.servers.values():
         server.is_down = True
 
     with pytest.raises(NotReachableError, match="a:1: Connection refused; b:2: Connection refused"):
-        scene.execute("SET", "x")
+        harness.execute("SET", "x")
 
-    assert scene.clock.time <= 100 + TIMEOUT_SECONDS
-    assert scene.session.sequence == 0
+    assert harness.clock.time <= 100 + TIMEOUT_SECONDS
+    assert harness.session.sequence == 0
 
 
-def test_server_that_comes_back_in_time_is_found(scene: Harness) -> None:
-    """The client goes on trying while there is time."""
-    for server in scene.cluster.servers.values():
+def test_server_that_comes_back_in_time_is_found(harness: Harness) -> None:
+    for server in harness.cluster.servers.values():
         server.is_down = True
-    scene.clock.call_later(3, lambda: setattr(scene.cluster.servers[C], "is_down", False))
+    harness.clock.call_later(3, lambda: setattr(harness.cluster.servers[C], "is_down", False))
 
-    assert scene.execute("SET", "x") == Chosen(link=1, result=True)
+    assert harness.execute("SET", "x") == Chosen(link=1, result=True)
 
 
-def test_the_backoff_grows_and_stays_short(scene: Harness) -> None:
-    """The pause between rounds grows, with jitter."""
-    for server in scene.cluster.servers.values():
+def test_the_backoff_grows_and_stays_short(harness: Harness) -> None:
+    for server in harness.cluster.servers.values():
         server.is_down = True
 
     with pytest.raises(NotReachableError):
-        scene.execute("SET", "x")
+        harness.execute("SET", "x")
 
-    pauses = scene.backend.pauses
+    pauses = harness.backend.pauses
     assert pauses[0] <= 0.02
     assert pauses[3] > pauses[0]
     assert max(pauses) <= 0.5
     assert len(set(pauses)) == len(pauses)
 
 
-def test_the_outcome_is_unknown_once_an_attempt_was_sent(scene: Harness) -> None:
+def test_the_outcome_is_unknown_once_an_attempt_was_sent(harness: Harness) -> None:
     """A request that was sent once may be chosen at any time: no later failure takes that back."""
-    scene.cluster.servers[A].scripted_replies.append(HANG)
+    harness.cluster.servers[A].scripted_replies.append(HANG)
     for uid in (B, C):
-        scene.cluster.servers[uid].is_down = True
-    scene.clock.call_later(1, lambda: setattr(scene.cluster.servers[A], "is_down", True))
+        harness.cluster.servers[uid].is_down = True
+    harness.clock.call_later(1, lambda: setattr(harness.cluster.servers[A], "is_down", True))
 
-    outcome = scene.execute("SET", "x")
+    outcome = harness.execute("SET", "x")
 
     assert isinstance(outcome, Unknown)
     assert "b:2: Connection refused" in outcome.reason
 
 
-def test_a_refusal_after_an_unanswered_attempt_is_unknown(scene: Harness) -> None:
-    """One server refuses for itself; another may have taken the same request before."""
-    scene.cluster.servers[A].scripted_replies.append(HANG)
+def test_a_refusal_after_an_unanswered_attempt_is_unknown(harness: Harness) -> None:
+    """The server that did not answer may have proposed the request."""
+    harness.cluster.servers[A].scripted_replies.append(HANG)
     for _ in range(50):
         for uid in ALL_ENDPOINTS:
-            scene.cluster.servers[uid].scripted_replies.append(
+            harness.cluster.servers[uid].scripted_replies.append(
                 b"-REFUSED the value is too large\r\n"
             )
 
-    assert isinstance(scene.execute("SET", "x"), Unknown)
+    assert isinstance(harness.execute("SET", "x"), Unknown)
 
 
-def test_first_refusal_is_final(scene: Harness) -> None:
-    """A value that a server never takes is not carried from server to server."""
-    scene.cluster.servers[A].scripted_replies.append(b"-REFUSED the value is too large\r\n")
+def test_first_refusal_is_final(harness: Harness) -> None:
+    harness.cluster.servers[A].scripted_replies.append(b"-REFUSED the value is too large\r\n")
 
-    assert scene.execute("SET", "x") == Refused(reason="the value is too large")
-    assert len(scene.proposals()) == 1
+    assert harness.execute("SET", "x") == Refused(reason="the value is too large")
+    assert len(harness.proposals()) == 1
 
 
-def test_a_bulk_length_error_is_reported_as_too_large(scene: Harness) -> None:
-    """The server answers in Redis's terms; the user gets a plain reason."""
+def test_a_bulk_length_error_is_reported_as_too_large(harness: Harness) -> None:
     reply = b"-ERR Protocol error: invalid bulk length\r\n"
-    scene.cluster.servers[A].scripted_replies.append(reply)
+    harness.cluster.servers[A].scripted_replies.append(reply)
 
-    outcome = scene.execute("SET", "x")
+    outcome = harness.execute("SET", "x")
 
     assert isinstance(outcome, Refused)
     assert outcome.reason.startswith("the value is too large: ")
 
 
-def test_a_busy_server_is_skipped_after_a_pause(scene: Harness) -> None:
-    """A busy server has not taken the request; the next may, under the same id."""
-    scene.cluster.servers[A].scripted_replies.append(b"-REFUSED busy: 200 updates wait already\r\n")
+def test_a_busy_server_is_skipped_after_a_pause(harness: Harness) -> None:
+    harness.cluster.servers[A].scripted_replies.append(
+        b"-REFUSED busy: 200 updates wait already\r\n"
+    )
 
-    assert scene.execute("SET", "x") == Chosen(link=1, result=True)
-    assert len(scene.backend.pauses) == 1
-    assert scene.session.server == B
+    assert harness.execute("SET", "x") == Chosen(link=1, result=True)
+    assert len(harness.backend.pauses) == 1
+    assert harness.session.server == B
 
 
-def test_a_request_is_refused_if_all_servers_stay_busy(scene: Harness) -> None:
-    """If all were busy all the time, the request is in no link: that is known, and said."""
-    for server in scene.cluster.servers.values():
+def test_a_request_is_refused_if_all_servers_stay_busy(harness: Harness) -> None:
+    for server in harness.cluster.servers.values():
         server.scripted_replies.extend([b"-REFUSED busy: 200 updates wait already\r\n"] * 100)
 
-    assert scene.execute("SET", "x") == Refused(reason="busy: 200 updates wait already")
+    assert harness.execute("SET", "x") == Refused(reason="busy: 200 updates wait already")
 
 
-def test_a_malformed_command_is_refused_with_the_redis_error(scene: Harness) -> None:
-    """It is not proposed."""
-    assert scene.execute("FOO") == Refused(reason="ERR unknown command 'FOO'")
+def test_a_malformed_command_is_refused_with_the_redis_error(harness: Harness) -> None:
+    assert harness.execute("FOO") == Refused(reason="ERR unknown command 'FOO'")
 
 
 def harness_with_evicted_session() -> Harness:
-    """Return a scene whose chain remembers one client, and has just forgotten this one."""
+    """Return a harness whose cluster keeps one session, and has evicted this client's."""
     harness = Harness()
     harness.cluster.sessions_max = 1
     harness.execute("SET", "x")
@@ -331,7 +332,6 @@ def harness_with_evicted_session() -> Harness:
 
 
 def test_a_client_whose_session_was_evicted_can_keep_writing() -> None:
-    """A request that it never sent before is resent under a new id."""
     harness = harness_with_evicted_session()
 
     assert harness.execute("SET", "z") == Chosen(link=5, result=True)
@@ -343,77 +343,73 @@ def test_a_client_whose_session_was_evicted_can_keep_writing() -> None:
     ]
 
 
-def test_a_hung_server_is_abandoned_after_two_seconds(scene: Harness) -> None:
-    """However long the client's timeout is."""
-    scene.cluster.servers[A].scripted_replies.append(HANG)
-    started_at = scene.clock.time
+def test_a_hung_server_is_abandoned_after_two_seconds(harness: Harness) -> None:
+    harness.cluster.servers[A].scripted_replies.append(HANG)
+    started_at = harness.clock.time
 
-    outcome = run_blocking(scene.session.execute(("SET", "x"), deadline=started_at + 600))
+    outcome = run_blocking(harness.session.execute(("SET", "x"), deadline=started_at + 600))
 
     assert outcome == Chosen(link=1, result=True)
-    assert scene.clock.time - started_at == pytest.approx(2.0, abs=0.1)
+    assert harness.clock.time - started_at == pytest.approx(2.0, abs=0.1)
 
 
-def test_keys_gets_a_longer_attempt_timeout(scene: Harness) -> None:
-    """The server has just answered a greeting, and another would have to start over."""
-    scene.execute("SET", "x")
-    scene.cluster.servers[A].scripted_replies.append(HANG)
+def test_keys_gets_a_longer_attempt_timeout(harness: Harness) -> None:
+    """The server has just answered HELLO, and another server would have to restart the scan."""
+    harness.execute("SET", "x")
+    harness.cluster.servers[A].scripted_replies.append(HANG)
 
-    scene.execute("KEYS", "*")
+    harness.execute("KEYS", "*")
 
-    assert [request[1] for request in scene.cluster.servers[A].received[-2:]] == [
-        "HELLO",
-        "PROPOSE",
-    ]
-    assert scene.cluster.servers[B].received == []
+    last_requests = harness.cluster.servers[A].received[-2:]
+    assert [request[1] for request in last_requests] == ["HELLO", "PROPOSE"]
+    assert harness.cluster.servers[B].received == []
 
 
-def test_a_slow_cluster_gets_more_time_in_each_round(scene: Harness) -> None:
-    """After all servers time out, the client waits longer for each."""
-    for server in scene.cluster.servers.values():
+def test_a_slow_cluster_gets_more_time_in_each_round(harness: Harness) -> None:
+    for server in harness.cluster.servers.values():
         server.scripted_replies.extend([HANG] * 2)
-    started_at = scene.clock.time
+    started_at = harness.clock.time
 
-    outcome = run_blocking(scene.session.execute(("SET", "x"), deadline=started_at + 600))
+    outcome = run_blocking(harness.session.execute(("SET", "x"), deadline=started_at + 600))
 
     assert outcome == Chosen(link=1, result=True)
-    assert scene.clock.time - started_at == pytest.approx(3 * 2 + 3 * 5, abs=0.1)
+    assert harness.clock.time - started_at == pytest.approx(3 * 2 + 3 * 5, abs=0.1)
 
 
-def test_calls_stay_longer_with_a_server_while_all_servers_are_slow(scene: Harness) -> None:
-    """Short calls still try each server, and so do all calls after a quick answer."""
-
+def test_calls_stay_longer_with_a_server_while_all_servers_are_slow(harness: Harness) -> None:
     def servers_tried(seconds: float) -> int:
-        for server in scene.cluster.servers.values():
+        for server in harness.cluster.servers.values():
             server.received.clear()
             server.scripted_replies.append(HANG)
-        run_blocking(scene.session.execute(("SET", "x"), deadline=scene.clock.time + seconds))
-        for server in scene.cluster.servers.values():
+        run_blocking(harness.session.execute(("SET", "x"), deadline=harness.clock.time + seconds))
+        for server in harness.cluster.servers.values():
             server.scripted_replies.clear()
-        return sum(bool(server.received) for server in scene.cluster.servers.values())
+        return sum(bool(server.received) for server in harness.cluster.servers.values())
 
     assert [servers_tried(seconds) for seconds in (2, 5, 5, 5, 2)] == [3, 3, 2, 2, 3]
-    assert isinstance(scene.execute("SET", "x"), Chosen)
+    assert isinstance(harness.execute("SET", "x"), Chosen)
     assert servers_tried(5) == 3
 
 
-def test_a_server_that_stays_silent_after_an_outage_fails_no_call(scene: Harness) -> None:
-    """The outage has looked like an overload."""
-    servers = scene.session.servers
+def test_a_server_that_stays_silent_after_an_outage_fails_no_call(harness: Harness) -> None:
+    """To the client, the outage looked like an overload."""
+    servers = harness.session.servers
     servers.are_slow = True
-    scene.cluster.servers[servers.preferred].is_hung = True
+    harness.cluster.servers[servers.preferred].is_hung = True
 
-    outcome = run_blocking(scene.session.execute(("SET", "x"), deadline=scene.clock.time + 5))
+    outcome = run_blocking(harness.session.execute(("SET", "x"), deadline=harness.clock.time + 5))
 
     assert isinstance(outcome, Chosen)
 
 
-@pytest.mark.parametrize("plan, done", [(LOSE_REPLY, 1), (HANG, 0), (b"-UNKNOWN no idea\r\n", 0)])
-def test_a_retry_after_session_eviction_keeps_its_id(plan: bytes, done: int) -> None:
+@pytest.mark.parametrize(
+    "fault, times_applied", [(LOSE_REPLY, 1), (HANG, 0), (b"-UNKNOWN no idea\r\n", 0)]
+)
+def test_a_retry_after_session_eviction_keeps_its_id(fault: bytes, times_applied: int) -> None:
     """The unanswered attempt may have been applied, or may be later: the outcome is unknown."""
     harness = Harness()
     harness.cluster.sessions_max = 1
-    harness.cluster.servers[A].scripted_replies.append(plan)
+    harness.cluster.servers[A].scripted_replies.append(fault)
     harness.cluster.servers[B].scripted_replies.append(HANG)
     for _ in range(3):
         harness.clock.call_later(1.5, lambda: harness.cluster.run_as_other_client("SET", "y"))
@@ -422,15 +418,14 @@ def test_a_retry_after_session_eviction_keeps_its_id(plan: bytes, done: int) -> 
 
     assert outcome == NOT_PROPOSED
     assert {request[1] for request in harness.proposals()} == {"1"}
-    assert [value for _, (_, value) in harness.cluster.changes()].count("z") == done
+    assert [value for _, (_, value) in harness.cluster.changes()].count("z") == times_applied
 
 
-@pytest.mark.parametrize("plan", [LOSE_REPLY, HANG])
-def test_a_resent_request_is_retried_under_its_new_id(plan: bytes) -> None:
-    """It may have been applied under that id, and is applied once."""
+@pytest.mark.parametrize("fault", [LOSE_REPLY, HANG])
+def test_a_resent_request_is_retried_under_its_new_id(fault: bytes) -> None:
     harness = harness_with_evicted_session()
     not_proposed = f"-UNKNOWN {NOT_PROPOSED.reason}\r\n".encode()
-    harness.cluster.servers[A].scripted_replies.extend([not_proposed, plan])
+    harness.cluster.servers[A].scripted_replies.extend([not_proposed, fault])
 
     assert isinstance(harness.execute("SET", "z"), Chosen)
     assert [request[:2] for request in harness.proposals()[1:]] == [
@@ -442,7 +437,7 @@ def test_a_resent_request_is_retried_under_its_new_id(plan: bytes) -> None:
 
 
 def test_an_idle_connection_sends_hello_before_the_next_request() -> None:
-    """After some silence the client hears of the newest link first: its request is not too old."""
+    """HELLO returns the newest link, so the request is not rejected as too old."""
     harness = Harness()
     harness.cluster.sessions_max = 1
     harness.execute("SET", "x")
@@ -455,60 +450,56 @@ def test_an_idle_connection_sends_hello_before_the_next_request() -> None:
     assert harness.backend.opened == [A]
 
 
-def test_a_hung_idle_connection_is_detected_before_sending(scene: Harness) -> None:
-    """The greeting finds out that the server hangs: the request is sent to another only."""
-    scene.execute("SET", "x")
-    scene.cluster.servers[A].is_hung = True
-    scene.clock.advance_to(scene.clock.time + IDLE_SECONDS_MAX + 0.1)
+def test_a_hung_idle_connection_is_detected_before_sending(harness: Harness) -> None:
+    harness.execute("SET", "x")
+    harness.cluster.servers[A].is_hung = True
+    harness.clock.advance_to(harness.clock.time + IDLE_SECONDS_MAX + 0.1)
 
-    scene.execute("SET", "y")
+    harness.execute("SET", "y")
 
-    assert len(scene.cluster.servers[A].proposals()) == 1
-    assert len(scene.cluster.servers[B].proposals()) == 1
-
-
-def test_server_that_closed_the_connection_is_connected_again(scene: Harness) -> None:
-    """A connection that the server closed between two requests is no failure of the server."""
-    scene.execute("SET", "x")
-    scene.backend.connection.is_closed = True
-
-    assert scene.execute("SET", "y") == Chosen(link=2, result=True)
-    assert scene.backend.opened == [A, A]
+    assert len(harness.cluster.servers[A].proposals()) == 1
+    assert len(harness.cluster.servers[B].proposals()) == 1
 
 
-def test_a_later_request_supersedes_one_with_an_unknown_outcome(scene: Harness) -> None:
-    """Once the later one is chosen, the old one can no longer be applied."""
-    for server in scene.cluster.servers.values():
+def test_server_that_closed_the_connection_is_connected_again(harness: Harness) -> None:
+    harness.execute("SET", "x")
+    harness.backend.connection.is_closed = True
+
+    assert harness.execute("SET", "y") == Chosen(link=2, result=True)
+    assert harness.backend.opened == [A, A]
+
+
+def test_a_later_request_supersedes_one_with_an_unknown_outcome(harness: Harness) -> None:
+    for server in harness.cluster.servers.values():
         server.scripted_replies.extend([HANG] * 100)
-    assert isinstance(scene.execute("SET", "old"), Unknown)
-    for server in scene.cluster.servers.values():
+    assert isinstance(harness.execute("SET", "old"), Unknown)
+    for server in harness.cluster.servers.values():
         server.scripted_replies.clear()
-    old = scene.cluster.servers[A].proposals()[0]
+    old = harness.cluster.servers[A].proposals()[0]
 
-    scene.execute("SET", "new")
-    late = ClientSession.execute(scene.session, ("GET",), deadline=scene.clock.time + 1)
+    harness.execute("SET", "new")
+    late = ClientSession.execute(harness.session, ("GET",), deadline=harness.clock.time + 1)
     run_blocking(late)
-    scene.backend.connection.feed(encode_resp("MULTIPAXOS", "PROPOSE", *old))
+    harness.backend.connection.feed(encode_resp("MULTIPAXOS", "PROPOSE", *old))
 
-    assert scene.cluster.snapshots[-1].value == "new"
+    assert harness.cluster.snapshots[-1].value == "new"
 
 
-def test_an_interrupted_request_discards_its_connection(scene: Harness) -> None:
-    """Its late reply must not be taken for the answer to the next request."""
-    scene.execute("SET", "x")
-    scene.cluster.servers[A].scripted_replies.append(HANG)
-    scene.clock.call_later(0.1, interrupt)
+def test_an_interrupted_request_discards_its_connection(harness: Harness) -> None:
+    """A late reply must not be mistaken for the reply to the next request."""
+    harness.execute("SET", "x")
+    harness.cluster.servers[A].scripted_replies.append(HANG)
+    harness.clock.call_later(0.1, interrupt)
     with pytest.raises(KeyboardInterrupt):
-        scene.execute("SET", "y")
+        harness.execute("SET", "y")
 
-    scene.execute("SET", "z")
+    harness.execute("SET", "z")
 
-    assert scene.backend.opened == [A, A]
-    assert scene.proposals()[-1][1] == "3"
+    assert harness.backend.opened == [A, A]
+    assert harness.proposals()[-1][1] == "3"
 
 
 def test_the_password_is_sent_first() -> None:
-    """The password goes in front of the greeting, once for a connection."""
     harness = Harness(password="secret")
     harness.cluster.servers[A].password = "secret"
 
@@ -518,7 +509,6 @@ def test_the_password_is_sent_first() -> None:
 
 @pytest.mark.parametrize("password, reason", [(None, "requires a password"), ("wrong", "no")])
 def test_missing_or_wrong_password_is_an_error_at_once(password: str | None, reason: str) -> None:
-    """Other servers would refuse it too."""
     harness = Harness(password=password)
     harness.cluster.servers[A].password = "secret"
 
@@ -539,7 +529,6 @@ def test_a_password_that_is_revoked_after_the_login_is_not_called_missing() -> N
 
 
 def test_a_wrong_password_after_a_sent_attempt_gives_unknown() -> None:
-    """What was sent may be chosen, whatever the next server says of the password."""
     harness = Harness()
     harness.cluster.servers[A].scripted_replies.append(HANG)
     harness.cluster.servers[A].partitioned_at_link = 0
@@ -551,57 +540,54 @@ def test_a_wrong_password_after_a_sent_attempt_gives_unknown() -> None:
 
 
 @pytest.mark.parametrize(
-    "greeting", [b"+OK\r\n", b"-ERR max number of clients reached\r\n", b"-ERR what?\r\n"]
+    "hello_reply", [b"+OK\r\n", b"-ERR max number of clients reached\r\n", b"-ERR what?\r\n"]
 )
-def test_a_server_with_an_invalid_hello_reply_is_skipped(scene: Harness, greeting: bytes) -> None:
-    """A greeting must be answered with a link number."""
-    scene.cluster.servers[A].hello_reply = greeting
+def test_a_server_with_an_invalid_hello_reply_is_skipped(
+    harness: Harness, hello_reply: bytes
+) -> None:
+    harness.cluster.servers[A].hello_reply = hello_reply
 
-    assert scene.execute("SET", "x") == Chosen(link=1, result=True)
-    assert scene.cluster.servers[A].proposals() == []
+    assert harness.execute("SET", "x") == Chosen(link=1, result=True)
+    assert harness.cluster.servers[A].proposals() == []
 
 
 @pytest.mark.parametrize(
     "value, reason", [("\ud800", "lone surrogates"), ("x" * (2**26 + 1), "large")]
 )
 def test_an_unsendable_value_is_refused_before_sending(
-    scene: Harness, value: str, reason: str
+    harness: Harness, value: str, reason: str
 ) -> None:
-    """It has lone surrogates, or exceeds what any server reads."""
-    outcome = scene.execute("SET", value)
+    outcome = harness.execute("SET", value)
 
     assert isinstance(outcome, Refused)
     assert reason in outcome.reason
-    assert scene.backend.opened == []
+    assert harness.backend.opened == []
 
 
-def test_a_query_moves_on_to_a_server_that_answers(scene: Harness) -> None:
-    """It changes nothing, so it can be repeated freely."""
-    scene.cluster.servers[A].is_hung = True
+def test_a_query_moves_on_to_a_server_that_answers(harness: Harness) -> None:
+    harness.cluster.servers[A].is_hung = True
     request = encode_resp("MULTIPAXOS", "STATUS")
 
-    server, reply = run_blocking(scene.session.query(request, deadline=scene.clock.time + 3))
+    server, reply = run_blocking(harness.session.query(request, deadline=harness.clock.time + 3))
 
     assert (server, json.loads(reply)["uid"]) == (B, "b")
 
 
-def test_an_unknown_query_is_an_error(scene: Harness) -> None:
-    """What one server does not understand, no other will."""
+def test_an_unknown_query_is_an_error(harness: Harness) -> None:
     with pytest.raises(CommandError, match="unknown command"):
-        run_blocking(scene.session.query(encode_resp("FOO"), deadline=scene.clock.time + 3))
+        run_blocking(harness.session.query(encode_resp("FOO"), deadline=harness.clock.time + 3))
 
 
-def test_an_unanswered_query_raises_not_reachable(scene: Harness) -> None:
+def test_an_unanswered_query_raises_not_reachable(harness: Harness) -> None:
     """A lost query has no effect, so its outcome is never unknown."""
-    for server in scene.cluster.servers.values():
+    for server in harness.cluster.servers.values():
         server.is_hung = True
 
     with pytest.raises(NotReachableError):
-        run_blocking(scene.session.query(encode_resp("FOO"), deadline=scene.clock.time + 3))
+        run_blocking(harness.session.query(encode_resp("FOO"), deadline=harness.clock.time + 3))
 
 
 def test_any_command_can_be_proposed() -> None:
-    """The results of a dictionary come with their exact types."""
     cluster = FakeCluster(machine=Dictionary())
     clock = FakeClock()
     session = make_session(VirtualBackend(cluster, clock))
@@ -615,16 +601,16 @@ def test_any_command_can_be_proposed() -> None:
     assert execute("MGET", "k", "none") == Chosen(link=4, result=("OK", None))
 
 
-def test_a_session_with_bytes_asks_each_server_once_for_base64_values(scene: Harness) -> None:
-    """These servers refuse, as older ones do, and their escapes are understood."""
-    received = scene.cluster.servers[A].received
-    scene.execute("SET", "k", "text")
+def test_a_session_with_bytes_asks_each_server_once_for_base64_values(harness: Harness) -> None:
+    """The fake servers refuse, as older releases do, and send escaped bytes instead."""
+    received = harness.cluster.servers[A].received
+    harness.execute("SET", "k", "text")
     assert ["MULTIPAXOS", "PACKED"] not in received
 
-    scene.execute("SET", "k", b"\xff\0")
+    harness.execute("SET", "k", b"\xff\0")
 
-    assert scene.execute("GET", b"k") == Chosen(link=3, result=b"\xff\0")  # type: ignore[arg-type]
+    assert harness.execute("GET", b"k") == Chosen(link=3, result=b"\xff\0")  # type: ignore[arg-type]
     assert received.count(["MULTIPAXOS", "PACKED"]) == 1
-    scene.cluster.servers[A].is_down = True
-    assert scene.execute("GET", "k") == Chosen(link=4, result="\udcff\0")
-    assert ["MULTIPAXOS", "PACKED"] in scene.cluster.servers[B].received
+    harness.cluster.servers[A].is_down = True
+    assert harness.execute("GET", "k") == Chosen(link=4, result="\udcff\0")
+    assert ["MULTIPAXOS", "PACKED"] in harness.cluster.servers[B].received

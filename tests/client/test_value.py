@@ -1,4 +1,9 @@
-"""The blocking value over connected sockets: threads, watches, closing."""
+"""
+Tests ``Value``, the blocking client: its methods, threads, watches and closing.
+
+It connects over socket pairs to fake servers, which replicate a register (a single value) or a
+dictionary (the key-value store). An I/O backend holds one connection.
+"""
 
 import gc
 import socket
@@ -48,14 +53,13 @@ def cluster() -> Iterator[SocketCluster]:
 
 @pytest.fixture
 def value(cluster: SocketCluster) -> Iterator[Value]:
-    """Yield the value that they keep."""
     with _connect(cluster) as value:
         yield value
 
 
 @pytest.fixture
 def dictionary() -> Iterator[Value]:
-    """Yield a dictionary on three servers."""
+    """Yield a client of a key-value store on three servers."""
     cluster = SocketCluster(A, B, C, machine=Dictionary())
     with _connect(cluster) as value:
         yield value
@@ -63,7 +67,6 @@ def dictionary() -> Iterator[Value]:
 
 
 def test_register_is_set_and_read(value: Value) -> None:
-    """The methods without a key are those of a register."""
     assert value.get() is None
     assert value.set("hé")
     assert value.get() == "hé"
@@ -74,7 +77,6 @@ def test_register_is_set_and_read(value: Value) -> None:
 
 
 def test_dictionary_has_the_methods_with_keys(dictionary: Value) -> None:
-    """The methods with keys are those of a dictionary."""
     assert dictionary.set("k", "v")
     assert not dictionary.set("k", "w", nx=True)
     assert not dictionary.set("j", "w", xx=True)
@@ -94,7 +96,6 @@ def test_dictionary_has_the_methods_with_keys(dictionary: Value) -> None:
 
 
 def test_a_lost_connection_is_retried_transparently(cluster: SocketCluster, value: Value) -> None:
-    """If its server dies, a request is applied once, through another server."""
     cluster.servers[A].scripted_replies.extend([LOSE_REPLY])
     cluster.servers[B].scripted_replies.extend([DROP_REQUEST])
 
@@ -121,7 +122,6 @@ def test_threads_share_a_value(dictionary: Value) -> None:
 
 
 def test_one_thread_keeps_one_client_id(cluster: SocketCluster, value: Value) -> None:
-    """Sequential requests all use the same id."""
     for text in ("x", "y", "z"):
         value.set(text)
 
@@ -129,7 +129,6 @@ def test_one_thread_keeps_one_client_id(cluster: SocketCluster, value: Value) ->
 
 
 def test_outcomes_without_a_result_are_errors(cluster: SocketCluster, value: Value) -> None:
-    """Methods raise what execute returns."""
     cluster.servers[A].scripted_replies.append(b"-REFUSED the value is too large\r\n")
     with pytest.raises(RefusedError, match="too large"):
         value.set("x")
@@ -158,7 +157,6 @@ def test_call_raises_for_a_failed_command() -> None:
 
 
 def test_connect_fails_early_on_a_bad_argument_or_password(cluster: SocketCluster) -> None:
-    """A wrong address, timeout, name or password raises at the call."""
     with pytest.raises(BadArgumentError, match="addresses"):
         connect("a")
     with pytest.raises(BadArgumentError, match="timeout_seconds"):
@@ -175,7 +173,6 @@ def test_connect_fails_early_on_a_bad_argument_or_password(cluster: SocketCluste
 
 
 def test_a_watch_reports_only_later_changes(value: Value) -> None:
-    """It reports the changes of any client."""
     value.set("before")
     with value.watch() as changes:
         value.set("x")
@@ -188,7 +185,7 @@ def test_a_watch_reports_only_later_changes(value: Value) -> None:
 def test_only_a_watch_from_a_link_is_opened_in_an_outage(
     cluster: SocketCluster, value: Value
 ) -> None:
-    """Without a link, it has to ask which changes are past."""
+    """Without a starting link, the watch must first ask a server for the current link."""
     value.set("x")
     for server in (A, B, C):
         cluster.kill(server)
@@ -203,7 +200,6 @@ def test_only_a_watch_from_a_link_is_opened_in_an_outage(
 
 
 def test_a_watch_continues_at_another_server(cluster: SocketCluster, value: Value) -> None:
-    """It moves when its server dies."""
     with value.watch() as changes:
         value.set("x")
         assert next(changes).value == "x"
@@ -214,7 +210,7 @@ def test_a_watch_continues_at_another_server(cluster: SocketCluster, value: Valu
 
 
 def test_a_watch_knows_its_chain_before_it_is_read(cluster: SocketCluster, value: Value) -> None:
-    """Its first link means nothing to servers that were wiped meanwhile."""
+    """The watch's starting link means nothing to servers that were wiped meanwhile."""
     cluster.set_members(A, B, C)
     with value.watch() as changes:
         cluster.chain = "second"
@@ -224,9 +220,8 @@ def test_a_watch_knows_its_chain_before_it_is_read(cluster: SocketCluster, value
             next(changes)
 
 
-@pytest.mark.parametrize("what", ["watch", "value"])
-def test_close_from_another_thread_ends_a_watch(value: Value, what: str) -> None:
-    """A loop over changes ends when the watch, or the whole value, is closed."""
+@pytest.mark.parametrize("closed_object", ["watch", "value"])
+def test_close_from_another_thread_ends_a_watch(value: Value, closed_object: str) -> None:
     changes = value.watch()
     value.set("x")
     seen = []
@@ -240,7 +235,7 @@ def test_close_from_another_thread_ends_a_watch(value: Value, what: str) -> None
     thread = threading.Thread(target=follow)
     thread.start()
     first.wait()
-    (changes if what == "watch" else value).close()
+    (changes if closed_object == "watch" else value).close()
     thread.join()
 
     assert seen == ["x"]
@@ -248,9 +243,8 @@ def test_close_from_another_thread_ends_a_watch(value: Value, what: str) -> None
 
 
 def test_an_unreferenced_watch_releases_its_connection(value: Value) -> None:
-    """Even if it was never closed."""
     value.set("x")
-    backends = value._pool.backends  # noqa: SLF001 - to see what it keeps
+    backends = value._pool.backends  # noqa: SLF001 - inspects the pool
 
     changes = value.watch()
     value.set("y")
@@ -263,7 +257,6 @@ def test_an_unreferenced_watch_releases_its_connection(value: Value) -> None:
 
 
 def test_a_closed_value_raises(cluster: SocketCluster) -> None:
-    """Every call raises after close; closing twice does not."""
     value = _connect(cluster)
     value.close()
     value.close()
@@ -274,7 +267,7 @@ def test_a_closed_value_raises(cluster: SocketCluster) -> None:
 
 
 def test_closing_makes_a_pending_request_unknown(cluster: SocketCluster) -> None:
-    """A request that was sent may be chosen, closed or not."""
+    """A request that was sent may still be chosen after the client has closed."""
     value = _connect(cluster, timeout_seconds=60)
     cluster.servers[A].is_hung = True
     backend = next(iter(value._pool.backends))  # noqa: SLF001 - to see that it was sent
@@ -291,7 +284,6 @@ def test_closing_makes_a_pending_request_unknown(cluster: SocketCluster) -> None
 
 
 def test_a_closed_backend_never_blocks() -> None:
-    """Failures raise the errors that the core expects; closing the shell ends a pause."""
     client_socket, server_socket = socket.socketpair()
     backend = BlockingBackend(lambda *_: client_socket, clock=lambda: 10.0)
 
@@ -323,13 +315,12 @@ def test_a_backend_closed_while_connecting_keeps_no_connection() -> None:
     assert client_socket.fileno() < 0
 
 
-# -- whom it means ---------------------------------------------------------------------------------
+# -- server identities -----------------------------------------------------------------------------
 
 IDENTITIES = {A: Identity("main", "A"), B: Identity("main", "B")}
 
 
 def test_servers_of_another_cluster_get_no_request(cluster: SocketCluster) -> None:
-    """If all servers are the wrong ones, the error comes at once."""
     for server in cluster.servers.values():
         server.hello_reply = b"-OTHER server A of cluster other\r\n"
     identities = {**IDENTITIES, C: Identity("main", "C")}
@@ -344,7 +335,6 @@ def test_servers_of_another_cluster_get_no_request(cluster: SocketCluster) -> No
 
 
 def test_a_server_of_another_cluster_is_skipped(cluster: SocketCluster) -> None:
-    """One wrong address among others does no harm."""
     cluster.servers[A].hello_reply = b"-OTHER server A of cluster other\r\n"
 
     with _connect(cluster, identities=IDENTITIES) as value:
@@ -365,7 +355,6 @@ def test_a_wrong_server_is_not_final_while_others_are_down(cluster: SocketCluste
 
 
 def test_bytes_in_give_bytes_out(dictionary: Value) -> None:
-    """A caller that passes strings gets surrogate escapes, as for file names."""
     assert dictionary.set(b"\xffkey", b"\x80\0\r\n")
     assert dictionary.set("text", "é")
 
@@ -381,7 +370,6 @@ def test_bytes_in_give_bytes_out(dictionary: Value) -> None:
 
 
 def test_a_watch_on_a_bytes_key_reports_bytes(dictionary: Value) -> None:
-    """Both the key and the value are bytes."""
     with dictionary.watch(b"\xff") as changes:
         dictionary.set(b"\xff", b"\xfe")
         change = next(changes)
@@ -390,7 +378,6 @@ def test_a_watch_on_a_bytes_key_reports_bytes(dictionary: Value) -> None:
 
 
 def test_a_transaction_is_atomic(dictionary: Value) -> None:
-    """A watched key may be present or missing, a string or bytes."""
     commands = (("INCR", "n"), (b"SET", b"k", b"\xff"))
 
     assert dictionary.transaction({"n": "1"}, *commands) is None
@@ -406,7 +393,6 @@ def test_a_transaction_is_atomic(dictionary: Value) -> None:
 
 
 def test_one_call_may_have_a_shorter_timeout(cluster: SocketCluster) -> None:
-    """The client's own timeout would never end this call."""
     with _connect(cluster, timeout_seconds=3600) as value:
         for server in cluster.servers.values():
             server.is_hung = True
@@ -416,7 +402,6 @@ def test_one_call_may_have_a_shorter_timeout(cluster: SocketCluster) -> None:
 
 
 def test_a_watch_continues_after_a_timeout(value: Value) -> None:
-    """No change is lost or repeated, wherever the time runs out."""
     with value.watch() as changes:
         for number, seconds in enumerate((1e-9, 1e-3, 0.05)):
             assert changes.next(seconds) is None

@@ -1,4 +1,10 @@
-"""Many watches of one client share a few connections, and each still gets exactly its changes."""
+"""
+Tests that many watches share a few connections, and each still gets exactly its own changes.
+
+A stream is a connection that delivers key changes. The first few watches of a client (``value``)
+get dedicated streams, and later watches are multiplexed. A gap is a range of links whose changes
+the servers no longer have. ``run_with_cluster`` calls a coroutine with a fake cluster and a client.
+"""
 
 import asyncio
 import gc
@@ -19,13 +25,10 @@ from multipaxos.machines.dictionary import Dictionary
 
 
 async def next_change(watch: AsyncWatch) -> Change:
-    """Return the next change."""
     return await anext(watch)
 
 
 def test_hundreds_of_watches_need_a_few_connections() -> None:
-    """That includes the reads with which they begin."""
-
     async def main(cluster: SocketCluster, value: AsyncValue) -> None:
         keys = [f"key/{number}" for number in range(300)]
         watches = await asyncio.gather(*(value.watch(key).__aenter__() for key in keys))
@@ -34,7 +37,7 @@ def test_hundreds_of_watches_need_a_few_connections() -> None:
 
         assert [change.value for change in await changes] == keys
         assert cluster.watcher_count <= DEDICATED_STREAMS_MAX + 1
-        assert len(value._pool.backends) < 30  # noqa: SLF001 - to see what it keeps
+        assert len(value._pool.backends) < 30  # noqa: SLF001 - inspects the pool
         await value.close()
 
     run_with_cluster(main, Dictionary())
@@ -45,10 +48,11 @@ def test_hundreds_of_watches_need_a_few_connections() -> None:
 def test_each_watch_gets_its_changes_whatever_the_others_do(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They begin in the past, fall behind, are cancelled and closed, and their server dies."""
+    """The watches start in the past, lag, are cancelled and closed, and lose their server."""
     monkeypatch.setattr(watch_streams, "BUFFERED_CHANGES_MAX", 3)
     monkeypatch.setattr(watch_streams, "DEDICATED_STREAMS_MAX", 2)
-    rng, keys = Random(seed), ["a/1", "a/2", "a/22", "b/1", "c"]
+    rng = Random(seed)
+    keys = ["a/1", "a/2", "a/22", "b/1", "c"]
 
     async def main(cluster: SocketCluster, value: AsyncValue) -> None:
         written = [(rng.choice(keys), str(number)) for number in range(60)]
@@ -58,12 +62,14 @@ def test_each_watch_gets_its_changes_whatever_the_others_do(
             expected = [
                 text
                 for written_key, text in written[begin:]
-                if (written_key.startswith if is_prefix else written_key.__eq__)(key)
+                if written_key == key or (is_prefix and written_key.startswith(key))
             ]
-            target, link = key.encode() if is_in_bytes else key, first_link + begin
-            watch = value.watch(
-                None if is_prefix else target, prefix=target if is_prefix else None, from_link=link
-            )
+            target = key.encode() if is_in_bytes else key
+            link = first_link + begin
+            if is_prefix:
+                watch = value.watch(prefix=target, from_link=link)
+            else:
+                watch = value.watch(target, from_link=link)
             async with watch:
                 for text in expected[: rng.choice((2, 100))]:
                     change = None
@@ -75,8 +81,11 @@ def test_each_watch_gets_its_changes_whatever_the_others_do(
 
         async with asyncio.TaskGroup() as tasks:
             for number, (key, text) in enumerate(written):
-                is_prefix, begin = rng.random() < 0.4, rng.randrange(min(number + 3, 60))
-                watched = rng.choice(keys)[: rng.randrange(4) if is_prefix else None]
+                is_prefix = rng.random() < 0.4
+                begin = rng.randrange(min(number + 3, 60))
+                watched = rng.choice(keys)
+                if is_prefix:
+                    watched = watched[: rng.randrange(4)]
                 tasks.create_task(
                     check(begin, watched, is_prefix=is_prefix, is_in_bytes=number % 5 == 0)
                 )
@@ -85,7 +94,7 @@ def test_each_watch_gets_its_changes_whatever_the_others_do(
                     cluster.kill(A)
                 for _ in range(rng.randrange(20)):
                     await asyncio.sleep(0)
-        assert not value._pool.watch_streams  # noqa: SLF001 - to see what it keeps
+        assert not value._pool.watch_streams  # noqa: SLF001 - inspects the pool
 
     run_with_cluster(main, Dictionary())
 
@@ -94,9 +103,9 @@ def test_each_watch_gets_its_changes_whatever_the_others_do(
 def test_only_watches_without_permission_are_refused(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They begin in any order, and share connections with watches that have the right."""
     monkeypatch.setattr(watch_streams, "DEDICATED_STREAMS_MAX", seed % 2)
-    readable, keys = ("a/1", "a/22", "b"), ["a/1", "a/11", "a/2", "a/22", "a/3", "b", "b/1", "c"]
+    readable = ("a/1", "a/22", "b")
+    keys = ["a/1", "a/11", "a/2", "a/22", "a/3", "b", "b/1", "c"]
     targets = [{"key": key} for key in keys] + [{"prefix": prefix} for prefix in ("", "a/", *keys)]
     Random(seed).shuffle(targets)
 
@@ -110,15 +119,13 @@ def test_only_watches_without_permission_are_refused(
         for target, change in zip(targets, await changes, strict=True):
             [text] = target.values()
             assert type(change) is (Change if text.startswith(readable) else RefusedError), target
-        assert len(value._pool.watch_streams) <= len(readable) + 1  # noqa: SLF001 - to see what it keeps
+        assert len(value._pool.watch_streams) <= len(readable) + 1  # noqa: SLF001 - inspects the pool
         await value.close()
 
     run_with_cluster(main, Dictionary())
 
 
 def test_a_gap_is_reported_only_to_the_watches_that_fell_into_it() -> None:
-    """Each of them learns the current value of its own key."""
-
     async def main(cluster: SocketCluster, value: AsyncValue) -> None:
         keys = [f"key/{number}" for number in range(DEDICATED_STREAMS_MAX + 4)]
         await value.set_many({key: key for key in keys})
@@ -140,7 +147,6 @@ def test_a_gap_is_reported_only_to_the_watches_that_fell_into_it() -> None:
 
 
 def test_closing_a_watch_does_not_affect_other_threads_on_its_stream() -> None:
-    """Whichever of them reads, closing its watch ends only its own wait."""
     cluster = SocketCluster(A, machine=Dictionary())
     with connect("a:1", open_socket=cluster.connect, timeout_seconds=600) as value:
         watches = [value.watch(f"key/{number}") for number in range(30)]
@@ -153,9 +159,8 @@ def test_closing_a_watch_does_not_affect_other_threads_on_its_stream() -> None:
                 value.set_many({f"key/{number}": text for number in range(30)})
 
             assert {type(future.exception()) for future in closed} == {ClosedError}
-            assert {"".join(change.value for change in future.result()) for future in others} == {
-                "xy"
-            }
+            received = {"".join(change.value for change in future.result()) for future in others}
+            assert received == {"xy"}
     cluster.close()
 
 
@@ -169,7 +174,7 @@ def test_dropped_watches_leave_nothing_in_a_shared_stream(monkeypatch: pytest.Mo
                 await value.watch(f"job/{number}").__aenter__()
             gc.collect()
 
-            (stream,) = value._pool.watch_streams  # noqa: SLF001 - to see what it keeps
+            (stream,) = value._pool.watch_streams  # noqa: SLF001 - inspects the pool
             assert list(stream.subscriptions_by_key) == [None]
 
     run_with_cluster(main, Dictionary())

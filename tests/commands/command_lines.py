@@ -1,4 +1,4 @@
-"""Runs commands that are written as lines of words, on a machine without a server."""
+"""Test helpers that run Redis commands, written as strings, directly on a state machine."""
 
 from typing import Any
 

@@ -1,7 +1,11 @@
 """
-Replays the links in a file, and prints what each led to. It runs with the code of any release.
+Replays the links in a file, and prints a checksum of each link's effect.
 
-``python replay.py LINKS`` with an earlier release's Python writes what a later one must match.
+It runs with the code of any release: ``python replay.py LINKS`` under an earlier release prints the
+checksums that later releases must match.
+
+Each line is JSON. An object starts a new chain, and gives its state machine and replicated settings
+(the ``Rules`` in its ``Charter``). An array is one link: the elapsed time, and then a command.
 """
 
 import json
@@ -23,17 +27,18 @@ from multipaxos.machines.state_machine import Failure, changes_of
 
 
 def result_as_json(result: Any, version: int) -> Any:
-    """Return *result* as JSON. Before version 7, only the first word of an error is promised."""
+    """Return *result* as JSON. Before version 7, only the first word of an error is stable."""
     if isinstance(result, Failure):
         return {"error": result.text if version >= 7 else result.text.split()[0]}
-    return (
-        [result_as_json(item, version) for item in result] if isinstance(result, tuple) else result
-    )
+    if isinstance(result, tuple):
+        return [result_as_json(item, version) for item in result]
+    return result
 
 
 def replay(lines: Iterable[str]) -> Iterator[str]:
     """Yield a checksum for each link: of its digest, size, state, result and changes."""
-    newest_machine, snapshot = find_machine("dictionary"), Snapshot(value=None)
+    newest_machine = find_machine("dictionary")
+    snapshot = Snapshot(value=None)
     for number, line in enumerate(map(json.loads, lines)):
         if isinstance(line, dict):
             newest_machine = find_machine(line["machine"])
@@ -48,7 +53,8 @@ def replay(lines: Iterable[str]) -> Iterator[str]:
         update = Update(request_id=RequestID("c", number), command=tuple(command), since=number)
         link = Updates(updates=(update,), passed=elapsed)
         effect = apply_link(snapshot, number, link, machine=newest_machine, sessions_max=9)
-        after, outcome = effect.snapshot, effect.outcomes[0][1]
+        after = effect.snapshot
+        _, outcome = effect.outcomes[0]
         machine = newest_machine.of_version(after.charter.rules.machine_version).at(after.time)  # type: ignore[union-attr]
         changes = changes_of(applied_commands(effect), snapshot.value, machine)
         state = crc32(json.dumps(thaw(after.value), sort_keys=True).encode())
@@ -59,4 +65,5 @@ def replay(lines: Iterable[str]) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    sys.stdout.writelines(f"{one}\n" for one in replay(Path(sys.argv[1]).read_text().splitlines()))
+    checksums = replay(Path(sys.argv[1]).read_text().splitlines())
+    sys.stdout.writelines(f"{checksum}\n" for checksum in checksums)

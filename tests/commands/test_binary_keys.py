@@ -1,4 +1,15 @@
-"""Any bytes are a key or a value, in every version of the machine and across each switch."""
+"""
+Tests that keys and values may be any bytes, in every state machine version and across upgrades.
+
+The key-value state machine (``Dictionary``) stores strings. Version 3 escapes each byte that is not
+UTF-8 (``escapes.text_of``). Later versions store binary values as base64 behind ``BASE64_PREFIX``
+(``value_from_bytes``), and also keys that begin with that prefix (``text_of``). A stored value may
+be a tuple with an expiry time, or with the lease key to which it is ``ATTACHED``.
+
+A cluster switches to the newest version, ``RELEASE``, once no member is cut off. The version is a
+replicated setting (the ``Rules`` in the ``Charter``). ``REQUEST_PATHS`` are the ways to send
+commands, such as a pipeline or a transaction. The mark ``uncounted`` turns off coverage tracing.
+"""
 
 from json import loads
 from typing import Any
@@ -37,30 +48,28 @@ UNUSUAL_STRINGS = sorted(
         b"z",
     }
 )
-MACHINE_V3, MACHINE_V4 = Dictionary().of_version(3), Dictionary().of_version(4)
+MACHINE_V3 = Dictionary().of_version(3)
+MACHINE_V4 = Dictionary().of_version(4)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way", REQUEST_PATHS)
+@pytest.mark.parametrize("request_path", REQUEST_PATHS)
 @pytest.mark.parametrize("version", [3, 4])
 @pytest.mark.uncounted
-def test_binary_keys_and_values_survive_a_version_switch(version: int, way: str) -> None:
-    """Before it, the chain holds them as the servers of that version do."""
+def test_binary_keys_and_values_survive_a_version_switch(version: int, request_path: str) -> None:
     store = SimulatedStore(version=version)
-    encode_key, encode_value = (
-        (escapes.text_of,) * 2 if version == 3 else (text_of, value_from_bytes)
-    )
+    encode_key = escapes.text_of if version == 3 else text_of
+    encode_value = escapes.text_of if version == 3 else value_from_bytes
+    send = REQUEST_PATHS[request_path]
 
     def check() -> None:
-        *values, keys = REQUEST_PATHS[way](
-            store, [*((b"GET", string) for string in UNUSUAL_STRINGS), (b"KEYS", b"*")]
-        )
+        reads = [(b"GET", string) for string in UNUSUAL_STRINGS]
+        *values, keys = send(store, [*reads, (b"KEYS", b"*")])
         assert (values, sorted(keys)) == (UNUSUAL_STRINGS, UNUSUAL_STRINGS)
-        assert REQUEST_PATHS[way](
-            store, [(b"CAS", string, string, string) for string in UNUSUAL_STRINGS]
-        ) == [b"OK"] * len(UNUSUAL_STRINGS)
+        replies = send(store, [(b"CAS", string, string, string) for string in UNUSUAL_STRINGS])
+        assert replies == [b"OK"] * len(UNUSUAL_STRINGS)
 
-    REQUEST_PATHS[way](store, [(b"SET", string, string) for string in UNUSUAL_STRINGS])
+    send(store, [(b"SET", string, string) for string in UNUSUAL_STRINGS])
 
     assert sorted(store.changes) == [(string, string) for string in UNUSUAL_STRINGS]
     assert store.server.replica.snapshot.value == Map(
@@ -73,8 +82,9 @@ def test_binary_keys_and_values_survive_a_version_switch(version: int, way: str)
 
 
 def test_stale_reads_and_watched_keys_use_the_encoding_of_version_3() -> None:
-    """A client of 0.3.0 knows only escapes, so it gets them where a later one reads them alike."""
-    store, key = SimulatedStore(version=3), BASE64_PREFIX_BYTES + b"QUJD"
+    """Clients of 0.3.0 know only escapes, so replies use them wherever that is unambiguous."""
+    store = SimulatedStore(version=3)
+    key = BASE64_PREFIX_BYTES + b"QUJD"
     store.send([(b"SET", key, BASE64_PREFIX_BYTES + b"hello")])
     script = (b"EVAL", b"return redis.call('strlen', KEYS[1])", b"1", key)
 
@@ -87,7 +97,7 @@ def test_stale_reads_and_watched_keys_use_the_encoding_of_version_3() -> None:
 
 
 def test_the_switch_from_version_3_encodes_only_strings_with_the_base64_prefix() -> None:
-    """So it neither stalls the servers nor takes a state over its quota."""
+    """Converting all strings could stall the servers, or take the state over its quota."""
     binary = Map({"\0": "a\0", "b": (escapes.text_of(b"\xff"), 5)})
     prefixed = Map(
         {
@@ -110,7 +120,7 @@ def test_the_switch_from_version_3_encodes_only_strings_with_the_base64_prefix()
 
 @pytest.mark.slow
 def test_reading_a_value_in_the_old_escaped_encoding_costs_more() -> None:
-    """That is many times that of other text, so a short transaction could stall all servers."""
+    """Unescaping is so slow that a short transaction could stall all servers."""
     reads = pack_conditional([], [("STRLEN", "k")] * 31)
 
     for value, is_refused in (("é", False), (escapes.text_of(b"\xff"), True)):
@@ -130,7 +140,6 @@ def test_the_cost_of_keys_does_not_depend_on_iteration_order() -> None:
 
 
 def test_an_upgrade_restores_keys_that_were_unreachable_in_version_4() -> None:
-    """Unless a client has set the same key again since. Even the longest can be named."""
     longest = BASE64_PREFIX_BYTES.ljust(KEY_CHARACTERS_MAX, b"!")
     old = Map(
         {
@@ -152,7 +161,7 @@ def test_an_upgrade_restores_keys_that_were_unreachable_in_version_4() -> None:
 
 
 def test_a_request_encoded_for_version_3_is_refused_after_the_version_switch() -> None:
-    """It would set another key or value than its client has sent."""
+    """The request would set a different key or value than its client sent."""
     rules = Rules(sessions_max=9, machine_version=RELEASE)
     snapshot = Snapshot(value=Map(), charter=Charter(members=(), rules=rules, since=7))
     updates = tuple(
@@ -191,8 +200,9 @@ def test_keys_are_listed_and_watched_by_their_bytes() -> None:
 
 @pytest.mark.parametrize("key", BINARY_STRINGS)
 def test_a_lock_may_have_a_binary_name(key: bytes) -> None:
-    """It is handed over, its heir is told, and FLUSHDB leaves it to its readers."""
-    store, queue_key = SimulatedStore(), key + b"#line"
+    """``#line`` is the wait queue, ``#bell/`` a wake-up key, and ``#readers/`` a read lock."""
+    store = SimulatedStore()
+    queue_key = key + b"#line"
     store.send([(b"ACQUIRE", key, queue_key, queue_key + b"/x:1", HELD_LOCK_VALUE, b"9000")])
     store.send([(b"ACQUIRE", key, queue_key, queue_key + b"/y:2", key, b"9000")])
 

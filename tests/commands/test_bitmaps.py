@@ -1,4 +1,4 @@
-"""Bitmaps. Each reply in the table is that of Redis 7.2."""
+"""Tests the Redis bitmap commands. The expected replies are those of Redis 7.2."""
 
 from typing import Any
 
@@ -49,12 +49,10 @@ SETUP = "SET a \xff\xf0\x00; SET b \x0f; RPUSH list x"
     ],
 )
 def test_a_command_on_bits_replies_as_in_redis(lines: str, reply: Any) -> None:
-    """Strings continue with zeros, and a range counts bytes unless it says BIT."""
     assert replies_to(SETUP, lines)[-1] == reply
 
 
 def test_setbit_respects_the_value_size_limit() -> None:
-    """A far offset is refused before any memory is taken."""
     store = SimulatedStore(value_bytes_max=5000)
 
     fits, beyond, far = store.send(
@@ -76,7 +74,7 @@ def test_setbit_respects_the_value_size_limit() -> None:
     ],
 )
 def test_watch_notices_what_redis_counts_as_a_write(line: str, is_write: bool) -> None:
-    """A bit that keeps its value is none, unless the string grows."""
+    """Setting a bit to its current value is not a write, unless the string grows."""
     store = SimulatedStore()
     store.send([(b"SETBIT", b"k", b"0", b"1"), (b"WATCH", b"k"), (*line.encode().split(),)])
 

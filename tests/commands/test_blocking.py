@@ -1,4 +1,10 @@
-"""The chain's part of blocking pops and messages. The servers' part is in ``tests/waiting``."""
+"""
+Tests the state machine's side of blocking pops and PUBLISH. ``tests/waiting`` tests the servers'.
+
+The key-value state machine (``Dictionary``) never blocks: it describes what a pop waits for, and
+how to push a popped element back. ``pack`` combines commands into one pipelined request. Client
+sessions remember results, so that a retry gets the same reply.
+"""
 
 import pytest
 
@@ -43,8 +49,9 @@ def populated_state() -> State:
     ],
 )
 def test_a_pop_says_what_it_waits_for_and_can_be_undone(pop: str, wait: BlockingWait) -> None:
-    """A timeout is rounded up, or a very short one would mean for ever. A move stays."""
-    command, before = tuple(pop.split()), populated_state()
+    """Timeouts are rounded up, because zero means forever. A move is not undone."""
+    command = tuple(pop.split())
+    before = populated_state()
 
     after_pop, result = MACHINE.apply(before, command)
     undo = push_back_command(command, result)
@@ -56,9 +63,8 @@ def test_a_pop_says_what_it_waits_for_and_can_be_undone(pop: str, wait: Blocking
     )
     assert first != second
     assert third == (second if command[0] in ("BLMOVE", "BRPOPLPUSH") else first)
-    assert (
-        push_back_command(command, None) is push_back_command(command, Failure("WRONGTYPE")) is None
-    )
+    assert push_back_command(command, None) is None
+    assert push_back_command(command, Failure("WRONGTYPE")) is None
 
 
 @pytest.mark.parametrize(
@@ -73,7 +79,6 @@ def test_a_pop_says_what_it_waits_for_and_can_be_undone(pop: str, wait: Blocking
     ids=range(5),
 )
 def test_an_invalid_timeout_or_channel_is_refused(command: Command, error: str) -> None:
-    """Before anything is proposed."""
     assert (MACHINE.refusal(command) or "").startswith(error)
 
 
@@ -91,7 +96,6 @@ def test_an_invalid_timeout_or_channel_is_refused(command: Command, error: str) 
 def test_only_applied_publish_commands_yield_messages(
     request_: Command, version: int, messages: int
 ) -> None:
-    """They change nothing."""
     machine = MACHINE.of_version(version)
 
     after, _, applied, _ = apply_within_quota(
@@ -103,13 +107,13 @@ def test_only_applied_publish_commands_yield_messages(
 
 
 def test_a_channel_is_audited_but_is_not_a_key() -> None:
-    """The audit log names it, and no watcher, script or storage looks at it."""
     assert (keys_or_channel(MACHINE, PUBLISH), MACHINE.keys_of_all([PUBLISH])) == (("news",), ())
 
 
 def test_sessions_keep_long_popped_results_since_version_6() -> None:
-    """Older members must keep the same sessions."""
-    long_result, getdel = "x" * (POPPED_RESULT_BYTES_MAX - 2), ("GETDEL", "k")
+    """Sessions are replicated, so version 5 must behave as it does on older servers."""
+    long_result = "x" * (POPPED_RESULT_BYTES_MAX - 2)
+    getdel = ("GETDEL", "k")
 
     assert must_remember_in_full(MACHINE, getdel, long_result)
     assert not must_remember_in_full(MACHINE, getdel, f"{long_result}x")

@@ -1,4 +1,11 @@
-"""What the comparison with Redis cannot show of collections: draws, scans, sizes, and Redis 7.2."""
+"""
+Tests lists, sets, hashes and sorted sets where differential tests against Redis cannot.
+
+That covers random members, scans, large collections, and details of Redis 7.2. ``Dictionary`` is
+the key-value state machine, and its ``forms`` declare its commands. A server appends ``DRAW seed``
+to a random command, so that all replicas choose the same members. A command's cost is a
+deterministic estimate of its running time, and its reply shape is the RESP3 type of its result.
+"""
 
 from collections import Counter
 from dataclasses import replace
@@ -33,26 +40,19 @@ MEMBERS = [f"member {number}" for number in range(1000)]
 
 
 class PopulatedMachine:
-    """A dictionary that keeps its state, with a collection of each kind that has the *MEMBERS*."""
+    """Runs commands on a state whose list l, set s, hash h and sorted set z hold the MEMBERS."""
 
     _cached_state: Any = Map()
 
     def __init__(self) -> None:
-        """Fill the keys l, s, h and z."""
         self.state: Any = PopulatedMachine._cached_state
         if self.state:
             return
         self("RPUSH l", *MEMBERS)
         self("SADD s", *MEMBERS)
         self("HSET h", *(argument for member in MEMBERS for argument in (member, "value")))
-        self(
-            "ZADD z",
-            *(
-                argument
-                for index, member in enumerate(MEMBERS)
-                for argument in (str(index), member)
-            ),
-        )
+        scored_members = [(str(index), member) for index, member in enumerate(MEMBERS)]
+        self("ZADD z", *(argument for pair in scored_members for argument in pair))
         PopulatedMachine._cached_state = self.state
 
     def __call__(self, line: str, *arguments: str) -> Any:
@@ -61,22 +61,22 @@ class PopulatedMachine:
         return result
 
 
-# -------------------------------------------------------------------------------------------- draws
+# ----------------------------------------------------------------------------------- random members
 
 
 @pytest.mark.parametrize("read", ["SRANDMEMBER s", "HRANDFIELD h", "ZRANDMEMBER z"])
 def test_only_a_positive_count_returns_distinct_random_members(read: str) -> None:
-    """A negative one may repeat them."""
     run = PopulatedMachine()
 
-    different, repeated = run(f"{read} 900 DRAW 1"), run(f"{read} -1500 DRAW 1")
+    different = run(f"{read} 900 DRAW 1")
+    repeated = run(f"{read} -1500 DRAW 1")
 
     assert (len({*different}), len(repeated)) == (900, 1500)
     assert {*different, *repeated} <= {*MEMBERS}
 
 
 def test_spop_with_the_same_seed_pops_the_same_members() -> None:
-    """Whatever its version of Python, and the order in which the set was filled."""
+    """Replicas must agree, whatever their Python version and the set's insertion order."""
     run = PopulatedMachine()
     run("SADD backwards", *MEMBERS[::-1])
 
@@ -85,7 +85,6 @@ def test_spop_with_the_same_seed_pops_the_same_members() -> None:
 
 
 def test_random_members_are_uniformly_distributed() -> None:
-    """Each pair of four members comes about equally often."""
     run = PopulatedMachine()
     run("SADD four a b c d")
 
@@ -97,8 +96,8 @@ def test_random_members_are_uniformly_distributed() -> None:
 
 @pytest.mark.parametrize("name", sorted(filter(setup_commands_for, RANDOM_COMMANDS)))
 def test_a_server_uses_a_new_seed_for_each_request(name: str) -> None:
-    """By itself, in a transaction with an id, and in a script."""
-    store, (setup_command, *_) = SimulatedStore(), setup_commands_for(name)
+    store = SimulatedStore()
+    setup_command, *_ = setup_commands_for(name)
     random_command = name.encode(), setup_command[1]
     script = b"EVAL", b"return redis.call(ARGV[1], KEYS[1])", b"1", *random_command[::-1]
     transaction = b"TRANSACTION", b"2", *random_command
@@ -128,10 +127,12 @@ def test_a_server_uses_a_new_seed_for_each_request(name: str) -> None:
 def test_a_scan_returns_each_unchanged_member_exactly_once(
     scan: str, add: str, remove: str
 ) -> None:
-    """Each once, although others come and go between its steps."""
-    run, rng = PopulatedMachine(), Random(1)
-    staying, leaving = MEMBERS[::2], MEMBERS[1::2]
-    times_seen, cursors = Counter[str](), ["0"]
+    run = PopulatedMachine()
+    rng = Random(1)
+    staying = MEMBERS[::2]
+    leaving = MEMBERS[1::2]
+    times_seen = Counter[str]()
+    cursors = ["0"]
 
     while len(cursors) == 1 or cursors[-1] != "0":
         cursor, items = run(scan, cursors[-1], "MATCH", "member *", "COUNT", "30")
@@ -165,7 +166,6 @@ def test_a_scan_returns_each_unchanged_member_exactly_once(
 def test_a_command_over_the_cost_limit_changes_nothing(
     command: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And nothing has changed."""
     run = PopulatedMachine()
     before = run.state
     monkeypatch.setattr(cost.CostMeter, "cost_max", 300_000)
@@ -175,7 +175,6 @@ def test_a_command_over_the_cost_limit_changes_nothing(
 
 
 def test_many_members_are_removed_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The last part is shorter than the others."""
     run = PopulatedMachine()
     monkeypatch.setattr(sorted_set_ranges, "REMOVAL_BATCH_SIZE", 64)
 
@@ -184,29 +183,29 @@ def test_many_members_are_removed_in_batches(monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.parametrize(
-    "removal, listing, kept",
+    "removal, listing, remaining",
     [
         ("LTRIM l -3 -2", "LRANGE l 0 -1", MEMBERS[-3:-1]),
         ("ZREMRANGEBYSCORE z (0 998", "ZRANGE z 0 -1", [MEMBERS[0], MEMBERS[-1]]),
     ],
 )
 def test_the_cost_of_removing_nearly_all_elements_depends_on_those_that_remain(
-    removal: str, listing: str, kept: list[str], monkeypatch: pytest.MonkeyPatch
+    removal: str, listing: str, remaining: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The key keeps its expiry."""
-    run, key = PopulatedMachine(), removal.split()[1]
+    run = PopulatedMachine()
+    key = removal.split()[1]
     run(f"EXPIRE {key} 100")
     monkeypatch.setattr(cost.CostMeter, "cost_max", 300_000)
 
     run(removal)
 
-    assert (run(listing), run(f"TTL {key}")) == (tuple(kept), 100)
+    assert (run(listing), run(f"TTL {key}")) == (tuple(remaining), 100)
 
 
 @pytest.mark.parametrize("count", [0, 300, -300])
 def test_lrem_removes_many_matches_from_the_end_that_its_count_names(count: int) -> None:
-    """The others keep their order."""
-    run, elements = PopulatedMachine(), Random(1).choices("xab", k=1500)
+    run = PopulatedMachine()
+    elements = Random(1).choices("xab", k=1500)
     run("RPUSH mixed", *elements)
     indexes = [index for index, element in enumerate(elements) if element == "x"]
     removed = {*(indexes[count:] if count <= 0 else indexes[:count])}
@@ -219,7 +218,7 @@ def test_lrem_removes_many_matches_from_the_end_that_its_count_names(count: int)
 
 @pytest.mark.parametrize("shape", [SET, MAP, SCORED_PAIRS])
 def test_a_chunked_reply_keeps_its_resp3_type(shape: ReplyShape) -> None:
-    """Also where a long member ends a piece in the middle of a pair."""
+    """The long members make a chunk end in the middle of a pair."""
     pairs = [(f"{'x' * 70_000 * (number % 501 == 0)}{number}", number) for number in range(1500)]
     items = tuple(str(item) for pair in pairs for item in pair)
     reader = hiredis.Reader(encoding="ascii")
@@ -237,14 +236,10 @@ def test_a_chunked_reply_keeps_its_resp3_type(shape: ReplyShape) -> None:
 
 
 def test_keys_that_numkeys_counts_are_the_keys_of_the_command() -> None:
-    """No weight, option or count is taken for one, and none is missed."""
     keys = Dictionary().keys
 
-    assert keys(("ZUNIONSTORE", "d", "2", "a", "WEIGHTS", "WEIGHTS", "1", "2")) == (
-        "d",
-        "a",
-        "WEIGHTS",
-    )
+    union = ("ZUNIONSTORE", "d", "2", "a", "WEIGHTS", "WEIGHTS", "1", "2")
+    assert keys(union) == ("d", "a", "WEIGHTS")
     assert keys(("LMPOP", "1", "a", "LEFT", "COUNT", "2")) == ("a",)
     assert keys(("ZDIFF", "9", "a")) == ("a",)
     assert keys(("ZDIFF", "-1", "a")) == keys(("ZDIFF",)) == ()
@@ -262,12 +257,12 @@ def test_keys_that_numkeys_counts_are_the_keys_of_the_command() -> None:
     ],
 )
 def test_a_score_is_written_with_the_fewest_digits(text: str) -> None:
-    """In the notation of Redis 7.2. Earlier versions wrote 17 digits."""
+    """The notation is that of Redis 7.2. Earlier versions wrote 17 digits."""
     assert format_double(float(text)) == text
 
 
 def test_bylex_needs_no_equal_scores() -> None:
-    """It is enough that they rise with the members, as in Redis' own tests."""
+    """Redis' own tests use scores that rise with the members."""
     run = PopulatedMachine()
     run("ZADD rising 1 a 2 b 3 c 4 d")
 
@@ -275,7 +270,6 @@ def test_bylex_needs_no_equal_scores() -> None:
 
 
 def test_too_few_keys_get_the_error_of_their_command() -> None:
-    """Redis has other words for one of them."""
     run = PopulatedMachine()
 
     assert run("SINTERCARD 2 s").text.startswith("ERR Number of keys can't be greater")
@@ -283,22 +277,22 @@ def test_too_few_keys_get_the_error_of_their_command() -> None:
 
 
 def test_setrange_checks_the_type_before_the_length() -> None:
-    """As in Redis."""
     assert PopulatedMachine()("SETRANGE l 9223372036854775807 x") == Failure(WRONG_TYPE)
 
 
 def test_a_rank_comes_with_its_score() -> None:
-    """That is a double in RESP3, and a missing member a null array in RESP2."""
-    run, command = PopulatedMachine(), ("ZREVRANK", "z", "member 2", "WITHSCORE")
+    run = PopulatedMachine()
+    command = ("ZREVRANK", "z", "member 2", "WITHSCORE")
 
-    result, shape = run("", *command), COMMANDS["ZREVRANK"].reply_shape_for(command)
+    result = run("", *command)
+    shape = COMMANDS["ZREVRANK"].reply_shape_for(command)
 
     assert resp.Encoding(3).with_shape(shape).result(result) == b"*2\r\n:997\r\n,2\r\n"
     assert resp.Encoding(2).with_shape(shape).result(run("ZRANK z missing WITHSCORE")) == b"*-1\r\n"
 
 
 @pytest.mark.parametrize(
-    "words, error",
+    "command, error",
     [
         ("ZADD z 1e999 a", "ERR value is not a valid float"),
         ("ZADD z 1e-999 a", "ERR value is not a valid float"),
@@ -307,17 +301,18 @@ def test_a_rank_comes_with_its_score() -> None:
         (f"HRANDFIELD h {2**62} WITHVALUES", "ERR value is out of range"),
     ],
 )
-def test_rare_errors_are_those_of_redis(words: str, error: str) -> None:
-    """Random commands seldom reach them."""
+def test_rare_errors_are_those_of_redis(command: str, error: str) -> None:
+    """Randomly generated commands seldom cause these errors."""
     run = PopulatedMachine()
     run("ZADD z inf a")
 
-    assert run(words) == Failure(error)
+    assert run(command) == Failure(error)
 
 
 def test_generated_commands_both_succeed_and_get_wrongtype() -> None:
-    """Or the generated tests would show little. Each gets a result, and each gets WRONGTYPE."""
-    state, _ = Dictionary().apply_all(Map(), [tuple(map(text_of, one)) for one in SETUP_COMMANDS])
+    """Otherwise the tests with generated commands would cover little."""
+    setup = [tuple(map(text_of, command)) for command in SETUP_COMMANDS]
+    state, _ = Dictionary().apply_all(Map(), setup)
 
     for name in filter(setup_commands_for, COMMANDS):
         generator = RedisCommandGenerator(Random(name), COMMANDS)
@@ -326,7 +321,7 @@ def test_generated_commands_both_succeed_and_get_wrongtype() -> None:
         results = (Dictionary().apply(state, command)[1] for command in commands)
 
         assert Failure(WRONG_TYPE) in results, name
-        assert any(one and not isinstance(one, Failure) for one in results), name
+        assert any(result and not isinstance(result, Failure) for result in results), name
 
 
 # ------------------------------------------------------------------------------------ bad arguments
@@ -347,7 +342,6 @@ def test_generated_commands_both_succeed_and_get_wrongtype() -> None:
     ],
 )
 def test_a_bad_argument_is_named_and_changes_nothing(command: str, error: str) -> None:
-    """The words are those of Redis."""
     run = PopulatedMachine()
     before = run.state
 
@@ -358,7 +352,6 @@ def test_a_bad_argument_is_named_and_changes_nothing(command: str, error: str) -
 
 
 def test_a_command_whose_condition_fails_changes_nothing() -> None:
-    """An increment of a member that must exist; a move out of a set that does not."""
     run = PopulatedMachine()
     before = run.state
 
@@ -371,14 +364,15 @@ def test_a_command_whose_condition_fails_changes_nothing() -> None:
 
 
 def test_a_custom_command_with_a_built_in_name_gets_no_seed_or_reply_shape() -> None:
-    """It may have been written when there were no collections: it gets no draw and no shape."""
+    """A user's state machine may be older than the built-in command of the same name."""
 
-    class Own(Dictionary):
+    class CustomMachine(Dictionary):
         forms: ClassVar = {name: replace(COMMANDS[name].form) for name in ("SPOP", "HGETALL")}
 
-    config, client_state = CommandConfig(machine=Own(), value_bytes_max=1000), ConnectionState()
+    config = CommandConfig(machine=CustomMachine(), value_bytes_max=1000)
+    client_state = ConnectionState()
 
-    for name in Own.forms:
+    for name in CustomMachine.forms:
         action = interpret([name.encode(), b"key"], client_state=client_state, config=config)
 
         assert action == Propose(None, (name, "key"), client_state.encoding)

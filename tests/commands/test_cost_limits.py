@@ -1,4 +1,11 @@
-"""Writes have one bound on their work, and reads have none. Memory is limited for both."""
+"""
+Tests the cost limit, which applies only to writes, and the memory limits of all commands.
+
+A command's cost is a deterministic estimate of its running time. Reads above ``QUICK_COST_MAX``
+must not block the event loop. A workload template is a command line in which ``N`` stands for the
+collection size. ``pack_conditional`` builds a transaction. ``Cluster`` runs servers in virtual
+time, and a client's ``ask`` sends a command and returns the reply.
+"""
 
 import tracemalloc
 from functools import cache
@@ -28,16 +35,16 @@ from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.runtime.node import admission, costly_reads
 from multipaxos.system.memory import READ_FRACTION
 
-pytestmark = pytest.mark.uncounted
+pytestmark = pytest.mark.uncounted  # Runs without coverage tracing.
 
 COLLECTION_SIZE = 1000
-"""The collections have pages. Work and memory are scaled up from this size."""
+"""Large enough for collections to be stored in pages. Cost and memory are extrapolated from it."""
 SERVER_MEMORY_BYTES = 2 * 2**30
 
 
 @cache
 def populated_state() -> SizedState:
-    """Return a state with all keys that the lines need."""
+    """Return a state with all keys that the templates need."""
     commands = [
         raw_command
         for key in large_workloads.SETUP_TEMPLATES
@@ -48,21 +55,19 @@ def populated_state() -> SizedState:
 
 
 def command_from_template(line: str, number: int = 0) -> Command:
-    """Return the command in *line*."""
     return prepare_command(expand_template(line, COLLECTION_SIZE, number))
 
 
 def run_commands(*commands: Command) -> Keyspace:
     """Run *commands*, none of which may fail, and return the keyspace with their costs."""
     keyspace = MACHINE.keyspace_of(populated_state().state, populated_state())
-    assert [
-        result for result in MACHINE.run_commands(keyspace, commands) if isinstance(result, Failure)
-    ] == []
+    results = MACHINE.run_commands(keyspace, commands)
+    assert [result for result in results if isinstance(result, Failure)] == []
     return keyspace
 
 
 def test_every_declared_command_has_a_workload_template() -> None:
-    """So a new command cannot escape the other tests, nor the benchmark."""
+    """Otherwise a new command would escape the other tests and the benchmark."""
     lines = (
         *large_workloads.MILLION_ELEMENT_COMMANDS,
         *large_workloads.BULK_COMMANDS,
@@ -70,9 +75,8 @@ def test_every_declared_command_has_a_workload_template() -> None:
         *large_workloads.SMALL_WRITES,
     )
 
-    assert {
-        line.split()[0] for line in lines
-    } == COMMANDS.keys() - large_workloads.INTERNAL_COMMANDS
+    names = {line.split()[0] for line in lines}
+    assert names == COMMANDS.keys() - large_workloads.INTERNAL_COMMANDS
 
 
 @pytest.mark.slow
@@ -87,24 +91,19 @@ def test_every_declared_command_has_a_workload_template() -> None:
 def test_a_command_on_a_large_collection_stays_within_the_limits(
     lines: tuple[str, ...], size: int
 ) -> None:
-    """Its work and its memory are within the limits of a server with 2 GiB."""
     for line in lines:
-        keyspace, is_read = (
-            run_commands(command_from_template(line)),
-            COMMANDS[line.split()[0]].is_read,
-        )
+        keyspace = run_commands(command_from_template(line))
+        is_read = COMMANDS[line.split()[0]].is_read
+        cost_max = inf if is_read else REQUEST_COST_MAX
+        bytes_max = READ_FRACTION * SERVER_MEMORY_BYTES if is_read else COMMAND_MEMORY_BYTES_MAX
 
-        assert keyspace.total_cost * size / COLLECTION_SIZE <= (
-            inf if is_read else REQUEST_COST_MAX
-        ), line
-        assert keyspace.memory_bytes * size / COLLECTION_SIZE <= (
-            READ_FRACTION * SERVER_MEMORY_BYTES if is_read else COMMAND_MEMORY_BYTES_MAX
-        ), line
+        assert keyspace.total_cost * size / COLLECTION_SIZE <= cost_max, line
+        assert keyspace.memory_bytes * size / COLLECTION_SIZE <= bytes_max, line
 
 
 @pytest.mark.slow
 def test_100_000_small_writes_fit_the_cost_limit_of_a_request() -> None:
-    """That is so in a script too, whose writes count a little more."""
+    """WRITE_COST is the extra cost of a write that a script makes."""
     for line in large_workloads.SMALL_WRITES:
         count = 2 if line.split()[0] in FLUSH_COMMANDS else 20
         keyspace = run_commands(*(command_from_template(line, number) for number in range(count)))
@@ -115,7 +114,7 @@ def test_100_000_small_writes_fit_the_cost_limit_of_a_request() -> None:
 
 @pytest.mark.slow
 def test_the_cost_limit_does_not_depend_on_the_size_of_a_transaction() -> None:
-    """Version 8 refused these, unless their key was long."""
+    """Version 8 of the state machine refused this transaction, unless its key was long."""
     commands = [("ZINCRBY", "z", str(number), f"{number * 7919 % 3001}") for number in range(3000)]
 
     _, result = PipelinedMachine(MACHINE).apply(MACHINE.initial(), pack_conditional([], commands))
@@ -128,10 +127,10 @@ def test_the_cost_limit_does_not_depend_on_the_size_of_a_transaction() -> None:
 def test_a_write_over_the_cost_limit_changes_nothing(
     is_alone: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The bound is the same for a command and for a transaction."""
     union_command = command_from_template("ZUNIONSTORE other 2 z s")
     request = union_command if is_alone else pack_conditional([], [("INCR", "n"), union_command])
-    command_cost, outcomes = run_commands(union_command).total_cost, []
+    command_cost = run_commands(union_command).total_cost
+    outcomes = []
     for cost_max in (command_cost, command_cost - 1):
         monkeypatch.setattr(running, "QUICK_COST_MAX", command_cost // 2)
         monkeypatch.setattr(running, "REQUEST_COST_MAX", cost_max)
@@ -157,7 +156,7 @@ def test_a_write_over_the_cost_limit_changes_nothing(
     ],
 )
 def test_tracked_memory_covers_the_real_peak_of_a_command(line: str) -> None:
-    """Otherwise the limit on it would not protect a server."""
+    """Otherwise the memory limit would not protect a server."""
     command = command_from_template(line)
     populated_state()
     start_tracing()
@@ -172,12 +171,11 @@ def test_tracked_memory_covers_the_real_peak_of_a_command(line: str) -> None:
 
 @pytest.mark.parametrize("line", ["LPOS l none", "SINTERCARD 2 s s", "LTRIM l 1 N/2"])
 def test_a_search_or_a_trim_is_charged_no_memory(line: str) -> None:
-    """So only its work limits the size of its collection."""
     assert run_commands(command_from_template(line)).memory_bytes == 0
 
 
 def test_srandmember_with_a_huge_count_is_refused_at_once() -> None:
-    """A read has no bound on its work, so its memory must be counted in advance."""
+    """A read has no cost limit, so its memory must be counted in advance."""
     client = Cluster(uids="A").connect()
     client.ask("SADD", "s", "a")
 
@@ -190,8 +188,8 @@ FIELDS = [word for number in range(500) for word in (f"field{number:03}", str(nu
 
 
 @pytest.fixture
-def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let a read of all FIELDS be too long to be brief, and too costly for a write."""
+def low_cost_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lower the limits, so that reading all FIELDS exceeds both the quick and the write limit."""
     for module in (running, incremental_reads, keyed_machine):
         monkeypatch.setattr(module, "QUICK_COST_MAX", 2 * cost.COST_BETWEEN_CHECKS)
     for module in (running, pipelined):
@@ -204,10 +202,9 @@ def wait_for_replies(cluster: Cluster, client: Any, count: int) -> list[Any]:
     return client.replies
 
 
-@pytest.mark.usefixtures("hurried")
+@pytest.mark.usefixtures("low_cost_limits")
 @pytest.mark.parametrize("route", ["master", "follower", "proxy", "no master"])
-def test_a_read_has_no_bound_on_its_work(route: str) -> None:
-    """Not alone, in a pipeline, in a transaction, or as a stale read."""
+def test_a_read_has_no_cost_limit(route: str) -> None:
     cluster = Cluster(has_master=route != "no master")
     uid = cluster.master if route == "master" else cluster.followers[0]
     client = ProxyHarness(cluster).connect() if route == "proxy" else cluster.connect(uid)
@@ -215,28 +212,28 @@ def test_a_read_has_no_bound_on_its_work(route: str) -> None:
     read = "HGETALL", "h"
 
     assert client.ask_all(read, ("HLEN", "h"), read) == [FIELDS, 500, FIELDS]
-    assert client.ask_all(["MULTI"], read, ["KEYS", "*"], read, ["EXEC"])[-1] == [
-        FIELDS,
-        ["h"],
-        FIELDS,
-    ]
+    replies = client.ask_all(["MULTI"], read, ["KEYS", "*"], read, ["EXEC"])
+    assert replies[-1] == [FIELDS, ["h"], FIELDS]
     if route != "proxy":
         assert "field499" in str(client.ask("MULTIPAXOS", "STALE", *read))
 
 
-@pytest.mark.usefixtures("hurried")
+@pytest.mark.usefixtures("low_cost_limits")
 @pytest.mark.parametrize("is_at_master", [True, False])
 def test_a_read_whose_key_has_grown_since_its_estimate_is_answered(is_at_master: bool) -> None:
-    """The master does not finish it on its loop, where it could cost the lease."""
+    """The master must not finish the read on its event loop, or it could lose its lease."""
     cluster = Cluster()
     writer = cluster.connect(cluster.master)
     reader = cluster.connect(cluster.master if is_at_master else cluster.followers[0])
     server = cluster.servers[cluster.master if is_at_master else cluster.followers[0]]
-    reads, begin = [], server.requests.costly_reads.begin_unlimited
-    server.requests.costly_reads.begin_unlimited = lambda *arguments: (
-        reads.append(arguments),
-        begin(*arguments),
-    )[1]  # type: ignore[method-assign, func-returns-value]
+    reads = []
+    begin = server.requests.costly_reads.begin_unlimited
+
+    def record_and_begin(*arguments: Any, **options: Any) -> Any:
+        reads.append(arguments)
+        return begin(*arguments, **options)
+
+    server.requests.costly_reads.begin_unlimited = record_and_begin  # type: ignore[method-assign]
 
     writer.send(("HSET", "h", *FIELDS))
     cluster.reactor.advance(0)
@@ -246,9 +243,8 @@ def test_a_read_whose_key_has_grown_since_its_estimate_is_answered(is_at_master:
     assert len(reads) == 1
 
 
-@pytest.mark.usefixtures("hurried")
-def test_a_read_without_a_bound_holds_up_no_shorter_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nor a costly write."""
+@pytest.mark.usefixtures("low_cost_limits")
+def test_an_unlimited_read_blocks_no_other_request(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = Cluster(uids="A")
     slow, other = cluster.connect(), cluster.connect()
     other.ask_all(("HSET", "h", *FIELDS), ("RPUSH", "l", *range(250)))
@@ -263,7 +259,7 @@ def test_a_read_without_a_bound_holds_up_no_shorter_one(monkeypatch: pytest.Monk
 def test_a_server_refuses_a_write_that_exceeds_its_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Once that was in the chain, the server could never get past it."""
+    """Once such a write was in the chain, the server could never get past it."""
     cluster = Cluster(uids="A")
     client = cluster.connect()
     client.ask("RPUSH", "l", *range(5000))
