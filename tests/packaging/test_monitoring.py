@@ -1,8 +1,9 @@
 """
-The alarms and the dashboard: what they name exists, and alarms are raised when they should be.
+Tests of the Prometheus alerting rules ("alarms") and the Grafana dashboard that we ship.
 
-Only ``promtool`` can evaluate them, which comes with Prometheus: without it, those tests are
-skipped.
+They may only use metrics that are exported by a server, a proxy, or a keeper (the process that
+stores a Valkey server's writes in the cluster). Tests that evaluate PromQL need Prometheus'
+``promtool``, and are skipped without it.
 """
 
 import json
@@ -53,9 +54,9 @@ needs_promtool = pytest.mark.skipif(
 )
 
 BUILT_IN_SERIES = {"up": set[str](), "ALERTS": {"alertname", "alertstate", "severity"}}
-"""Series that Prometheus itself makes, with their labels."""
+"""Series that Prometheus itself generates, with their labels."""
 TARGET_LABELS = {"job", "instance"}
-"""Labels that Prometheus gives to all that it scrapes."""
+"""Labels that Prometheus adds to every scraped series."""
 
 
 def alarms() -> list[dict[str, Any]]:
@@ -66,7 +67,7 @@ def alarms() -> list[dict[str, Any]]:
 
 
 def exported_series() -> dict[str, set[str]]:
-    """Return the labels of each series that a server or a proxy shows, by its name."""
+    """Return the labels of each series that a server, proxy or keeper exports, by series name."""
     server = MonitoredServer(3)
     server.peer_silence_seconds = {"B": 1.0, "C": None}
     server.sample_peer_clock("B")
@@ -103,7 +104,7 @@ def exported_series() -> dict[str, set[str]]:
 
 
 def selectors(expression: str) -> Iterator[tuple[str, set[str]]]:
-    """Yield the series that a PromQL *expression* names, each with the labels that it asks for."""
+    """Yield each series in a PromQL *expression*, with the labels that it is filtered by."""
     for name, matchers in re.findall(
         r"\b(multipaxos_\w+|process_\w+|up|ALERTS)\b({[^}]*})?", expression
     ):
@@ -111,7 +112,7 @@ def selectors(expression: str) -> Iterator[tuple[str, set[str]]]:
 
 
 def dashboard_queries() -> list[str]:
-    """Return the queries of the dashboard, with something in place of its variables."""
+    """Return the dashboard's queries, with a fixed rate interval."""
     panels = json.loads((MONITORING / "dashboard.json").read_text(encoding="utf-8"))["panels"]
     expressions = [target["expr"] for panel in panels for target in panel.get("targets", ())]
     return [query.replace("$__rate_interval", "5m") for query in expressions]
@@ -131,7 +132,7 @@ def result_labels(expression: str, exported: dict[str, set[str]]) -> set[str]:
 
 
 def check_names(expression: str, exported: dict[str, set[str]]) -> None:
-    """Fail if *expression* names a series or a label that no server shows."""
+    """Fail if *expression* uses a series or a label that is not exported."""
     referenced = dict(selectors(expression))
     assert referenced, expression
     for name, labels in referenced.items():
@@ -142,13 +143,12 @@ def check_names(expression: str, exported: dict[str, set[str]]) -> None:
 
 
 def run_promtool(*arguments: str | Path) -> None:
-    """Run promtool, which must find no fault."""
     process = subprocess.run([PROMTOOL, *arguments], capture_output=True, text=True, check=False)
     assert process.returncode == 0, process.stdout + process.stderr
 
 
 def test_alarms_use_only_exported_metrics() -> None:
-    """A metric that was renamed would silence its alarm for good."""
+    """Renaming a metric would silently disable its alarm."""
     exported = exported_series()
     for alarm in alarms():
         check_names(alarm["expr"], exported)
@@ -158,14 +158,12 @@ def test_alarms_use_only_exported_metrics() -> None:
 
 
 def test_every_alarm_says_what_it_means_and_what_to_do() -> None:
-    """Whoever is woken by it need not look it up."""
     for alarm in alarms():
         assert alarm["annotations"].keys() == {"summary", "description", "action"}
         assert alarm["labels"]["severity"] in {"critical", "warning"}
 
 
 def test_the_status_command_has_the_same_alarms_and_thresholds() -> None:
-    """Whoever has no Prometheus is told the same."""
     rules = {alarm["alert"]: alarm["expr"] for alarm in alarms()}
     source = "".join(
         (ROOT / f"src/multipaxos/{name}/alarms.py").read_text("utf-8")
@@ -182,26 +180,19 @@ def test_the_status_command_has_the_same_alarms_and_thresholds() -> None:
         f"histogram_quantile({1 - SLOW_SAVES_FRACTION:g}, "
     )
     assert rules["MultipaxosSlowSaves"].endswith(f"> {SLOW_SAVE_SECONDS}")
-    assert (
-        f"({CLOCK_ERROR_FACTOR} * multipaxos_clock_rate_error + {CLOCK_NOISE})"
-        in (rules["MultipaxosClocksDrift"])
-    )
+    drift_limit = f"({CLOCK_ERROR_FACTOR} * multipaxos_clock_rate_error + {CLOCK_NOISE})"
+    assert drift_limit in rules["MultipaxosClocksDrift"]
     assert f'"{"|".join(MISCONFIGURATIONS)}"' in rules["MultipaxosMessagesRefused"]
     assert rules["MultipaxosCertificateEnds"].endswith(f"< {CERTIFICATE_DAYS} * 86400")
     assert rules["MultipaxosQuotaNearlyReached"].endswith(f"> {NEARLY_FULL_FRACTION}")
     assert rules["MultipaxosMemoryNearlyFull"].endswith(f"> {NEARLY_FULL_FRACTION}")
-    assert (
-        f"< {FREE_DISK_STATE_COPIES} * min_over_time(multipaxos_state"
-        in rules["MultipaxosDiskNearlyFull"]
-    )
-    assert (
-        f"< {FREE_DISK_FRACTION} * last_over_time(multipaxos_disk_size_bytes[15m])) < {FREE_DISK_BYTES / 1e9:g}e9"
-        in (rules["MultipaxosDiskNearlyFull"])
-    )
+    disk_rule = rules["MultipaxosDiskNearlyFull"]
+    disk_size = "last_over_time(multipaxos_disk_size_bytes[15m])"
+    assert f"< {FREE_DISK_STATE_COPIES} * min_over_time(multipaxos_state" in disk_rule
+    assert f"< {FREE_DISK_FRACTION} * {disk_size}) < {FREE_DISK_BYTES / 1e9:g}e9" in disk_rule
 
 
 def test_every_alarm_is_raised_in_a_test_for_promtool() -> None:
-    """Whoever has promtool can run them."""
     tests = (MONITORING / "alarms.test.yml").read_text(encoding="utf-8")
 
     for alarm in alarms():
@@ -210,13 +201,11 @@ def test_every_alarm_is_raised_in_a_test_for_promtool() -> None:
 
 @needs_promtool
 def test_alarms_are_raised_when_they_should_be() -> None:
-    """And not by a restart or a new master."""
     run_promtool("check", "rules", MONITORING / "alarms.yml")
     run_promtool("test", "rules", MONITORING / "alarms.test.yml")
 
 
 def test_the_dashboard_queries_only_exported_metrics() -> None:
-    """Each panel has something to draw."""
     exported = exported_series()
     expressions = dashboard_queries()
     for query in expressions:
@@ -226,7 +215,7 @@ def test_the_dashboard_queries_only_exported_metrics() -> None:
 
 
 def test_the_dashboard_can_be_imported_anywhere() -> None:
-    """With any data source and without a plugin; and no panel hides another."""
+    """The dashboard needs no particular data source and no plugin, and no panels overlap."""
     dashboard = json.loads((MONITORING / "dashboard.json").read_text(encoding="utf-8"))
     sources = {"type": "prometheus", "uid": "${datasource}"}
     occupied: set[tuple[int, int]] = set()
@@ -251,7 +240,6 @@ def test_the_dashboard_can_be_imported_anywhere() -> None:
 
 @needs_promtool
 def test_prometheus_understands_the_dashboard(tmp_path: Path) -> None:
-    """Every query is PromQL."""
     rules = [
         {"record": f"query:{number}", "expr": expr}
         for number, expr in enumerate(dashboard_queries())
@@ -264,7 +252,7 @@ def test_prometheus_understands_the_dashboard(tmp_path: Path) -> None:
 
 @needs_promtool
 def test_the_dashboard_shows_zeros_when_all_servers_are_down(tmp_path: Path) -> None:
-    """The two figures at its top must not go blank when no server reports anything."""
+    """The first two panels must not go blank when no server reports any metrics."""
     zero = [{"labels": "{}", "value": 0}]
     cases = [
         {"expr": expr, "eval_time": "1m", "exp_samples": zero} for expr in dashboard_queries()[:2]

@@ -1,4 +1,8 @@
-"""The plugin is loaded by every run of pytest, also in projects that do not use it."""
+"""
+Tests that our pytest plugin does no harm in projects that do not use it.
+
+The plugin provides the fixture ``multipaxos_store``. Once installed, every pytest run loads it.
+"""
 
 import runpy
 import subprocess
@@ -21,7 +25,6 @@ def test_with(multipaxos_store):
 
 
 def test_a_file_that_shadows_the_package_fails_only_tests_that_need_it(tmp_path: Path) -> None:
-    """The others import nothing of the package."""
     (tmp_path / "multipaxos.py").write_text('"""A homework."""')
     (tmp_path / "test_it.py").write_text(TESTS)
 
@@ -33,7 +36,7 @@ def test_a_file_that_shadows_the_package_fails_only_tests_that_need_it(tmp_path:
 
 
 def test_the_plugin_loads_with_only_the_names_of_pytest_6(monkeypatch) -> None:
-    """That release does not export the classes in our annotations."""
+    """Pytest 6 does not export the classes that the plugin's annotations use."""
     old_pytest = SimpleNamespace(fixture=pytest.fixture, hookimpl=pytest.hookimpl)
     path = find_spec("pytest_multipaxos").origin
 

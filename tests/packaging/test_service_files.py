@@ -1,4 +1,8 @@
-"""The files with which a server runs as a service: what they name exists."""
+"""
+Tests of the systemd units for a server, a proxy, and the process that stores Valkey's writes.
+
+``check_command`` fails unless its argument is a valid ``multipaxos`` command line.
+"""
 
 import shutil
 import subprocess
@@ -18,12 +22,10 @@ PROXY_UNIT = ROOT / "packaging/systemd/multipaxos-proxy.service"
 
 
 def test_the_proxy_unit_has_a_valid_command() -> None:
-    """Its command line is valid."""
     check_command(PROXY_UNIT.read_text(encoding="utf-8").partition("/bin/")[2].splitlines()[0])
 
 
 def test_the_server_unit_is_valid_and_stays_down_after_a_permanent_halt() -> None:
-    """Its command line is valid, and a server that halted for good stays down."""
     unit = ConfigParser(interpolation=None, strict=False)
     unit.read_string(SERVER_UNIT.read_text(encoding="utf-8"))
     service = unit["Service"]
@@ -38,7 +40,6 @@ def test_the_server_unit_is_valid_and_stays_down_after_a_permanent_halt() -> Non
 @pytest.mark.skipif(SYSTEMD_ANALYZE is None, reason="there is no systemd here")
 @pytest.mark.parametrize("unit", [SERVER_UNIT, PROXY_UNIT], ids=["server", "proxy"])
 def test_systemd_understands_its_unit(tmp_path: Path, unit: Path) -> None:
-    """It finds no mistake, and no great exposure."""
     path = tmp_path / unit.name.replace("@", "@A")
     text = unit.read_text(encoding="utf-8")
     path.write_text(text.replace("/opt/multipaxos/.venv/bin/multipaxos", sys.executable))
@@ -58,10 +59,10 @@ def test_systemd_understands_its_unit(tmp_path: Path, unit: Path) -> None:
 
 
 def test_the_valkey_unit_is_sandboxed_like_the_proxy() -> None:
-    """A restriction that is added to one unit is not forgotten in the other."""
-    keeper = ROOT / "src/multipaxos/cli/deployment/templates/multipaxos-valkey.service"
-    texts = [unit.read_text(encoding="utf-8") for unit in (keeper, PROXY_UNIT)]
+    """A restriction that is added to one unit must also be added to the other."""
+    valkey_unit = ROOT / "src/multipaxos/cli/deployment/templates/multipaxos-valkey.service"
+    texts = [unit.read_text(encoding="utf-8") for unit in (valkey_unit, PROXY_UNIT)]
 
-    keeper_sandbox, proxy_sandbox = (text[text.index("CapabilityBoundingSet=") :] for text in texts)
+    valkey_sandbox, proxy_sandbox = (text[text.index("CapabilityBoundingSet=") :] for text in texts)
 
-    assert keeper_sandbox == proxy_sandbox
+    assert valkey_sandbox == proxy_sandbox

@@ -1,7 +1,9 @@
 """
-``composable_paxos`` and the client each install from a wheel of their own: alone, or with the rest.
+Tests that the three wheels work both alone and side by side.
 
-Everything happens offline: a wheel is built with the build backend that is installed here.
+They contain the single-decree Paxos library ``composable_paxos``, the client library, and the full
+package. They are built offline, with the installed build backend. The fixture ``multipaxos_store``
+is a client (class ``Value``) of a running cluster.
 """
 
 import os
@@ -58,7 +60,7 @@ print(sorted(loaded - sys.stdlib_module_names))
 
 
 def run(*command: str | Path, cwd: Path | None = None) -> str:
-    """Run *command* apart from this process's Python settings and return what it printed."""
+    """Run *command* without PYTHONPATH, and return its output."""
     environment = {name: text for name, text in os.environ.items() if name != "PYTHONPATH"}
     completed = subprocess.run(
         command, cwd=cwd, env=environment, capture_output=True, text=True, check=False, timeout=100
@@ -78,41 +80,37 @@ def build(project: Path, wheels: Path) -> Path:
     """Build the wheel of *project* in the empty directory *wheels*, without network access."""
     hatchling = (sys.executable, "-m", "hatchling")
     run(*hatchling, "build", "--target", "wheel", "--directory", wheels, cwd=project)
-    (wheel,) = wheels.iterdir()
-    return wheel
+    (path,) = wheels.iterdir()
+    return path
 
 
 @pytest.fixture(scope="module")
-def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build the wheel of composable_paxos."""
+def paxos_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return build(STANDALONE, tmp_path_factory.mktemp("wheels"))
 
 
 @pytest.fixture(scope="module")
-def client(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build the wheel of the client."""
+def client_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return build(CLIENT, tmp_path_factory.mktemp("wheels"))
 
 
 @pytest.fixture(scope="module")
-def whole(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build the wheel of everything."""
+def full_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return build(ROOT, tmp_path_factory.mktemp("wheels"))
 
 
 @pytest.fixture(scope="module")
-def python(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Install *wheel*, and nothing else, in an empty virtual environment; return its Python."""
+def python(paxos_wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Install only *paxos_wheel* in a new virtual environment, and return its interpreter."""
     directory = tmp_path_factory.mktemp("empty")
     venv.create(directory, symlinks=True)
     python = directory / "bin" / "python"
     pip = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--python", python)
-    run(*pip, "install", "--no-index", wheel)
+    run(*pip, "install", "--no-index", paxos_wheel)
     return python
 
 
-def test_wheel_holds_the_typed_source_and_nothing_else(wheel: Path) -> None:
-    """The wheel holds every source file of composable_paxos, its type marker, and its loader."""
+def test_wheel_holds_the_typed_source_and_nothing_else(paxos_wheel: Path) -> None:
     source = ROOT / "src" / "composable_paxos"
     expected = {
         f"composable_paxos-standalone/composable_paxos/{path.relative_to(source).as_posix()}"
@@ -120,33 +118,29 @@ def test_wheel_holds_the_typed_source_and_nothing_else(wheel: Path) -> None:
         if path.suffix == ".py" or path.name == "py.typed"
     }
 
-    names = {name for name in zipfile.ZipFile(wheel).namelist() if ".dist-info/" not in name}
+    names = {name for name in zipfile.ZipFile(paxos_wheel).namelist() if ".dist-info/" not in name}
 
     assert names == expected | {"composable_paxos.py", "composable-paxos.pth"}
 
 
 def test_every_public_name_is_there(python: Path) -> None:
-    """Each name that composable_paxos promises in ``__all__`` can be used where it stands alone."""
     assert run(python, "-I", "-c", PRINT_MISSING_NAMES) == "[]"
 
 
 def test_the_standalone_wheel_does_not_install_multipaxos(python: Path) -> None:
-    """Whoever installs composable_paxos alone gets no part of multipaxos."""
     assert run(python, "-I", "-c", FIND_MULTIPAXOS) == "None"
 
 
 def test_importing_it_loads_only_the_standard_library(python: Path) -> None:
-    """Importing composable_paxos loads itself and modules of the standard library."""
     assert run(python, "-I", "-c", PRINT_NON_STDLIB_MODULES) == "['composable_paxos']"
 
 
 @pytest.mark.live
 def test_the_client_needs_only_what_it_declares(
-    multipaxos_store: Value, client: Path, tmp_path: Path
+    multipaxos_store: Value, client_wheel: Path, tmp_path: Path
 ) -> None:
-    """With its dependencies it takes a lock, and says where the server has gone."""
     packages = tmp_path / "packages"
-    zipfile.ZipFile(client).extractall(packages)
+    zipfile.ZipFile(client_wheel).extractall(packages)
     dependencies = read_project(CLIENT)["dependencies"]
     names = (
         requirement.partition(">")[0] for requirement in dependencies if "win32" not in requirement
@@ -163,31 +157,34 @@ def test_the_client_needs_only_what_it_declares(
     assert output == "ReplicatedValue is not in multipaxos-client: install multipaxos"
 
 
-def test_no_two_wheels_own_the_same_file(wheel: Path, client: Path, whole: Path) -> None:
-    """So uninstalling one leaves the others as they were."""
-    for archive, other in combinations(map(zipfile.ZipFile, (wheel, client, whole)), 2):
+def test_no_two_wheels_own_the_same_file(
+    paxos_wheel: Path, client_wheel: Path, full_wheel: Path
+) -> None:
+    """Uninstalling one wheel must not break the others."""
+    for archive, other in combinations(
+        map(zipfile.ZipFile, (paxos_wheel, client_wheel, full_wheel)), 2
+    ):
         assert set(archive.namelist()) & set(other.namelist()) == set()
 
 
 def test_the_full_package_takes_precedence_over_the_client_while_installed(
-    client: Path, whole: Path, tmp_path: Path
+    client_wheel: Path, full_wheel: Path, tmp_path: Path
 ) -> None:
-    """Afterwards the client is, although a folder with bytecode stays behind."""
+    """The client must work again afterwards, although a folder with bytecode is left behind."""
     program = "import multipaxos, composable_paxos; print(multipaxos.__path__[0])"
     command = (sys.executable, "-S", "-c", program)
-    for archive in (whole, client):
+    for archive in (full_wheel, client_wheel):
         zipfile.ZipFile(archive).extractall(tmp_path)
     assert Path(run(*command, cwd=tmp_path)) == tmp_path / "multipaxos"
 
-    for name in zipfile.ZipFile(whole).namelist():
+    for name in zipfile.ZipFile(full_wheel).namelist():
         (tmp_path / name).unlink()
 
     assert Path(run(*command, cwd=tmp_path)) == tmp_path / "multipaxos-standalone" / "multipaxos"
 
 
-def test_the_client_says_that_it_has_no_commands(client: Path, tmp_path: Path) -> None:
-    """Python runs the file that loads the client."""
-    zipfile.ZipFile(client).extractall(tmp_path)
+def test_the_client_says_that_it_has_no_commands(client_wheel: Path, tmp_path: Path) -> None:
+    zipfile.ZipFile(client_wheel).extractall(tmp_path)
 
     command = (sys.executable, "-E", "-S", "-m", "multipaxos")
     process = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
@@ -198,10 +195,9 @@ def test_the_client_says_that_it_has_no_commands(client: Path, tmp_path: Path) -
 
 @pytest.mark.parametrize("before", ["pass", "import multipaxos, composable_paxos"])
 def test_pytest_does_not_rewrite_the_installed_package(
-    whole: Path, tmp_path: Path, before: str
+    full_wheel: Path, tmp_path: Path, before: str
 ) -> None:
-    """It neither recompiles the package, nor warns that it comes too late for that."""
-    zipfile.ZipFile(whole).extractall(tmp_path)
+    zipfile.ZipFile(full_wheel).extractall(tmp_path)
     test = "import multipaxos.errors as errors\ndef test(): assert '@pytest_ar' not in vars(errors)"
     (tmp_path / "test_it.py").write_text(test)
     options = ["-W", "error", "-p", "no:hypothesispytest", "test_it.py"]
@@ -215,8 +211,8 @@ def test_pytest_does_not_rewrite_the_installed_package(
 
 @pytest.mark.parametrize("directory", [STANDALONE, CLIENT], ids=lambda path: path.name)
 def test_each_subproject_has_the_main_project_s_version_and_bounds(directory: Path) -> None:
-    """It has the same version, and the same bounds for Python and for what it depends on."""
-    subproject, main_project = read_project(directory), read_project(ROOT)
+    subproject = read_project(directory)
+    main_project = read_project(ROOT)
 
     assert subproject["version"] == main_project["version"]
     assert subproject["requires-python"] == main_project["requires-python"]

@@ -1,4 +1,9 @@
-"""Servers driven by hand: a message waits in the pool until a test delivers, copies or loses it."""
+"""
+A single-decree Paxos cluster for tests, which deliver, duplicate or drop each message manually.
+
+A server's *uid* is its one-letter name. A ``Resolution`` is a learner's finding that a value is
+chosen.
+"""
 
 from dataclasses import dataclass, field
 
@@ -22,12 +27,12 @@ from composable_paxos import (
 Reply = Message | Resolution | None
 
 DELIVERIES_MAX = 1000
-"""More than any test needs: servers that answer each other for ever fail it instead of hanging."""
+"""More than any test needs. An endless exchange of messages fails the test instead of hanging."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Envelope:
-    """A message under way from one server to another."""
+    """A message in flight from one server to another."""
 
     sender: PeerID
     receiver: PeerID
@@ -37,9 +42,10 @@ class Envelope:
 @dataclass(slots=True)
 class History:
     """
-    What happened in a run, as nobody inside it can see it: the ground truth of the invariants.
+    A global record of a run, against which the invariants are checked.
 
-    *acceptances* are kept for ever, also those that the acceptor has since replaced.
+    *issued* holds the Accept requests that were sent. *acceptances* includes those that the
+    acceptor has since replaced.
     """
 
     proposed: set[Value] = field(default_factory=set)
@@ -69,17 +75,16 @@ class History:
 
 class Cluster:
     """
-    A :class:`PaxosInstance` for each server, the *pool* of messages under way, and the *history*.
+    A :class:`PaxosInstance` for each server, the messages in flight, and the history.
 
-    What a server sends to itself arrives at once, before anything else happens to it; so its own
-    acceptor has promised a number before the Prepare is under way. Its acceptor's state is saved at
-    every step: it is what :meth:`restart` resumes from.
+    A server's messages to itself arrive at once, so its own acceptor has promised a number before
+    any other server receives the Prepare. The acceptor's state counts as saved after every step,
+    and :meth:`restart` resumes from it.
     """
 
     server_class: type[PaxosInstance] = PaxosInstance
 
     def __init__(self, acceptors: str = "ABC", quorums: Quorums | None = None) -> None:
-        """Start one server for each letter of *acceptors*; majorities unless *quorums* differ."""
         self.quorums = quorums or Quorums.majority(acceptors)
         self.servers = {uid: self.start(uid, AcceptorState()) for uid in acceptors}
         self.in_flight: list[Envelope] = []
@@ -90,7 +95,7 @@ class Cluster:
         """Return the server *uid*, resumed from *state*."""
         return self.server_class(uid, self.quorums, state)
 
-    # What a person can make a server do.
+    # Server actions.
 
     def propose(self, uid: PeerID, value: Value) -> None:
         """Give *uid* a value to propose, without starting a round."""
@@ -116,7 +121,7 @@ class Cluster:
         """Crash *uid* and start it again from what its acceptor has saved."""
         self.servers[uid] = self.start(uid, self.servers[uid].state)
 
-    # What can happen to the messages.
+    # Network actions.
 
     def deliver(self, route: str, kind: type[Message]) -> None:
         """Deliver the oldest message of *kind* on *route*, written as ``A->B``."""
@@ -130,13 +135,13 @@ class Cluster:
         self.deliver_envelope(envelope)
 
     def deliver_envelope(self, envelope: Envelope, *, duplicate: bool = False) -> None:
-        """Deliver *envelope*; if told to *duplicate* it, a copy of it stays under way."""
+        """Deliver *envelope*. With *duplicate*, a copy stays in flight."""
         if not duplicate:
             self.in_flight.remove(envelope)
         self.deliver_to(envelope.receiver, envelope.message)
 
     def deliver_all(self, among: str | None = None) -> None:
-        """Deliver in the order of sending until nothing is under way between servers *among*."""
+        """Deliver messages in order until none is in flight between the servers in *among*."""
         uids = among or "".join(self.servers)
         while envelopes := [
             envelope
@@ -146,10 +151,10 @@ class Cluster:
             self.deliver_envelope(envelopes[0])
 
     def lose_all(self) -> None:
-        """Lose every message under way."""
+        """Lose every message in flight."""
         self.in_flight.clear()
 
-    # What can be seen.
+    # Observations.
 
     @property
     def chosen_values(self) -> set[Value]:
@@ -162,22 +167,22 @@ class Cluster:
         return resolution.value if resolution else None
 
     def messages_in_flight(self, kind: type[Message]) -> list[Message]:
-        """Return the messages of *kind* under way, in the order of sending."""
+        """Return the messages of *kind* in flight, in the order of sending."""
         return [
             envelope.message for envelope in self.in_flight if isinstance(envelope.message, kind)
         ]
 
-    # How messages travel.
+    # Message routing.
 
     def deliver_to(self, uid: PeerID, message: Message) -> None:
-        """Let *uid* receive *message*, and take what it answers."""
+        """Deliver *message* to *uid*, and send its reply."""
         self.deliveries += 1
         if self.deliveries > DELIVERIES_MAX:
             pytest.fail(f"the servers are still talking after {DELIVERIES_MAX} messages")
         self.record_and_send(uid, self.servers[uid].receive(message))
 
     def record_and_send(self, uid: PeerID, reply: Reply) -> None:
-        """Record what *uid* returned and send it to whom it concerns."""
+        """Record the *reply* of *uid* in the history, and send it to its receivers."""
         match reply:
             case None:
                 return

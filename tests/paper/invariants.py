@@ -1,4 +1,10 @@
-"""What must hold at every instant of every run, judged from outside by its history."""
+"""
+The safety invariants of single-decree Paxos, checked against a test cluster's history.
+
+Section numbers and the names P2b and P2c refer to Lamport's "Paxos Made Simple". A proposal is
+*issued* once its Accept request is sent. A *resolution* is a learner's finding that a value is
+chosen.
+"""
 
 import itertools
 from collections.abc import Collection
@@ -83,7 +89,7 @@ def check_p2c(cluster: Cluster) -> None:
 
 def quorum_makes_safe(accept: Accept, quorum: Collection[PeerID], history: History) -> bool:
     """
-    Tell whether one of P2c's two cases holds for *quorum*.
+    Return whether one of P2c's two cases holds for *quorum*.
 
     (a) No acceptor in it has accepted any proposal numbered below *accept*, or (b) the value is
     that of the highest-numbered proposal below *accept* that acceptors in it have accepted.

@@ -1,4 +1,10 @@
-"""Paxos Made Simple, 2.1: what is asked of the algorithm."""
+"""
+Tests of "Paxos Made Simple", section 2.1: the safety requirements and the failure model.
+
+``Cluster`` has the servers A, B and C by default. Messages between them stay in flight until the
+test delivers them; ``deliver_all("AB")`` delivers only those between A and B. A value named "wish
+of A" is the value that A itself wants to propose.
+"""
 
 from tests.paper.cluster import Cluster
 from tests.paper.invariants import check_all
@@ -44,7 +50,7 @@ def test_only_a_single_value_is_chosen() -> None:
 
 def test_a_server_learns_only_what_is_chosen() -> None:
     """
-    One acceptance of three is not a choice, and no server takes it for one.
+    A value that one of three acceptors has accepted is not chosen, and no server learns it.
 
     2.1, third requirement.
     """

@@ -1,4 +1,13 @@
-"""Paxos Made Simple, 2.2: how a value is chosen; P1 to P2c and the two phases."""
+"""
+Tests of "Paxos Made Simple", section 2.2: the requirements P1 to P2c, and the two phases.
+
+``Cluster`` has the servers A, B and C by default. Messages between them stay in flight until the
+test delivers them; ``deliver_all("AB")`` delivers only those between A and B. A value named "wish
+of A" is the value that A itself wants to propose.
+
+``LOWEST`` is below all proposal numbers, and stands for "none". ``note_proposal`` makes a server's
+next proposal number exceed the given number.
+"""
 
 import pytest
 from tests.paper.cluster import Cluster
@@ -18,7 +27,7 @@ from composable_paxos import (
 
 
 def cluster_where_a_and_b_chose_x() -> Cluster:
-    """Return three servers of which A and B have accepted x while C has heard of nothing."""
+    """Return a cluster in which A and B have accepted x, and C has received nothing."""
     cluster = Cluster()
     cluster.propose("A", "x")
     cluster.prepare("A")
@@ -104,7 +113,7 @@ def test_p1a_accepts_exactly_what_no_promise_forbids(promised: ProposalID, accep
 
 def test_p1a_holds_after_a_restart() -> None:
     """
-    What an acceptor promised before a crash, it keeps after it.
+    An acceptor keeps a promise that it made before a crash.
 
     2.2: an acceptor "must remember this information even if it fails and then restarts".
     """
@@ -122,7 +131,7 @@ def test_p1a_holds_after_a_restart() -> None:
 
 def test_the_promise_made_by_accepting_holds_after_a_restart() -> None:
     """
-    Whoever accepted n accepts nothing below n, not even after a crash.
+    An acceptor that accepted n accepts nothing below n, even after a crash.
 
     2.2: only the highest-numbered acceptance is remembered, so a lower one may not replace it.
     """
@@ -200,7 +209,7 @@ def test_p2c_case_a_where_nothing_was_accepted_the_value_is_free() -> None:
     """
     If no acceptor of a majority has accepted any lower proposal, any value may be issued.
 
-    2.2, P2c (a): A's acceptance is out of sight of B and C, and therefore not chosen.
+    2.2, P2c (a): B and C do not know that A has accepted x, and x is not chosen.
     """
     cluster = cluster_where_a_alone_accepted_x()
     cluster.propose("C", "z")
@@ -237,7 +246,7 @@ def test_p2c_case_b_the_highest_numbered_acceptance_binds() -> None:
 
 def test_p2c_case_b_binds_even_if_the_value_was_not_chosen() -> None:
     """
-    One acceptance within the majority binds: whether the value is chosen cannot be seen from here.
+    The proposer must adopt a reported value, because it cannot know whether that value is chosen.
 
     2.2, P2c (b).
     """
@@ -253,7 +262,7 @@ def test_p2c_case_b_binds_even_if_the_value_was_not_chosen() -> None:
 
 def test_p2c_acceptances_outside_the_majority_do_not_bind() -> None:
     """
-    The proposer's value depends on the quorum that answered, and not on what it hears later.
+    The proposer's value depends on the first quorum of promises, and not on later promises.
 
     2.2, P2c: one majority S decides.
     """
@@ -275,10 +284,10 @@ def test_p2c_acceptances_outside_the_majority_do_not_bind() -> None:
 
 def test_a_promise_controls_the_future_instead_of_predicting_it() -> None:
     """
-    A proposal that the majority has not accepted at its promise, it will not accept after it.
+    After promising, a majority accepts no further proposal with a lower number.
 
     2.2: the proposer asks that acceptors accept no more proposals numbered below n. A's Accept is
-    under way all the time, and arrives too late to make a second choice.
+    in flight all the time, and arrives too late to make a second choice.
     """
     cluster = Cluster()
     cluster.propose("A", "x")
@@ -378,7 +387,7 @@ def test_phase_2a_waits_for_a_majority_of_promises() -> None:
     No accept request leaves before a majority has answered the prepare request.
 
     2.2, phase 2 (a): of five acceptors, the proposer itself and one more are too few, however often
-    that one's promise arrives.
+    the second promise arrives.
     """
     cluster = Cluster("ABCDE")
     cluster.propose("A", "x")
@@ -435,7 +444,7 @@ def test_phase_2a_the_accept_may_go_to_acceptors_that_did_not_promise() -> None:
 
 def test_phase_2b_accepts_unless_a_higher_prepare_was_answered() -> None:
     """
-    B has promised more and refuses; C has not, and accepts.
+    B has promised a higher number and refuses; C has not, and accepts.
 
     2.2, phase 2 (b).
     """
@@ -455,12 +464,12 @@ def test_phase_2b_accepts_unless_a_higher_prepare_was_answered() -> None:
     ]
 
 
-# ------------------------------------------------------------------------ what may be left undone
+# ---------------------------------------------------------------------------------- optional steps
 
 
 def test_an_acceptor_may_ignore_any_request() -> None:
     """
-    Silence costs progress at most: with C ignoring everything, A and B still choose one value.
+    A and B still choose one value while C ignores every request.
 
     2.2: an acceptor "can ignore any request without compromising safety".
     """

@@ -1,4 +1,10 @@
-"""Paxos Made Simple, 2.3: how the chosen value is learned."""
+"""
+Tests of "Paxos Made Simple", section 2.3: how the chosen value is learned.
+
+``Cluster`` has the servers A, B and C by default. Messages between them stay in flight until the
+test delivers them; ``deliver_all("AB")`` delivers only those between A and B.
+``check_resolved_means_chosen`` asserts that every learned value was chosen.
+"""
 
 from tests.paper.cluster import Cluster
 from tests.paper.invariants import check_resolved_means_chosen
@@ -7,7 +13,7 @@ from composable_paxos import Accept, Accepted, Prepare, Promise, ProposalID
 
 
 def cluster_where_a_and_b_accepted_x() -> Cluster:
-    """Return three servers of which A and B have accepted x; their reports are under way."""
+    """Return a cluster in which A and B have accepted x, with their Accepted messages in flight."""
     cluster = Cluster()
     cluster.propose("A", "x")
     cluster.prepare("A")
@@ -68,7 +74,7 @@ def test_a_value_is_chosen_before_anybody_has_learned_it() -> None:
 
 def test_a_learner_finds_out_by_having_a_proposal_issued() -> None:
     """
-    A learner that missed the reports finds out by a new proposal, even one without a wish.
+    A learner that missed the reports finds out by a new round, even without a value to propose.
 
     2.3, last paragraph: have a proposer issue a proposal, using the algorithm above.
     """

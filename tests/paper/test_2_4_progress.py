@@ -1,4 +1,10 @@
-"""Paxos Made Simple, 2.4: progress, and what stands in its way."""
+"""
+Tests of "Paxos Made Simple", section 2.4: progress, and how competing proposers prevent it.
+
+``Cluster`` has the servers A, B and C by default. Messages between them stay in flight until the
+test delivers them; ``deliver_all("AB")`` delivers only those between A and B. ``note_proposal``
+makes a server's next proposal number exceed the given number.
+"""
 
 from tests.paper.cluster import Cluster
 from tests.paper.invariants import check_all
@@ -10,7 +16,7 @@ def test_two_proposers_can_preempt_each_other_for_ever() -> None:
     """
     Each completes phase 1 just in time to spoil the other's phase 2: nothing is ever chosen.
 
-    2.4: the scenario of the duelling proposers. Nothing unsafe happens, only nothing useful.
+    2.4: duelling proposers prevent progress, but do not violate safety.
     """
     cluster = Cluster()
     cluster.propose("A", "x")
@@ -35,7 +41,7 @@ def test_two_proposers_can_preempt_each_other_for_ever() -> None:
 
 def test_a_single_distinguished_proposer_succeeds() -> None:
     """
-    Once only one of the duellists goes on, its next proposal is chosen.
+    Once only one of the two proposers continues, its next proposal is chosen.
 
     2.4: a distinguished proposer that communicates with a majority will succeed.
     """

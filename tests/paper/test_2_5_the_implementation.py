@@ -1,4 +1,11 @@
-"""Paxos Made Simple, 2.5: three roles in one process, distinct numbers, stable storage."""
+"""
+Tests of "Paxos Made Simple", section 2.5: roles, unique numbers, and stable storage.
+
+``Cluster`` has the servers A, B and C by default. Messages between them stay in flight until the
+test delivers them; ``deliver_all("AB")`` delivers only those between A and B. A value named "wish
+of A" is the value that A itself wants to propose. ``LOWEST`` is below all proposal numbers, and
+stands for "none".
+"""
 
 import pytest
 from tests.paper.cluster import Cluster
@@ -62,7 +69,7 @@ def test_one_server_never_issues_the_same_number_twice() -> None:
 
 def test_numbers_go_on_above_the_highest_tried_after_a_crash() -> None:
     """
-    The highest number tried is in stable storage: the own acceptor's promise is its record.
+    The promise of the server's own acceptor durably records the highest number tried.
 
     2.5, last paragraph. No other server has seen any of these numbers.
     """
@@ -79,7 +86,7 @@ def test_numbers_go_on_above_the_highest_tried_after_a_crash() -> None:
 
 def test_a_number_tried_before_a_crash_carries_no_second_value_after_it() -> None:
     """
-    While x under 1.A is under way, A restarts and proposes w: w gets a number of its own.
+    While x under 1.A is in flight, A restarts and proposes w: w gets a number of its own.
 
     2.5: the reason for remembering the highest number.
     """
@@ -111,7 +118,7 @@ def test_the_state_to_save_is_complete_before_the_response_is_sent(
     request_message: Prepare | Accept,
 ) -> None:
     """
-    When the response exists, the state that the caller has to save shows what it reveals.
+    When a response is returned, the state that the caller must save already reflects it.
 
     2.5: an acceptor records its intended response in stable storage before sending it. A server
     resumed from that state gives the same response again.

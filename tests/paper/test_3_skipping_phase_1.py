@@ -1,7 +1,12 @@
 """
-Paxos Made Simple, 3: a leader that need not execute phase 1 for each instance.
+Tests of "Paxos Made Simple", section 3: a leader need not run phase 1 for each instance.
 
-Here one number below all ordinary ones has a single owner, who goes straight to phase 2 with it.
+Here the leader owns a reserved proposal number, and starts with phase 2. This is safe under two
+conditions. First, nobody else uses that number or a lower one. Second, the leader uses it for only
+one value.
+
+``Cluster`` has the servers A, B and C by default. Messages between them stay in flight until the
+test delivers them; ``deliver_all("AB")`` delivers only those between A and B.
 """
 
 import pytest
@@ -21,7 +26,7 @@ RESERVED = ProposalID(1, "A")
 
 
 class ClusterWithReservedNumber(Cluster):
-    """Its ordinary rounds begin at number 2; number 1 is A's."""
+    """A cluster in which ordinary rounds begin at number 2, and number 1 is reserved for A."""
 
     @override
     def start(self, uid: PeerID, state: AcceptorState) -> PaxosInstance:
@@ -105,7 +110,7 @@ def test_an_ordinary_promise_shuts_the_leader_out() -> None:
 
 def test_the_leader_goes_on_with_phase_1_when_refused() -> None:
     """
-    A leader that was shut out prepares a number above, and carries on what it finds.
+    A preempted leader prepares a higher number, and adopts the value that is reported.
 
     3: skipping phase 1 is for the one number only.
     """
@@ -155,7 +160,7 @@ def test_the_leaders_own_acceptance_reveals_the_use_after_a_crash() -> None:
 
 def test_a_number_with_two_users_would_carry_two_values() -> None:
     """
-    Why the first condition is needed: two believers in one reserved number break the algorithm.
+    Why the first condition is needed: two users of one reserved number break the algorithm.
 
     C uses A's number as well, and two proposals travel under one number.
     """

@@ -1,9 +1,12 @@
 """
-Paxos Made Simple, 2.1 and 2.2: safety in every order of events.
+Randomized tests of single-decree Paxos' safety ("Paxos Made Simple", 2.1 and 2.2).
 
-Messages "can take arbitrarily long to be delivered, can be duplicated, and can be lost"; servers
-may stop and restart. Chance plays the network and the power supply; after every step all
-invariants are checked. The planted mistakes at the end show that the checks can fail.
+Messages "can take arbitrarily long to be delivered, can be duplicated, and can be lost", and
+servers may restart. All invariants are checked after every step. The injected bugs at the end show
+that the checks can fail.
+
+A value named "wish of A" is the value that A itself wants to propose. ``LOWEST`` is below all
+proposal numbers, and stands for "none". The mark ``uncounted`` turns off coverage measurement.
 """
 
 import dataclasses
@@ -34,17 +37,16 @@ STEPS = 60
 
 
 class Schedule:
-    """An arbitrary run of three servers, any of which may propose: its seed replays it."""
+    """A random run of three servers, any of which may propose. Its seed reproduces it."""
 
     def __init__(self, seed: int, cluster: Cluster) -> None:
-        """Begin with three new servers that each wish for their own value."""
         self.random = Random(seed)
         self.cluster = cluster
         for uid in "ABC":
             self.cluster.propose(uid, f"wish of {uid}")
 
     def run(self) -> None:
-        """Let anything happen, step by step, and check that nothing is broken by it."""
+        """Take random steps, and check the invariants after each."""
         server_actions = (self.cluster.prepare, self.cluster.retransmit, self.restart)
         network_actions = (self.deliver, self.deliver_newest, self.lose)
         for _ in range(STEPS):
@@ -56,27 +58,27 @@ class Schedule:
             check_all(self.cluster)
 
     def restart(self, uid: PeerID) -> None:
-        """Crash a server; it resumes from its saved state and has another wish."""
+        """Restart a server from its saved state, and give it a new value to propose."""
         self.cluster.restart(uid)
         self.cluster.propose(uid, f"wish {len(self.cluster.history.proposed)} of {uid}")
 
     def deliver(self) -> None:
-        """Let any message under way arrive, and perhaps arrive again."""
+        """Deliver a random message, and sometimes leave a duplicate in flight."""
         envelope = self.random.choice(self.cluster.in_flight)
         self.cluster.deliver_envelope(envelope, duplicate=self.random.random() < 0.25)
 
     def deliver_newest(self) -> None:
-        """Let a few of the newest messages arrive at once, so that rounds come to an end."""
-        for envelope in self.cluster.in_flight[: -self.random.randint(2, 6) - 1 : -1]:
+        """Deliver a few of the newest messages, so that some rounds complete."""
+        count = self.random.randint(2, 6)
+        for envelope in reversed(self.cluster.in_flight[-count:]):
             self.cluster.deliver_envelope(envelope)
 
     def lose(self) -> None:
-        """Lose any message under way."""
         self.cluster.in_flight.remove(self.random.choice(self.cluster.in_flight))
 
 
 def run_schedules(count: int, cluster_class: type[Cluster] = Cluster) -> list[Cluster]:
-    """Play schedules with clusters of *cluster_class*, and return these; say which one failed."""
+    """Run *count* schedules, and return their clusters. A failure reports its seed."""
     runs = []
     for seed in range(count):
         runs.append(cluster_class())
@@ -90,14 +92,7 @@ def run_schedules(count: int, cluster_class: type[Cluster] = Cluster) -> list[Cl
 
 @pytest.mark.slow
 def test_no_schedule_breaks_an_invariant() -> None:
-    """
-    Whatever the network and the power supply do, every invariant holds.
-
-    And the schedules are not idle: in some a value is chosen, in some of these after proposals of
-    several servers, and in some it is learned.
-
-    Paxos Made Simple, 2.1 and 2.2.
-    """
+    """The assertions guard against vacuous success: values are chosen, contested and learned."""
     runs = run_schedules(SCHEDULES)
 
     with_a_choice = [run for run in runs if run.chosen_values]
@@ -106,11 +101,11 @@ def test_no_schedule_breaks_an_invariant() -> None:
     assert any(run.history.resolutions for run in with_a_choice)
 
 
-# ------------------------------------------------------------------------------- planted mistakes
+# ---------------------------------------------------------------------------------- injected bugs
 
 
 class PromisesWithoutRemembering(PaxosInstance):
-    """Its promise is answered, but not recorded."""
+    """Sends a promise, but does not record it."""
 
     @override
     def receive_prepare(self, message: Prepare) -> Promise | Nack:
@@ -121,7 +116,7 @@ class PromisesWithoutRemembering(PaxosInstance):
 
 
 class AcceptsAgainstItsPromise(PaxosInstance):
-    """It does not compare an accept request with its promise."""
+    """Does not compare an accept request with its promise."""
 
     @override
     def receive_accept(self, message: Accept) -> Accepted | Nack:
@@ -134,7 +129,7 @@ class AcceptsAgainstItsPromise(PaxosInstance):
 
 
 class HidesItsAcceptance(PaxosInstance):
-    """Its promise does not report what it has accepted."""
+    """Omits the accepted proposal from its promises."""
 
     @override
     def receive_prepare(self, message: Prepare) -> Promise | Nack:
@@ -145,7 +140,7 @@ class HidesItsAcceptance(PaxosInstance):
 
 
 class InsistsOnItsOwnValue(PaxosInstance):
-    """It sends its own value although a promise reported another."""
+    """Proposes its own value although a promise reported another."""
 
     @override
     def receive_promise(self, message: Promise) -> Accept | None:
@@ -155,7 +150,7 @@ class InsistsOnItsOwnValue(PaxosInstance):
 
 
 class AdoptsAnyReport(PaxosInstance):
-    """It adopts the value reported last, whatever its number."""
+    """Adopts the value reported last, whatever its number."""
 
     @override
     def receive_promise(self, message: Promise) -> Accept | None:
@@ -165,7 +160,7 @@ class AdoptsAnyReport(PaxosInstance):
 
 
 class CountsMessages(PaxosInstance):
-    """It takes every promise for that of another acceptor."""
+    """Counts duplicate promises as if they came from different acceptors."""
 
     @override
     def receive_promise(self, message: Promise) -> Accept | None:
@@ -182,7 +177,7 @@ class UncheckedQuorums(Quorums):
 
 
 class ForgetfulCluster(Cluster):
-    """Its servers lose their memory with every crash."""
+    """A cluster whose servers lose their state in every crash."""
 
     @override
     def restart(self, uid: PeerID) -> None:
@@ -190,7 +185,7 @@ class ForgetfulCluster(Cluster):
 
 
 class DisjointCluster(Cluster):
-    """Its quorums of two promises and of one acceptance need not intersect."""
+    """A cluster whose quorums (two promises, one acceptance) need not intersect."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -217,6 +212,5 @@ def cluster_of(server_class: type[PaxosInstance]) -> type[Cluster]:
     ],
 )
 def test_an_injected_bug_is_caught(cluster_class: type[Cluster], broken: str) -> None:
-    """The test of the test: with one rule broken, some schedule breaks an invariant."""
     with pytest.raises(AssertionError, match=f"^({broken}): "):
         run_schedules(SCHEDULES_TO_FIND_A_BUG, cluster_class)

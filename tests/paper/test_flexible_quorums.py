@@ -1,7 +1,11 @@
 """
-Flexible Paxos (Howard, Malkhi, Spiegelman, 2016): quorums of different phases must intersect.
+Tests of Flexible Paxos (Howard, Malkhi, Spiegelman, 2016).
 
-Paxos Made Simple, 2.2, takes majorities, of which any two intersect. What its proof uses is less.
+"Paxos Made Simple" uses majorities, but its proof only needs each phase 1 quorum to intersect each
+phase 2 quorum.
+
+``Cluster`` has the servers A, B and C by default. Messages between them stay in flight until the
+test delivers them; ``deliver_all("AB")`` delivers only those between A and B.
 """
 
 import itertools
@@ -14,14 +18,13 @@ from composable_paxos import Accept, Prepare, Quorums
 
 
 def flexible_quorums(acceptors: str, *, promises: int, acceptances: int) -> Quorums:
-    """Return quorums of these sizes."""
     return Quorums(acceptors=frozenset(acceptors), promise_size=promises, accept_size=acceptances)
 
 
 @pytest.mark.parametrize("acceptors", ["A", "AB", "ABC", "ABCD", "ABCDE"])
 def test_any_two_majorities_have_an_acceptor_in_common(acceptors: str) -> None:
     """
-    Two majorities of the same set share a member, which is the witness of an earlier choice.
+    Two majorities of the same set share a member, which can report an earlier choice.
 
     Paxos Made Simple, 2.2.
     """
@@ -34,23 +37,19 @@ def test_any_two_majorities_have_an_acceptor_in_common(acceptors: str) -> None:
     ]
 
     assert majorities
-    assert all(one & other for one, other in itertools.product(majorities, repeat=2))
+    assert all(first & second for first, second in itertools.product(majorities, repeat=2))
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5])
 def test_quorum_sizes_are_valid_exactly_if_the_two_phases_intersect(size: int) -> None:
-    """
-    Of all pairs of sizes, those are refused that leave two quorums without a common acceptor.
-
-    Flexible Paxos, section 3.
-    """
+    """The condition is from Flexible Paxos, section 3."""
     acceptors = "ABCDE"[:size]
 
     for promises, acceptances in itertools.product(range(1, size + 1), repeat=2):
         intersect = all(
-            set(one) & set(other)
-            for one in itertools.combinations(acceptors, promises)
-            for other in itertools.combinations(acceptors, acceptances)
+            set(first) & set(second)
+            for first in itertools.combinations(acceptors, promises)
+            for second in itertools.combinations(acceptors, acceptances)
         )
         if intersect:
             flexible_quorums(acceptors, promises=promises, acceptances=acceptances)
@@ -60,11 +59,7 @@ def test_quorum_sizes_are_valid_exactly_if_the_two_phases_intersect(size: int) -
 
 
 def test_one_acceptance_chooses_where_all_must_promise() -> None:
-    """
-    With quorums of 3 and 1 of three, the proposer's own acceptance is already a choice.
-
-    And the next proposer cannot miss it, since it needs every promise.
-    """
+    """The next proposer cannot miss the single acceptance, because it needs every promise."""
     cluster = Cluster(quorums=flexible_quorums("ABC", promises=3, acceptances=1))
     cluster.propose("A", "x")
     cluster.prepare("A")
@@ -83,7 +78,6 @@ def test_one_acceptance_chooses_where_all_must_promise() -> None:
 
 
 def test_one_promise_suffices_where_all_must_accept() -> None:
-    """With quorums of 1 and 3 of three, a proposer needs nobody for phase 1, all for phase 2."""
     cluster = Cluster(quorums=flexible_quorums("ABC", promises=1, acceptances=3))
     cluster.propose("A", "x")
     cluster.prepare("A")
@@ -99,7 +93,7 @@ def test_one_promise_suffices_where_all_must_accept() -> None:
 
 
 def test_half_of_the_acceptors_may_choose_if_more_than_half_promised() -> None:
-    """With quorums of 3 and 2 of four, A and C choose, and any three promises find it."""
+    """A and C choose the value, and any three of the four acceptors include A or C."""
     for others in ("AC", "BD", "AB", "CB"):
         cluster = Cluster("ABCD", flexible_quorums("ABCD", promises=3, acceptances=2))
         cluster.propose("A", "x")

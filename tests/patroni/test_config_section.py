@@ -1,4 +1,9 @@
-"""Our section of Patroni's YAML, and how Patroni comes to know it."""
+"""
+Tests of the ``multipaxos`` section in Patroni's YAML file, and of our hooks into Patroni.
+
+Patroni manages PostgreSQL failover, and can use our cluster as its distributed configuration store
+(DCS). ``all_blocks`` returns the code blocks of our manual.
+"""
 
 import subprocess
 import sys
@@ -36,13 +41,12 @@ SERVERS = "servers: {pg1: {peer: '127.0.0.1:1', client: '127.0.0.1:2'}}"
     ],
 )
 def test_an_invalid_section_is_refused_with_the_reason(text: str, reason: str) -> None:
-    """No key is ignored, least of all one that was to secure the servers."""
+    """No key may be ignored, because it might have been meant to secure the servers."""
     with pytest.raises(ConfigError, match=reason):
         read_section(yaml.safe_load(text))
 
 
 def test_patronictl_needs_no_server_of_its_own() -> None:
-    """It reads the same file, with any name."""
     text = f"{{{SERVERS}, data_dir: x, name: main, patronictl: true, password: secret}}"
 
     config = read_section(yaml.safe_load(text)).config
@@ -51,7 +55,6 @@ def test_patronictl_needs_no_server_of_its_own() -> None:
 
 
 def test_the_section_names_a_user() -> None:
-    """Patroni's client logs in as that user, and so do our commands with its file."""
     section = read_section(yaml.safe_load(f"{{{SERVERS}, user: patroni, password: secret}}"))
 
     assert section.config.client_user == "patroni"
@@ -60,7 +63,7 @@ def test_the_section_names_a_user() -> None:
 
 @pytest.mark.slow
 def test_patronis_validator_checks_the_section(tmp_path: Path) -> None:
-    """Installing is enough. It accepts the manual's file, but for this machine's addresses."""
+    """The file is the manual's example, adapted to this machine."""
     block = next(block for block in all_blocks() if block.kind == "yaml patroni")
     settings = yaml.safe_load(block.text)
     for part in ("restapi", "postgresql"):
@@ -93,7 +96,7 @@ def test_patronis_validator_checks_the_section(tmp_path: Path) -> None:
 def test_the_validator_names_what_the_host_lacks(
     keys: str, reason: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A file that it accepts must not end Patroni a moment later."""
+    """A file that passes validation must not make Patroni exit at startup."""
     monkeypatch.chdir(tmp_path)
     Path("file").touch()
     Path("public").mkdir()
@@ -105,7 +108,7 @@ def test_the_validator_names_what_the_host_lacks(
 
 @pytest.mark.parametrize("name", ["patroni.yml", "no-suffix", "."])
 def test_patronis_yaml_is_a_configuration(name: str, tmp_path: Path) -> None:
-    """As one file, or as a directory in which later files override earlier ones."""
+    """Patroni accepts one file, or a directory in which later files override earlier ones."""
     text = f"scope: main\nmultipaxos:\n  {SERVERS}\n  password: secret\n"
     for file_name in ("patroni.yml", "no-suffix"):
         (tmp_path / file_name).write_text(text)
@@ -129,7 +132,7 @@ def test_patronis_yaml_is_a_configuration(name: str, tmp_path: Path) -> None:
 def test_a_yaml_that_describes_no_cluster_is_refused(
     text: str, reason: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The sentence shows no line of the file, which is full of passwords."""
+    """The error must not quote the file, which contains passwords."""
     monkeypatch.chdir(tmp_path)
     Path("patroni.yml").write_text(text)
 
@@ -138,13 +141,11 @@ def test_a_yaml_that_describes_no_cluster_is_refused(
 
 
 def test_other_python_programs_do_not_import_multipaxos_at_startup() -> None:
-    """Python imports nothing of ours at its start, unless it runs Patroni itself."""
     program = "import sys; assert 'multipaxos' not in sys.modules"
     subprocess.run([sys.executable, "-c", program, "patroni.yml"], check=True)
 
 
 def test_the_store_is_notified_when_patroni_shuts_down() -> None:
-    """Before Patroni makes its last calls."""
     program = """
 import multipaxos.patroni, unittest.mock
 multipaxos.patroni.register()

@@ -1,4 +1,10 @@
-"""What Patroni's log says about a store that can bear no failure."""
+"""
+Tests of the warning in Patroni's log when our cluster cannot tolerate another failure.
+
+Patroni manages PostgreSQL failover, and uses the cluster as its configuration store. Each letter in
+a string such as "ABC" is the name (uid) of a server. A member list's ``rules`` are the cluster's
+replicated settings.
+"""
 
 from dataclasses import replace
 
@@ -10,8 +16,8 @@ from multipaxos.patroni.health import fault_tolerance_warning
 
 
 def make_member_list(voters: str, unresponsive: str, replacements: str) -> MemberList:
-    """Return the view of a server that has not heard the *unresponsive*; the *replacements* replace C."""
-    listed = tuple(
+    """Return the members as server A sees them. The *replacements* are waiting to replace C."""
+    members = tuple(
         Member(
             uid=uid,
             votes=uid in voters,
@@ -25,21 +31,19 @@ def make_member_list(voters: str, unresponsive: str, replacements: str) -> Membe
     )
     rules = {"sessions_max": 9}
     return MemberList(
-        uid="A", cluster="c", chain="x", succeeds="", link=7, since=0, members=listed, rules=rules
+        uid="A", cluster="c", chain="x", succeeds="", link=7, since=0, members=members, rules=rules
     )
 
 
-@pytest.mark.parametrize("voters, silent", [("ABC", ""), ("ABCDE", "E")])
-def test_a_cluster_that_tolerates_a_failure_gets_no_warning(voters: str, silent: str) -> None:
-    """Even if another is down."""
-    assert (
-        fault_tolerance_warning(make_member_list(voters, silent, ""), 3, configured_uids=voters)
-        == ""
-    )
+@pytest.mark.parametrize("voters, unresponsive", [("ABC", ""), ("ABCDE", "E")])
+def test_a_cluster_that_tolerates_a_failure_gets_no_warning(voters: str, unresponsive: str) -> None:
+    members = make_member_list(voters, unresponsive, "")
+
+    assert fault_tolerance_warning(members, 3, configured_uids=voters) == ""
 
 
 @pytest.mark.parametrize(
-    "voters, silent, expected, listed, advice",
+    "voters, unresponsive, replacements, configured, advice",
     [
         ("ABC", "C", "", "ABC", "If C is gone for good, run 'multipaxos members replace C NEW'"),
         ("ABC", "C", "", "ABD", "'multipaxos members replace C D'"),
@@ -50,16 +54,15 @@ def test_a_cluster_that_tolerates_a_failure_gets_no_warning(voters: str, silent:
     ],
 )
 def test_a_warning_ends_with_repair_advice(
-    voters: str, silent: str, expected: str, listed: str, advice: str
+    voters: str, unresponsive: str, replacements: str, configured: str, advice: str
 ) -> None:
-    """The configuration tells which server is meant to take over."""
-    assert fault_tolerance_warning(
-        make_member_list(voters, silent, expected), 3, configured_uids=listed
-    ).endswith(advice)
+    members = make_member_list(voters, unresponsive, replacements)
+
+    assert fault_tolerance_warning(members, 3, configured_uids=configured).endswith(advice)
 
 
 def test_a_responsive_server_that_does_not_keep_up_adds_no_fault_tolerance() -> None:
-    """A firewall may let its messages out, and none in."""
+    """A firewall may block only the server's incoming messages."""
     view = make_member_list("ABC", "", "")
     a, b, c = view.members or ()
     view = replace(view, members=(a, b, replace(c, link=6)))

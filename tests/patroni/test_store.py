@@ -1,4 +1,10 @@
-"""Our store, held to what Patroni's ``AbstractDCS`` requires of each method."""
+"""
+Tests that ``Multipaxos`` meets the contract of Patroni's ``AbstractDCS``.
+
+Patroni manages PostgreSQL failover, and keeps its leader key and its state in a distributed
+configuration store (DCS). ``SocketCluster`` is a fake cluster whose replies a test can script,
+``Dictionary`` is the key-value state machine, and ``Value`` is our blocking client.
+"""
 
 import json
 from collections.abc import Callable, Iterator
@@ -25,7 +31,6 @@ DcsFactory = Callable[..., Any]
 
 @pytest.fixture
 def cluster() -> Iterator[SocketCluster]:
-    """Give a server with a dictionary."""
     cluster = SocketCluster(SERVER, machine=Dictionary())
     yield cluster
     cluster.close()
@@ -33,31 +38,30 @@ def cluster() -> Iterator[SocketCluster]:
 
 @pytest.fixture
 def store(cluster: SocketCluster) -> Iterator[Value]:
-    """Give an ordinary client."""
     with connect(ADDRESS, open_socket=cluster.connect, timeout_seconds=60) as store:
         yield store
 
 
 @pytest.fixture
-def make(cluster: SocketCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[DcsFactory]:
-    """Give a function that returns the store of a Patroni by name, without its watching thread."""
+def make_dcs(cluster: SocketCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[DcsFactory]:
+    """Yield a factory for the DCS object of a named Patroni node, without its watcher thread."""
     monkeypatch.setattr(config_section, "connect", partial(connect, open_socket=cluster.connect))
     instances = []
 
-    def make(name: str, **patroni_config: Any) -> Multipaxos:
+    def make_dcs(name: str, **patroni_config: Any) -> Multipaxos:
         times = {"ttl": 300, "retry_timeout": 60}
         config = {"hosts": ADDRESS, "name": name, "scope": "s", "patronictl": True, **times}
         instances.append(Multipaxos(config, get_mpp(patroni_config)))
         return instances[-1]
 
-    yield make
+    yield make_dcs
     for dcs in instances:
         dcs._connection.close()  # noqa: SLF001 - Patroni never closes its store
 
 
-def test_only_one_patroni_holds_the_leader_key(make: DcsFactory, store: Value) -> None:
-    """Another can neither acquire, renew nor delete its key, which expires after the ttl."""
-    a, b = make("a"), make("b")
+def test_only_one_patroni_holds_the_leader_key(make_dcs: DcsFactory, store: Value) -> None:
+    a = make_dcs("a")
+    b = make_dcs("b")
 
     assert a.attempt_to_acquire_leader()
     assert not b.attempt_to_acquire_leader()
@@ -74,10 +78,10 @@ def test_only_one_patroni_holds_the_leader_key(make: DcsFactory, store: Value) -
 
 
 def test_a_leader_renews_a_key_that_expired_and_is_still_free(
-    make: DcsFactory, store: Value
+    make_dcs: DcsFactory, store: Value
 ) -> None:
-    """It need not demote after a long outage in which nobody else took over."""
-    a = make("a")
+    """The leader need not demote itself after a long outage in which nobody else took over."""
+    a = make_dcs("a")
     a.take_leader()
     view = a.get_cluster()
     store.delete("/service/s/leader")
@@ -86,9 +90,9 @@ def test_a_leader_renews_a_key_that_expired_and_is_still_free(
     assert a.get_cluster().leader.name == "a"
 
 
-def test_a_cluster_is_read_as_it_was_written(make: DcsFactory) -> None:
-    """One Patroni wins the race to initialize it, and deleting it leaves nothing."""
-    a, b = make("a"), make("b")
+def test_a_cluster_is_read_as_it_was_written(make_dcs: DcsFactory) -> None:
+    a = make_dcs("a")
+    b = make_dcs("b")
     assert a.initialize()
     assert not b.initialize()
     assert b.get_cluster().initialize == ""
@@ -108,9 +112,9 @@ def test_a_cluster_is_read_as_it_was_written(make: DcsFactory) -> None:
     assert b.get_cluster().is_empty()
 
 
-def test_a_coordinator_reads_all_groups(make: DcsFactory) -> None:
+def test_a_coordinator_reads_all_groups(make_dcs: DcsFactory) -> None:
     """With Citus, each group has a leader of its own."""
-    coordinator, worker = (make(f"n{n}", citus={"group": n, "database": "d"}) for n in (0, 1))
+    coordinator, worker = (make_dcs(f"n{n}", citus={"group": n, "database": "d"}) for n in (0, 1))
     assert coordinator.attempt_to_acquire_leader()
     assert worker.attempt_to_acquire_leader()
 
@@ -130,10 +134,10 @@ def test_a_coordinator_reads_all_groups(make: DcsFactory) -> None:
     ],
 )
 def test_a_versioned_write_fails_after_a_change_that_was_undone(
-    make: DcsFactory, store: Value, key: str, write: Callable[[Any, Any], Any]
+    make_dcs: DcsFactory, store: Value, key: str, write: Callable[[Any, Any], Any]
 ) -> None:
-    """Whoever made it. Without a change, the version stays the same."""
-    a, value = make("a"), json.dumps({"leader": "a"})
+    a = make_dcs("a")
+    value = json.dumps({"leader": "a"})
     store.set(f"/service/s/{key}", value)
     old = getattr(a.get_cluster(), key).version
     assert getattr(a.get_cluster(), key).version == old
@@ -145,9 +149,9 @@ def test_a_versioned_write_fails_after_a_change_that_was_undone(
     assert write(a, getattr(a.get_cluster(), key).version)
 
 
-def test_a_written_sync_state_has_its_version(make: DcsFactory) -> None:
-    """Patroni writes it several times in one loop, without reading in between."""
-    a = make("a")
+def test_a_written_sync_state_has_its_version(make_dcs: DcsFactory) -> None:
+    """Patroni writes the sync state several times in one loop, without reading in between."""
+    a = make_dcs("a")
     first = a.write_sync_state("a", None, 0)
 
     assert a.write_sync_state("a", ["b"], 0, first.version).version == a.get_cluster().sync.version
@@ -180,10 +184,10 @@ METHODS_THAT_RETURN_FALSE: dict[str, tuple[object, ...]] = {
 
 @pytest.mark.parametrize("failure", FAILURES)
 def test_a_store_failure_raises_or_returns_false(
-    make: DcsFactory, cluster: SocketCluster, failure: str
+    make_dcs: DcsFactory, cluster: SocketCluster, failure: str
 ) -> None:
     """The methods on which a primary's role depends raise; all others return False."""
-    a = make("a")
+    a = make_dcs("a")
     a.set_retry_timeout(0.02)
     if (reply := FAILURES[failure]) is None:
         cluster.kill(SERVER)
@@ -198,10 +202,9 @@ def test_a_store_failure_raises_or_returns_false(
 
 
 def test_a_lost_answer_does_not_cost_the_leader_key(
-    make: DcsFactory, cluster: SocketCluster
+    make_dcs: DcsFactory, cluster: SocketCluster
 ) -> None:
-    """The retry learns that the first attempt won. All writes have one client name."""
-    a = make("a")
+    a = make_dcs("a")
     cluster.servers[SERVER].scripted_replies.append(LOSE_REPLY)
 
     assert a.attempt_to_acquire_leader()
@@ -212,10 +215,11 @@ def test_a_lost_answer_does_not_cost_the_leader_key(
 @pytest.mark.parametrize("restarts", [True, False])
 @pytest.mark.parametrize("was_applied", [True, False])
 def test_a_claim_to_bootstrap_whose_outcome_is_unknown_blocks_nothing(
-    make: DcsFactory, monkeypatch: pytest.MonkeyPatch, was_applied: bool, restarts: bool
+    make_dcs: DcsFactory, monkeypatch: pytest.MonkeyPatch, was_applied: bool, restarts: bool
 ) -> None:
-    """Otherwise all would wait for a Patroni that thinks it has lost. A rival's claim stays."""
-    a, b = make("a"), make("b")
+    """Otherwise all nodes would wait for a node that believes it has lost the race."""
+    a = make_dcs("a")
+    b = make_dcs("b")
     transaction = Value.transaction
 
     def unanswered(*arguments: Any, **options: Any) -> None:
@@ -227,7 +231,7 @@ def test_a_claim_to_bootstrap_whose_outcome_is_unknown_blocks_nothing(
         patch.setattr(Value, "transaction", unanswered)
         assert not a.initialize()
     assert b.initialize() is not was_applied
-    a = make("a") if restarts else a
+    a = make_dcs("a") if restarts else a
 
     assert a.get_cluster().initialize == (None if was_applied else "")
     assert a.initialize() is was_applied
@@ -236,10 +240,10 @@ def test_a_claim_to_bootstrap_whose_outcome_is_unknown_blocks_nothing(
 
 
 def test_a_bootstrap_claim_of_a_stopped_patroni_is_logged(
-    make: DcsFactory, caplog: pytest.LogCaptureFixture
+    make_dcs: DcsFactory, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """But only if that Patroni is not running."""
-    a, b = make("a"), make("b")
+    a = make_dcs("a")
+    b = make_dcs("b")
     a.initialize()
 
     b.get_cluster()
@@ -251,7 +255,7 @@ def test_a_bootstrap_claim_of_a_stopped_patroni_is_logged(
 
 
 def test_the_last_patroni_to_stop_does_not_wait_long_for_a_majority() -> None:
-    """Its three farewells take half a retry_timeout. Before that, reads keep their whole time."""
+    """Patroni makes three calls at shutdown, which may take half a retry_timeout in total."""
     timeouts = []
 
     def unanswered(*, timeout_seconds: float) -> Value:
@@ -266,17 +270,14 @@ def test_the_last_patroni_to_stop_does_not_wait_long_for_a_majority() -> None:
 
     assert sum(timeouts) <= 500
     connection.is_stopping = False
-    assert (connection.timeout_seconds(), connection.timeout_seconds(is_critical=False)) == (
-        1000,
-        100,
-    )
+    assert connection.timeout_seconds() == 1000
+    assert connection.timeout_seconds(is_critical=False) == 100
 
 
 @pytest.mark.parametrize("ttl, loop_wait, retry", [(30, 10, 10), (20, 2, 9), (30, 24, 3)])
 def test_a_leader_that_is_cut_off_finds_out_before_its_key_expires(
     ttl: int, loop_wait: int, retry: int
 ) -> None:
-    """Even if five calls time out after its renewal; yet the next renewal has its whole time."""
     now = 0.0
     connection = Connection(connect, retry, lambda: now)
     connection.leader_key_expires_at = ttl
@@ -301,10 +302,10 @@ def test_a_leader_that_is_cut_off_finds_out_before_its_key_expires(
     ],
 )
 def test_a_change_wakes_those_who_must_act(
-    make: DcsFactory, key: str, value: str | None, wakes_leader: bool, wakes_replica: bool
+    make_dcs: DcsFactory, key: str, value: str | None, wakes_leader: bool, wakes_replica: bool
 ) -> None:
-    """A leader is not woken by its own writes."""
-    a, b = make("a"), make("b")
+    a = make_dcs("a")
+    b = make_dcs("b")
     a.take_leader()
     change = Change(link=1, index=0, key=f"/service/s/{key}", value=value)
 

@@ -1,4 +1,10 @@
-"""Right solutions pass however they are written, and wrong ones fail whatever they hard-code."""
+"""
+Tests that the exercise checker accepts varied correct solutions, and rejects wrong ones.
+
+In an exercise, a student implements one rule of Paxos. An *attempt* is a sample solution from
+attempts.toml. The checker runs fixed test cases, and *attacks*: simulations with injected faults.
+In an assessment, ``right`` is the expected answer, and ``yours`` is the solution's.
+"""
 
 import re
 import tomllib
@@ -18,11 +24,11 @@ FAULT_TESTED_ATTEMPTS = {
     "retry/quick",
     "retry/slow",
 }
-"""The right attempts that come closest to failing an attack. The others only answer the cases."""
+"""The correct attempts that come closest to failing an attack. All others skip the attacks."""
 
 
 @pytest.fixture(autouse=True)
-def _in_a_folder_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _in_temporary_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
@@ -40,7 +46,7 @@ def attempt_source(attempt: str, kind: str) -> str:
 
 
 def assess(attempt: str, kind: str, monkeypatch: pytest.MonkeyPatch) -> Assessment:
-    """Check *attempt*."""
+    """Run the checker on *attempt*."""
     name = attempt.partition("/")[0]
     if attempt not in FAULT_TESTED_ATTEMPTS:
         monkeypatch.setattr(checking, "_run_attacks", lambda *_: (None, []))
@@ -50,7 +56,6 @@ def assess(attempt: str, kind: str, monkeypatch: pytest.MonkeyPatch) -> Assessme
 
 @pytest.mark.parametrize("attempt", attempts("right"))
 def test_a_right_attempt_passes(attempt: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The checks judge the rule, not the numbers or the shape of the model solution."""
     assessment = assess(attempt, "right", monkeypatch)
 
     assert assessment.outcome is Outcome.RIGHT, assessment
@@ -60,7 +65,6 @@ def test_a_right_attempt_passes(attempt: str, monkeypatch: pytest.MonkeyPatch) -
 def test_a_wrong_attempt_fails_and_the_report_quotes_its_lines(
     attempt: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The verdict names a situation, two answers that differ, and lines of the attempt."""
     lines = attempt_source(attempt, "wrong").splitlines()
 
     assessment = assess(attempt, "wrong", monkeypatch)

@@ -1,4 +1,8 @@
-"""A teacher adds an exercise in one file."""
+"""
+Tests that a teacher can add a Paxos programming exercise by writing one file.
+
+The sample exercise, number.txt, asks students to compute the next proposal number.
+"""
 
 from pathlib import Path
 
@@ -14,7 +18,7 @@ SOLUTION_PREAMBLE = "from composable_paxos import ProposalID\n\n\ndef next_numbe
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Return a folder that is looked through for exercises."""
+    """Return a folder that is searched for exercises."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("MULTIPAXOS_EXERCISES", str(tmp_path / "exercises"))
     (tmp_path / "exercises").mkdir()
@@ -29,7 +33,6 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     ],
 )
 def test_a_custom_exercise_is_checked(folder: Path, number: str, outcome: Outcome) -> None:
-    """It tells a right solution from one that gives every server the same numbers."""
     (folder / "number.py").write_text(EXERCISE_FILE.read_text())
     Path("number.py").write_text(f"{SOLUTION_PREAMBLE}    return {number}\n")
 
@@ -37,7 +40,6 @@ def test_a_custom_exercise_is_checked(folder: Path, number: str, outcome: Outcom
 
 
 def test_an_invalid_exercise_file_is_named_in_the_error(folder: Path) -> None:
-    """Whoever forgot a part of it is told which file it is about."""
     (folder / "mine.py").write_text("EXERCISE = 7\n")
 
     with pytest.raises(ExerciseError, match=r"mine\.py is not an exercise: it needs a name"):

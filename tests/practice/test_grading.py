@@ -1,4 +1,4 @@
-"""A folder of solutions becomes a table, whatever strangers call their files."""
+"""Tests of grading a folder of students' solutions to the Paxos programming exercises."""
 
 from pathlib import Path
 
@@ -11,7 +11,7 @@ WRONG_SOLUTION = "def is_quorum(votes, servers):\n    return True\n"
 
 
 def test_submissions_are_graded_from_a_folder_or_a_file_per_student(tmp_path: Path) -> None:
-    """What a file solves is told by the functions in it; what is missing is told as well."""
+    """A file is matched to an exercise by the functions that it defines, not by its name."""
     for name, source in (
         ("anna/quorum.py", CORRECT_SOLUTION),
         ("bert/hand-in (1).py", WRONG_SOLUTION),
@@ -30,5 +30,5 @@ def test_submissions_are_graded_from_a_folder_or_a_file_per_student(tmp_path: Pa
         ("bert", "quorum", "wrong", "3/7"),
         ("zoe", "quorum", "missing", ""),
     ]
-    # A spreadsheet would compute the first name.
+    # Without the apostrophe, a spreadsheet would evaluate the first name as a formula.
     assert as_csv(grades).splitlines()[1].startswith("'=1+1,quorum,wrong,3/7,")

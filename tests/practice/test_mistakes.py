@@ -1,4 +1,9 @@
-"""Whatever is wrong with a solution's code, a sentence says it, with the line."""
+"""
+Tests that errors in a student's code are reported in one sentence, with the line number.
+
+In an exercise, a student implements one rule of Paxos. A *skeleton* is the starter file, and
+``assessment.said`` is the checker's summary.
+"""
 
 from pathlib import Path
 
@@ -11,13 +16,12 @@ from multipaxos.instruments.practice.checking import check_solution
 
 
 @pytest.fixture(autouse=True)
-def _in_a_folder_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _in_temporary_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
 @pytest.mark.parametrize("name", list(exercises()))
 def test_an_unmodified_skeleton_is_reported_as_unwritten(name: str) -> None:
-    """It is Python, it has the functions that are asked for, and it fails in one clear way."""
     Path(f"{name}.py").write_text(exercises()[name].skeleton)
 
     assessment = check_solution(name)
@@ -27,7 +31,7 @@ def test_an_unmodified_skeleton_is_reported_as_unwritten(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "source, said",
+    "source, message",
     [
         (
             "def is_quorum(votes, servers)\n",
@@ -57,20 +61,19 @@ def test_an_unmodified_skeleton_is_reported_as_unwritten(name: str) -> None:
         ),
     ],
 )
-def test_an_error_in_the_solution_is_reported(source: str, said: str) -> None:
-    """Nobody has to read a traceback through the checker."""
+def test_an_error_in_the_solution_is_reported(source: str, message: str) -> None:
     Path("quorum.py").write_text(source)
 
     assessment = check_solution("quorum")
 
     assert assessment.outcome is Outcome.FAILED
-    assert said in assessment.said
+    assert message in assessment.said
 
 
 def test_a_solution_that_monkeypatches_its_imports_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The checks would be done with what it put there."""
+    """Otherwise the checker itself would run the patched code."""
     monkeypatch.setattr(Quorums, "size", Quorums.size)
     Path("quorum.py").write_text(
         "from composable_paxos import Quorums\n"
@@ -86,7 +89,7 @@ def test_a_solution_that_monkeypatches_its_imports_fails(
 
 
 def test_checking_stops_at_the_first_exception(capsys: pytest.CaptureFixture[str]) -> None:
-    """So a loop without end is waited for once, and not in each case."""
+    """Otherwise an endless loop would have to time out once for each test case."""
     Path("quorum.py").write_text(
         "def is_quorum(votes, servers):\n    print('asked')\n    return votes[7]\n"
     )

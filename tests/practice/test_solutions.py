@@ -1,4 +1,10 @@
-"""Each exercise tells a right solution from plausible wrong ones, and shows what these do."""
+"""
+Tests that each exercise accepts its model solution, and explains plausible mistakes.
+
+In an exercise, a student implements one rule of Paxos. For a wrong solution, the checker's
+assessment contains a hint, the consequence that a simulation has shown (``harm``), and a script
+that reproduces it on a simulated cluster (``stage``).
+"""
 
 import re
 from contextlib import redirect_stdout
@@ -20,7 +26,11 @@ SCREEN_LINES = 24
 UNTAUGHT_TERMS = r"\bI\d|Sync|CatchUp|SET|chain|timer|resolve|invariant|snapshot|session"
 
 MISTAKES = {
-    # A part of the right solution, what stands there instead, the harm, and a word of the hint.
+    # By exercise: a part of the model solution, its wrong replacement, the consequence, and a part
+    # of the hint. The consequence is a part of the message, or the id of a violated invariant:
+    # I1 agreement, I3 promises are kept, I7 only chosen values are learned, I8 state is saved
+    # before replying, I9 requests are applied once, I10 at most one master serves local reads.
+    # A bare "I" matches any invariant.
     "promise": [
         (
             "promised_id=number, accepted",
@@ -182,7 +192,7 @@ MISTAKES = {
 
 
 @pytest.fixture(autouse=True)
-def _in_a_folder_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _in_temporary_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
@@ -196,7 +206,6 @@ def format_report(assessment: Assessment) -> str:
 
 @pytest.mark.parametrize("name", list(exercises()))
 def test_the_model_solution_is_right(name: str) -> None:
-    """There is one for each exercise, and neither questions nor attacks find fault with it."""
     Path(f"{name}.py").write_text((SOLUTIONS / f"{name}.py").read_text())
 
     assessment = check_solution(name)
@@ -206,13 +215,12 @@ def test_the_model_solution_is_right(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "name, right, wrong, harm, hint",
+    "name, right, wrong, consequence, hint",
     [(name, *mistake) for name, mistakes in MISTAKES.items() for mistake in mistakes],
 )
 def test_a_plausible_mistake_is_found_and_shown(
-    name: str, right: str, wrong: str, harm: str, hint: str
+    name: str, right: str, wrong: str, consequence: str, hint: str
 ) -> None:
-    """The lab's servers do the same under its script, and its report fits one screen."""
     source = (SOLUTIONS / f"{name}.py").read_text()
     assert right in source
     Path(f"{name}.py").write_text(source.replace(right, wrong))
@@ -221,13 +229,16 @@ def test_a_plausible_mistake_is_found_and_shown(
 
     assert assessment.outcome is Outcome.WRONG
     assert hint in assessment.hint
-    if harm.startswith("I"):
+    if consequence.startswith("I"):
         violations = run_script(assessment.script).stage.cluster.violations.values()
         assert any(
-            v.name.startswith(harm) and CONSEQUENCES[v.name] == assessment.harm for v in violations
+            v.name.startswith(consequence) and CONSEQUENCES[v.name] == assessment.harm
+            for v in violations
         )
+    elif consequence:
+        assert consequence in assessment.harm
     else:
-        assert harm in assessment.harm if harm else not assessment.harm
+        assert not assessment.harm
     report = format_report(assessment)
     assert len(report.splitlines()) <= SCREEN_LINES, report
     assert "  line " in report

@@ -1,4 +1,9 @@
-"""A stranger's solution is checked in a process of its own, and there is always a verdict."""
+"""
+Tests of the sandboxed subprocess in which a student's untrusted solution is checked.
+
+In an exercise, a student implements one rule of Paxos. The check must always produce an assessment,
+whose field ``said`` is a one-sentence summary.
+"""
 
 import pytest
 
@@ -9,7 +14,7 @@ SIGNATURE = "def is_quorum(votes, servers):\n"
 
 
 @pytest.mark.parametrize(
-    "body, said",
+    "body, message",
     [
         (
             "    while True: pass",
@@ -21,12 +26,11 @@ SIGNATURE = "def is_quorum(votes, servers):\n"
         ("    open('/etc/hostname')", "a solution may not read files"),
     ],
 )
-def test_a_forbidden_operation_gives_a_clear_error(body: str, said: str) -> None:
-    """An endless loop, a flood, or a way out of the process."""
+def test_a_forbidden_operation_gives_a_clear_error(body: str, message: str) -> None:
     assessment, _ = check_in_subprocess("quorum", f"{SIGNATURE}{body}\n")
 
     assert assessment.outcome is Outcome.FAILED
-    assert said in assessment.said
+    assert message in assessment.said
 
 
 def test_a_solution_cannot_write_connect_or_sleep() -> None:
@@ -45,7 +49,6 @@ def test_a_solution_cannot_write_connect_or_sleep() -> None:
 def test_a_solution_sees_no_environment_and_its_output_is_captured(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """What the reader's shell knows, such as a password, does not get there."""
     monkeypatch.setenv("SECRET", "open sesame")
 
     assessment, printed = check_in_subprocess(

@@ -1,4 +1,8 @@
-"""What the tests of the proxy share."""
+"""
+Fixtures for testing the proxy, which forwards Redis clients' commands to the cluster.
+
+Both run in virtual time, without real sockets.
+"""
 
 from pathlib import Path
 
@@ -14,9 +18,9 @@ def cluster(tmp_path: Path) -> Cluster:
 
 
 @pytest.fixture
-def front(cluster: Cluster) -> ProxyHarness:
+def harness(cluster: Cluster) -> ProxyHarness:
     """Return a proxy that uses the master."""
-    front = ProxyHarness(cluster)
+    harness = ProxyHarness(cluster)
     cluster.run(0.5)
-    assert front.current_server == cluster.master
-    return front
+    assert harness.current_server == cluster.master
+    return harness

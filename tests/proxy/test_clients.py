@@ -1,4 +1,17 @@
-"""What belongs to a connection stays at the proxy; the servers judge logins and rights."""
+"""
+Tests of logins, permissions, transactions and subscriptions through the proxy.
+
+The proxy keeps each connection's state, but the servers check passwords and permissions.
+
+The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
+``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
+``ask`` sends a command and waits for its reply.
+
+``make_user`` takes the key prefixes that a user may access; the default password is "pw".
+``send_as_proxy`` sends messages of the proxy-to-server protocol, in which ``Question`` carries an
+introspection command, and ``Audiences`` carries subscriber counts. ``MULTIPAXOS RULES SET`` changes
+a replicated setting.
+"""
 
 from functools import partial
 from pathlib import Path
@@ -33,14 +46,13 @@ DIGEST = script_digest(SOURCE)
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> ServerWithUsers:
-    """Return a server with users."""
+def auth_server(tmp_path: Path) -> ServerWithUsers:
     return ServerWithUsers(tmp_path, USERS, 'audit_file = "audit"')
 
 
-def log_in_from(front: ProxyHarness, host: str, login: str) -> Client:
-    """Return a client at *host* that has offered the user and password in *login*."""
-    client = front.connect()
+def log_in_from(harness: ProxyHarness, host: str, login: str) -> Client:
+    """Return a client at *host* that has sent AUTH with the user and password in *login*."""
+    client = harness.connect()
     request_input = client.connection.request_input
     request_input.set_client_state(request_input.client_state._replace(peer_address=f"{host}:1"))
     client.send(("AUTH", *login.split()))
@@ -52,46 +64,43 @@ def reply_codes(replies: list[Any]) -> list[str]:
     return [str(reply).split()[0] for reply in replies]
 
 
-def test_each_client_has_its_own_login(site: ServerWithUsers) -> None:
-    """The audit log names it, also for a script."""
+def test_each_client_has_its_own_login(auth_server: ServerWithUsers) -> None:
     commands = "GET a, AUTH ann no, AUTH ann pw, SET a 1, AUTH bob pw, SET a 1, RESET, GET a"
-    front = ProxyHarness(site)
+    harness = ProxyHarness(auth_server)
 
-    client = front.connect(*commands.split(", "))
-    front.connect("HELLO 3 AUTH ann pw", "EVAL return(redis.call('INCR','ann/n')) 0")
-    site.run(3)
+    client = harness.connect(*commands.split(", "))
+    harness.connect("HELLO 3 AUTH ann pw", "EVAL return(redis.call('INCR','ann/n')) 0")
+    auth_server.run(3)
 
     codes = " ".join(reply_codes(client.read()))
     assert codes == "-NOAUTH -WRONGPASS OK -NOPERM OK OK RESET -NOAUTH"
-    audit = (site.directory / "audit").read_text()
+    audit = (auth_server.directory / "audit").read_text()
     assert (audit.count('"user": "ann"'), audit.count('"user": "bob"')) == (1, 1)
 
 
 @pytest.mark.parametrize("ann", [make_user("new", write=("ann/",)), make_user(read=("ann/",))])
 def test_a_user_who_loses_a_password_or_permission_is_disconnected(
-    site: ServerWithUsers, ann: Any
+    auth_server: ServerWithUsers, ann: Any
 ) -> None:
-    """As at a server, and the log says so. The others stay."""
-    front = ProxyHarness(site)
-    clients = [front.connect(f"AUTH {name} pw", "SUBSCRIBE ann/news") for name in USERS]
-    site.run(1)
+    harness = ProxyHarness(auth_server)
+    clients = [harness.connect(f"AUTH {name} pw", "SUBSCRIBE ann/news") for name in USERS]
+    auth_server.run(1)
 
-    site.replace_users(USERS | {"ann": ann})
-    site.run(1)
+    auth_server.replace_users(USERS | {"ann": ann})
+    auth_server.run(1)
 
     assert [client.transport.is_open() for client in clients] == [False, True]
-    assert str(front.log).count("ends the connections of user") == 1
-    assert "of user ann, which has lost" in str(front.log)
+    assert str(harness.log).count("ends the connections of user") == 1
+    assert "of user ann, which has lost" in str(harness.log)
 
 
 def test_only_valid_logins_count_against_the_limit(
-    site: ServerWithUsers, monkeypatch: pytest.MonkeyPatch
+    auth_server: ServerWithUsers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One too many is refused."""
     monkeypatch.setattr("multipaxos.proxy.proxy.LOGINS_MAX", 1)
-    front = ProxyHarness(site)
+    harness = ProxyHarness(auth_server)
 
-    replies = [front.ask(f"AUTH {login}") for login in ("ann 1", "ann 2", "ann pw", "bob pw")]
+    replies = [harness.ask(f"AUTH {login}") for login in ("ann 1", "ann 2", "ann pw", "bob pw")]
 
     assert reply_codes(replies) == ["-WRONGPASS", "-WRONGPASS", "OK", "-REFUSED"]
 
@@ -101,103 +110,105 @@ def test_only_valid_logins_count_against_the_limit(
     [("ann {}", "bob", "192.0.2.1"), ("ann {}", "ann", "192.0.2.2"), ("u{} x", "ann", "192.0.2.2")],
 )
 def test_wrong_passwords_lock_out_no_other_user_or_host(
-    site: ServerWithUsers, monkeypatch: pytest.MonkeyPatch, guess: str, login: str, host: str
+    auth_server: ServerWithUsers, monkeypatch: pytest.MonkeyPatch, guess: str, login: str, host: str
 ) -> None:
-    """Another user or host need not wait for them all."""
     monkeypatch.setattr("multipaxos.proxy.passwords.CONCURRENT_CHECKS_MAX", 2)
-    site.log_in(login)
-    site.log_in("ann")
-    front = ProxyHarness(site)
+    auth_server.log_in(login)
+    auth_server.log_in("ann")
+    harness = ProxyHarness(auth_server)
     for number in range(80):
-        log_in_from(front, "192.0.2.1", guess.format(number))
-    site.run(1)
+        log_in_from(harness, "192.0.2.1", guess.format(number))
+    auth_server.run(1)
 
-    client = log_in_from(front, host, f"{login} pw")
-    site.run(1.1)
+    client = log_in_from(harness, host, f"{login} pw")
+    auth_server.run(1.1)
 
     assert client.read() == ["OK"]
-    assert len(front.proxy.login_contexts) < 10
+    assert len(harness.proxy.login_contexts) < 10
 
 
 @pytest.mark.parametrize("excess", [0, 1])
 def test_an_overlong_password_does_not_lock_its_user_out(
-    site: ServerWithUsers, excess: int
+    auth_server: ServerWithUsers, excess: int
 ) -> None:
-    """A client that is logged in can send a longer one than a server would read from the proxy."""
+    """An authenticated client can send a longer password than a server reads from the proxy."""
     password = "x" * (UNAUTHENTICATED_ARGUMENT_BYTES_MAX + excess)
-    front = ProxyHarness(site)
-    client = front.connect("AUTH bob pw")
-    site.run(1)
+    harness = ProxyHarness(auth_server)
+    client = harness.connect("AUTH bob pw")
+    auth_server.run(1)
 
     client.send(("AUTH", "ann", password))
-    site.run(1)
-    owner = front.connect("AUTH ann pw")
-    site.run(1)
+    auth_server.run(1)
+    owner = harness.connect("AUTH ann pw")
+    auth_server.run(1)
 
     assert reply_codes(client.read()) == ["OK", "-WRONGPASS"]
     assert owner.read() == ["OK"]
 
 
-@pytest.mark.parametrize("leaves", [False, True])
+@pytest.mark.parametrize("disconnects", [False, True])
 def test_a_correct_guess_from_a_throttled_host_is_delayed_too(
-    site: ServerWithUsers, leaves: bool
+    auth_server: ServerWithUsers, disconnects: bool
 ) -> None:
-    """Silence tells a guesser nothing. As at a server, a host that has used it need not wait."""
-    site.log_in("ann")
-    front = ProxyHarness(site)
-    log_in_from(front, "192.0.2.2", "ann pw")
-    site.run(1)
+    """Otherwise a delay would reveal a wrong guess. A host that has logged in before is exempt."""
+    auth_server.log_in("ann")
+    harness = ProxyHarness(auth_server)
+    log_in_from(harness, "192.0.2.2", "ann pw")
+    auth_server.run(1)
     guesses = [
-        log_in_from(front, "192.0.2.1", f"ann {n}") for n in range(UNDELAYED_FAILURES_MAX + 1)
+        log_in_from(harness, "192.0.2.1", f"ann {n}") for n in range(UNDELAYED_FAILURES_MAX + 1)
     ]
-    site.run(0.1)
-    if leaves:
+    auth_server.run(0.1)
+    if disconnects:
         guesses[-1].connection.connectionLost()
 
-    guesser, owner = (log_in_from(front, f"192.0.2.{n}", "ann pw") for n in (1, 2))
-    site.run(1.5 * DELAY_SECONDS)
+    guesser, owner = (log_in_from(harness, f"192.0.2.{n}", "ann pw") for n in (1, 2))
+    auth_server.run(1.5 * DELAY_SECONDS)
 
     assert (guesser.read(), owner.read()) == ([], ["OK"])
-    site.run(DELAY_SECONDS)
+    auth_server.run(DELAY_SECONDS)
     assert guesser.read() == ["OK"]
 
 
-@pytest.mark.parametrize("user, named", [("ann", "ann"), ("my-password", "an unknown user")])
+@pytest.mark.parametrize("user, logged_name", [("ann", "ann"), ("my-password", "an unknown user")])
 def test_the_proxy_logs_the_address_of_a_failed_login(
-    site: ServerWithUsers, user: str, named: str
+    auth_server: ServerWithUsers, user: str, logged_name: str
 ) -> None:
     """The servers see only the proxy's address."""
-    front = ProxyHarness(site)
-    log_in_from(front, "192.0.2.2", "ann pw")
-    site.run(1)
+    harness = ProxyHarness(auth_server)
+    log_in_from(harness, "192.0.2.2", "ann pw")
+    auth_server.run(1)
 
-    log_in_from(front, "192.0.2.1", f"{user} wrong")
-    site.run(1)
+    log_in_from(harness, "192.0.2.1", f"{user} wrong")
+    auth_server.run(1)
 
-    assert f"refused a wrong password for {named} from 192.0.2.1:1" in front.log[-1]
+    assert f"refused a wrong password for {logged_name} from 192.0.2.1:1" in harness.log[-1]
 
 
-@pytest.mark.parametrize("own, warnings", [((), 0), (("ann", b"pw"), 0), (("ann", b"no"), 1)])
+@pytest.mark.parametrize(
+    "credentials, warnings", [((), 0), (("ann", b"pw"), 0), (("ann", b"no"), 1)]
+)
 def test_the_proxy_warns_once_if_its_own_password_is_wrong(
-    site: ServerWithUsers, own: Any, warnings: int
+    auth_server: ServerWithUsers, credentials: Any, warnings: int
 ) -> None:
-    """Its readiness then says nothing about a majority."""
-    front = ProxyHarness(site, credentials=own)
+    """Without a valid login, the proxy's readiness check cannot detect a lost majority."""
+    harness = ProxyHarness(auth_server, credentials=credentials)
 
-    site.run(7)
+    auth_server.run(7)
 
-    assert sum("wrong password for its own user ann" in line for line in front.log) == warnings
+    assert sum("wrong password for its own user ann" in line for line in harness.log) == warnings
 
 
-@pytest.mark.parametrize("long", [0, proxy_connection.LARGE_CHARACTERS])
+@pytest.mark.parametrize("large_threshold", [0, proxy_connection.LARGE_CHARACTERS])
 def test_a_server_trusts_a_proxy_no_more_than_a_client(
-    site: ServerWithUsers, monkeypatch: pytest.MonkeyPatch, long: int
+    auth_server: ServerWithUsers, monkeypatch: pytest.MonkeyPatch, large_threshold: int
 ) -> None:
-    """Any user may speak as one. A long request is checked in a thread."""
-    monkeypatch.setattr(proxy_connection, "LARGE_CHARACTERS", long)
-    ann, bob = site.log_in("ann"), site.log_in("bob")
+    """Any user may speak the proxy protocol. Large requests are checked in a separate thread."""
+    monkeypatch.setattr(proxy_connection, "LARGE_CHARACTERS", large_threshold)
+    ann = auth_server.log_in("ann")
+    bob = auth_server.log_in("bob")
     bob.ask_all(("SET", "bob/key", "secret"), ("SCRIPT", "LOAD", SOURCE))
-    before = site.server.replica.snapshot.value
+    before = auth_server.server.replica.snapshot.value
     commands = [
         ("MULTIPAXOS", "RULES", "SET", "0", "quota_mib", "1"),
         ("FINGERPRINT", qualify_key(1, "ann/key")),
@@ -227,111 +238,106 @@ def test_a_server_trusts_a_proxy_no_more_than_a_client(
         answer = send_as_proxy(ann, call)
         assert "NOPERM" in answer or "ERR" in answer, call
 
-    assert site.server.replica.snapshot.value == before
+    assert auth_server.server.replica.snapshot.value == before
     assert "bob/key" not in send_as_proxy(ann, proxy_protocol.Sources(1, [DIGEST]))
-    link = site.server.instance - 1
+    link = auth_server.server.instance - 1
     bob.ask_all(("PUBLISH", "bob/news", "secret"), ("PUBLISH", "ann/news", "public"))
     everything = proxy_protocol.Audiences([(SubscriptionKind.PATTERN, "*", 1)])
     received = send_as_proxy(ann, everything, proxy_protocol.Listen(1, link, waits=False))
     assert ("secret" in received, "public" in received) == (False, True)
 
 
-def test_users_share_no_session(site: ServerWithUsers) -> None:
-    """It would tell one the other's result."""
-    ann, bob = site.log_in("ann"), site.log_in("bob")
+def test_users_share_no_session(auth_server: ServerWithUsers) -> None:
+    """A shared deduplication session would reveal one user's result to another."""
+    ann = auth_server.log_in("ann")
+    bob = auth_server.log_in("bob")
     bob.ask("SET", "ann/key", "secret")
     call = proxy_protocol.Submit(1, "c", 1, 0, ("GETDEL", "ann/key"), is_divisible=False)
 
-    assert ["secret" in send_as_proxy(client, call) for client in (bob, bob, ann)] == [
-        True,
-        True,
-        False,
-    ]
+    sees_secret = ["secret" in send_as_proxy(client, call) for client in (bob, bob, ann)]
+    assert sees_secret == [True, True, False]
 
 
 @pytest.mark.parametrize("is_old_release", [False, True])
 def test_the_proxy_refuses_commands_until_the_cluster_is_upgraded(
-    site: ServerWithUsers, is_old_release: bool
+    auth_server: ServerWithUsers, is_old_release: bool
 ) -> None:
-    """And it begins to serve when that is finished."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(proxy_connection, "supports_script_effects", lambda _: False)
         if is_old_release:
             patch.delitem(COMMAND_TABLE["MULTIPAXOS"], "PROXY")
-        front = ProxyHarness(site)
-        client = front.connect("AUTH bob pw", "INCR n")
-        site.run(1)
+        harness = ProxyHarness(auth_server)
+        client = harness.connect("AUTH bob pw", "INCR n")
+        auth_server.run(1)
 
     assert f"-REFUSED {proxy_protocol.NOT_UPGRADED}" in client.read()
-    site.run(1)
+    auth_server.run(1)
     assert client.ask_all(("AUTH", "bob", "pw"), ("INCR", "n")) == ["OK", 1]
 
 
-def test_the_proxy_may_start_before_the_servers(site: ServerWithUsers) -> None:
-    """Clients wait for as long as commands do."""
-    front = ProxyHarness(site)
-    front.dead.add("A")
-    early = front.connect("AUTH bob pw")
-    site.run(TIMEOUT_SECONDS + 1)
-    later = front.connect("AUTH bob pw", "INCR n")
+def test_the_proxy_may_start_before_the_servers(auth_server: ServerWithUsers) -> None:
+    harness = ProxyHarness(auth_server)
+    harness.dead.add("A")
+    early = harness.connect("AUTH bob pw")
+    auth_server.run(TIMEOUT_SECONDS + 1)
+    later = harness.connect("AUTH bob pw", "INCR n")
 
-    front.dead.clear()
-    site.run(2)
+    harness.dead.clear()
+    auth_server.run(2)
 
     assert (reply_codes(early.read()), later.read()) == (["-CLUSTERDOWN"], ["OK", 1])
 
 
 def test_a_long_pipeline_waits_for_a_majority_only_once(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """So do scripts that share a request."""
     for uid in "ABC":
-        front.kill(uid)
+        harness.kill(uid)
     cluster.run()
 
-    clients = [front.connect(*["EVAL return(1) 0"] * 2, *["INCR n"] * 300) for _ in range(2)]
+    clients = [harness.connect(*["EVAL return(1) 0"] * 2, *["INCR n"] * 300) for _ in range(2)]
     cluster.run(TIMEOUT_SECONDS + 0.5)
 
     assert [reply_codes(client.read()) for client in clients] == [["-CLUSTERDOWN"] * 302] * 2
 
 
 def test_client_list_shows_named_clients_of_all_proxies_after_a_failover(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """RQ and BullMQ look in CLIENT LIST, also at other hosts and after a failover."""
+    """The job queues RQ and BullMQ find their workers with CLIENT LIST."""
     other = ProxyHarness(cluster)
-    front.connect("CLIENT SETNAME here")
+    harness.connect("CLIENT SETNAME here")
     other.connect("HELLO 3 SETNAME there")
     cluster.run()
 
     cluster.cut_off.add(cluster.master)
     cluster.run(3)
 
-    for listed in (front.ask("CLIENT LIST"), cluster.ask("CLIENT LIST")):
+    for listed in (harness.ask("CLIENT LIST"), cluster.ask("CLIENT LIST")):
         assert (listed.count(" name=here "), listed.count(" name=there ")) == (1, 1)
 
 
-def test_maxmemory_is_the_quota(cluster: Cluster, front: ProxyHarness) -> None:
-    """The proxy has to ask a server for it."""
+def test_maxmemory_is_the_quota(cluster: Cluster, harness: ProxyHarness) -> None:
     cluster.ask("MULTIPAXOS RULES SET 0 quota_mib 1")
     cluster.run()
-    for ask in (front.ask, cluster.ask):
+    for ask in (harness.ask, cluster.ask):
         assert [*ask("CONFIG GET MaxMemory save")] == ["maxmemory", str(2**20), "save", ""]
 
 
-def test_the_proxy_always_reports_the_role_master(cluster: Cluster, front: ProxyHarness) -> None:
-    """Also in a transaction, and while it uses a follower."""
-    front.kill(cluster.master)
+def test_the_proxy_always_reports_the_role_master(cluster: Cluster, harness: ProxyHarness) -> None:
+    harness.kill(cluster.master)
     commands = ("MULTI", "INFO replication", "INCR n", "ROLE", "SENTINEL MASTERS", "EXEC")
 
-    info, count, role, refused = front.connect().ask_all(*(tuple(c.split()) for c in commands))[-1]
+    info, count, role, refused = harness.connect().ask_all(*(tuple(c.split()) for c in commands))[
+        -1
+    ]
 
     assert ("role:master" in info, count, role[0]) == (True, 1, "master")
-    assert refused == front.ask("MULTIPAXOS HELLO") == front.ask("MULTIPAXOS WATCH 0 0")
+    assert refused == harness.ask("MULTIPAXOS HELLO") == harness.ask("MULTIPAXOS WATCH 0 0")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("switches", [False, True])
+@pytest.mark.parametrize("fails_over", [False, True])
 @pytest.mark.parametrize(
     "changes",
     [
@@ -343,53 +349,51 @@ def test_the_proxy_always_reports_the_role_master(cluster: Cluster, front: Proxy
     ],
 )
 def test_exec_is_aborted_by_a_write_but_not_by_a_failover(
-    cluster: Cluster, front: ProxyHarness, changes: list[str], switches: bool
+    cluster: Cluster, harness: ProxyHarness, changes: list[str], fails_over: bool
 ) -> None:
-    """Even a change that was undone."""
-    client = front.connect()
+    client = harness.connect()
     client.ask_all(("SELECT", "3"), ("SET", "w", "earlier"), ("DEL", "w"))
     client.ask_all(("WATCH", "w"), ("GET", "read"), ("MULTI",), ("INCR", "n"))
 
     for change in ("SET other 1", *changes):
         cluster.connect("A").ask_all(("SELECT", "3"), tuple(change.split()))
     cluster.run()
-    if switches:
-        front.kill(front.current_server)
+    if fails_over:
+        harness.kill(harness.current_server)
 
     assert client.ask("EXEC") == (None if changes else [1])
 
 
 @pytest.mark.parametrize("has_watchers", [False, True])
 def test_exec_fails_if_the_new_server_has_forgotten_what_changed(
-    cluster: Cluster, front: ProxyHarness, monkeypatch: pytest.MonkeyPatch, has_watchers: bool
+    cluster: Cluster, harness: ProxyHarness, monkeypatch: pytest.MonkeyPatch, has_watchers: bool
 ) -> None:
-    """The watched key may be among those changes. What watchers get omits collections."""
+    """The watched key may have changed. The change stream for listeners omits collections."""
     if has_watchers:
         for server in cluster.servers.values():
-            server.change_log.set_listener(front, lambda _: None)
+            server.change_log.set_listener(harness, lambda _: None)
     else:
         monkeypatch.setattr("multipaxos.runtime.node.change_log.CHANGES_MAX", 1)
-    client = front.connect()
+    client = harness.connect()
     client.ask_all(("WATCH", "w"), ("MULTI",), ("INCR", "n"))
     for change in ("RPUSH w 1", "DEL w", "SET other 1"):
         cluster.ask(change)
     cluster.run()
 
-    front.kill(front.current_server)
+    harness.kill(harness.current_server)
 
     assert client.ask("EXEC") is None
 
 
 def test_a_subscription_lasts_from_its_confirmation_to_its_end(
-    cluster: Cluster, front: ProxyHarness, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, harness: ProxyHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A pattern for which the server has no room is refused, and disturbs nothing."""
     monkeypatch.setattr(channels, "PATTERNS_MAX", 1)
     cluster.ask("PSUBSCRIBE taken*")
-    front.ask("SSUBSCRIBE c")
+    harness.ask("SSUBSCRIBE c")
     commands = "SPUBLISH c 1, SSUBSCRIBE c, PSUBSCRIBE *, SPUBLISH c 2, SUNSUBSCRIBE, SPUBLISH c 3"
 
-    client = front.connect("HELLO 3", *commands.split(", "))
+    client = harness.connect("HELLO 3", *commands.split(", "))
     cluster.run()
 
     replies = client.read()[1:]
@@ -405,30 +409,32 @@ def test_a_subscription_lasts_from_its_confirmation_to_its_end(
 
 
 def test_publish_does_not_count_a_client_that_has_just_unsubscribed(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """Although the server is too far away to have confirmed that."""
-    leaving, _ = front.connect("SUBSCRIBE c"), front.connect("SUBSCRIBE c")
+    """The server's replies are delayed, so it has not yet confirmed the UNSUBSCRIBE."""
+    leaving = harness.connect("SUBSCRIBE c")
+    harness.connect("SUBSCRIBE c")
     cluster.run()
     connection: Any = [
-        candidate for candidate in front.sockets if candidate.uid == front.current_server
+        candidate for candidate in harness.sockets if candidate.uid == harness.current_server
     ][-1]
     connection.write = partial(cluster.reactor.callLater, 0.05, connection.write)
 
     leaving.send(("UNSUBSCRIBE",))
-    publisher = front.connect("PUBLISH c x", "PING")
+    publisher = harness.connect("PUBLISH c x", "PING")
     cluster.run(0.5)
 
     assert (publisher.read(), leaving.read()[1:]) == ([1, "PONG"], [["unsubscribe", "c", 0]])
 
 
-def test_xread_blocks_from_the_moment_that_its_last_id_is_resolved(front: ProxyHarness) -> None:
-    """So a key of another type is an error only if it was there before."""
-    reader, writer = front.connect("XREAD BLOCK 0 STREAMS s $"), front.connect()
+def test_xread_blocks_from_the_moment_that_its_last_id_is_resolved(harness: ProxyHarness) -> None:
+    """A key of the wrong type is an error only if it existed before XREAD blocked."""
+    reader = harness.connect("XREAD BLOCK 0 STREAMS s $")
+    writer = harness.connect()
     writer.ask("SET", "s", "text")
-    assert front.ask("XREAD BLOCK 0 STREAMS s $").startswith("-WRONGTYPE")
+    assert harness.ask("XREAD BLOCK 0 STREAMS s $").startswith("-WRONGTYPE")
 
     writer.ask_all(("DEL", "s"), ("XADD", "s", "1", "f", "v"))
-    front.cluster.run_until(reader.read)
+    harness.cluster.run_until(reader.read)
 
     assert reader.read() == [[["s", [["1-0", ["f", "v"]]]]]]

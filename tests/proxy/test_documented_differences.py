@@ -1,4 +1,10 @@
-"""What the proxy's page says of its differences from a server."""
+"""
+Tests of the documented differences between connecting to a proxy and to a server.
+
+The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
+``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
+``ask`` sends a command and waits for its reply.
+"""
 
 import json
 from pathlib import Path
@@ -9,6 +15,7 @@ from harness.virtual.users import ServerWithUsers, make_user
 
 from multipaxos.front_end.commands.interpreter import COMMAND_TABLE
 
+# Valid arguments for the subcommands of SENTINEL and of our own command MULTIPAXOS.
 ARGUMENTS = {
     "PROPOSE": "c 1 0 INCR n",
     "STALE": "GET n",
@@ -24,24 +31,26 @@ ARGUMENTS = {
 }
 
 
-def test_commands_for_one_particular_server_are_refused(front: ProxyHarness) -> None:
-    """So is any that is added later, unless the manual names it."""
+def test_commands_for_one_particular_server_are_refused(harness: ProxyHarness) -> None:
+    """A new subcommand must be refused too, unless the manual lists it as supported."""
     served = [
         subcommand
         for name in ("SENTINEL", "MULTIPAXOS")
         for subcommand in COMMAND_TABLE[name]
         if "this is a proxy"
-        not in str(front.ask(f"{name} {subcommand} {ARGUMENTS.get(subcommand, '')}"))
+        not in str(harness.ask(f"{name} {subcommand} {ARGUMENTS.get(subcommand, '')}"))
     ]
 
     assert sorted(served) == ["CODES", "PACKED", "STATUS"]
 
 
 def test_the_audit_log_has_the_clients_user_and_the_proxys_address(tmp_path: Path) -> None:
-    """A server records only what it can check."""
-    with ServerWithUsers(tmp_path, {"ann": make_user(write=("",))}, 'audit_file = "audit"') as site:
-        front = ProxyHarness(site)
-        client = front.connect()
+    """A server logs only what it can verify, which excludes the client's address."""
+    with ServerWithUsers(
+        tmp_path, {"ann": make_user(write=("",))}, 'audit_file = "audit"'
+    ) as auth_server:
+        harness = ProxyHarness(auth_server)
+        client = harness.connect()
         request_input = client.connection.request_input
         request_input.set_client_state(
             request_input.client_state._replace(peer_address="192.0.2.1:1")
@@ -52,14 +61,14 @@ def test_the_audit_log_has_the_clients_user_and_the_proxys_address(tmp_path: Pat
         line = json.loads((tmp_path / "audit").read_text())
         assert (line["user"], line["address"]) == (
             "ann",
-            front.sockets[-1].connection.request_input.client_state.peer_address,
+            harness.sockets[-1].connection.request_input.client_state.peer_address,
         )
 
 
-def test_ping_needs_no_server(cluster: Cluster, front: ProxyHarness) -> None:
-    """So a client that checks its connections keeps them through an outage."""
+def test_ping_needs_no_server(cluster: Cluster, harness: ProxyHarness) -> None:
+    """A client that health-checks its connections should keep them through an outage."""
     for uid in "ABC":
-        front.kill(uid)
-    cluster.run_until(front.proxy.why_not_ready)
+        harness.kill(uid)
+    cluster.run_until(harness.proxy.why_not_ready)
 
-    assert front.ask("PING") == "PONG"
+    assert harness.ask("PING") == "PONG"

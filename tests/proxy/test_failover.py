@@ -1,4 +1,16 @@
-"""A proxy's clients notice nothing when a server fails, and are told the truth when most do."""
+"""
+Tests that the proxy hides a server's failure, and reports the loss of a majority accurately.
+
+The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
+``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
+``ask`` sends a command and waits for its reply. Towards the proxy, a killed (``dead``) server
+refuses connections, and a ``frozen`` server stops reading. ``login_contexts[()]`` is the proxy's
+state for clients without a password.
+
+The error UNKNOWN means that a write may or may not take effect. *Sessions* deduplicate retried
+requests. ``MULTIPAXOS RULES SET`` changes a replicated setting. ``MULTIPAXOS RECOVER`` forces a new
+cluster from one surviving server. A server's ``instance`` is the number of its next link.
+"""
 
 from typing import Any
 
@@ -14,32 +26,33 @@ INCR_SCRIPT = "return {redis.call('INCR', 'n'), string.rep('x', 100000)}"
 FAULTS = ("killed", "frozen", "cut off")
 
 
-def fail_current_server(cluster: Cluster, front: ProxyHarness, fault: str = "killed") -> None:
+def fail_current_server(cluster: Cluster, harness: ProxyHarness, fault: str = "killed") -> None:
     """Let the server that the proxy uses fail."""
-    cluster.cut_off.add(uid := front.current_server)
+    uid = harness.current_server
+    cluster.cut_off.add(uid)
     if fault == "killed":
-        front.kill(uid)
+        harness.kill(uid)
     elif fault == "frozen":
-        front.frozen.add(uid)
+        harness.frozen.add(uid)
 
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_command_takes_effect_once_within_two_seconds_of_a_failure(
-    cluster: Cluster, front: ProxyHarness, fault: str
+    cluster: Cluster, harness: ProxyHarness, fault: str
 ) -> None:
-    """The pause is under two seconds, and a copy that the old server gets late does nothing."""
-    client, began = front.connect(), cluster.reactor.seconds()
+    client = harness.connect()
+    started_at = cluster.reactor.seconds()
 
-    fail_current_server(cluster, front, fault)
+    fail_current_server(cluster, harness, fault)
 
     assert [client.ask("INCR", "n"), client.ask("INCR", "n")] == [1, 2]
-    assert cluster.reactor.seconds() - began < 2
+    assert cluster.reactor.seconds() - started_at < 2
     cluster.cut_off.clear()
-    front.dead.clear()
-    front.unfreeze()
+    harness.dead.clear()
+    harness.unfreeze()
     cluster.run(2)
     assert client.ask("GET", "n") == "2"
-    assert front.current_server == cluster.master
+    assert harness.current_server == cluster.master
 
 
 @pytest.mark.slow
@@ -54,18 +67,20 @@ def test_a_command_takes_effect_once_within_two_seconds_of_a_failure(
     ids=["pipeline", "script", "transaction", "blocking pop"],
 )
 def test_the_original_reply_arrives_from_another_server(
-    cluster: Cluster, front: ProxyHarness, commands: Any, replies: list[Any]
+    cluster: Cluster, harness: ProxyHarness, commands: Any, replies: list[Any]
 ) -> None:
     """The server dies when the write is chosen, and before it answers."""
-    cluster.connect(cluster.master).ask("RPUSH", "q", LONG_VALUE if "'q'" in str(commands) else "x")
-    client, master = front.connect(), cluster.servers[cluster.master].replica
+    element = LONG_VALUE if "'q'" in str(commands) else "x"
+    cluster.connect(cluster.master).ask("RPUSH", "q", element)
+    client = harness.connect()
+    master = cluster.servers[cluster.master].replica
 
     client.send(*commands)
     cluster.run_until(lambda: master.queue)
-    front.cannot_send.add(front.current_server)
+    harness.cannot_send.add(harness.current_server)
     cluster.run()
     assert master.snapshot.proxies is not None
-    fail_current_server(cluster, front)
+    fail_current_server(cluster, harness)
     cluster.run(2.5)
 
     assert client.read() == replies
@@ -73,15 +88,14 @@ def test_the_original_reply_arrives_from_another_server(
 
 
 def test_other_clients_do_not_evict_the_proxys_sessions(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """Neither a request that was applied is forgotten, nor one that has yet to arrive."""
     cluster.ask("MULTIPAXOS RULES SET 0 sessions_max 16")
-    front.cannot_send.add(front.current_server)
-    applied = front.connect("INCR n")
+    harness.cannot_send.add(harness.current_server)
+    applied = harness.connect("INCR n")
     cluster.run(0.02)
-    front.frozen.add(front.current_server)
-    lost = front.connect("INCR n")
+    harness.frozen.add(harness.current_server)
+    lost = harness.connect("INCR n")
 
     for number in range(20):
         link = cluster.servers[cluster.master].instance
@@ -95,14 +109,14 @@ def test_other_clients_do_not_evict_the_proxys_sessions(
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_blocked_clients_keep_their_order_and_timeouts_across_a_failover(
-    cluster: Cluster, front: ProxyHarness, fault: str
+    cluster: Cluster, harness: ProxyHarness, fault: str
 ) -> None:
-    """They keep their order and their timeouts, and ``$`` keeps its meaning."""
-    pops = [front.connect("BLPOP q 0") for _ in range(3)]
-    reader, timed = front.connect("XREAD BLOCK 0 STREAMS s $"), front.connect("BLPOP none 3")
+    pops = [harness.connect("BLPOP q 0") for _ in range(3)]
+    reader = harness.connect("XREAD BLOCK 0 STREAMS s $")
+    timed = harness.connect("BLPOP none 3")
     cluster.run()
 
-    fail_current_server(cluster, front, fault)
+    fail_current_server(cluster, harness, fault)
     cluster.connect(min({*"ABC"} - cluster.cut_off), "XADD s 1-1 a b", "RPUSH q 1 2")
     cluster.run(2.8)
 
@@ -114,15 +128,14 @@ def test_blocked_clients_keep_their_order_and_timeouts_across_a_failover(
 
 
 def test_the_element_is_pushed_back_if_a_client_disconnects_during_its_pop(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """The element is put back, even if the server fails meanwhile."""
     cluster.ask("RPUSH q 1 2")
-    client = front.connect("BLPOP q 0")
+    client = harness.connect("BLPOP q 0")
     cluster.run_until(lambda: cluster.servers[cluster.master].replica.queue)
 
     client.half_close()
-    fail_current_server(cluster, front)
+    fail_current_server(cluster, harness)
     cluster.run(3)
 
     assert "BLPOP" in cluster.applied_commands()
@@ -134,64 +147,65 @@ def test_the_element_is_pushed_back_if_a_client_disconnects_during_its_pop(
     ["BRPOP q 0", "BLMOVE q mine LEFT LEFT 0", "XREADGROUP GROUP g c BLOCK 0 STREAMS s >"],
 )
 def test_a_pop_is_not_retried_for_a_client_that_has_left(
-    cluster: Cluster, front: ProxyHarness, command: str
+    cluster: Cluster, harness: ProxyHarness, command: str
 ) -> None:
-    """A move or a group's read could not be undone."""
+    """The proxy could not undo a BLMOVE or an XREADGROUP."""
     for setup_command in ("RPUSH q 1", "XADD s * a b", "XGROUP CREATE s g 0"):
         cluster.ask(setup_command)
-    client, upstream = front.connect(command), front.proxy.login_contexts[()].upstream
+    client = harness.connect(command)
+    upstream = harness.proxy.login_contexts[()].upstream
     cluster.run_until(lambda: upstream.pending_request_count)
-    fail_current_server(cluster, front, "frozen")
+    fail_current_server(cluster, harness, "frozen")
     cluster.run()
 
     client.half_close()
     cluster.run(2.5)
     cluster.cut_off.clear()
-    front.unfreeze()
+    harness.unfreeze()
     cluster.run(1)
 
-    assert (
-        cluster.ask("LLEN q"),
-        cluster.ask("XPENDING s g")[0],
-        upstream.pending_request_count,
-    ) == (1, 0, 0)
+    assert cluster.ask("LLEN q") == 1
+    assert cluster.ask("XPENDING s g")[0] == 0
+    assert upstream.pending_request_count == 0
 
 
 def test_the_proxy_reaches_a_new_master_through_a_follower(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """It does not wait until the old master knows that it is cut off."""
-    fail_current_server(cluster, front, "cut off")
-    client, began = front.connect("INCR n"), cluster.reactor.seconds()
+    fail_current_server(cluster, harness, "cut off")
+    client = harness.connect("INCR n")
+    started_at = cluster.reactor.seconds()
 
     cluster.run_until(lambda: cluster.master)
-    front.frozen.add(cluster.master)
+    harness.frozen.add(cluster.master)
     cluster.run_until(client.read)
 
-    assert (client.read(), cluster.reactor.seconds() - began < 2) == ([1], True)
+    assert (client.read(), cluster.reactor.seconds() - started_at < 2) == ([1], True)
 
 
 def test_a_large_request_does_not_keep_the_proxy_at_a_frozen_master(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """That server gets more time to answer, but only until another is the master."""
-    front.connect(f"SET a {LONG_VALUE}")
-    fail_current_server(cluster, front, "frozen")
+    """A large request extends the server's timeout, but only until there is a new master."""
+    harness.connect(f"SET a {LONG_VALUE}")
+    fail_current_server(cluster, harness, "frozen")
 
-    client = front.connect("INCR n")
+    client = harness.connect("INCR n")
     cluster.run(2)
 
     assert client.read() == [1]
 
 
 def test_the_proxy_retries_nothing_in_a_recovered_cluster(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """That may have the effect without the record. Subscribers may have missed something."""
-    subscriber, survivor = front.connect("SUBSCRIBE c"), cluster.followers[0]
+    """The new cluster may have a write's effect without its session, and may have lost messages."""
+    subscriber = harness.connect("SUBSCRIBE c")
+    survivor = cluster.followers[0]
     cluster.run()
     cluster.cut_off.update("ABC")
-    client, chain = front.connect("INCR n"), cluster.servers[survivor].replica.chain_id
+    client = harness.connect("INCR n")
+    chain = cluster.servers[survivor].replica.chain_id
 
     for _ in range(2):
         cluster.ask(f"MULTIPAXOS RECOVER {chain}", survivor)
@@ -202,13 +216,12 @@ def test_the_proxy_retries_nothing_in_a_recovered_cluster(
 
 
 def test_a_frozen_proxy_does_not_stall_other_blocked_clients(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """Its client's turn passes to the next one."""
-    front.connect("BLPOP q 0")
+    harness.connect("BLPOP q 0")
     cluster.run()
     behind = cluster.connect(cluster.master, "BLPOP q 0")
-    front.frozen.update("ABC")
+    harness.frozen.update("ABC")
 
     cluster.ask("RPUSH q 1")
     cluster.run(1.2)
@@ -218,64 +231,61 @@ def test_a_frozen_proxy_does_not_stall_other_blocked_clients(
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_subscribers_miss_no_message_in_a_failover(
-    cluster: Cluster, front: ProxyHarness, fault: str
+    cluster: Cluster, harness: ProxyHarness, fault: str
 ) -> None:
-    """They get each message once and in order, also those that came while the proxy was deaf."""
-    subscribers = [front.connect(one) for one in ("SUBSCRIBE news", "PSUBSCRIBE n*")]
+    subscribers = [harness.connect(command) for command in ("SUBSCRIBE news", "PSUBSCRIBE n*")]
     cluster.run()
-    assert front.ask("PUBLISH news 0") == 2
+    assert harness.ask("PUBLISH news 0") == 2
 
-    front.cannot_send.add(front.current_server)
+    harness.cannot_send.add(harness.current_server)
     cluster.ask("PUBLISH news 1")
     cluster.ask("PUBLISH other x")
-    fail_current_server(cluster, front, fault)
-    front.ask("PUBLISH news 2")
+    fail_current_server(cluster, harness, fault)
+    harness.ask("PUBLISH news 2")
     cluster.run(1)
 
-    assert [[one[-1] for one in subscriber.read()[1:]] for subscriber in subscribers] == [
-        ["0", "1", "2"]
-    ] * 2
+    payloads = [[message[-1] for message in subscriber.read()[1:]] for subscriber in subscribers]
+    assert payloads == [["0", "1", "2"]] * 2
 
 
-@pytest.mark.parametrize("lacking", [1, 2])
+@pytest.mark.parametrize("servers_with_gap", [1, 2])
 def test_subscribers_are_disconnected_only_if_no_server_has_their_messages(
-    cluster: Cluster, front: ProxyHarness, lacking: int
+    cluster: Cluster, harness: ProxyHarness, servers_with_gap: int
 ) -> None:
-    """There is never a gap in silence."""
-    subscriber = front.connect("SUBSCRIBE news")
+    """A subscriber must never miss a message without noticing."""
+    subscriber = harness.connect("SUBSCRIBE news")
     cluster.run()
-    front.cannot_send.add(front.current_server)
+    harness.cannot_send.add(harness.current_server)
     cluster.ask("PUBLISH news 1")
     cluster.run()
 
-    for server in [cluster.servers[uid] for uid in cluster.followers[:lacking]]:
+    for server in [cluster.servers[uid] for uid in cluster.followers[:servers_with_gap]]:
         server.back_end.message_log.complete_after = server.instance - 1
-    fail_current_server(cluster, front)
-    front.ask("PUBLISH news 2")
+    fail_current_server(cluster, harness)
+    harness.ask("PUBLISH news 2")
     cluster.run(3)
 
-    assert subscriber.transport.is_open() == (lacking == 1)
-    assert [message[-1] for message in subscriber.read()[1:]] == (
-        ["1", "2"] if lacking == 1 else []
-    )
+    assert subscriber.transport.is_open() == (servers_with_gap == 1)
+    expected = ["1", "2"] if servers_with_gap == 1 else []
+    assert [message[-1] for message in subscriber.read()[1:]] == expected
 
 
 def test_subscribers_wait_for_a_server_that_is_briefly_away(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """It alone has their messages, and its connection has just broken."""
-    subscriber = front.connect("SUBSCRIBE news")
+    """Only the unreachable server still has the subscriber's messages."""
+    subscriber = harness.connect("SUBSCRIBE news")
     cluster.run()
-    front.cannot_send.add(front.current_server)
+    harness.cannot_send.add(harness.current_server)
     cluster.ask("PUBLISH news 1")
     cluster.run()
     for server in [cluster.servers[uid] for uid in cluster.followers]:
         server.back_end.message_log.complete_after = server.instance - 1
 
-    front.kill(front.current_server)
+    harness.kill(harness.current_server)
     cluster.run(0.2)
-    front.dead.clear()
-    front.cannot_send.clear()
+    harness.dead.clear()
+    harness.cannot_send.clear()
     cluster.run(3)
 
     assert subscriber.transport.is_open()
@@ -283,16 +293,15 @@ def test_subscribers_wait_for_a_server_that_is_briefly_away(
 
 
 def test_a_blocking_pop_survives_interruptions_that_are_far_apart(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """The timeout counts anew from each."""
-    waiter = front.connect("BLPOP q 0")
+    waiter = harness.connect("BLPOP q 0")
     cluster.run()
 
     for seconds in (TIMEOUT_SECONDS + 1, 0.5):
-        cluster.servers[front.current_server].back_end.blocked_clients.interrupt(NO_MAJORITY)
+        cluster.servers[harness.current_server].back_end.blocked_clients.interrupt(NO_MAJORITY)
         cluster.run(seconds)
-    front.ask("RPUSH q x")
+    harness.ask("RPUSH q x")
     cluster.run()
 
     assert waiter.read() == [["q", "x"]]
@@ -301,24 +310,24 @@ def test_a_blocking_pop_survives_interruptions_that_are_far_apart(
 @pytest.mark.parametrize("seconds, reply", [(2, "1"), (2 * TIMEOUT_SECONDS, "-UNKNOWN")])
 def test_a_refusal_is_not_reported_while_an_earlier_attempt_is_unresolved(
     cluster: Cluster,
-    front: ProxyHarness,
+    harness: ProxyHarness,
     monkeypatch: pytest.MonkeyPatch,
     seconds: float,
     reply: str,
 ) -> None:
-    """The first server has done the write. A client that was told "not done" would repeat it."""
+    """The first server has applied the write. A client that got a refusal would repeat it."""
 
     def refuse(*_: object, **__: object) -> None:
         raise InvalidCommandError("REFUSED this server is short of memory")
 
-    front.cannot_send.add(front.current_server)
-    client = front.connect("INCR n")
+    harness.cannot_send.add(harness.current_server)
+    client = harness.connect("INCR n")
     cluster.run()
     assert cluster.ask("GET n") == "1"
 
     with monkeypatch.context() as patch:
         patch.setattr("multipaxos.runtime.serving.proxy_connection.ProxyConnection._submit", refuse)
-        front.kill(front.current_server)
+        harness.kill(harness.current_server)
         cluster.run(seconds)
     cluster.run(1)
 
@@ -327,34 +336,34 @@ def test_a_refusal_is_not_reported_while_an_earlier_attempt_is_unresolved(
 
 
 def test_a_full_queue_is_refilled_as_soon_as_it_has_room(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """Otherwise the backlog of a failover would advance by one queue in each tick."""
-    cluster.servers[front.current_server].replica.queue_max = 1
+    """Otherwise the backlog after a failover would shrink by one queue length per tick."""
+    cluster.servers[harness.current_server].replica.queue_max = 1
 
-    clients = [front.connect("INCR n", "INCR n") for _ in range(30)]
+    clients = [harness.connect("INCR n", "INCR n") for _ in range(30)]
     cluster.run(0.5)
 
     assert [len(client.read()) for client in clients] == [2] * 30
 
 
 def test_without_a_majority_errors_say_what_may_have_happened(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """They come after the timeout. No connection ends, and the proxy recovers by itself."""
-    subscriber = front.connect("SUBSCRIBE news")
+    subscriber = harness.connect("SUBSCRIBE news")
     cluster.run()
     cluster.cut_off.update("ABC")
-    sent, waiter = front.connect("INCR sent"), front.connect("BLPOP q 0")
-    cluster.run_until(front.proxy.why_not_ready)
-    later = [front.connect(one) for one in ("INCR later", "GET a", "SUBSCRIBE b", "INFO")]
+    sent = harness.connect("INCR sent")
+    waiter = harness.connect("BLPOP q 0")
+    cluster.run_until(harness.proxy.why_not_ready)
+    later = [harness.connect(command) for command in ("INCR later", "GET a", "SUBSCRIBE b", "INFO")]
 
     cluster.run(TIMEOUT_SECONDS - 0.5)
-    assert not any(one.read() for one in (sent, *later))
+    assert not any(client.read() for client in (sent, *later))
     cluster.run(1)
 
     assert sent.read()[0].startswith("-UNKNOWN it may or may not take effect")
-    assert all(one.read()[0].startswith("-CLUSTERDOWN not done") for one in (waiter, *later))
+    assert all(client.read()[0].startswith("-CLUSTERDOWN not done") for client in (waiter, *later))
     cluster.cut_off.clear()
     assert later[0].ask_all(("GET", "later"), ("PUBLISH", "news", "back")) == [None, 1]
     cluster.run()
@@ -362,49 +371,49 @@ def test_without_a_majority_errors_say_what_may_have_happened(
 
 
 @pytest.mark.parametrize("command", ["INCR n", "BLPOP q 0", "SUBSCRIBE c", "INFO"])
-def test_each_kind_of_timeout_is_counted(front: ProxyHarness, command: str) -> None:
+def test_each_kind_of_timeout_is_counted(harness: ProxyHarness, command: str) -> None:
     """A worker may send nothing but blocking pops."""
     for uid in "ABC":
-        front.kill(uid)
+        harness.kill(uid)
 
-    front.ask(command)
+    harness.ask(command)
 
-    assert front.proxy.counts()["timeouts"] == 1
+    assert harness.proxy.counts()["timeouts"] == 1
 
 
 def test_the_proxy_discovers_the_other_members(cluster: Cluster) -> None:
-    """One server is enough to begin with."""
-    front = ProxyHarness(cluster, cluster.followers[0])
+    harness = ProxyHarness(cluster, cluster.followers[0])
 
     cluster.run(1)
 
-    assert front.current_server == cluster.master
+    assert harness.current_server == cluster.master
 
 
 def test_the_proxy_sends_a_script_to_a_server_that_lacks_it(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """It may have been loaded anywhere."""
     digest = cluster.connect("A").ask("SCRIPT", "LOAD", "return 7")
-    assert front.ask(f"EVALSHA {digest} 0") == 7
+    assert harness.ask(f"EVALSHA {digest} 0") == 7
 
     for server in cluster.servers.values():
         server.back_end.scripts.cache.clear()
 
-    assert [front.ask(f"SCRIPT EXISTS {digest} 0"), front.ask(f"EVALSHA {digest} 0")] == [[1, 0], 7]
-    assert front.ask("SCRIPT FLUSH") == "OK"
-    assert front.ask(f"EVALSHA {digest} 0").startswith("-NOSCRIPT")
+    assert [harness.ask(f"SCRIPT EXISTS {digest} 0"), harness.ask(f"EVALSHA {digest} 0")] == [
+        [1, 0],
+        7,
+    ]
+    assert harness.ask("SCRIPT FLUSH") == "OK"
+    assert harness.ask(f"EVALSHA {digest} 0").startswith("-NOSCRIPT")
 
 
 def test_a_script_is_found_although_the_proxys_server_lags(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """That server catches up before it says that it lacks the script."""
-    client = front.connect()
-    front.kill(cluster.master)
+    client = harness.connect()
+    harness.kill(cluster.master)
     cluster.run(2)
-    assert front.current_server in cluster.followers
-    cluster.cut_off.add(front.current_server)
+    assert harness.current_server in cluster.followers
+    cluster.cut_off.add(harness.current_server)
     digest = cluster.connect(cluster.master).ask("SCRIPT", "LOAD", "return 7")
 
     client.send(("EVALSHA", digest, "0"))
@@ -415,12 +424,14 @@ def test_a_script_is_found_although_the_proxys_server_lags(
     assert client.read() == [7]
 
 
-def test_a_stopping_proxy_answers_requests_in_flight(cluster: Cluster, front: ProxyHarness) -> None:
-    """Even if that takes a failover."""
-    writer, waiter = front.connect("INCR n"), front.connect("BLPOP q 0")
-    fail_current_server(cluster, front)
+def test_a_stopping_proxy_answers_requests_in_flight(
+    cluster: Cluster, harness: ProxyHarness
+) -> None:
+    writer = harness.connect("INCR n")
+    waiter = harness.connect("BLPOP q 0")
+    fail_current_server(cluster, harness)
 
-    front.proxy.close_gracefully()
+    harness.proxy.close_gracefully()
     cluster.run(2)
 
     assert (writer.read(), waiter.read()) == ([1], [])
@@ -428,50 +439,49 @@ def test_a_stopping_proxy_answers_requests_in_flight(cluster: Cluster, front: Pr
 
 
 def test_the_proxy_temporarily_avoids_a_master_that_stopped_responding(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """A route that loses only long packets passes each new connection, and stalls it again."""
-    client = front.connect()
-    front.cannot_send.add(cluster.master)
+    """On a route that drops only large packets, each new connection succeeds and then stalls."""
+    client = harness.connect()
+    harness.cannot_send.add(cluster.master)
     client.ask("INCR", "n")
 
-    front.cannot_send.clear()
+    harness.cannot_send.clear()
     cluster.run(5)
-    interim_server = front.current_server
+    interim_server = harness.current_server
     cluster.run(6)
 
-    assert interim_server != cluster.master == front.current_server
+    assert interim_server != cluster.master == harness.current_server
 
 
 def test_the_proxy_returns_to_an_avoided_master_if_the_follower_is_cut_off(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """The pause is again under two seconds."""
-    client = front.connect()
-    front.cannot_send.add(cluster.master)
+    client = harness.connect()
+    harness.cannot_send.add(cluster.master)
     client.ask("INCR", "n")
-    front.cannot_send.clear()
-    began = cluster.reactor.seconds()
+    harness.cannot_send.clear()
+    started_at = cluster.reactor.seconds()
 
-    fail_current_server(cluster, front, "cut off")
+    fail_current_server(cluster, harness, "cut off")
 
     assert client.ask("INCR", "n") == 2
-    assert cluster.reactor.seconds() - began < 2
+    assert cluster.reactor.seconds() - started_at < 2
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("pop", ["BLPOP q 0", "BZPOPMIN z 0"])
 @pytest.mark.parametrize("fault", ["no majority", "answers lost", "client left"])
 def test_a_pop_that_times_out_loses_no_element(
-    cluster: Cluster, front: ProxyHarness, fault: str, pop: str
+    cluster: Cluster, harness: ProxyHarness, fault: str, pop: str
 ) -> None:
-    """Its client gets UNKNOWN or has left. The proxy goes on asking, and puts the element back."""
+    """The proxy retries until it learns the outcome, and then pushes the element back."""
     cluster.ask("RPUSH q job")
     cluster.ask("ZADD z 1 job")
-    client = front.connect(pop)
+    client = harness.connect(pop)
     cluster.run_until(lambda: cluster.servers[cluster.master].replica.queue)
     if fault == "answers lost":
-        front.cannot_send = {*"ABC"}
+        harness.cannot_send = {*"ABC"}
     else:
         cluster.cannot_receive = {cluster.master}
         cluster.run(0.01)
@@ -480,32 +490,34 @@ def test_a_pop_that_times_out_loses_no_element(
         client.half_close()
 
     cluster.run(4 * TIMEOUT_SECONDS)
-    front.cannot_send, cluster.cannot_receive = set(), set()
+    harness.cannot_send = set()
+    cluster.cannot_receive = set()
     cluster.run(15)
 
-    assert [reply[:8] for reply in client.read()] == ["-UNKNOWN"] * (fault != "client left")
+    expected_codes = [] if fault == "client left" else ["-UNKNOWN"]
+    assert [reply[:8] for reply in client.read()] == expected_codes
     assert pop.split(maxsplit=1)[0] in cluster.applied_commands()
     assert (cluster.ask("LRANGE q 0 -1"), cluster.ask("ZCARD z")) == (["job"], 1)
-    assert front.proxy.login_contexts[()].requests.sessions.is_idle
+    assert harness.proxy.login_contexts[()].requests.sessions.is_idle
 
 
 def test_an_element_is_pushed_back_once_even_if_the_push_times_out(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """The request keeps its id, so the proxy neither loses nor doubles the element."""
     cluster.ask("RPUSH q job")
-    client, upstream = front.connect("BLPOP q 0"), front.proxy.login_contexts[()].upstream
+    client = harness.connect("BLPOP q 0")
+    upstream = harness.proxy.login_contexts[()].upstream
     cluster.run_until(lambda: upstream.pending_request_count)
     cluster.run_until(lambda: cluster.servers[cluster.master].replica.queue)
     client.half_close()
     cluster.run_until(lambda: not upstream.pending_request_count)
     cluster.run_until(lambda: upstream.pending_request_count)
 
-    front.frozen = {*"ABC"}
+    harness.frozen = {*"ABC"}
     cluster.run(4 * TIMEOUT_SECONDS)
-    for connection in front.sockets:
+    for connection in harness.sockets:
         connection.undelivered = b""
-    front.unfreeze()
+    harness.unfreeze()
     cluster.run(15)
 
     assert cluster.ask("LRANGE q 0 -1") == ["job"]

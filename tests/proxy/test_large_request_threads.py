@@ -1,4 +1,13 @@
-"""By every way in, only threads look at all the words of a long request."""
+"""
+Tests that large requests and replies do not stall a server's event loop.
+
+Only worker threads may iterate over the arguments of a ``LargeRequest``, whether it arrives at the
+master, at a follower, or through a proxy.
+
+The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
+``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
+``ask`` sends a command and waits for its reply.
+"""
 
 from collections.abc import Callable, Iterator
 from threading import current_thread, main_thread
@@ -18,15 +27,17 @@ LARGE_VALUE = '",é' * 200_000
 
 
 @pytest.fixture(params=["master", "follower", "proxy"])
-def client(request: pytest.FixtureRequest, cluster: Cluster, front: ProxyHarness) -> Client:
-    """Return a client that comes by one of the ways."""
+def client(request: pytest.FixtureRequest, cluster: Cluster, harness: ProxyHarness) -> Client:
+    """Return a client of the master, of a follower, or of the proxy."""
     uids = {"master": cluster.master, "follower": cluster.followers[0]}
-    return cluster.connect(uids[request.param]) if request.param in uids else front.connect()
+    if request.param in uids:
+        return cluster.connect(uids[request.param])
+    return harness.connect()
 
 
 @pytest.fixture
 def only_in_threads(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Require a long request, through which no server's loop goes word by word."""
+    """Assert that the test iterates over a large request, but never in the main thread."""
     iteration_sites = set()
 
     def call_site() -> str:
@@ -44,9 +55,10 @@ def only_in_threads(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 @pytest.mark.slow
 @pytest.mark.usefixtures("only_in_threads")
 def test_a_long_transaction_reaches_waiters_and_watches(cluster: Cluster, client: Client) -> None:
-    """And subscribers. Each looks for its own keys or commands in it."""
-    first = "BLPOP list 0", "SUBSCRIBE news", "WATCH undone"
-    waiter, subscriber, watcher = (cluster.connect(cluster.master, one) for one in first)
+    """Blocked clients, subscribers and WATCH each search the request for their keys or commands."""
+    waiter = cluster.connect(cluster.master, "BLPOP list 0")
+    subscriber = cluster.connect(cluster.master, "SUBSCRIBE news")
+    watcher = cluster.connect(cluster.master, "WATCH undone")
     cluster.run()
     watcher.read()
     commands = [("RPUSH", "list", "x"), ("PUBLISH", "news", "y"), ("SET", "undone", "1")]
@@ -59,14 +71,13 @@ def test_a_long_transaction_reaches_waiters_and_watches(cluster: Cluster, client
     assert replies[-1] == [1, 1, *["OK"] * 9]
     assert (waiter.read(), subscriber.read()[-1]) == ([["list", "x"]], ["message", "news", "y"])
     assert watcher.ask_all(("MULTI",), ("INCR", "n"), ("EXEC",))[-1] is None
-    assert {one.replica.snapshot.value["k7"][0] for one in cluster.servers.values()} == {
-        LARGE_VALUE
-    }
+    stored = {server.replica.snapshot.value["k7"][0] for server in cluster.servers.values()}
+    assert stored == {LARGE_VALUE}
 
 
 @pytest.mark.usefixtures("only_in_threads")
 def test_the_scripts_of_a_long_transaction_keep_their_order(client: Client) -> None:
-    """Their request has a few of them in each word."""
+    """The request packs several script calls into each of its arguments."""
     script = "EVAL", "return {redis.call('INCR', 'n'), #ARGV[1]}", "0", LARGE_VALUE
 
     replies = client.ask_all(("MULTI",), *[script] * 6, ("INCR", "n"), ("EXEC",))
@@ -75,14 +86,14 @@ def test_the_scripts_of_a_long_transaction_keep_their_order(client: Client) -> N
 
 
 def test_replies_to_a_proxy_do_not_interleave_with_a_chunked_reply(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """That one is written in pieces, between which nothing else may come."""
-    front.connect().ask("SET", "k", LARGE_VALUE)
+    harness.connect().ask("SET", "k", LARGE_VALUE)
     large_read = "MGET missing" + " k" * 8
 
-    writer = front.connect("INCR n")
-    nested, flat = front.connect("MULTI", large_read, "LLEN k", "EXEC"), front.connect(large_read)
+    writer = harness.connect("INCR n")
+    nested = harness.connect("MULTI", large_read, "LLEN k", "EXEC")
+    flat = harness.connect(large_read)
     cluster.run(2)
 
     values, error = nested.read()[-1]
@@ -91,7 +102,7 @@ def test_replies_to_a_proxy_do_not_interleave_with_a_chunked_reply(
 
 
 def test_a_scripts_large_effects_share_their_link_with_no_later_write(cluster: Cluster) -> None:
-    """The master's reads then need no new look at their keys."""
+    """Reads at the master then need not scan the keys of the script's writes again."""
     script = "for at = 1, 4 do redis.call('SET', at, ('x'):rep(1000000)) end"
     cluster.connect(cluster.master).ask("SCRIPT", "LOAD", script)
     cluster.connect(cluster.master, "INCR first")
@@ -106,11 +117,11 @@ def test_a_scripts_large_effects_share_their_link_with_no_later_write(cluster: C
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("used_mib, takes_another", [(100, True), (1200, False)])
+@pytest.mark.parametrize("used_mib, admits_another", [(100, True), (1200, False)])
 def test_a_server_admits_another_large_request_only_if_it_has_free_memory(
-    cluster: Cluster, used_mib: int, takes_another: bool
+    cluster: Cluster, used_mib: int, admits_another: bool
 ) -> None:
-    """A server queues one of its own clients', and forwarded ones while it has memory to spare."""
+    """A server queues one large request from its own clients. Forwarded requests need memory."""
     uid = cluster.master
     master = cluster.servers[uid]
     master.requests.admission.headroom = Headroom(2**31, lambda _: used_mib * 2**20)
@@ -121,7 +132,5 @@ def test_a_server_admits_another_large_request_only_if_it_has_free_memory(
         cluster.connect(uid).send(("MULTI",), *[("SET", "k", LARGE_VALUE)] * 6, ("EXEC",))
     cluster.run()
 
-    assert (len(master.replica.queue), master.messenger.accepts_large_request(2**26)) == (
-        1,
-        takes_another,
-    )
+    assert len(master.replica.queue) == 1
+    assert master.messenger.accepts_large_request(2**26) == admits_another

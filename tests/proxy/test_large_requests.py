@@ -1,4 +1,11 @@
-"""By default, a value may have 16 MiB of any bytes, and a command very many arguments."""
+"""
+Tests of the size limits: by default 16 MiB per value, and very many arguments per command.
+
+The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
+``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
+``ask`` sends a command and waits for its reply. The mark ``uncounted`` turns off coverage
+measurement.
+"""
 
 from random import Random
 
@@ -18,7 +25,7 @@ ARGUMENT_COUNT = 100_000
 
 
 def with_raw_replies(client: Client) -> Client:
-    """Return *client*, whose replies are bytes."""
+    """Make *client* return its replies as bytes."""
     client.decode = lambda reply: reply
     return client
 
@@ -26,13 +33,10 @@ def with_raw_replies(client: Client) -> Client:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", PATTERNS)
 def test_a_value_may_have_16_mib_of_any_bytes(
-    cluster: Cluster, front: ProxyHarness, kind: str
+    cluster: Cluster, harness: ProxyHarness, kind: str
 ) -> None:
-    """One byte more is refused, and the error names the setting."""
-    value, client = (
-        PATTERNS[kind] * (LIMIT // len(PATTERNS[kind])),
-        with_raw_replies(front.connect()),
-    )
+    value = PATTERNS[kind] * (LIMIT // len(PATTERNS[kind]))
+    client = with_raw_replies(harness.connect())
 
     assert client.ask("SET", "k", value[:-4]) == b"OK"
     assert client.ask("APPEND", "k", value[-4:]) == LIMIT
@@ -45,8 +49,9 @@ def test_a_value_may_have_16_mib_of_any_bytes(
 
 @pytest.mark.slow
 def test_a_script_and_a_collection_take_a_large_value() -> None:
-    """What can be written can be read and taken. A member stays smaller: branches repeat it."""
-    value, client = PATTERNS["binary"] * 4096, with_raw_replies(Cluster(uids="A").connect())
+    """Set members have a lower limit, because the B-tree's branch pages repeat them."""
+    value = PATTERNS["binary"] * 4096
+    client = with_raw_replies(Cluster(uids="A").connect())
 
     assert client.ask("EVAL", "return redis.call('RPUSH', 'q', ARGV[1])", 0, value) == 1
     assert client.ask("HSET", "h", "f", value) == 1
@@ -61,8 +66,10 @@ def test_a_script_and_a_collection_take_a_large_value() -> None:
 
 @pytest.mark.slow
 def test_a_set_of_few_long_members_can_be_scanned() -> None:
-    """Reading it whole would be too much work for one command."""
-    client, cursor, found = with_raw_replies(Cluster(uids="A").connect()), b"0", []
+    """Reading the whole set would exceed the cost limit of one command."""
+    client = with_raw_replies(Cluster(uids="A").connect())
+    cursor = b"0"
+    found = []
     client.ask("SADD", "s", *(bytes([200 + number]) * 2**20 for number in range(16)))
 
     while cursor != b"0" or not found:
@@ -73,9 +80,9 @@ def test_a_set_of_few_long_members_can_be_scanned() -> None:
 
 
 @pytest.mark.slow
-def test_a_command_takes_very_many_arguments(cluster: Cluster, front: ProxyHarness) -> None:
-    """A thread measures it, so that the servers' loops need not."""
-    client, arguments = front.connect(), [*map(str, range(ARGUMENT_COUNT))]
+def test_a_command_takes_very_many_arguments(cluster: Cluster, harness: ProxyHarness) -> None:
+    client = harness.connect()
+    arguments = [*map(str, range(ARGUMENT_COUNT))]
 
     assert client.ask("MSET", *arguments) == "OK"
     assert type(cluster.links[cluster.master][-1].updates[0].command) is LargeRequest  # type: ignore[union-attr]
@@ -93,7 +100,7 @@ def test_a_command_takes_very_many_arguments(cluster: Cluster, front: ProxyHarne
 
 @pytest.mark.slow
 def test_version_7_keeps_its_lower_limits() -> None:
-    """Its other servers may run the older release, and must refuse the same commands."""
+    """At state machine version 7, peers may run an older release, and all must refuse alike."""
     client = Cluster(uids="A", version=7).connect()
 
     assert client.ask("SET", "k", "x" * 5 * 2**20) == "OK"
@@ -103,7 +110,6 @@ def test_version_7_keeps_its_lower_limits() -> None:
 
 @pytest.mark.slow
 def test_a_small_memory_lowers_the_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Such a request is skipped as it arrives, and the error says what would help."""
     monkeypatch.setattr(actions, "memory_limit_bytes", lambda: 96 * 2**20)
     client = Cluster(uids="A").connect()
 

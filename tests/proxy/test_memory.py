@@ -1,4 +1,15 @@
-"""Long replies, and slow or many clients, cost bounded memory, at the proxy and in the chain."""
+"""
+Tests that large replies, and slow or many clients, use bounded memory.
+
+To answer retries, the servers keep the results of a proxy's writes in replicated *sessions*. Large
+results share a byte budget, which these tests lower.
+
+The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
+``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
+``ask`` sends a command and waits for its reply. Towards the proxy, a killed (``dead``) server
+refuses connections, and a ``frozen`` server stops reading. ``login_contexts[()]`` is the proxy's
+state for clients without a password. The mark ``uncounted`` turns off coverage measurement.
+"""
 
 import gc
 from collections.abc import Iterator
@@ -38,13 +49,12 @@ def stored_proxy_sessions(cluster: Cluster) -> ProxySessions:
 
 
 def test_a_write_whose_reply_is_too_large_for_its_session_has_no_effect(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """The other commands of its pipeline go one by one."""
     cluster.ask("RPUSH q" + f" {ELEMENT}" * 4)
     pipeline = [("INCR", "n"), ("LPOP", "q", "3"), *[("LPOP", "q")] * 3, ("LLEN", "q")]
 
-    assert front.connect().ask_all(*pipeline) == [1, REFUSED, *[ELEMENT] * 3, 1]
+    assert harness.connect().ask_all(*pipeline) == [1, REFUSED, *[ELEMENT] * 3, 1]
 
 
 @pytest.mark.parametrize(
@@ -52,24 +62,22 @@ def test_a_write_whose_reply_is_too_large_for_its_session_has_no_effect(
     [["LPOP q 3"], ["MULTI", *["LPOP q"] * 3, "EXEC"], ["EVAL return(redis.call('LPOP','q',3)) 0"]],
 )
 def test_a_reply_too_long_for_a_snapshot_arrives_from_another_server(
-    cluster: Cluster, front: ProxyHarness, monkeypatch: pytest.MonkeyPatch, commands: list[str]
+    cluster: Cluster, harness: ProxyHarness, monkeypatch: pytest.MonkeyPatch, commands: list[str]
 ) -> None:
-    """Such replies take turns, and leave the budget to the others."""
+    """Only one such reply is kept at a time, and it does not count against the budget."""
     monkeypatch.setattr(proxy_sessions, "REPLY_CHARACTERS_MAX", 4 * RESULT_BUDGET_BYTES)
     cluster.ask("RPUSH q" + f" {ELEMENT}" * 7)
-    front.ask("SCRIPT LOAD return(redis.call('LPOP','q',3))")
-    front.cannot_send.add(front.current_server)
+    harness.ask("SCRIPT LOAD return(redis.call('LPOP','q',3))")
+    harness.cannot_send.add(harness.current_server)
     clients = []
     for _ in range(2):
-        clients.append(front.connect(*commands))
+        clients.append(harness.connect(*commands))
         cluster.run()
-    assert (cluster.ask("LLEN q"), stored_proxy_sessions(cluster).free_bytes()) == (
-        4,
-        RESULT_BUDGET_BYTES,
-    )
+    assert cluster.ask("LLEN q") == 4
+    assert stored_proxy_sessions(cluster).free_bytes() == RESULT_BUDGET_BYTES
     assert ELEMENT not in str(snapshot_to_wire(cluster.servers["A"].replica.snapshot).proxies)
 
-    front.kill(front.current_server)
+    harness.kill(harness.current_server)
     cluster.run(1)
 
     assert [client.read()[-1] for client in clients] == [[ELEMENT] * 3] * 2
@@ -77,11 +85,11 @@ def test_a_reply_too_long_for_a_snapshot_arrives_from_another_server(
 
 
 def test_no_script_sees_the_writes_of_a_refused_script(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """Although they were run for the same link."""
+    """All four scripts run for the same link."""
     script = "local n = redis.call('INCR', 'n'); return {n, string.rep('x', ARGV[1])}"
-    clients = {length: front.connect() for length in (5000, RESULT_BUDGET_BYTES, 0, 1)}
+    clients = {length: harness.connect() for length in (5000, RESULT_BUDGET_BYTES, 0, 1)}
 
     for length, client in clients.items():
         client.send(("EVAL", script, "0", str(length)))
@@ -93,27 +101,26 @@ def test_no_script_sees_the_writes_of_a_refused_script(
 
 
 def test_large_replies_wait_for_the_result_budget_and_release_it(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """No client sees that the budget was full."""
     cluster.ask("RPUSH q" + f" {ELEMENT}" * 9)
 
-    clients = [front.connect("LPOP q") for _ in range(8)]
+    clients = [harness.connect("LPOP q") for _ in range(8)]
     cluster.run(1)
 
     assert [client.read() for client in clients] == [[ELEMENT]] * 8
-    assert (cluster.ask("LLEN q"), stored_proxy_sessions(cluster).free_bytes()) == (
-        1,
-        RESULT_BUDGET_BYTES,
-    )
+    assert cluster.ask("LLEN q") == 1
+    assert stored_proxy_sessions(cluster).free_bytes() == RESULT_BUDGET_BYTES
 
 
-def test_reads_are_delayed_only_briefly_for_batching(cluster: Cluster, front: ProxyHarness) -> None:
-    """Behind reads that get no answer, those of several turns share the next request."""
-    front.cannot_send.add(front.current_server)
-    upstream = front.proxy.login_contexts[()].upstream
+def test_reads_are_delayed_only_briefly_for_batching(
+    cluster: Cluster, harness: ProxyHarness
+) -> None:
+    harness.cannot_send.add(harness.current_server)
+    upstream = harness.proxy.login_contexts[()].upstream
     for _ in range(3):
-        front.connect("GET a"), front.connect("GET b")
+        harness.connect("GET a")
+        harness.connect("GET b")
         cluster.run(0.0003)
     assert upstream.pending_request_count == 1
 
@@ -123,25 +130,26 @@ def test_reads_are_delayed_only_briefly_for_batching(cluster: Cluster, front: Pr
 
 
 def test_batched_reads_succeed_although_their_replies_exceed_the_budget(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """Whether one client has sent them, or many."""
     cluster.ask(f"SET a {ELEMENT}")
 
-    clients = [front.connect(*["GET a"] * count) for count in (1, 1, 1, 5)]
+    clients = [harness.connect(*["GET a"] * count) for count in (1, 1, 1, 5)]
     cluster.run()
 
     assert [reply for client in clients for reply in client.read()] == [ELEMENT] * 8
 
 
 def test_a_server_answers_pings_while_it_encodes_a_long_reply(
-    cluster: Cluster, front: ProxyHarness, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, harness: ProxyHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Or the proxy would leave it, and then each other server in the same way."""
+    """Otherwise the proxy would give up on this server, and then on each of the others."""
     cluster.ask(f"SET a {30 * ELEMENT}")
     cluster.run(1)
-    used, log = front.current_server, [*front.log]
-    until, encode_chunks = cluster.reactor.seconds() + 3, Answer.encode_chunks
+    original_server = harness.current_server
+    log = [*harness.log]
+    until = cluster.reactor.seconds() + 3
+    encode_chunks = Answer.encode_chunks
 
     def encode_slowly(answer: Answer) -> Iterator[bytes]:
         while cluster.reactor.seconds() < until:
@@ -150,19 +158,23 @@ def test_a_server_answers_pings_while_it_encodes_a_long_reply(
         yield from encode_chunks(answer)
 
     monkeypatch.setattr(Answer, "encode_chunks", encode_slowly)
-    reader = front.connect("GET a")
+    reader = harness.connect("GET a")
     cluster.run(4)
 
-    assert (reader.read(), front.current_server, front.log) == ([30 * ELEMENT], used, log)
+    assert (reader.read(), harness.current_server, harness.log) == (
+        [30 * ELEMENT],
+        original_server,
+        log,
+    )
 
 
 def test_a_bug_in_encoding_a_long_reply_fails_only_that_read(
     cluster: Cluster,
-    front: ProxyHarness,
+    harness: ProxyHarness,
     monkeypatch: pytest.MonkeyPatch,
     internal_errors: list[Exception],
 ) -> None:
-    """The server sends none of the reply, so the proxy's connection stays in step."""
+    """The server must send no part of the reply, or the proxy's connection would be out of sync."""
     cluster.ask(f"MSET a {30 * ELEMENT} b short")
     cluster.run(1)
 
@@ -171,7 +183,7 @@ def test_a_bug_in_encoding_a_long_reply_fails_only_that_read(
         raise ZeroDivisionError
 
     monkeypatch.setattr(Answer, "encode_chunks", broken)
-    reader = front.connect("GET a", "GET b")
+    reader = harness.connect("GET a", "GET b")
     cluster.run(1)
 
     assert reader.read() == [f"-{INTERNAL_ERROR.text}", "short"]
@@ -179,10 +191,12 @@ def test_a_bug_in_encoding_a_long_reply_fails_only_that_read(
     internal_errors.clear()
 
 
-def test_small_replies_overtake_large_reads(cluster: Cluster, front: ProxyHarness) -> None:
-    """Here each of them fills the server's buffer for 10 ms. Shorter ones pass too."""
+def test_small_replies_overtake_large_reads(cluster: Cluster, harness: ProxyHarness) -> None:
+    """Each large reply fills the server's send buffer for 10 ms."""
     cluster.ask(f"MSET a {30 * ELEMENT} b {7 * ELEMENT}")
-    upstream: Any = [one for one in front.sockets if one.uid == front.current_server][-1]
+    upstream: Any = [socket for socket in harness.sockets if socket.uid == harness.current_server][
+        -1
+    ]
 
     def write(data: bytes, write: Any = upstream.write) -> None:
         write(data)
@@ -191,25 +205,24 @@ def test_small_replies_overtake_large_reads(cluster: Cluster, front: ProxyHarnes
             cluster.reactor.callLater(0.01, upstream.connection.resumeProducing)
 
     upstream.write = write
-    readers = [front.connect("GET a") for _ in range(20)]
+    readers = [harness.connect("GET a") for _ in range(20)]
     cluster.run(0.02)
 
-    shorter = [front.connect("GET b") for _ in range(2)]
-    assert front.ask("INCR n") == 1
-    cluster.run_until(lambda: all(one.read() for one in shorter))
-    assert sum(len(one.read()) for one in readers) < 10
+    shorter = [harness.connect("GET b") for _ in range(2)]
+    assert harness.ask("INCR n") == 1
+    cluster.run_until(lambda: all(client.read() for client in shorter))
+    assert sum(len(client.read()) for client in readers) < 10
     cluster.run(0.5)
-    assert [one.read() for one in readers] == [[30 * ELEMENT]] * 20
+    assert [client.read() for client in readers] == [[30 * ELEMENT]] * 20
 
 
 def test_the_results_of_a_dead_proxy_expire(
-    cluster: Cluster, front: ProxyHarness, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, harness: ProxyHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Until then they are part of each snapshot."""
     monkeypatch.setattr(proxy_sessions, "EVICTABLE_AFTER_SECONDS", 2)
     cluster.ask("RPUSH q" + f" {ELEMENT}" * 3)
-    front.ask("LPOP q 2")
-    front.proxy.close()
+    harness.ask("LPOP q 2")
+    harness.proxy.close()
     cluster.run()
     snapshot = cluster.servers["A"].replica.snapshot
     assert snapshot_from_wire(snapshot_to_wire(snapshot)) == snapshot
@@ -225,18 +238,17 @@ def test_the_results_of_a_dead_proxy_expire(
 
 
 def test_a_request_whose_reply_was_evicted_is_not_executed_again(
-    cluster: Cluster, front: ProxyHarness, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, harness: ProxyHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its proxy was only cut off, and says that the commands were applied."""
     monkeypatch.setattr(proxy_sessions, "EVICTABLE_AFTER_SECONDS", 1)
     cluster.ask("RPUSH q" + f" {ELEMENT}" * 5)
-    front.cannot_send.update("ABC")
-    client = front.connect("LPOP q", "LPOP q")
+    harness.cannot_send.update("ABC")
+    client = harness.connect("LPOP q", "LPOP q")
     cluster.run()
 
     ProxyHarness(cluster).ask("LPOP q")
-    front.cannot_send.clear()
-    for connection in front.sockets:
+    harness.cannot_send.clear()
+    for connection in harness.sockets:
         connection.close()
     cluster.run(1)
 
@@ -249,15 +261,15 @@ def test_a_request_whose_reply_was_evicted_is_not_executed_again(
 def test_replies_survive_a_chunked_snapshot_and_a_restart(
     tmp_path: Path, storage: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One server has them from the snapshot, and the others from their links."""
+    """One server gets the replies from a snapshot, and the others by applying links."""
     monkeypatch.setattr("multipaxos.runtime.options.detect_storage_kind", lambda *_: storage)
     monkeypatch.setattr(ChunkedSnapshots, "part_characters", 1)
     with Cluster(tmp_path) as cluster:
         cluster.cut_off.add(cluster.followers[0])
         cluster.ask(f"MSET a {ELEMENT} b 1 c 2")
-        front = ProxyHarness(cluster)
-        front.ask("GETDEL a")
-        front.proxy.close()
+        harness = ProxyHarness(cluster)
+        harness.ask("GETDEL a")
+        harness.proxy.close()
         cluster.run(1)
         cluster.forget_links()
         cluster.cut_off.clear()
@@ -271,7 +283,6 @@ def test_replies_survive_a_chunked_snapshot_and_a_restart(
 
 
 def test_the_least_recently_used_session_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A session that is used again after its time has not been forgotten."""
     monkeypatch.setattr(proxy_sessions, "SESSIONS_MAX", 2)
     table = NO_SESSIONS
 
@@ -285,22 +296,15 @@ def test_the_least_recently_used_session_is_evicted(monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.uncounted
 def test_many_clients_share_few_sessions_and_leak_nothing(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """Neither at the proxy nor at the server."""
     commands = ("CLIENT SETNAME w", "MULTI", "INCR n", "EXEC")
-    clients = [front.connect(*commands, last) for last in ("BLPOP q 0", "SUBSCRIBE c") * 150]
+    clients = [harness.connect(*commands, last) for last in ("BLPOP q 0", "SUBSCRIBE c") * 150]
     port = cluster.servers[cluster.master].port
     cluster.run(0.3)
-    assert (
-        len(port.back_end.blocked_clients),
-        cluster.ask("PUBLISH c x"),
-        cluster.ask("GET n"),
-    ) == (
-        150,
-        150,
-        "300",
-    )
+    assert len(port.back_end.blocked_clients) == 150
+    assert cluster.ask("PUBLISH c x") == 150
+    assert cluster.ask("GET n") == "300"
 
     for client in clients:
         client.connection.connectionLost()
@@ -310,32 +314,32 @@ def test_many_clients_share_few_sessions_and_leak_nothing(
     assert not any(
         [port.back_end.blocked_clients, port.channels, *port.named_proxy_clients.values()]
     )
-    assert not front.proxy.login_contexts[()].upstream.calls
+    assert not harness.proxy.login_contexts[()].upstream.calls
 
 
 def test_after_a_failover_a_write_does_not_wait_for_all_blocked_clients_to_move(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """Otherwise thousands of them would stall each server in turn, and the proxy would leave it."""
-    waiters = [front.connect("BLPOP q 0") for _ in range(2 * BLOCKING_CALLS_PER_PING)]
+    """Otherwise thousands of blocked clients would stall each server until the proxy gave up."""
+    waiters = [harness.connect("BLPOP q 0") for _ in range(2 * BLOCKING_CALLS_PER_PING)]
     cluster.run()
 
-    front.kill(front.current_server)
-    front.cannot_send.update("ABC")
-    front.connect("INCR n")
+    harness.kill(harness.current_server)
+    harness.cannot_send.update("ABC")
+    harness.connect("INCR n")
     cluster.run()
 
-    moved = len(cluster.servers[front.current_server].back_end.blocked_clients)
+    moved = len(cluster.servers[harness.current_server].back_end.blocked_clients)
     assert (moved, cluster.ask("GET n")) == (len(waiters) / 2, "1")
 
 
 def test_a_subscriber_that_does_not_read_harms_no_other(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """It alone is disconnected."""
-    slow, quick = front.connect("SUBSCRIBE c"), front.connect("SUBSCRIBE c")
+    slow = harness.connect("SUBSCRIBE c")
+    quick = harness.connect("SUBSCRIBE c")
     cluster.run()
-    front.proxy.shared.memory_budget.bytes_max = 5 * len(ELEMENT)
+    harness.proxy.shared.memory_budget.bytes_max = 5 * len(ELEMENT)
 
     slow.connection.pauseProducing()
     for _ in range(8):
@@ -345,9 +349,9 @@ def test_a_subscriber_that_does_not_read_harms_no_other(
     assert (slow.transport.is_open(), len(quick.read())) == (False, 9)
 
 
-def test_an_answered_request_is_freed_without_the_garbage_collector(front: ProxyHarness) -> None:
-    """A proxy collects rarely, so it would keep thousands of values."""
-    client = front.connect()
+def test_an_answered_request_is_freed_without_the_garbage_collector(harness: ProxyHarness) -> None:
+    """A proxy rarely collects garbage, so reference cycles would retain thousands of values."""
+    client = harness.connect()
     client.ask("SET", "first", 1)
     gc.collect()
     gc.disable()

@@ -1,4 +1,10 @@
-"""WAIT, CLIENT INFO and subscriptions to keyspace notifications, at a proxy and at a server."""
+"""
+Tests of WAIT, CLIENT INFO and keyspace notifications, at a proxy and at a server.
+
+The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
+``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
+``ask`` sends a command and waits for its reply.
+"""
 
 from collections.abc import Callable
 
@@ -11,22 +17,21 @@ from redis._parsers.helpers import parse_client_info
 
 @pytest.fixture(params=["proxy", "server"])
 def connect(
-    request: pytest.FixtureRequest, cluster: Cluster, front: ProxyHarness
+    request: pytest.FixtureRequest, cluster: Cluster, harness: ProxyHarness
 ) -> Callable[[], Client]:
     """Return a function that connects to the proxy, or to a follower."""
-    is_proxy = request.param == "proxy"
-    return front.connect if is_proxy else lambda: cluster.connect(cluster.followers[0])
+    if request.param == "proxy":
+        return harness.connect
+    return lambda: cluster.connect(cluster.followers[0])
 
 
 def test_wait_counts_the_other_servers_of_a_quorum(connect: Callable[[], Client]) -> None:
-    """It never waits, even for more replicas than that, and without a timeout."""
     replies = connect().ask_all(("SET", "k", 1), ("WAIT", 1, 100), ("WAIT", 5, 0))
 
     assert replies == ["OK", 1, 1]
 
 
 def test_wait_checks_its_arguments_as_redis_does(connect: Callable[[], Client]) -> None:
-    """The errors are those of Redis 7."""
     assert connect().ask_all(("WAIT", "x", 0), ("WAIT", 1, "x"), ("WAIT", 1, -1)) == [
         "-ERR value is not an integer or out of range",
         "-ERR timeout is not an integer or out of range",
@@ -35,7 +40,7 @@ def test_wait_checks_its_arguments_as_redis_does(connect: Callable[[], Client]) 
 
 
 def test_redis_py_can_read_client_info(connect: Callable[[], Client]) -> None:
-    """It converts a fixed list of fields to numbers."""
+    """The parser of redis-py converts a fixed list of fields to numbers."""
     _, line = connect().ask_all(("CLIENT", "SETNAME", "ann"), ("CLIENT", "INFO"))
 
     info = parse_client_info(line)
@@ -43,13 +48,13 @@ def test_redis_py_can_read_client_info(connect: Callable[[], Client]) -> None:
     assert (info["name"], info["db"], info["omem"]) == ("ann", 0, 0)
 
 
-def test_a_subscription_to_notifications_is_counted_and_logged(front: ProxyHarness) -> None:
-    """It succeeds, so the log is the only place that says why nothing comes."""
-    front.connect().ask("SUBSCRIBE", "news")
-    assert not [line for line in front.log if "keyspace notifications" in line]
+def test_a_subscription_to_notifications_is_counted_and_logged(harness: ProxyHarness) -> None:
+    """The subscription succeeds, so only the log explains why no notifications arrive."""
+    harness.connect().ask("SUBSCRIBE", "news")
+    assert not [line for line in harness.log if "keyspace notifications" in line]
 
-    reply = front.connect().ask("PSUBSCRIBE", "__keyspace@0__:traefik*")
+    reply = harness.connect().ask("PSUBSCRIBE", "__keyspace@0__:traefik*")
 
     assert reply == ["psubscribe", "__keyspace@0__:traefik*", 1]
-    (line,) = [line for line in front.log if "keyspace notifications" in line]
+    (line,) = [line for line in harness.log if "keyspace notifications" in line]
     assert "will hear nothing" in line

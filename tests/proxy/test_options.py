@@ -1,4 +1,9 @@
-"""The command line and the log of ``multipaxos proxy``."""
+"""
+Tests of the command line and the log of ``multipaxos proxy``.
+
+The proxy accepts Redis clients at ``--listen``, and forwards their commands to the servers at
+``--via``.
+"""
 
 import logging
 from unittest.mock import Mock
@@ -12,39 +17,39 @@ from multipaxos.runtime.node.operator_log import LOGGER
 
 
 @pytest.fixture
-def started(monkeypatch: pytest.MonkeyPatch) -> Mock:
+def process_class(monkeypatch: pytest.MonkeyPatch) -> Mock:
     """Replace the proxy's process, so that no socket is opened."""
-    monkeypatch.setattr(process, "ProxyProcess", started := Mock(return_value=Mock(exit_code=0)))
-    return started
+    process_class = Mock(return_value=Mock(exit_code=0))
+    monkeypatch.setattr(process, "ProxyProcess", process_class)
+    return process_class
 
 
 @pytest.mark.parametrize(
-    "options, said",
+    "options, message",
     [("--via redis://127.0.0.1:1/3", "database"), ("--listen redis://127.0.0.1:1", "host:port")],
 )
 def test_a_database_in_via_and_a_url_in_listen_are_refused(
-    started: Mock, options: str, said: str
+    process_class: Mock, options: str, message: str
 ) -> None:
-    """Clients would write to database 0, and a URL is no path."""
+    """Otherwise clients would write to database 0, or the URL would be taken for a socket path."""
     result = CliRunner().invoke(proxy, options)
 
-    assert said in f"{result.output} {result.exception}"
-    assert not started.called
+    assert message in f"{result.output} {result.exception}"
+    assert not process_class.called
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0:1", "[::]:1"])
-def test_the_proxy_may_listen_on_a_wildcard_address(started: Mock, address: str) -> None:
-    """A container does not know its own."""
+def test_the_proxy_may_listen_on_a_wildcard_address(process_class: Mock, address: str) -> None:
+    """A container does not know its own address."""
     CliRunner().invoke(proxy, ["--listen", address, "--metrics", address], catch_exceptions=False)
 
-    (options,) = started.call_args.args
+    (options,) = process_class.call_args.args
     assert str(options.listen) == str(options.metrics) == address
 
 
 def test_a_clients_admin_command_is_not_attributed_to_the_proxy(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The client port's sentences may have a subject of their own."""
     monkeypatch.setattr(LOGGER, "log", log := Mock())
 
     process._Log().info_event("admin", "ann asks for FLUSHALL")  # noqa: SLF001 - needs no process

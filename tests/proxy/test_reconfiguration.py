@@ -1,4 +1,13 @@
-"""A proxy over months: new passwords and addresses, unusable files, and a recovered cluster."""
+"""
+Tests that a running proxy follows changes of passwords, addresses and the cluster's chain.
+
+Disaster recovery (``go_on_alone``) forces a new cluster from one server, with a successor chain. A
+``ChainRecord`` remembers in a file which chain is current.
+
+The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
+``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
+``ask`` sends a command and waits for its reply.
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -17,19 +26,19 @@ from multipaxos.proxy.metrics_and_health import ProxyMetricsAndHealth
 
 
 def make_reloader(
-    front: ProxyHarness,
+    harness: ProxyHarness,
     reread: Callable[[ConnectionSettings], ConnectionSettings] = lambda same: same,
 ) -> SettingsReloader:
-    """Return a watch on the files of *front*, which *reread* changes."""
+    """Return a settings reloader for the proxy. *reread* stands in for reading the files."""
     first = ConnectionSettings(
-        servers=front.proxy.shared.environment.servers, tls=None, own_credentials=()
+        servers=harness.proxy.shared.environment.servers, tls=None, own_credentials=()
     )
-    return SettingsReloader(first, lambda: reread(first), front.log)
+    return SettingsReloader(first, lambda: reread(first), harness.log)
 
 
-def gauges(front: ProxyHarness, reloader: SettingsReloader) -> dict[str, float]:
+def gauges(harness: ProxyHarness, reloader: SettingsReloader) -> dict[str, float]:
     """Return the proxy's metrics, without their common prefix."""
-    families = ProxyMetricsAndHealth(front.proxy, reloader).collect()
+    families = ProxyMetricsAndHealth(harness.proxy, reloader).collect()
     return {
         family.name.removeprefix("multipaxos_proxy_"): family.samples[0].value
         for family in families
@@ -37,26 +46,26 @@ def gauges(front: ProxyHarness, reloader: SettingsReloader) -> dict[str, float]:
 
 
 def test_a_new_login_and_new_addresses_need_no_restart(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """A client keeps its connection meanwhile."""
-    client, servers = front.connect(), front.proxy.shared.environment.servers
+    client = harness.connect()
+    servers = harness.proxy.shared.environment.servers
     assert client.ask("SET", "key", "value") == "OK"
     others = Servers([*servers.configured[:1], ("127.0.0.1", 1)])
     reloader = make_reloader(
-        front, lambda old: replace(old, own_credentials=("app", b"wrong"), servers=others)
+        harness, lambda old: replace(old, own_credentials=("app", b"wrong"), servers=others)
     )
 
-    reloader.reload(front.proxy)
+    reloader.reload(harness.proxy)
     cluster.run(2)
 
     assert servers.configured == others.configured
-    assert gauges(front, reloader)["login_refused"] == 1
+    assert gauges(harness, reloader)["login_refused"] == 1
     assert client.ask("GET", "key") == "value"
 
 
-def test_an_unusable_file_is_reported_only_if_the_error_persists(front: ProxyHarness) -> None:
-    """It may have been read while it was being copied."""
+def test_an_unusable_file_is_reported_only_if_the_error_persists(harness: ProxyHarness) -> None:
+    """The file may have been read while it was being copied."""
     errors = ["cut off", "", "empty", "empty", "empty", "", ""]
 
     def reread(old: ConnectionSettings) -> ConnectionSettings:
@@ -64,56 +73,58 @@ def test_an_unusable_file_is_reported_only_if_the_error_persists(front: ProxyHar
             raise ConfigError(error)
         return old
 
-    reloader, refused = make_reloader(front, reread), []
+    reloader = make_reloader(harness, reread)
+    refused = []
     while errors:
-        reloader.reload(front.proxy)
-        refused.append(gauges(front, reloader)["files_refused"])
+        reloader.reload(harness.proxy)
+        refused.append(gauges(harness, reloader)["files_refused"])
 
     assert refused == [0, 0, 0, 1, 1, 1, 0]
-    assert str(front.log).count("keeps what it has loaded before") == 1
+    assert str(harness.log).count("keeps what it has loaded before") == 1
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])
 def test_a_proxy_that_has_used_a_recovered_chain_never_returns_to_the_old_one(
     cluster: Cluster, tmp_path: Path, is_restarted: bool
 ) -> None:
-    """B and C serve the old chain, and are all that it can reach."""
+    """B and C still serve the old chain, and in the end the proxy can reach only them."""
 
     def start() -> ProxyHarness:
-        front = ProxyHarness(cluster)
-        servers = front.proxy.shared.environment.servers
+        harness = ProxyHarness(cluster)
+        servers = harness.proxy.shared.environment.servers
         servers.chain_record = ChainRecord(tmp_path / "cluster.toml", servers.configured)
-        return front
+        return harness
 
-    front, survivor = start(), cluster.servers["A"]
+    harness = start()
+    survivor = cluster.servers["A"]
     cluster.cut_off.add("A")
     survivor.replica.wall_microseconds = 10**15
     survivor.driver.run(survivor.replica.go_on_alone)
     cluster.run(3)
-    assert (front.ask("SET key new"), front.current_server) == ("OK", "A")
-    assert "which was restored or recovered from" in str(front.log)
+    assert (harness.ask("SET key new"), harness.current_server) == ("OK", "A")
+    assert "which was restored or recovered from" in str(harness.log)
 
     if is_restarted:
-        front.proxy.close()
-        front = start()
-    front.kill("A")
+        harness.proxy.close()
+        harness = start()
+    harness.kill("A")
 
-    assert str(front.ask("SET key lost")).startswith("-CLUSTERDOWN")
+    assert str(harness.ask("SET key lost")).startswith("-CLUSTERDOWN")
     assert cluster.ask("GET key", "B") is None
-    assert gauges(front, make_reloader(front))["abandoned_servers"] == 2
-    assert "which was given up" in str(front.log)
-    assert "restart" not in str(front.log)
+    assert gauges(harness, make_reloader(harness))["abandoned_servers"] == 2
+    assert "which was given up" in str(harness.log)
+    assert "restart" not in str(harness.log)
 
 
 def test_a_proxy_leaves_the_old_chain_when_the_operator_names_the_new_one(
-    cluster: Cluster, front: ProxyHarness, tmp_path: Path
+    cluster: Cluster, harness: ProxyHarness, tmp_path: Path
 ) -> None:
-    """It need not reach the successor for that."""
-    config, old = tmp_path / "cluster.toml", cluster.servers["A"].replica.chain_id
-    front.proxy.shared.environment.servers.chain_record = ChainRecord(config, [])
+    config = tmp_path / "cluster.toml"
+    old = cluster.servers["A"].replica.chain_id
+    harness.proxy.shared.environment.servers.chain_record = ChainRecord(config, [])
 
     chain_file_path(config).write_text(encode_successor(SuccessorChain("new", old, 10**15)))
-    make_reloader(front).reload(front.proxy)
+    make_reloader(harness).reload(harness.proxy)
     cluster.run(1)
 
-    assert "given up" in str(front.proxy.why_not_ready())
+    assert "given up" in str(harness.proxy.why_not_ready())

@@ -1,4 +1,10 @@
-"""INFO, SLOWLOG and the log of refusals, at a server and through a proxy."""
+"""
+Tests of INFO, SLOWLOG and the logging of refused commands, at a server and through a proxy.
+
+The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
+``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
+``ask`` sends a command and waits for its reply.
+"""
 
 from collections.abc import Callable
 from typing import NamedTuple
@@ -23,21 +29,21 @@ class Endpoint(NamedTuple):
     log: RecordingLog
 
     def refusals(self) -> list[str]:
-        """Return the lines on refused commands."""
+        """Return the log lines about refused commands."""
         return [line for line in self.log if line.startswith("refused")]
 
 
 @pytest.fixture(params=["server", "proxy"])
-def place(request: pytest.FixtureRequest, cluster: Cluster) -> Endpoint:
+def endpoint(request: pytest.FixtureRequest, cluster: Cluster) -> Endpoint:
     """Return the master, or a proxy."""
     if request.param == "proxy":
-        front: ProxyHarness = request.getfixturevalue("front")
-        return Endpoint(front.connect, front.log)
+        harness: ProxyHarness = request.getfixturevalue("harness")
+        return Endpoint(harness.connect, harness.log)
     return master_endpoint(cluster)
 
 
 def master_endpoint(cluster: Cluster) -> Endpoint:
-    """Return the master, whose alerts are kept."""
+    """Return the master's endpoint, and start recording its warnings."""
     log = RecordingLog()
     vars(cluster.servers[cluster.master].log).update(warning_event=log.warning_event)
     return Endpoint(lambda: cluster.connect(cluster.master), log)
@@ -59,9 +65,8 @@ def command_stats(client: Client) -> dict[str, tuple[int, ...]]:
     return stats
 
 
-def test_each_command_is_counted_once_on_every_request_path(place: Endpoint) -> None:
-    """Subcommands have Redis' names, and errors are counted by their first word."""
-    client = place.connect()
+def test_each_command_is_counted_once_on_every_request_path(endpoint: Endpoint) -> None:
+    client = endpoint.connect()
     client.ask("set", "k", "v")
     client.ask_all(
         ("GET", "k"), ("LPUSH", "k", "x"), ("GET", "k", "l"), ("SING",), ("client", "id")
@@ -88,20 +93,21 @@ def test_each_command_is_counted_once_on_every_request_path(place: Endpoint) -> 
 
 
 def test_a_proxy_counts_its_own_clients_and_keeps_its_run_id(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """Nchan refuses to work if two connections see different ids."""
+    """Nchan, an nginx module, refuses to work if two connections see different run ids."""
     cluster.ask("SET other client")
-    client, _ = front.connect(), front.connect("SUBSCRIBE news")
+    client = harness.connect()
+    harness.connect("SUBSCRIBE news")
     client.ask("INCR", "n")
     run_id = info_section(client, "server")["run_id"]
 
     assert command_stats(cluster.connect(cluster.master))["incr"] == (1, 0, 0)
-    front.kill(front.current_server)
+    harness.kill(harness.current_server)
     cluster.run(1)
 
     assert len(run_id) == 40
-    assert info_section(front.connect(), "server")["run_id"] == run_id
+    assert info_section(harness.connect(), "server")["run_id"] == run_id
     assert info_section(cluster.connect(), "server")["run_id"] != run_id
     assert info_section(client, "clients")["connected_clients"] == "3"
     assert info_section(client, "stats")["pubsub_channels"] == "1"
@@ -109,9 +115,8 @@ def test_a_proxy_counts_its_own_clients_and_keeps_its_run_id(
 
 
 @pytest.mark.slow
-def test_refusals_are_logged_with_the_command_and_the_user(place: Endpoint) -> None:
-    """The log shows no argument, and no other kind of error."""
-    client = place.connect()
+def test_refusals_are_logged_with_the_command_and_the_user(endpoint: Endpoint) -> None:
+    client = endpoint.connect()
 
     client.ask_all(("FCALL", "secret"), ("CLIENT", "TRACKING", "on"), ("HGET",))
     client.ask("CLIENT", "MAINT_NOTIFICATIONS", "ON")
@@ -120,7 +125,7 @@ def test_refusals_are_logged_with_the_command_and_the_user(place: Endpoint) -> N
     client.ask("SETRANGE", "secret", 16 * 2**20, "x")
     client.eval("return redis.call('dump', 'secret')")
 
-    lines = place.refusals()
+    lines = endpoint.refusals()
     names = [line.split("refused ")[-1].partition(" of user default at ")[0] for line in lines]
     assert names == ["FCALL", "CLIENT TRACKING", "SET", "GET", "SETRANGE", "DUMP"]
     assert ["limits.value_bytes_max" in line for line in lines[2:5]] == [True, False, True]
@@ -130,34 +135,31 @@ def test_refusals_are_logged_with_the_command_and_the_user(place: Endpoint) -> N
 
 
 def test_a_pipeline_that_is_split_is_not_counted_as_refused(
-    cluster: Cluster, front: ProxyHarness
+    cluster: Cluster, harness: ProxyHarness
 ) -> None:
-    """It is too costly as a whole, and the proxy sends its commands again in smaller groups."""
-    master, client = master_endpoint(cluster), front.connect()
+    """The pipeline exceeds the cost limit, so the proxy resends its commands in smaller batches."""
+    master = master_endpoint(cluster)
+    client = harness.connect()
     client.ask("SETBIT", "bits", 8_000_000, 1)
 
     replies = client.ask_all(*[("SETBIT", "bits", 8_000_000, 1)] * 100)
 
     assert replies == [1] * 100
-    assert (master.refusals(), info_section(master.connect(), "stats")["refused_for_limits"]) == (
-        [],
-        "0",
-    )
+    assert master.refusals() == []
+    assert info_section(master.connect(), "stats")["refused_for_limits"] == "0"
 
 
 def test_an_unknown_command_that_a_script_ignores_is_logged(cluster: Cluster) -> None:
-    """Its client never hears of it, so the server that runs the script logs it."""
+    """The client never sees the error, so the server that runs the script logs it."""
     master = master_endpoint(cluster)
 
     assert cluster.connect(cluster.followers[0]).eval("redis.pcall('dump', 'k') return 1") == 1
 
-    assert ["DUMP of user default: unknown command in a script" in line for line in master.log] == [
-        True
-    ]
+    expected = "DUMP of user default: unknown command in a script"
+    assert [expected in line for line in master.log] == [True]
 
 
 def test_the_log_of_refusals_is_bounded_and_loses_no_count(cluster: Cluster) -> None:
-    """A command that is refused all the time does not hide another."""
     master = master_endpoint(cluster)
     client = master.connect()
 
@@ -171,9 +173,9 @@ def test_the_log_of_refusals_is_bounded_and_loses_no_count(cluster: Cluster) -> 
     assert f"({101 - SUBJECTS_MAX} more of various kinds" in others
 
 
-def test_slow_commands_are_kept_newest_first(cluster: Cluster, place: Endpoint) -> None:
+def test_slow_commands_are_kept_newest_first(cluster: Cluster, endpoint: Endpoint) -> None:
     """Long commands are shortened as in Redis, and a blocking command's wait does not count."""
-    client = place.connect()
+    client = endpoint.connect()
     client.ask_all(("CLIENT", "SETNAME", "app"), ("SET", "quick", "1"), ("BLPOP", "none", "0.2"))
     cluster.hop_seconds = 0.04
     client.ask("SET", "k", b"\xff" * 200)
@@ -202,8 +204,9 @@ def test_slow_commands_are_kept_newest_first(cluster: Cluster, place: Endpoint) 
 
 @pytest.mark.parametrize("prefix, is_shown", [("a", True), ("b", False)])
 def test_the_slow_log_shows_only_what_its_reader_may_read(prefix: str, is_shown: bool) -> None:
-    """To administer is not the right to read."""
-    log, writer = SlowLog(), Rights("app", read=("a",), write=("a",))
+    """Admin permission does not imply read permission."""
+    log = SlowLog()
+    writer = Rights("app", read=("a",), write=("a",))
     log.add(ConnectionState(login=Login("app", writer)), [b"SET", b"a", b"secret"], 1.0)
 
     def shown_to(rights: Rights) -> bytes:

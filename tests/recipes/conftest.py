@@ -1,4 +1,4 @@
-"""What the tests of the recipes share."""
+"""The fixture for testing recipes: client-side locks, elections, queues and the like."""
 
 from collections.abc import Iterator
 
@@ -7,9 +7,9 @@ from tests.recipes.simulation import RecipeSimulation
 
 
 @pytest.fixture
-def stage() -> Iterator[RecipeSimulation]:
-    """Yield a simulated cluster."""
-    stage = RecipeSimulation()
-    yield stage
-    for program in stage.programs:
+def simulation() -> Iterator[RecipeSimulation]:
+    """Yield a simulated cluster, and kill its simulated client processes afterwards."""
+    simulation = RecipeSimulation()
+    yield simulation
+    for program in simulation.programs:
         program.die()

@@ -1,4 +1,8 @@
-"""Three simulated servers, and programs that a test scripts one call at a time."""
+"""
+A simulated cluster for testing recipes: client-side locks, elections, queues and the like.
+
+A *program* is a simulated client process, which a recipe accepts in place of a connected client.
+"""
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -16,21 +20,21 @@ from multipaxos.machines import find_machine
 
 @dataclass
 class BackgroundCall:
-    """A call in a task of its own; its *result*, once it has *returned at* a true time."""
+    """A call that runs in its own task. *returned_at* is a virtual time, initially None."""
 
     result: Any = None
     returned_at: float | None = None
 
 
 class RecipeSimulation:
-    """A calm cluster in virtual time, and its *programs*."""
+    """Three key-value servers in virtual time, and their client programs."""
 
     def __init__(self) -> None:
         """Start the servers, and wait for their master."""
         self.cluster = SimulatedCluster(
             strategies=strategy_names(master=True),
-            founded=True,
-            weather=NONE,
+            founded=True,  # The cluster is already bootstrapped.
+            weather=NONE,  # The network has no faults.
             traced=False,
             machine=find_machine("dictionary"),
         )
@@ -43,7 +47,7 @@ class RecipeSimulation:
 
     @property
     def now(self) -> float:
-        """The true time."""
+        """The current virtual time, in seconds."""
         return self.cluster.time.now
 
     def program(self) -> ClientProgram:
@@ -70,7 +74,7 @@ class RecipeSimulation:
         return self.wait_for_result(self.start(program, work))
 
     def wait_for_result(self, call: BackgroundCall) -> Any:
-        """Return the result of *call*, once there is one."""
+        """Run the simulation until *call* returns, and return its result."""
         assert self.cluster.run_until(lambda: call.returned_at is not None, limit_seconds=300)
         return call.result
 
@@ -81,7 +85,7 @@ class RecipeSimulation:
         )
 
     def wait(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance the virtual time."""
         self.cluster.run_for(seconds)
 
     @contextmanager

@@ -1,4 +1,10 @@
-"""Many tasks that take separate locks share their requests, and hold up no renewal."""
+"""
+Tests that the client batches the lock requests of many tasks, without delaying renewals.
+
+``run_with_cluster`` calls a coroutine function with a fake cluster and an asyncio client. A fake
+server's ``proposals()`` are the write requests that it has received, and the scripted reply
+``HANG`` leaves a request unanswered.
+"""
 
 import asyncio
 from typing import Any
@@ -12,7 +18,6 @@ from multipaxos.recipes.execution.calls import CONCURRENT_CALLS_MAX
 
 
 def test_an_uncontended_lock_takes_two_commands_that_are_batched_across_tasks() -> None:
-    """That holds for a new lock object too."""
 
     async def main(cluster: SocketCluster, store: Any) -> None:
         async def lock_and_unlock(number: int) -> None:
@@ -20,10 +25,8 @@ def test_an_uncontended_lock_takes_two_commands_that_are_batched_across_tasks() 
                 pass
 
         await lock_and_unlock(0)
-        assert [proposal[3] for proposal in cluster.servers[A].proposals()] == [
-            "ACQUIRE",
-            "RELEASE",
-        ]
+        command_names = [proposal[3] for proposal in cluster.servers[A].proposals()]
+        assert command_names == ["ACQUIRE", "RELEASE"]
 
         await asyncio.gather(*map(lock_and_unlock, range(CONCURRENT_CALLS_MAX)))
 
@@ -35,10 +38,11 @@ def test_an_uncontended_lock_takes_two_commands_that_are_batched_across_tasks() 
 
 @pytest.mark.slow
 def test_a_renewal_overtakes_a_thousand_hung_calls() -> None:
-    """Each of those that are let through needs a connection, since it has its own timeout."""
+    """Each admitted call needs its own connection, because it has its own timeout."""
 
     async def main(cluster: SocketCluster, store: Any) -> None:
-        server, held_lock = cluster.servers[A], AsyncLock(store, key="held", lease_seconds=1000)
+        server = cluster.servers[A]
+        held_lock = AsyncLock(store, key="held", lease_seconds=1000)
         await held_lock.acquire()
         server.scripted_replies += [HANG] * CONCURRENT_CALLS_MAX
         locks = [AsyncLock(store, key=str(number)) for number in range(1000)]

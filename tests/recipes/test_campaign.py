@@ -1,4 +1,9 @@
-"""Random runs of the recipes: they keep their promises, and the checker finds each mistake."""
+"""
+Tests of ``multipaxos simulate --recipes``, which checks recipes under random faults.
+
+Recipes are client-side locks, elections, queues and the like. ``run_seed`` takes a seed and the
+name of a bug to inject, or None. ``RECIPE_BUGS`` describes each of these bugs.
+"""
 
 import pytest
 from click.testing import CliRunner
@@ -21,13 +26,13 @@ FIRST_SEEDS = {
     "poll-without-renewal": 2,
     "read-covers-its-link": 23,
 }
-"""Where the search for a mistake begins, if not at 0. This only saves time."""
+"""The first seed to try for each bug, by the bug's name; otherwise 0. This only saves time."""
 RUNS_MAX = 100
 
 
 @pytest.mark.parametrize("seed", [9, 15, 87])
 def test_the_guarantees_hold_across_restores_and_recoveries(seed: int) -> None:
-    """The runs have a full store, an election, locks and crowds."""
+    """These seeds cover a full store, an election, locks, and heavy contention."""
     report = run_seed((seed, None))
 
     assert report.violation is None
@@ -36,13 +41,12 @@ def test_the_guarantees_hold_across_restores_and_recoveries(seed: int) -> None:
 
 
 def test_the_store_has_free_space_again_before_fairness_is_checked() -> None:
-    """In this run, the last filling is still under way when the faults end."""
+    """With this seed, a write that fills the store is still in flight when the faults end."""
     assert run_seed((46291, None)).violation is None
 
 
 @pytest.mark.parametrize("name", RECIPE_BUGS)
 def test_the_checker_finds_each_injected_bug(name: str) -> None:
-    """It names the promise that the mistake breaks."""
     first_seed = FIRST_SEEDS.get(name, 0)
 
     violations = (
@@ -53,7 +57,6 @@ def test_the_checker_finds_each_injected_bug(name: str) -> None:
 
 
 def test_the_command_says_how_to_repeat_a_failed_run() -> None:
-    """It exits with code 1."""
     arguments = f"--recipes --seed 0 --runs {RUNS_MAX} --jobs 1 --bug invented-answer"
 
     result = CliRunner().invoke(simulate, arguments.split())
@@ -63,14 +66,13 @@ def test_the_command_says_how_to_repeat_a_failed_run() -> None:
 
 
 @pytest.mark.parametrize(
-    "words, complaint",
+    "options, message",
     [
         ("--servers 5", "--servers does not go with --recipes"),
         ("--bug x", "They have waiters-lease"),
     ],
 )
-def test_the_command_refuses_what_it_would_ignore(words: str, complaint: str) -> None:
-    """The sentence names the option."""
-    result = CliRunner().invoke(simulate, ["--recipes", *words.split()])
+def test_the_command_refuses_what_it_would_ignore(options: str, message: str) -> None:
+    result = CliRunner().invoke(simulate, ["--recipes", *options.split()])
 
-    assert complaint in result.output + str(result.exception)
+    assert message in result.output + str(result.exception)

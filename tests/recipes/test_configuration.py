@@ -1,4 +1,10 @@
-"""What a Configuration shows of the values that others have stored."""
+"""
+Tests of ``Configuration``, a local cache of the keys under a prefix that follows changes.
+
+``store`` is a blocking client (class ``Value``) of a fake server. ``ReplicatedDict`` is a mapping
+that stores its values there as JSON. ``simulation`` is a cluster in virtual time, and a *program*
+is a simulated client process.
+"""
 
 from dataclasses import dataclass
 from queue import SimpleQueue
@@ -14,7 +20,6 @@ __all__ = ["store"]
 
 
 def test_json_mode_reads_what_a_replicated_dict_has_stored(store: Value) -> None:
-    """A key that holds no JSON spoils only itself."""
     flags = ReplicatedDict(store, "flags/")
     flags["dark"] = False
     changes: SimpleQueue[Any] = SimpleQueue()
@@ -36,7 +41,6 @@ def test_json_mode_reads_what_a_replicated_dict_has_stored(store: Value) -> None
 def test_string_mode_warns_once_about_the_string_false(
     store: Value, caplog: pytest.LogCaptureFixture, json: bool | None, warnings: int
 ) -> None:
-    """Once, and not if texts were asked for."""
     ReplicatedDict(store, "flags/")["dark"] = False
 
     with Configuration(store, prefix="flags/", json=json) as config:
@@ -47,14 +51,13 @@ def test_string_mode_warns_once_about_the_string_false(
 
 @dataclass
 class Plan:
-    """A value of a typed view."""
+    """A sample value type: a subscription plan."""
 
     price: int
     features: list[str]
 
 
 def test_a_typed_configuration_gives_each_reader_its_own_object(store: Value) -> None:
-    """So does *on_change*. A value that does not fit spoils only itself."""
     plans = ReplicatedDict(store, "plans/", type=Plan)
     plans["free"] = Plan(0, [])
     changes: SimpleQueue[Any] = SimpleQueue()
@@ -75,7 +78,6 @@ def test_a_typed_configuration_gives_each_reader_its_own_object(store: Value) ->
 
 
 def test_an_object_from_a_typed_configuration_keeps_its_unknown_fields(store):
-    """It does not get those of the object that it replaces."""
     untyped = ReplicatedDict(store, "plans/")
     untyped.update({name: {"price": 1, "features": [], "name": name} for name in "ab"})
 
@@ -86,14 +88,15 @@ def test_an_object_from_a_typed_configuration_keeps_its_unknown_fields(store):
 
 
 def test_type_cannot_be_combined_with_json_false(store: Value) -> None:
-    """The two options contradict each other."""
     with pytest.raises(ValueError, match="leave out json=False"):
         Configuration(store, "plans/", type=Plan, json=False)
 
 
-def test_refresh_shows_all_acknowledged_writes(stage):
-    """The changes that its watch brings late do not take the view back."""
-    program, changes, is_delayed = stage.program(), [], [True]
+def test_refresh_shows_all_acknowledged_writes(simulation):
+    """Changes that the watch delivers late must not roll the cache back."""
+    program = simulation.program()
+    changes = []
+    is_delayed = [True]
     config = AsyncConfiguration(program, "flags/", on_change=lambda *change: changes.append(change))
     next_change = program.next_change
 
@@ -103,22 +106,22 @@ def test_refresh_shows_all_acknowledged_writes(stage):
         return await next_change(*arguments)
 
     program.next_change = late_change
-    stage.run(program, config.__aenter__)
+    simulation.run(program, config.__aenter__)
     for command in ("SET flags/gone 1", "SET flags/a 1", "DEL flags/gone", "SET flags/a 2"):
-        stage.call(*command.split())
+        simulation.call(*command.split())
     assert not config
 
-    stage.run(program, config.refresh)
+    simulation.run(program, config.refresh)
     assert config.copy() == {"a": "2"}
     is_delayed.clear()
-    stage.call("SET", "flags/a", "3")
-    stage.wait(1)
+    simulation.call("SET", "flags/a", "3")
+    simulation.wait(1)
 
     assert changes == [("a", "2"), ("a", "3")]
 
 
 def test_a_change_neither_copies_the_cache_nor_breaks_iteration(store):
-    """A copy for each change would make a large view lag."""
+    """Copying on each change would make a large cache lag."""
     store.set_many({"c/a": "1", "c/b": "2"})
     changes = SimpleQueue()
 

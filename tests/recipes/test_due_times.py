@@ -1,4 +1,4 @@
-"""Zones and expressions as people bring them."""
+"""Tests of ``DueTimes``, which computes when a cron expression fires in a given time zone."""
 
 from datetime import UTC, datetime
 
@@ -12,7 +12,7 @@ NEW_YEAR_MS = int(1000 * datetime(2023, 1, 1, tzinfo=UTC).timestamp())
 
 
 def first_due_times(cron, zone, count):
-    """Return the first due times of a year."""
+    """Return the first *count* due times of 2023, in Unix milliseconds."""
     times = DueTimes(cron, None, zone)
     due_times_ms = [NEW_YEAR_MS]
     for _ in range(count):
@@ -43,5 +43,5 @@ def test_the_zones_of_other_libraries_give_the_times_of_zoneinfo(library, name, 
     ],
 )
 def test_nicknames_mean_what_they_do_in_cron(cron, hours):
-    """The year began on a Sunday."""
+    """The year 2023 began on a Sunday."""
     assert first_due_times(cron, None, 1) == [NEW_YEAR_MS + hours * 3_600_000]

@@ -1,4 +1,12 @@
-"""A job on the leader: ``start`` and ``stop`` of an election."""
+"""
+Tests of ``Election.start`` and ``stop``, which run a job whenever this process is the leader.
+
+``simulation`` is a cluster in virtual time. Its ``call`` executes a Redis command, and its
+``outage`` pauses a majority of the servers. A *program* is a simulated client process.
+
+``store`` is a blocking client (class ``Value``) of a fake server, and ``run_in_child`` calls a
+function in a forked process. Waiting candidates queue under the key ``job#line``.
+"""
 # ruff: noqa: SLF001 - the simulator has neither threads nor asyncio, so it gets the shared coroutine
 
 import asyncio
@@ -23,37 +31,40 @@ pytestmark = FORK_MARKS
 
 
 class Candidate:
-    """A simulated program whose job notes its terms, and takes *seconds* to stop."""
+    """A simulated program whose job records its terms, and takes *seconds* to stop."""
 
-    def __init__(self, stage: RecipeSimulation, seconds: float = 0) -> None:
+    def __init__(self, simulation: RecipeSimulation, seconds: float = 0) -> None:
         self.terms: list[tuple[int, float, float]] = []
         """Each term, with the times at which its job began and returned."""
         self.is_working = False
-        program = stage.program()
+        program = simulation.program()
         self.election = AsyncElection(program, key="job", lease_seconds=4)
 
         async def job(term: int, stopping: Any) -> None:
-            started_at, self.is_working = stage.now, True
+            started_at = simulation.now
+            self.is_working = True
             await program.wait_for(stopping, LONG_SECONDS)
             await program.wait_for(program.new_event(), seconds)
-            self.terms.append((term, started_at, stage.now))
+            self.terms.append((term, started_at, simulation.now))
             self.is_working = False
 
-        self.election._start_campaign_loop(job, lambda work: stage.start(program, lambda: work))
+        self.election._start_campaign_loop(
+            job, lambda work: simulation.start(program, lambda: work)
+        )
 
 
 def test_a_job_is_told_to_stop_before_its_lease_ends_and_runs_again_later(
-    stage: RecipeSimulation,
+    simulation: RecipeSimulation,
 ) -> None:
-    """The campaign outlasts an outage that is far longer than any timeout."""
-    candidate = Candidate(stage)
-    stage.wait(10)
+    """The outage is far longer than any timeout."""
+    candidate = Candidate(simulation)
+    simulation.wait(10)
     assert (candidate.is_working, candidate.terms) == (True, [])
 
-    started_at = stage.now
-    with stage.outage():
-        stage.wait(60)
-    stage.wait(10)
+    started_at = simulation.now
+    with simulation.outage():
+        simulation.wait(60)
+    simulation.wait(10)
 
     ((term, _, ended_at),) = candidate.terms
     assert ended_at < started_at + 4 * 3 / 4
@@ -61,32 +72,30 @@ def test_a_job_is_told_to_stop_before_its_lease_ends_and_runs_again_later(
     assert (candidate.election.term or 0) > term
 
 
-def test_stop_resigns_only_after_the_job_has_returned(stage: RecipeSimulation) -> None:
-    """The lease is renewed meanwhile, and the next leader then need not wait for it to end."""
-    first = Candidate(stage, seconds=20)
-    stage.wait(1)
-    second = Candidate(stage)
-    stage.wait(1)
+def test_stop_resigns_only_after_the_job_has_returned(simulation: RecipeSimulation) -> None:
+    first = Candidate(simulation, seconds=20)
+    simulation.wait(1)
+    second = Candidate(simulation)
+    simulation.wait(1)
 
     call = first.election._stop_campaign_loop()
-    stage.wait(19)
+    simulation.wait(19)
     assert (first.is_working, second.is_working) == (True, False)
 
-    stage.wait(1.5)
+    simulation.wait(1.5)
     assert (first.is_working, second.is_working) == (False, True)
     assert call.returned_at is not None
 
 
-def test_a_process_that_lost_its_term_waits_for_its_own_job(stage: RecipeSimulation) -> None:
-    """It never runs two jobs at once."""
-    slow = Candidate(stage, seconds=30)
-    stage.wait(1)
+def test_a_process_that_lost_its_term_waits_for_its_own_job(simulation: RecipeSimulation) -> None:
+    slow = Candidate(simulation, seconds=30)
+    simulation.wait(1)
 
-    stage.call("DEL", "job/leader")
-    stage.wait(25)
-    assert stage.call("GET", "job/leader") is None
+    simulation.call("DEL", "job/leader")
+    simulation.wait(25)
+    assert simulation.call("GET", "job/leader") is None
 
-    stage.wait(10)
+    simulation.wait(10)
     assert (len(slow.terms), slow.is_working) == (1, True)
 
 
@@ -95,7 +104,8 @@ def leader(store: Value, monkeypatch: pytest.MonkeyPatch) -> Iterator[Election]:
     """Yield an election that does not pause between its terms."""
     monkeypatch.setattr(election, "CAMPAIGN_PAUSE_SECONDS", 0)
     before = set(threading.enumerate())
-    yield (candidate := Election(store, key="job", name="ann", lease_seconds=LONG_SECONDS))
+    candidate = Election(store, key="job", name="ann", lease_seconds=LONG_SECONDS)
+    yield candidate
     candidate.stop()
     candidate.resign()
     join_recipe_threads(before)
@@ -105,7 +115,6 @@ def leader(store: Value, monkeypatch: pytest.MonkeyPatch) -> Iterator[Election]:
 def test_a_job_that_ends_runs_again_in_a_new_term(
     leader: Election, caplog: pytest.LogCaptureFixture, error: type[BaseException] | None
 ) -> None:
-    """Its exception is logged."""
     terms: SimpleQueue[int] = SimpleQueue()
 
     def job(term: int, _stopping: threading.Event) -> None:
@@ -120,7 +129,6 @@ def test_a_job_that_ends_runs_again_in_a_new_term(
 
 
 def test_an_election_has_one_job_and_a_forked_child_has_none(leader: Election) -> None:
-    """After ``stop``, which the job itself may call, the election can be started again."""
     events: SimpleQueue[threading.Event] = SimpleQueue()
     leader.start(lambda _, stopping: (events.put(stopping), stopping.wait()))
     stopping = events.get()
@@ -138,7 +146,6 @@ def test_an_election_has_one_job_and_a_forked_child_has_none(leader: Election) -
 
 @pytest.mark.usefixtures("leader")
 def test_a_job_stops_when_its_session_closes(store: Value) -> None:
-    """That releases the term at once."""
     events: SimpleQueue[threading.Event] = SimpleQueue()
     with Session(store, lease_seconds=LONG_SECONDS) as session:
         leader = Election(session, key="job")
@@ -154,7 +161,6 @@ def test_a_job_stops_when_its_session_closes(store: Value) -> None:
 def test_another_thread_withdraws_a_waiting_candidate(
     store: Value, leader: Election, wait: Any, withdraw: Any
 ) -> None:
-    """It leaves neither its candidacy nor its place in the line behind."""
     leader.campaign()
     waiter = Election(store, key="job", name="bob", lease_seconds=LONG_SECONDS)
 
@@ -172,7 +178,6 @@ def test_another_thread_withdraws_a_waiting_candidate(
 
 
 def test_a_blocking_election_refuses_a_coroutine_function(leader: Election) -> None:
-    """Its coroutine would never run."""
     with pytest.raises(TypeError, match="not async"):
         leader.start(asyncio.sleep)
 
@@ -180,12 +185,9 @@ def test_a_blocking_election_refuses_a_coroutine_function(leader: Election) -> N
 def test_under_asyncio_the_job_is_cancelled_and_may_clean_up(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """
-    The term lasts until it has done so. A candidate that only waits is withdrawn.
-
-    A job that is not async gets an error that says so.
-    """
-    cluster = SocketCluster(endpoint := ("10.0.0.1", 7001))
+    """The term lasts until the job has finished its cleanup."""
+    endpoint = ("10.0.0.1", 7001)
+    cluster = SocketCluster(endpoint)
     cluster.set_members(endpoint)
 
     async def main() -> None:

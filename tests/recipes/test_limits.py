@@ -1,4 +1,13 @@
-"""The recipes under a crowd, in a full store, and once they are idle."""
+"""
+Tests of the recipes under contention and in a full store, and that they leave no keys behind.
+
+Recipes are client-side locks, elections, queues and the like. The *quota* limits the store's size.
+Leases may also use a *reserve* beyond it. ``MULTIPAXOS RULES SET`` changes a replicated setting.
+
+``simulation`` is a cluster in virtual time. Its ``call`` executes a Redis command, and its
+``outage`` pauses a majority of the servers. A *program* is a simulated client process. The
+attribute ``value`` of a lock or similar object is the program that it belongs to.
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -25,60 +34,63 @@ RECIPE_TYPES = [AsyncLock, AsyncReadLock, AsyncElection, partial(AsyncSemaphore,
 
 
 def start_holder(
-    stage: RecipeSimulation, recipe_type: Callable[..., Any], seconds: float, **options: Any
+    simulation: RecipeSimulation, recipe_type: Callable[..., Any], seconds: float, **options: Any
 ) -> BackgroundCall:
-    """Let a new program hold a recipe of this *recipe_type* for so many *seconds*; return its token."""
-    program = stage.program()
+    """Start a program that holds a recipe for *seconds*. The call's result is the fencing token."""
+    program = simulation.program()
 
     async def work() -> object:
         async with recipe_type(program, key="k", **{"lease_seconds": 2, **options}) as token:
             await program.sleep(seconds)
         return token
 
-    call = stage.start(program, work)
-    stage.wait(0.2)
+    call = simulation.start(program, work)
+    simulation.wait(0.2)
     return call
 
 
 @pytest.fixture(autouse=True)
 def small_reserve(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the reserve be as small as the quota, so that a little ballast fills the store."""
+    """Remove the reserve's minimum size, so that little data fills the store."""
     monkeypatch.setattr("multipaxos.runtime.node.quota_reserve.RESERVE_MIB_MIN", 0)
 
 
-def fill_store(stage: RecipeSimulation, *, extra_bytes: int = 0) -> None:
-    """Fill the store as far as holds may, and so many bytes *extra_bytes*."""
+def fill_store(simulation: RecipeSimulation, *, extra_bytes: int = 0) -> None:
+    """Fill the store up to the limit that applies to leases, plus *extra_bytes*."""
 
     def set_quota(mib: str) -> None:
-        assert stage.cluster.charter is not None
-        stage.call(MULTIPAXOS, "RULES", "SET", str(stage.cluster.charter.since), "quota_mib", mib)
+        assert simulation.cluster.charter is not None
+        config_version = str(simulation.cluster.charter.since)  # The charter is the configuration.
+        simulation.call(MULTIPAXOS, "RULES", "SET", config_version, "quota_mib", mib)
 
     set_quota("2")
-    used = size_of(stage.change_feed.state.set("ballast", ""))
-    stage.call("SET", "ballast", "x" * (MIB + MIB // 2 - used + extra_bytes))
+    used = size_of(simulation.change_feed.state.set("ballast", ""))
+    simulation.call("SET", "ballast", "x" * (MIB + MIB // 2 - used + extra_bytes))
     set_quota("1")
 
 
-# -- crowds ----------------------------------------------------------------------------------------
+# -- contention ------------------------------------------------------------------------------------
 
 
 @pytest.mark.slow
-def test_requests_per_acquisition_do_not_grow_with_contention(stage: RecipeSimulation) -> None:
-    """Those beyond the line enter in their order, and another program is not kept waiting."""
+def test_requests_per_acquisition_do_not_grow_with_contention(simulation: RecipeSimulation) -> None:
+    """Tasks that do not fit in the wait queue keep their order, and starve no other program."""
 
     def requests_per_acquisition(tasks: int, order: list[int]) -> float:
-        program = stage.program()
+        program = simulation.program()
 
         async def acquire_once(number: int) -> None:
             await program.sleep(number / 2000)
             async with AsyncLock(program, key="k"):
                 order.append(number)
 
-        with stage.record_commands() as requests:
+        with simulation.record_commands() as requests:
             for number in range(tasks):
-                stage.start(program, partial(acquire_once, number))
+                simulation.start(program, partial(acquire_once, number))
             acquisitions = min(tasks, 60)
-            assert stage.cluster.run_until(lambda: len(order) >= acquisitions, limit_seconds=60)
+            assert simulation.cluster.run_until(
+                lambda: len(order) >= acquisitions, limit_seconds=60
+            )
         return len(requests) / acquisitions
 
     order: list[int] = []
@@ -86,122 +98,129 @@ def test_requests_per_acquisition_do_not_grow_with_contention(stage: RecipeSimul
 
     assert requests_per_acquisition(1000, order) < 2 * baseline
     assert all(abs(number - position) < WAITERS_MAX for position, number in enumerate(order))
-    stage.wait_for_result(start_holder(stage, AsyncLock, 0))
+    simulation.wait_for_result(start_holder(simulation, AsyncLock, 0))
     assert len(order) < 60 + 3 * WAITERS_MAX
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", [AsyncLock, AsyncElection])
+@pytest.mark.parametrize("recipe_type", [AsyncLock, AsyncElection])
 def test_a_long_wait_queue_keeps_its_order_across_consecutive_dead_waiters(
-    stage: RecipeSimulation, kind: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+    simulation: RecipeSimulation, recipe_type: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """That run is longer than what a waiter checks at once."""
+    """More consecutive waiters die than a waiter checks in one read."""
     monkeypatch.setattr(wait_queue, "PREDECESSORS_PER_READ", 3)
-    calls = [start_holder(stage, kind, seconds) for seconds in (6, *[0] * 9)]
+    calls = [start_holder(simulation, recipe_type, seconds) for seconds in (6, *[0] * 9)]
 
-    for program in stage.programs[-7:-2]:
+    for program in simulation.programs[-7:-2]:
         program.die()
 
-    tokens = list(map(stage.wait_for_result, calls[:3] + calls[-2:]))
+    tokens = list(map(simulation.wait_for_result, calls[:3] + calls[-2:]))
     assert tokens == sorted(tokens)
 
 
-def test_many_locks_of_one_program_share_their_renewals(stage: RecipeSimulation) -> None:
-    """Each has an object of its own."""
-    program = stage.program()
+def test_many_locks_of_one_program_share_their_renewals(simulation: RecipeSimulation) -> None:
+    program = simulation.program()
 
     async def hold_lock(number: int) -> None:
         async with AsyncLock(program, key=f"k{number}", lease_seconds=4):
             await program.sleep(100)
 
     for number in range(50):
-        stage.start(program, partial(hold_lock, number))
-    stage.wait(1)
+        simulation.start(program, partial(hold_lock, number))
+    simulation.wait(1)
 
-    with stage.record_commands() as requests:
-        stage.wait(5)
+    with simulation.record_commands() as requests:
+        simulation.wait(5)
 
     assert len(requests) <= 7
-    assert stage.call("DBSIZE") == 50
+    assert simulation.call("DBSIZE") == 50
 
 
 @pytest.mark.slow
 def test_a_queued_call_does_not_time_out_while_the_cluster_responds(
-    stage: RecipeSimulation,
+    simulation: RecipeSimulation,
 ) -> None:
-    """That is much longer than the timeout of the store."""
-    program, started_at = stage.program(), stage.now
+    program = simulation.program()
+    started_at = simulation.now
     program.timeout_seconds = 0.1
     queue = AsyncQueue(program, key="q")
 
-    calls = [stage.start(program, partial(queue.put, "work")) for _ in range(40)]
+    calls = [simulation.start(program, partial(queue.put, "work")) for _ in range(40)]
 
-    assert len(set(map(stage.wait_for_result, calls))) == 40
-    assert stage.now - started_at > 0.2
+    assert len(set(map(simulation.wait_for_result, calls))) == 40
+    assert simulation.now - started_at > 0.2
 
 
 def test_a_call_queued_behind_others_times_out_on_time_in_an_outage(
-    stage: RecipeSimulation,
+    simulation: RecipeSimulation,
 ) -> None:
-    """The others occupy all of the program's requests."""
-    program = stage.program()
-    with stage.outage():
+    """The other calls use up the program's limit of concurrent requests."""
+    program = simulation.program()
+    with simulation.outage():
         for number in range(40):
-            stage.start(program, AsyncLock(program, key=f"k{number}").acquire)
-        started_at = stage.now
+            simulation.start(program, AsyncLock(program, key=f"k{number}").acquire)
+        started_at = simulation.now
 
-        assert stage.run(program, partial(AsyncLock(program).acquire, timeout_seconds=0.2)) is None
+        assert (
+            simulation.run(program, partial(AsyncLock(program).acquire, timeout_seconds=0.2))
+            is None
+        )
 
-        assert stage.now - started_at < 1.25
+        assert simulation.now - started_at < 1.25
 
 
 # -- leftovers -------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("kind", RECIPE_TYPES)
+@pytest.mark.parametrize("recipe_type", RECIPE_TYPES)
 def test_what_was_released_leaves_no_key_and_tokens_still_grow(
-    stage: RecipeSimulation, kind: Callable[..., Any]
+    simulation: RecipeSimulation, recipe_type: Callable[..., Any]
 ) -> None:
-    """Not even for a lease, whether or not somebody had to wait."""
     tokens: list[Any] = []
-    for count in (1, 1 if kind is AsyncReadLock else 3, 1):
-        tokens += map(stage.wait_for_result, [start_holder(stage, kind, 0.5) for _ in range(count)])
-        assert stage.call("KEYS", "*") == ()
+    for count in (1, 1 if recipe_type is AsyncReadLock else 3, 1):
+        tokens += map(
+            simulation.wait_for_result,
+            [start_holder(simulation, recipe_type, 0.5) for _ in range(count)],
+        )
+        assert simulation.call("KEYS", "*") == ()
 
     assert None in tokens or tokens == sorted(set(tokens))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", RECIPE_TYPES)
+@pytest.mark.parametrize("recipe_type", RECIPE_TYPES)
 def test_dead_holders_and_waiters_leave_no_key(
-    stage: RecipeSimulation, kind: Callable[..., Any]
+    simulation: RecipeSimulation, recipe_type: Callable[..., Any]
 ) -> None:
-    """Nobody comes after them."""
-    for holder_type in (kind, kind, AsyncLock, kind):
-        start_holder(stage, holder_type, 100)
-    stage.wait(3)
+    for holder_type in (recipe_type, recipe_type, AsyncLock, recipe_type):
+        start_holder(simulation, holder_type, 100)
+    simulation.wait(3)
 
-    for program in stage.programs[1:]:
+    for program in simulation.programs[1:]:
         program.die()
-    stage.wait(2.5)
+    simulation.wait(2.5)
 
-    assert stage.call("KEYS", "*") == ()
-
-
-def test_a_reader_with_a_short_lease_does_not_end_that_of_another(stage: RecipeSimulation) -> None:
-    """The list of the readers outlasts all of them."""
-    start_holder(stage, AsyncReadLock, 9, lease_seconds=60)
-    start_holder(stage, AsyncReadLock, 0, lease_seconds=1)
-    started_at = stage.now
-
-    assert stage.wait_for_result(start_holder(stage, AsyncLock, 0))
-
-    assert stage.now - started_at > 8
+    assert simulation.call("KEYS", "*") == ()
 
 
-def test_an_empty_queue_has_no_keys_and_its_numbers_still_grow(stage: RecipeSimulation) -> None:
-    """Here the items are finished out of order, and a worker gives up waiting."""
-    program, numbers = stage.program(), list[int]()
+def test_a_reader_with_a_short_lease_does_not_end_that_of_another(
+    simulation: RecipeSimulation,
+) -> None:
+    """The key that lists the readers must outlive all of their leases."""
+    start_holder(simulation, AsyncReadLock, 9, lease_seconds=60)
+    start_holder(simulation, AsyncReadLock, 0, lease_seconds=1)
+    started_at = simulation.now
+
+    assert simulation.wait_for_result(start_holder(simulation, AsyncLock, 0))
+
+    assert simulation.now - started_at > 8
+
+
+def test_an_empty_queue_has_no_keys_and_its_numbers_still_grow(
+    simulation: RecipeSimulation,
+) -> None:
+    program = simulation.program()
+    numbers = list[int]()
     queue = AsyncQueue(program, key="q")
 
     async def use() -> None:
@@ -211,78 +230,79 @@ def test_an_empty_queue_has_no_keys_and_its_numbers_still_grow(stage: RecipeSimu
             assert await queue.done(item)
 
     for work in (use, use, partial(queue.take, timeout_seconds=0.5)):
-        stage.run(program, work)
-        assert stage.call("KEYS", "*") == ()
+        simulation.run(program, work)
+        assert simulation.call("KEYS", "*") == ()
     assert numbers == sorted(set(numbers))
 
 
-def test_an_open_barrier_expires(stage: RecipeSimulation) -> None:
-    """Until then, it lets latecomers pass."""
-    barrier = AsyncBarrier(stage.program(), key="b", parties=1, open_seconds=2)
-    assert stage.run(barrier.value, barrier.wait)
-    assert stage.call("KEYS", "*") == ("b",)
+def test_an_open_barrier_expires(simulation: RecipeSimulation) -> None:
+    barrier = AsyncBarrier(simulation.program(), key="b", parties=1, open_seconds=2)
+    assert simulation.run(barrier.value, barrier.wait)
+    assert simulation.call("KEYS", "*") == ("b",)
 
-    stage.wait(2.5)
+    simulation.wait(2.5)
 
-    assert stage.call("KEYS", "*") == ()
+    assert simulation.call("KEYS", "*") == ()
 
 
 # -- the quota -------------------------------------------------------------------------------------
 
 
-def test_a_queue_is_drained_in_a_store_that_is_beyond_its_quota(stage: RecipeSimulation) -> None:
-    """Workers that find it empty go on waiting."""
-    queues = [AsyncQueue(stage.program(), key="q") for _ in range(3)]
+def test_a_queue_is_drained_in_a_store_that_is_beyond_its_quota(
+    simulation: RecipeSimulation,
+) -> None:
+    queues = [AsyncQueue(simulation.program(), key="q") for _ in range(3)]
     for text in "abcdef":
-        stage.run(queues[0].value, partial(queues[0].put, text))
-    fill_store(stage, extra_bytes=10_000)
+        simulation.run(queues[0].value, partial(queues[0].put, text))
+    fill_store(simulation, extra_bytes=10_000)
     finished = []
 
     async def work(queue: AsyncQueue) -> None:
         while item := await queue.take(timeout_seconds=1):
             finished.append((item.text, await queue.done(item)))
 
-    for call in [stage.start(queue.value, partial(work, queue)) for queue in queues]:
-        stage.wait_for_result(call)
+    for call in [simulation.start(queue.value, partial(work, queue)) for queue in queues]:
+        simulation.wait_for_result(call)
 
     assert sorted(finished) == [(text, True) for text in "abcdef"]
-    assert stage.call("KEYS", "*") == ("ballast",)
+    assert simulation.call("KEYS", "*") == ("ballast",)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", RECIPE_TYPES)
+@pytest.mark.parametrize("recipe_type", RECIPE_TYPES)
 def test_existing_waiters_still_acquire_when_the_store_is_over_quota(
-    stage: RecipeSimulation, kind: Callable[..., Any]
+    simulation: RecipeSimulation, recipe_type: Callable[..., Any]
 ) -> None:
-    """A new hold is refused with the reason."""
-    first = AsyncLock if kind is AsyncReadLock else kind
-    calls = [start_holder(stage, holder_type, 2) for holder_type in (first, kind, kind)]
-    fill_store(stage, extra_bytes=10_000)
+    first = AsyncLock if recipe_type is AsyncReadLock else recipe_type
+    calls = [
+        start_holder(simulation, holder_type, 2)
+        for holder_type in (first, recipe_type, recipe_type)
+    ]
+    fill_store(simulation, extra_bytes=10_000)
 
     for call in calls:
-        stage.wait_for_result(call)
+        simulation.wait_for_result(call)
 
     with pytest.raises(CommandError, match="exceed its quota"):
-        stage.wait_for_result(start_holder(stage, kind, 0))
+        simulation.wait_for_result(start_holder(simulation, recipe_type, 0))
 
 
 def test_at_the_quota_queue_items_are_refused_but_locks_are_granted(
-    stage: RecipeSimulation,
+    simulation: RecipeSimulation,
 ) -> None:
-    """Only a hold may use the reserve."""
-    queue = AsyncQueue(stage.program(), key="q")
-    fill_store(stage, extra_bytes=-2000)
+    queue = AsyncQueue(simulation.program(), key="q")
+    fill_store(simulation, extra_bytes=-2000)
 
-    assert stage.wait_for_result(start_holder(stage, AsyncLock, 0))
+    assert simulation.wait_for_result(start_holder(simulation, AsyncLock, 0))
     with pytest.raises(CommandError, match="exceed its quota"):
-        stage.run(queue.value, partial(queue.put, "a"))
+        simulation.run(queue.value, partial(queue.put, "a"))
 
 
 def test_a_waiter_acquires_even_if_the_store_has_no_space_for_its_queue_entry(
-    stage: RecipeSimulation,
+    simulation: RecipeSimulation,
 ) -> None:
-    """The holder's release makes room for it."""
-    start_holder(stage, AsyncLock, 2, name="ann")
-    fill_store(stage)
+    """The holder's release frees enough space for the waiter's lock."""
+    start_holder(simulation, AsyncLock, 2, name="ann")
+    fill_store(simulation)
 
-    assert stage.wait_for_result(start_holder(stage, AsyncLock, 0, name="bob"))
+    assert simulation.wait_for_result(start_holder(simulation, AsyncLock, 0, name="bob"))

@@ -1,4 +1,14 @@
-"""A schedule under kills, partitions and wrong clocks, in virtual time."""
+"""
+Tests of ``AsyncSchedule``, a distributed cron, under crashes, partitions and wrong clocks.
+
+Several processes start the same schedule, and one of them runs the job at each due time. The key
+``job#last`` records the latest run.
+
+``simulation`` is a cluster in virtual time. Its ``call`` executes a Redis command, and its
+``outage`` pauses a majority of the servers. A *program* is a simulated client process.
+``MULTIPAXOS RULES SET`` changes a replicated setting. It takes the version of the cluster's
+configuration, ``charter.since``.
+"""
 
 import json
 import re
@@ -32,99 +42,98 @@ class JobRun:
 
 
 class SchedulerProcess:
-    """A program whose clock is *clock_offset*. Its job takes *seconds*, and adds itself to *runs*."""
+    """A program that runs the schedule. Its job takes *seconds*, and is recorded in *runs*."""
 
-    def __init__(self, stage, runs, *, seconds=0.1, clock_offset=0, raises=False, **options):
-        program = self.program = stage.program()
+    def __init__(self, simulation, runs, *, seconds=0.1, clock_offset=0, raises=False, **options):
+        program = self.program = simulation.program()
         options = {"every_seconds": 10, "lease_seconds": 2} | options
         self.schedule = AsyncSchedule(program, key="job", **options)
 
         async def servers_time():
-            return stage.now
+            return simulation.now
 
         async def job(due, token):
-            runs.append(run := JobRun(self, due.timestamp(), token, stage.now))
+            run = JobRun(self, due.timestamp(), token, simulation.now)
+            runs.append(run)
             try:
                 await program.sleep(seconds)
                 run.is_complete = True
             finally:
-                run.ended_at = stage.now
+                run.ended_at = simulation.now
             if raises:
                 raise SystemExit("no paper")
 
-        program.time_of_day, program.servers_time = lambda: stage.now + clock_offset, servers_time
+        program.time_of_day = lambda: simulation.now + clock_offset
+        program.servers_time = servers_time
         self.schedule.start(job)
 
 
 def due_times(runs):
-    """Return the due time of each run."""
     return [run.due for run in runs]
 
 
-def stored_record(stage):
+def stored_record(simulation):
     """Return what the schedule has stored."""
-    return json.loads(stage.call("GET", "job#last"))
+    return json.loads(simulation.call("GET", "job#last"))
 
 
-def wait_until(stage, time):
-    """Let the time pass up to *time*."""
-    stage.wait(time - stage.now)
+def wait_until(simulation, time):
+    simulation.wait(time - simulation.now)
 
 
-def test_each_due_time_runs_once_and_promptly(stage):
-    """Neither wrong clocks nor the death of the last runner matter."""
+def test_each_due_time_runs_once_and_promptly(simulation):
     runs = []
     for clock_offset in (0, 0, YEAR_SECONDS, -YEAR_SECONDS):
-        SchedulerProcess(stage, runs, clock_offset=clock_offset)
+        SchedulerProcess(simulation, runs, clock_offset=clock_offset)
 
-    wait_until(stage, 19.9)
+    wait_until(simulation, 19.9)
     runs[-1].process.program.die()
-    wait_until(stage, 45)
+    wait_until(simulation, 45)
 
     assert due_times(runs) == [10, 20, 30, 40]
     assert all(0 <= run.started_at - run.due < 1 for run in runs)
 
 
-def test_missed_times_give_one_run_for_the_latest(stage, caplog):
+def test_missed_times_give_one_run_for_the_latest(simulation, caplog):
     """A schedule counts from its first start, even if that falls into an outage."""
     runs = []
-    with stage.outage():
-        SchedulerProcess(stage, runs)
-        wait_until(stage, 42)
-    wait_until(stage, 55)
+    with simulation.outage():
+        SchedulerProcess(simulation, runs)
+        wait_until(simulation, 42)
+    wait_until(simulation, 55)
 
     assert due_times(runs) == [40, 50]
     assert "due times skipped: 3" in caplog.text
 
 
 @pytest.mark.parametrize("attempts", [1, 3])
-def test_the_run_of_a_dead_process_is_repeated(stage, caplog, attempts):
-    """After the last attempt, the schedule goes on with the next due time."""
+def test_the_run_of_a_dead_process_is_repeated(simulation, caplog, attempts):
     runs = []
     for _ in range(4):
-        SchedulerProcess(stage, runs, seconds=5, every_seconds=20, attempts=attempts)
+        SchedulerProcess(simulation, runs, seconds=5, every_seconds=20, attempts=attempts)
     for attempt in range(attempts):
-        assert stage.cluster.run_until(lambda: len(runs) > attempt, limit_seconds=30)  # noqa: B023
+        assert simulation.cluster.run_until(lambda: len(runs) > attempt, limit_seconds=30)  # noqa: B023
         runs[-1].process.program.die()
-    wait_until(stage, 38)
-    observer = stage.program()
-    last = stage.run(observer, AsyncSchedule(observer, key="job", every_seconds=20).last_run)
+    wait_until(simulation, 38)
+    observer = simulation.program()
+    last = simulation.run(observer, AsyncSchedule(observer, key="job", every_seconds=20).last_run)
     assert last[1:] == (runs[-1].process.program.name, attempts, "died")
-    wait_until(stage, 41)
+    wait_until(simulation, 41)
 
     assert due_times(runs) == [20] * attempts + [40]
     assert caplog.text.count("is given up") == 1
 
 
-def test_a_job_that_raises_is_recorded_and_not_retried(stage, caplog):
-    """The record is a stored format."""
-    process = SchedulerProcess(stage, runs := [], raises=True)
-    assert stage.run(process.program, process.schedule.last_run) is None
+def test_a_job_that_raises_is_recorded_and_not_retried(simulation, caplog):
+    """The record is compared in full, because it is a persistent format."""
+    runs = []
+    process = SchedulerProcess(simulation, runs, raises=True)
+    assert simulation.run(process.program, process.schedule.last_run) is None
 
-    wait_until(stage, 25)
+    wait_until(simulation, 25)
 
     assert (due_times(runs), caplog.text.count("SystemExit: no paper")) == ([10, 20], 2)
-    assert stored_record(stage) == {
+    assert stored_record(simulation) == {
         "due": 20000,
         "name": "program-1",
         "attempt": 1,
@@ -137,51 +146,53 @@ def test_a_job_that_raises_is_recorded_and_not_retried(stage, caplog):
     }
 
 
-def test_stop_waits_only_for_a_job_of_its_own_process(stage):
-    """Runs that take longer than their interval do not overlap."""
-    first = SchedulerProcess(stage, runs := [], seconds=15)
-    wait_until(stage, 11)
-    second = SchedulerProcess(stage, runs)
-    stopping = stage.start(first.program, first.schedule.stop)
-    wait_until(stage, 27)
-    stage.run(second.program, second.schedule.stop)
+def test_stop_waits_only_for_a_job_of_its_own_process(simulation):
+    runs = []
+    first = SchedulerProcess(simulation, runs, seconds=15)
+    wait_until(simulation, 11)
+    second = SchedulerProcess(simulation, runs)
+    stopping = simulation.start(first.program, first.schedule.stop)
+    wait_until(simulation, 27)
+    simulation.run(second.program, second.schedule.stop)
 
-    assert runs[0].ended_at <= stopping.returned_at < stage.now < 28
+    assert runs[0].ended_at <= stopping.returned_at < simulation.now < 28
     assert (due_times(runs), runs[1].started_at > runs[0].ended_at) == ([10, 20], True)
 
 
 @pytest.mark.parametrize("event", ["outage", "flush", "full"])
-def test_a_run_that_has_ended_is_not_repeated(stage, event):
-    """That holds even if its end cannot be recorded at once."""
+def test_a_run_that_has_ended_is_not_repeated(simulation, event):
     runs = []
     for _ in range(2):
-        SchedulerProcess(stage, runs, seconds=3, every_seconds=30, lease_seconds=10)
-    wait_until(stage, 31)
+        SchedulerProcess(simulation, runs, seconds=3, every_seconds=30, lease_seconds=10)
+    wait_until(simulation, 31)
 
     if event == "outage":
-        with stage.outage():
-            stage.wait(20)
+        with simulation.outage():
+            simulation.wait(20)
     elif event == "flush":
-        stage.call("FLUSHDB")
+        simulation.call("FLUSHDB")
     else:
-        stage.call("SET", "filler", "x" * 2**21)
-        stage.call("MULTIPAXOS", "RULES", "SET", str(stage.cluster.charter.since), "quota_mib", "1")
-        stage.wait(20)
-        stage.call("DEL", "filler")
-    wait_until(stage, 62)
+        simulation.call("SET", "filler", "x" * 2**21)
+        simulation.call(
+            "MULTIPAXOS", "RULES", "SET", str(simulation.cluster.charter.since), "quota_mib", "1"
+        )
+        simulation.wait(20)
+        simulation.call("DEL", "filler")
+    wait_until(simulation, 62)
 
     assert due_times(runs) == [30, 60]
 
 
-def test_a_record_in_the_future_names_its_remedy(stage, caplog):
-    """A process adds its timetable once. Then, as between any two runs, it reads once a minute."""
-    stage.call("SET", "job#last", '{"due":9999999000,"name":"a","attempt":1,"outcome":"done"}')
-    SchedulerProcess(stage, runs := [])
+def test_a_record_in_the_future_names_its_remedy(simulation, caplog):
+    """A process stores its timetable once, and then polls the record once a minute."""
+    simulation.call("SET", "job#last", '{"due":9999999000,"name":"a","attempt":1,"outcome":"done"}')
+    runs = []
+    SchedulerProcess(simulation, runs)
 
-    with stage.record_commands() as requests:
-        stage.wait(119)
-    stage.call("DEL", "job#last")
-    wait_until(stage, 135)
+    with simulation.record_commands() as requests:
+        simulation.wait(119)
+    simulation.call("DEL", "job#last")
+    wait_until(simulation, 135)
 
     assert (requests, due_times(runs)) == (["MGET", "TRANSACTION", "MGET"], [130])
     assert caplog.text.count("delete the key 'job#last'") == 1
@@ -190,15 +201,15 @@ def test_a_record_in_the_future_names_its_remedy(stage, caplog):
 @pytest.mark.parametrize("processes", [1, 3])
 @pytest.mark.parametrize("seconds, warnings", [(39, 0), (41, 2), (inf, 1)])
 def test_a_job_that_holds_up_the_next_run_is_reported_once(
-    stage, caplog, processes, seconds, warnings
+    simulation, caplog, processes, seconds, warnings
 ):
-    """That happens 30 seconds after the next run was due."""
+    """The warning is logged 30 seconds after the next run was due."""
     for _ in range(processes):
-        SchedulerProcess(stage, [], seconds=seconds, lease_seconds=60)
+        SchedulerProcess(simulation, [], seconds=seconds, lease_seconds=60)
 
-    wait_until(stage, 49.9)
+    wait_until(simulation, 49.9)
     assert "still running" not in caplog.text
-    wait_until(stage, 100 if warnings else 60)
+    wait_until(simulation, 100 if warnings else 60)
 
     assert caplog.text.count("still running") == warnings
 
@@ -215,33 +226,32 @@ def test_a_job_that_holds_up_the_next_run_is_reported_once(
         ({"cron": "0,45 0 * * * *"}, 45),
     ],
 )
-def test_the_default_lease_is_the_shortest_interval(stage, options, seconds):
-    """A session keeps its own lease."""
-    program = stage.program()
+def test_the_default_lease_is_the_shortest_interval(simulation, options, seconds):
+    program = simulation.program()
 
     assert AsyncSchedule(program, key="job", **options).leases.lease_seconds == seconds
     assert AsyncSchedule(AsyncSession(program), key="job", cron="@daily").leases.lease_seconds == 10
 
 
 @pytest.mark.parametrize("begin", [101, 114])
-def test_a_job_survives_an_outage_of_25_seconds(stage, caplog, begin):
+def test_a_job_survives_an_outage_of_25_seconds(simulation, caplog, begin):
     """The worst moment is just before a renewal."""
     runs = []
     for _ in range(2):
-        SchedulerProcess(stage, runs, seconds=90, every_seconds=100, lease_seconds=None)
-    wait_until(stage, begin)
+        SchedulerProcess(simulation, runs, seconds=90, every_seconds=100, lease_seconds=None)
+    wait_until(simulation, begin)
 
-    with stage.outage():
-        wait_until(stage, begin + 25)
-    wait_until(stage, 195)
+    with simulation.outage():
+        wait_until(simulation, begin + 25)
+    wait_until(simulation, 195)
 
     assert due_times(runs) == [100]
     assert "is lost" not in caplog.text
 
 
-def start_minutely_process(stage, runs, seconds):
+def start_minutely_process(simulation, runs, seconds):
     """Start a process whose job is due at these *seconds* of each minute."""
-    return SchedulerProcess(stage, runs, every_seconds=None, cron=f"{seconds} * * * * *")
+    return SchedulerProcess(simulation, runs, every_seconds=None, cron=f"{seconds} * * * * *")
 
 
 @pytest.mark.parametrize(
@@ -254,90 +264,102 @@ def start_minutely_process(stage, runs, seconds):
         pytest.param("20,50", [40, 55], [10, 50, 80], id="the new time was missed"),
     ],
 )
-def test_a_changed_expression_catches_up_only_on_a_missed_run(stage, seconds, starts, expected):
-    """Each process but the last lives only for a moment."""
-    process = start_minutely_process(stage, runs := [], "10")
-    wait_until(stage, 11)
+def test_a_changed_expression_catches_up_only_on_a_missed_run(
+    simulation, seconds, starts, expected
+):
+    runs = []
+    process = start_minutely_process(simulation, runs, "10")
+    wait_until(simulation, 11)
     for start in starts:
         process.program.die()
-        wait_until(stage, start)
-        process = start_minutely_process(stage, runs, seconds)
-        stage.wait(1)
-    wait_until(stage, 90)
+        wait_until(simulation, start)
+        process = start_minutely_process(simulation, runs, seconds)
+        simulation.wait(1)
+    wait_until(simulation, 90)
 
     assert due_times(runs) == expected
 
 
 @pytest.mark.parametrize("start, dropped", [(15, []), (40, ["00:00:20"]), (75, ["00:01:10"])])
-def test_a_time_that_a_changed_expression_drops_is_logged_once(stage, caplog, start, dropped):
-    """It may be a time of the old expression or of the new one."""
-    old = start_minutely_process(stage, runs := [], "10")
-    wait_until(stage, 11)
+def test_a_time_that_a_changed_expression_drops_is_logged_once(simulation, caplog, start, dropped):
+    runs = []
+    old = start_minutely_process(simulation, runs, "10")
+    wait_until(simulation, 11)
     old.program.die()
-    wait_until(stage, start)
+    wait_until(simulation, start)
 
+    cron = "20 * * * * *" if start < 60 else "@daily"
     for _ in range(3):
-        SchedulerProcess(
-            stage, runs, every_seconds=None, cron="20 * * * * *" if start < 60 else "@daily"
-        )
-    stage.wait(2)
+        SchedulerProcess(simulation, runs, every_seconds=None, cron=cron)
+    simulation.wait(2)
 
     assert due_times(runs) == [10]
     assert re.findall(r"is not run for \S+ ([\d:]+)", caplog.text) == dropped
 
 
-def test_the_expression_that_outlasts_a_rolling_deployment_is_recorded(stage):
+def test_the_expression_that_outlasts_a_rolling_deployment_is_recorded(simulation):
     """Otherwise the schedule would look overdue."""
-    old = SchedulerProcess(stage, runs := [])
-    wait_until(stage, 15)
-    SchedulerProcess(stage, runs, every_seconds=1000)
-    wait_until(stage, 35)
+    runs = []
+    old = SchedulerProcess(simulation, runs)
+    wait_until(simulation, 15)
+    SchedulerProcess(simulation, runs, every_seconds=1000)
+    wait_until(simulation, 35)
     old.program.die()
-    wait_until(stage, 80)
+    wait_until(simulation, 80)
 
-    assert (due_times(runs), stored_record(stage)["next_due"]) == ([10, 20, 30], 1_000_000)
+    assert (due_times(runs), stored_record(simulation)["next_due"]) == ([10, 20, 30], 1_000_000)
 
 
 @pytest.mark.parametrize("outcome, expected", [("done", [20]), ("running", [10, 20])])
-def test_a_record_of_release_0_11_is_caught_up_on(stage, outcome, expected):
-    """It does not tell whether the expression has changed."""
-    stage.call("SET", "job#last", f'{{"due":10000,"name":"a","attempt":1,"outcome":"{outcome}"}}')
-    wait_until(stage, 40)
+def test_a_record_of_release_0_11_is_caught_up_on(simulation, outcome, expected):
+    """Such a record does not show whether the cron expression has changed."""
+    simulation.call(
+        "SET", "job#last", f'{{"due":10000,"name":"a","attempt":1,"outcome":"{outcome}"}}'
+    )
+    wait_until(simulation, 40)
 
-    start_minutely_process(stage, runs := [], "20")
-    stage.wait(2)
+    runs = []
+    start_minutely_process(simulation, runs, "20")
+    simulation.wait(2)
 
     assert due_times(runs) == expected
 
 
-def test_a_first_run_starts_in_a_store_that_only_has_space_for_locks(stage, monkeypatch):
-    """The record gets no expiry."""
+def test_a_first_run_starts_in_a_store_that_only_has_space_for_locks(simulation, monkeypatch):
     monkeypatch.setattr("multipaxos.runtime.node.quota_reserve.RESERVE_MIB_MIN", 0)
-    fill_store(stage, extra_bytes=-1000)
-    process = SchedulerProcess(stage, runs := [], raises=True)
+    fill_store(simulation, extra_bytes=-1000)
+    runs = []
+    process = SchedulerProcess(simulation, runs, raises=True)
 
-    wait_until(stage, 25)
+    wait_until(simulation, 25)
 
-    assert stage.run(process.program, AsyncLock(process.program, key="k").acquire)
-    assert (due_times(runs), stored_record(stage)["error"]) == ([10, 20], "SystemExit: no paper")
-    assert stage.call("TTL", "job#last") == -1
+    assert simulation.run(process.program, AsyncLock(process.program, key="k").acquire)
+    assert (due_times(runs), stored_record(simulation)["error"]) == (
+        [10, 20],
+        "SystemExit: no paper",
+    )
+    assert simulation.call("TTL", "job#last") == -1
 
 
-def test_a_run_is_recorded_without_its_error_if_the_store_is_full(stage, monkeypatch):
-    """It is not repeated."""
+def test_a_run_is_recorded_without_its_error_if_the_store_is_full(simulation, monkeypatch):
     monkeypatch.setattr("multipaxos.runtime.node.quota_reserve.RESERVE_MIB_MIN", 0)
-    SchedulerProcess(stage, [], seconds=3, raises=True)
-    wait_until(stage, 11)
-    stage.call("SET", "filler", "x" * 2**21)
-    stage.call("MULTIPAXOS", "RULES", "SET", str(stage.cluster.charter.since), "quota_mib", "1")
+    SchedulerProcess(simulation, [], seconds=3, raises=True)
+    wait_until(simulation, 11)
+    simulation.call("SET", "filler", "x" * 2**21)
+    simulation.call(
+        "MULTIPAXOS", "RULES", "SET", str(simulation.cluster.charter.since), "quota_mib", "1"
+    )
 
-    wait_until(stage, 15)
+    wait_until(simulation, 15)
 
-    assert (stored_record(stage)["outcome"], "error" in stored_record(stage)) == ("raised", False)
+    assert (stored_record(simulation)["outcome"], "error" in stored_record(simulation)) == (
+        "raised",
+        False,
+    )
 
 
 @pytest.mark.slow
-def test_schedules_that_are_due_together_waste_few_writes(stage):
+def test_schedules_that_are_due_together_waste_few_writes(simulation):
     """A run takes four writes, and each of the seven other processes might waste one."""
     runs = []
 
@@ -345,22 +367,22 @@ def test_schedules_that_are_due_together_waste_few_writes(stage):
         runs.append(key)
 
     for _ in range(8):
-        program = stage.program()
+        program = simulation.program()
         for key in map(str, range(50)):
             AsyncSchedule(program, key=key, every_seconds=10).start(partial(job, key))
-    wait_until(stage, 9)
+    wait_until(simulation, 9)
 
-    with stage.record_commands() as requests:
-        wait_until(stage, 15)
+    with simulation.record_commands() as requests:
+        wait_until(simulation, 15)
 
     assert len(runs) == len(set(runs)) == 50
     assert requests.count("TRANSACTION") < 50 * 7
 
 
-def test_start_checks_only_the_job_s_own_signature(stage):
+def test_start_checks_only_the_job_s_own_signature(simulation):
     """A decorator may supply further arguments, and a built-in may have no signature."""
     needs_three = lambda due, token, database: (due, token, database)  # noqa: E731
-    new_schedule = partial(AsyncSchedule, stage.program(), key="job", every_seconds=10)
+    new_schedule = partial(AsyncSchedule, simulation.program(), key="job", every_seconds=10)
 
     new_schedule().start(wraps(needs_three)(lambda *_: None))
     new_schedule().start(max)
@@ -369,49 +391,54 @@ def test_start_checks_only_the_job_s_own_signature(stage):
             new_schedule().start(job)
 
 
-def test_a_blocking_job_and_a_lost_lock_both_suggest_to_thread(stage, caplog):
+def test_a_blocking_job_and_a_lost_lock_both_suggest_to_thread(simulation, caplog):
     """With ``async def`` alone, the job would block the renewals."""
-    AsyncSchedule(stage.program(), key="plain", every_seconds=8).start(lambda *_: None)
-    process = SchedulerProcess(stage, [], seconds=5)
-    wait_until(stage, 10.5)
+    AsyncSchedule(simulation.program(), key="plain", every_seconds=8).start(lambda *_: None)
+    process = SchedulerProcess(simulation, [], seconds=5)
+    wait_until(simulation, 10.5)
     assert "asyncio.to_thread" in caplog.text
 
     process.program.paused_until = 14
-    wait_until(stage, 15)
+    wait_until(simulation, 15)
 
     assert re.search(r"'job#running' is lost.*asyncio\.to_thread", caplog.text)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
-def test_each_due_time_is_run_or_reported_under_random_faults(stage, caplog, seed):
-    """A whole run is repeated only if its process could not tell anybody of its end."""
-    rng, runs, faults = Random(seed), [], []
+def test_each_due_time_is_run_or_reported_under_random_faults(simulation, caplog, seed):
+    """A completed run may be repeated only if its process could not record the completion."""
+    rng = Random(seed)
+    runs = []
+    faults = []
 
     def start(clock_offset):
         return SchedulerProcess(
-            stage, runs, every_seconds=3, seconds=rng.uniform(0, 1.2), clock_offset=clock_offset
+            simulation,
+            runs,
+            every_seconds=3,
+            seconds=rng.uniform(0, 1.2),
+            clock_offset=clock_offset,
         )
 
     clock_offsets = [0, rng.uniform(-2, 2), rng.choice([YEAR_SECONDS, -YEAR_SECONDS])]
     processes = [*map(start, clock_offsets)]
-    stage.wait(0.5)
-    while stage.now < 90:
-        stage.wait(rng.uniform(0, 2))
-        victim, fault = rng.randrange(3), rng.choice(["kill", "kill", "cut", "cut", "outage"])
-        faults += [
-            (process, stage.now)
-            for process in (processes if fault == "outage" else [processes[victim]])
-        ]
+    simulation.wait(0.5)
+    while simulation.now < 90:
+        simulation.wait(rng.uniform(0, 2))
+        victim = rng.randrange(3)
+        fault = rng.choice(["kill", "kill", "cut", "cut", "outage"])
+        affected = processes if fault == "outage" else [processes[victim]]
+        faults += [(process, simulation.now) for process in affected]
         if fault == "kill":
             processes[victim].program.die()
             processes[victim] = start(clock_offsets[victim])
         elif fault == "cut":
-            processes[victim].program.cut_off_until = stage.now + rng.uniform(0, 5)
+            processes[victim].program.cut_off_until = simulation.now + rng.uniform(0, 5)
         else:
-            with stage.outage():
-                stage.wait(rng.uniform(0, 6))
-    wait_until(stage, 122)
+            with simulation.outage():
+                simulation.wait(rng.uniform(0, 6))
+    wait_until(simulation, 122)
 
     for run, later in pairwise(runs):
         assert (run.ended_at <= later.started_at, run.token < later.token) == (True, True)
@@ -441,7 +468,6 @@ def test_each_due_time_is_run_or_reported_under_random_faults(stage, caplog, see
     ],
 )
 def test_summer_time_neither_doubles_nor_drops_a_run(cron, start, expected):
-    """A process that comes late finds the same times."""
     times = DueTimes(cron, None, "Europe/Berlin")
     due = int(1000 * datetime.fromisoformat(start).timestamp())
 
@@ -452,7 +478,7 @@ def test_summer_time_neither_doubles_nor_drops_a_run(cron, start, expected):
 
 
 @pytest.mark.parametrize(
-    "options, said",
+    "options, message",
     [
         ({}, "either cron or every_seconds"),
         ({"cron": "61 * * * *"}, "bad minute"),
@@ -474,7 +500,6 @@ def test_summer_time_neither_doubles_nor_drops_a_run(cron, start, expected):
         ({"every_seconds": 1, "attempts": 0}, "attempts must be"),
     ],
 )
-def test_bad_arguments_are_refused_at_once(stage, options, said):
-    """The error names the cause."""
-    with pytest.raises((TypeError, ValueError), match=said):
-        AsyncSchedule(stage.program(), key="job", **options)
+def test_bad_arguments_are_refused_at_once(simulation, options, message):
+    with pytest.raises((TypeError, ValueError), match=message):
+        AsyncSchedule(simulation.program(), key="job", **options)

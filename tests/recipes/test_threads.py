@@ -1,4 +1,9 @@
-"""The blocking recipes: their arguments and examples, threads, and forks."""
+"""
+Tests of the blocking recipes: their arguments, their examples, threads, and forks.
+
+Recipes are client-side locks, elections, queues and the like. ``store`` is a blocking client (class
+``Value``) of a fake server, and ``run_in_child`` calls a function in a forked process.
+"""
 
 import asyncio
 import doctest
@@ -44,7 +49,7 @@ from multipaxos.recipes.locking import lock_handoff
 pytestmark = FORK_MARKS
 
 LONG_SECONDS = 3600.0
-"""A lease or a wait that no busy machine reaches."""
+"""A lease or timeout that does not expire even on a busy machine."""
 
 
 @pytest.fixture
@@ -59,7 +64,7 @@ def store() -> Iterator[Value]:
 
 
 def join_recipe_threads(before: set[threading.Thread]) -> None:
-    """Wait for the end of the recipes' threads that were not there *before*."""
+    """Join the recipes' threads, except those in *before*."""
     for thread in set(threading.enumerate()) - before:
         if thread.name == "multipaxos recipe" and thread.is_alive():
             thread.join()
@@ -67,7 +72,6 @@ def join_recipe_threads(before: set[threading.Thread]) -> None:
 
 @pytest.mark.parametrize("module", [configuration, counter, election, groups, lock, queue, session])
 def test_docstring_examples_pass(module: ModuleType, store: Value) -> None:
-    """Each is run as it stands."""
     linecache.clearcache()  # For each example, doctest looks at every file in it.
     failed, tried = doctest.testmod(module, extraglobs={**vars(recipes), "store": store})
 
@@ -75,7 +79,7 @@ def test_docstring_examples_pass(module: ModuleType, store: Value) -> None:
 
 
 @pytest.mark.parametrize(
-    "make, complaint",
+    "make, message",
     [
         (lambda store: Lock(store, lease_seconds=0), "lease_seconds must be above 0"),
         (lambda store: Session(store, lease_seconds=float("inf")), "lease_seconds must be above"),
@@ -98,11 +102,8 @@ def test_docstring_examples_pass(module: ModuleType, store: Value) -> None:
         (AsyncLock, "this store blocks: use Lock instead of AsyncLock"),
     ],
 )
-def test_a_bad_argument_is_named(
-    store: Value, make: Callable[[Value], Any], complaint: str
-) -> None:
-    """Nothing is written."""
-    with pytest.raises((TypeError, ValueError), match=complaint):
+def test_a_bad_argument_is_named(store: Value, make: Callable[[Value], Any], message: str) -> None:
+    with pytest.raises((TypeError, ValueError), match=message):
         make(store)
 
     assert store.size() == 0
@@ -120,8 +121,10 @@ def test_a_bad_argument_is_named(
 def test_threads_that_share_an_object_enter_one_at_a_time(
     store: Value, make: Callable[[Value], Any]
 ) -> None:
-    """Watches wake them, for no lease ends here. No thread is left over."""
-    shared, tokens, before = make(store), list[int](), set(threading.enumerate())
+    """No lease expires here, so the waiters must be woken by their watches."""
+    shared = make(store)
+    tokens = list[int]()
+    before = set(threading.enumerate())
 
     def work(_: int) -> None:
         with shared as token:
@@ -138,7 +141,6 @@ def test_threads_that_share_an_object_enter_one_at_a_time(
 
 
 def test_a_waiter_gives_up_after_its_timeout(store: Value) -> None:
-    """Nothing changes meanwhile."""
     with Lock(store, key="job", lease_seconds=LONG_SECONDS):
         assert not Lock(store, key="job", lease_seconds=LONG_SECONDS).acquire(timeout_seconds=0.05)
 
@@ -146,7 +148,7 @@ def test_a_waiter_gives_up_after_its_timeout(store: Value) -> None:
 def test_an_interrupted_waiter_has_left_the_wait_queue_when_its_call_raises(
     store: Value, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its program may end at once."""
+    """The interrupted program may exit at once."""
 
     def interrupt(*_: object) -> None:
         raise KeyboardInterrupt
@@ -161,7 +163,6 @@ def test_an_interrupted_waiter_has_left_the_wait_queue_when_its_call_raises(
 
 
 def test_the_default_name_is_host_and_process(store: Value) -> None:
-    """A forked process has its own."""
     job_lock = Lock(store, key="job", lease_seconds=LONG_SECONDS)
 
     def check() -> None:
@@ -174,7 +175,6 @@ def test_the_default_name_is_host_and_process(store: Value) -> None:
 
 
 def test_a_job_that_raises_releases_the_lock(store: Value) -> None:
-    """Its period stays taken."""
     job = Lock(store, key="job", lease_seconds=LONG_SECONDS)
 
     with pytest.raises(ZeroDivisionError):
@@ -184,7 +184,7 @@ def test_a_job_that_raises_releases_the_lock(store: Value) -> None:
 
 
 def test_a_thread_renews_and_reports_a_loss(store: Value) -> None:
-    """By the session's clock, the lease never runs out, however busy the machine is."""
+    """The fake clock keeps the lease from expiring, however busy the machine is."""
     lost: SimpleQueue[str] = SimpleQueue()
     now = [0.0]
     job_lock = Lock(store, key="job", lease_seconds=0.04, on_lost=lost.put, clock=lambda: now[0])
@@ -196,14 +196,13 @@ def test_a_thread_renews_and_reports_a_loss(store: Value) -> None:
 
 
 def test_a_lost_lock_does_not_hide_an_error_of_the_work(store: Value) -> None:
-    """That error is more urgent."""
     with pytest.raises(KeyError), Lock(store, key="job"):  # noqa: PT012 - two things go wrong
         store.delete("job")
         raise KeyError
 
 
 def test_a_queue_has_a_length_but_is_always_true(store: Value) -> None:
-    """Programs test the object itself to see whether they have one."""
+    """Programs write ``if queue:`` to check whether they have a queue object."""
     letters = Queue(store, key="letters")
     assert letters
 
@@ -213,7 +212,6 @@ def test_a_queue_has_a_length_but_is_always_true(store: Value) -> None:
 
 
 def test_a_forked_process_does_not_hold_what_its_parent_holds(store: Value) -> None:
-    """Nor does it release it, or count as inside its block."""
     job_lock = Lock(store, key="job", lease_seconds=LONG_SECONDS)
 
     def check() -> None:
@@ -226,7 +224,6 @@ def test_a_forked_process_does_not_hold_what_its_parent_holds(store: Value) -> N
 
 
 def test_a_configuration_raises_once_its_store_is_closed(store: Value) -> None:
-    """One that was closed itself keeps its values."""
     store.set("c/a", "1")
     with Configuration(store, prefix="c/") as closed:
         pass
@@ -243,8 +240,9 @@ def test_a_configuration_raises_once_its_store_is_closed(store: Value) -> None:
 
 
 def test_acquire_with_a_timeout_takes_over_the_lock_of_an_exited_thread(store: Value) -> None:
-    """As with a timer, which starts a new thread each time."""
-    lock, tokens = Lock(store, key="polled", lease_seconds=600), list[int]()
+    """A program that polls with threading.Timer uses a new thread each time."""
+    lock = Lock(store, key="polled", lease_seconds=600)
+    tokens = list[int]()
 
     def poll() -> None:
         if lock.acquire(timeout_seconds=0):
@@ -258,7 +256,6 @@ def test_acquire_with_a_timeout_takes_over_the_lock_of_an_exited_thread(store: V
 
 
 def test_each_recipe_has_the_same_methods_under_asyncio() -> None:
-    """Under a name that begins with Async."""
     for name in (name for name in recipes.__all__ if name.startswith("Async")):
         classes = getattr(recipes, name), getattr(recipes, name.removeprefix("Async"))
         async_names, blocking_names = (
@@ -271,15 +268,14 @@ def test_each_recipe_has_the_same_methods_under_asyncio() -> None:
 def test_the_job_that_watches_a_wakeup_key_ends_with_its_store(
     store: Value, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An embedded server may be stopped before the job's thread has begun."""
+    """An in-process server may be stopped before the job's thread has started."""
 
     def watch(*_: object, **__: object) -> None:
         raise NotRunningError("server A is not running: it was stopped")
 
-    wakeup_key, runner = (
-        lock_handoff.WakeupKey("bell", last_enqueue_link=1),
-        Lock(store, key="job").runner,
-    )
+    # A waiter watches its wake-up key to learn that the lock was handed to it.
+    wakeup_key = lock_handoff.WakeupKey("bell", last_enqueue_link=1)
+    runner = Lock(store, key="job").runner
     before = set(threading.enumerate())
     monkeypatch.setattr(store, "watch", watch)
 

@@ -1,8 +1,9 @@
 """
-What is public is listed on one page, and what a release made public keeps working.
+Tests that the manual lists the whole public API, and that released APIs keep working.
 
-Each release with new public names has a folder. Its file ``names`` lists at least those names and
-their arguments, by module. Its other files hold the Python of that release's documents.
+Each release with new public names has a folder here. Its file ``names`` lists at least those names
+and their arguments, by module. Its other files hold the Python examples from that release's manual.
+``new_name`` returns the current name of a module that has moved.
 """
 
 import ast
@@ -52,7 +53,7 @@ def modules_with_all() -> list[str]:
 
 @pytest.mark.slow
 def test_the_page_lists_exactly_what_is_public() -> None:
-    """A name enters an ``__all__`` only together with the page, so none is promised by accident."""
+    """No name should become public by accident."""
     declared = {module: set(import_module(module).__all__) for module in modules_with_all()}
 
     assert {module: DOCUMENTED_NAMES.get(module) for module in declared} == declared
@@ -64,15 +65,13 @@ def test_the_page_lists_exactly_what_is_public() -> None:
 def test_a_released_name_keeps_its_import_path_and_arguments(
     module: str, entries: list[str]
 ) -> None:
-    """Whatever has moved is found under its old name, and is still on the page."""
     for entry in entries:
         name, *arguments = re.findall(r"[\w.]+", entry)
         member: Any = reduce(getattr, name.split("."), import_module(module))
         if arguments:
             parameters = inspect.signature(member).parameters
-            assert [parameter for parameter in parameters if parameter in arguments] == arguments, (
-                name
-            )
+            released = [parameter for parameter in parameters if parameter in arguments]
+            assert released == arguments, name
         assert name.partition(".")[0] in DOCUMENTED_NAMES[new_name(module) or module]
 
 
@@ -81,7 +80,6 @@ def test_a_released_name_keeps_its_import_path_and_arguments(
 def test_a_documented_program_still_runs(
     path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It imports by the old names, and calls what it imports."""
     monkeypatch.chdir(tmp_path)
     module = types.ModuleType(f"released_{path.stem}")
     monkeypatch.setitem(sys.modules, module.__name__, module)
@@ -93,14 +91,12 @@ def test_a_documented_program_still_runs(
 
 @pytest.mark.parametrize("keyword", ["datagram", "text"])
 def test_an_argument_that_was_renamed_has_both_names(keyword: str) -> None:
-    """The two releases called it differently."""
     datagram = message_examples()["prepare"].encode()
 
     assert decode_envelope(**{keyword: datagram}) == decode_envelope(datagram)
 
 
 def test_the_manual_tells_users_to_import_only_what_is_public() -> None:
-    """Whatever it shows is promised, so the page must say so."""
     imports = re.compile(
         r"^from ((?:multipaxos|composable_paxos)[\w.]*) import (.+)$", re.MULTILINE
     )

@@ -1,7 +1,9 @@
 """
-The recipes do on real servers what the manuals of earlier releases say.
+Tests on real servers that the recipes still behave as earlier releases documented.
 
-Each function in a release's file ``recipes.program`` passes with that release itself.
+Recipes are client-side locks, elections, queues and the like. Each release's file
+``recipes.program`` has test functions that passed with that release. They take a client (class
+``Value``) and the servers' addresses. ``FORK_MARKS`` are the pytest marks for tests that fork.
 """
 
 import runpy
@@ -33,10 +35,9 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("promise", DOCUMENTED_BEHAVIOURS)
+@pytest.mark.parametrize("check_behaviour", DOCUMENTED_BEHAVIOURS)
 def test_behaviour_documented_by_an_earlier_release_still_holds(
-    promise: Callable[[Value, str], None], address: str
+    check_behaviour: Callable[[Value, str], None], address: str
 ) -> None:
-    """The function's name says which."""
     with connect(address, timeout_seconds=WAIT_SECONDS_MAX) as store:
-        promise(store, address)
+        check_behaviour(store, address)

@@ -1,4 +1,10 @@
-"""A reactor without sockets, and a server's messenger on it."""
+"""
+A fake Twisted reactor without real sockets, and a harness that runs a ``PeerMessenger`` on it.
+
+The messenger carries messages between servers over UDP and TCP. A server's *position* is its chain
+id and the number of its next link (``instance``), and its ``birth`` is its incarnation id.
+``Sync``, a position report, serves as the default message.
+"""
 
 from collections import deque
 from collections.abc import Callable
@@ -23,7 +29,7 @@ B_ADDRESS = ("127.0.0.1", 7102)
 
 
 class FakeSocket:
-    """A socket that takes options, or refuses to, and has datagrams that wait."""
+    """A socket that records its options, and has a queue of incoming datagrams."""
 
     def __init__(self) -> None:
         self.incoming: deque[tuple[bytes, tuple[str, int]]] = deque()
@@ -32,13 +38,11 @@ class FakeSocket:
         self.sendto: Callable[[bytes, tuple[str, int]], None] | None = None
 
     def setsockopt(self, *option: int) -> None:
-        """Take an option."""
         if self.error is not None:
             raise self.error
         self.options.append(option)
 
     def recvfrom(self, bytes_max: int) -> tuple[bytes, tuple[str, int]]:
-        """Return the next datagram that waits."""
         if not self.incoming:
             raise BlockingIOError
         datagram, source = self.incoming.popleft()
@@ -46,7 +50,7 @@ class FakeSocket:
 
 
 class FakeConnection(StringTransport):
-    """A TCP connection; the test says when what was written has left."""
+    """A TCP connection whose send buffer the test drains manually."""
 
     def __init__(self, protocol: Any) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
@@ -62,22 +66,21 @@ class FakeConnection(StringTransport):
 
     @override
     def abortConnection(self) -> None:
-        """Close; the protocol is told later, as by the reactor, when the test lets it happen."""
+        """Mark the connection closed. As in Twisted, the protocol is only notified later."""
         self.disconnected = True
 
     def getHandle(self) -> FakeSocket:  # noqa: N802 - Twisted's name
-        """Return the socket."""
         return self.handle
 
     def drain(self) -> bytes:
-        """Let what was written leave, and all that comes after it; return it."""
+        """Drain the send buffer until the producer has no more data, and return all bytes."""
         sent = bytearray()
         while chunk := self.drain_once():
             sent += chunk
         return bytes(sent)
 
     def drain_once(self) -> bytes:
-        """Let what was written leave, and return it; the producer is asked for more."""
+        """Empty the send buffer, ask the producer for more, and return the drained bytes."""
         chunk: bytes = self.value()  # type: ignore[no-untyped-call]
         self.clear()  # type: ignore[no-untyped-call]
         if chunk:
@@ -85,12 +88,12 @@ class FakeConnection(StringTransport):
         return chunk
 
     def receive(self, data: bytes) -> None:
-        """Let bytes arrive, in pieces."""
+        """Deliver *data* to the protocol in chunks."""
         for start in range(0, len(data), 50_000):
             self.protocol.dataReceived(data[start : start + 50_000])
 
     def disconnect(self) -> None:
-        """End the connection from outside."""
+        """Notify the protocol that the connection is lost."""
         self.protocol.connectionLost(Failure(error.ConnectionLost()))  # type: ignore[no-untyped-call]
 
 
@@ -104,16 +107,15 @@ class ConnectAttempt:
     is_stopped: bool = False
 
     def stopConnecting(self) -> None:  # noqa: N802 - Twisted's name
-        """Stop."""
         self.is_stopped = True
         self.fail()
 
     def succeed(self) -> FakeConnection:
-        """Let the other side take it."""
+        """Simulate that the peer accepts the connection."""
         return FakeConnection(self.factory.buildProtocol(None))
 
     def fail(self) -> None:
-        """Let the other side refuse it."""
+        """Simulate that the peer refuses the connection."""
         reason = Failure(error.ConnectionRefusedError())  # type: ignore[no-untyped-call]
         self.factory.clientConnectionFailed(self, reason)
 
@@ -127,18 +129,17 @@ class FakePort:
     is_open: bool = True
 
     def stopListening(self) -> None:  # noqa: N802 - Twisted's name
-        """Close."""
         self.is_open = False
 
     def connect(self, host: str = "127.0.0.1", port: int = 40_000) -> FakeConnection | None:
-        """Connect from *host*; None if it is closed at once."""
+        """Connect from *host*. Return None if the factory rejects the connection."""
         assert self.is_open
         protocol = self.factory.buildProtocol(IPv4Address("TCP", host, port))
         return None if protocol is None else FakeConnection(protocol)
 
 
 class FakeReactor(Clock):
-    """A reactor with one UDP and one TCP port, whose other threads run when the test says so."""
+    """A reactor with one UDP and one TCP port. Background work waits for :meth:`run_threads`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -209,7 +210,7 @@ class FakeReactor(Clock):
     # ruff: enable[N802, N803]
 
     def run_threads(self) -> None:
-        """Let the other threads do their work."""
+        """Run the functions that were submitted to background threads."""
         threads = self.threads.copy()
         self.threads.clear()
         for action in threads:
@@ -218,7 +219,7 @@ class FakeReactor(Clock):
 
 @dataclass
 class MessengerHarness:
-    """Server A's messenger on a fake reactor, and what it told."""
+    """Server A's messenger on a fake reactor, with the messages that it received and dropped."""
 
     config: Config = field(default_factory=built_in_config)
     look_up: Any = None
@@ -228,7 +229,6 @@ class MessengerHarness:
     seed: int = 1
 
     def __post_init__(self) -> None:
-        """Listen."""
         self.reactor = FakeReactor()
         self.received: list[Envelope] = []
         self.dropped: list[tuple[str, str]] = []
@@ -249,11 +249,11 @@ class MessengerHarness:
         self.messenger.listen(self.reactor)
 
     def send_probe(self, uid: str) -> None:
-        """Ask *uid* where it is, as the protocol would."""
+        """Ask *uid* for its position, as a real server would."""
         self.messenger.send(replace(from_a(WhereAreYou(birth="4f1c")), receiver=uid))
 
     def receive(self, envelope: Envelope, address: tuple[str, int] = B_ADDRESS) -> None:
-        """Let a datagram arrive."""
+        """Deliver *envelope* as a datagram from *address*."""
         self.messenger.receive([(encode_envelope(envelope), address)])
 
     @property

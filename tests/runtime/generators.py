@@ -1,4 +1,12 @@
-"""Hypothesis strategies for everything that the codec carries, over the whole documented range."""
+"""
+Hypothesis strategies for all messages and stored state, over their documented ranges.
+
+``Founding`` is link 0, which lists the initial members (``founders``), and ``Nothing`` is a no-op
+link. A ``Charter`` is the cluster's configuration: its members and replicated settings (``Rules``).
+A ``birth`` is a server's incarnation id, a ``bid`` identifies an attempt to become master, and a
+``newborn`` server has no chain yet. ``WhereAreYou`` asks for a peer's position, ``IAmAt`` replies,
+and ``Sync`` reports it unasked. ``AcceptEarly`` is a pipelined Accept.
+"""
 
 from collections.abc import Callable
 from typing import Annotated, Any, TypeVar, get_args, get_origin
@@ -56,7 +64,7 @@ def names(length_max: int, punctuation: str) -> st.SearchStrategy[str]:
 def tuples_of(
     elements: st.SearchStrategy[T], length_max: int, unique_by: Callable[[T], object] | None = None
 ) -> st.SearchStrategy[tuple[T, ...]]:
-    """Return tuples of *elements* that differ in what *unique_by* says of them, if it is given."""
+    """Return tuples of *elements*, optionally unique by the key function *unique_by*."""
     if unique_by is None:
         return st.lists(elements, max_size=length_max).map(tuple)
     return st.lists(elements, max_size=length_max, unique_by=unique_by).map(tuple)
@@ -69,8 +77,8 @@ labels = names(32, "_-.:")
 incarnation_ids = st.text("0123456789abcdef", min_size=1, max_size=16)
 protocol_versions = st.integers(0, 999)
 integers = st.integers(0, 2**53 - 1)
-# All that UTF-8 can carry. Without an alphabet Hypothesis would encode every character there is, to
-# come to the same: seconds, and several times as many where lines are counted.
+# Every character that UTF-8 can encode. Without an explicit alphabet, Hypothesis would find the
+# same set by encoding each character, which takes seconds, and much longer under coverage.
 strings = st.text(alphabet=st.characters(exclude_categories=["Cs"]), max_size=50)
 scalars = st.none() | st.booleans() | st.integers(-(2**63), 2**63 - 1) | strings
 results = st.recursive(
@@ -121,7 +129,7 @@ members = st.builds(
 charters = st.builds(
     Charter,
     members=tuples_of(members, 9, unique_by=lambda member: member.uid).filter(
-        lambda some: any(member.birth for member in some)
+        lambda candidates: any(member.birth for member in candidates)
     ),
     rules=rules,
     since=integers,
@@ -142,7 +150,7 @@ snapshots = st.builds(
 
 @st.composite
 def acceptor_states(draw: st.DrawFn) -> AcceptorState:
-    """Return what an acceptor can come to remember."""
+    """Return a reachable acceptor state."""
     promised, accepted = sorted(
         draw(st.tuples(st.just(LOWEST) | proposal_ids, st.just(LOWEST) | proposal_ids)),
         reverse=True,
@@ -209,7 +217,8 @@ messages = {
 
 def values_for_type(hint: Any) -> st.SearchStrategy[Any]:
     """Return values for a message's field of the type *hint*."""
-    origin, items = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    items = get_args(hint)
     if origin is Annotated:
         return values_for_type(items[0])
     if origin is tuple and items[-1] is Ellipsis:
@@ -248,7 +257,7 @@ messages |= {
     for kind in MESSAGES.values()
     if snake_name(kind) not in messages
 }
-"""By the name that the wire format gives each."""
+"""A strategy for each message type, by its name in the wire format."""
 
 
 def envelopes(type_: str | None = None) -> st.SearchStrategy[Envelope]:

@@ -1,4 +1,4 @@
-"""HTTP in memory: connections to a port, what they are answered, and what is logged meanwhile."""
+"""Helpers for testing a Twisted HTTP server in memory, without sockets."""
 
 import json
 from collections.abc import Iterator
@@ -12,10 +12,9 @@ from multipaxos.runtime.monitoring.bounded_http import BoundedHttpFactory
 
 
 class ParsedResponse:
-    """What came back for one request, taken apart."""
+    """An HTTP response, split into status, headers and body."""
 
     def __init__(self, raw_response: bytes) -> None:
-        """Take what was *raw_response*."""
         head, _, self.body = raw_response.partition(b"\r\n\r\n")
         status_line, *lines = head.decode("latin-1").split("\r\n")
         self.status = int(status_line.split()[1])
@@ -23,26 +22,24 @@ class ParsedResponse:
 
     @property
     def json_body(self) -> Any:
-        """What the JSON in it says."""
         return json.loads(self.body)
 
 
 class HttpClient:
-    """Whoever opens connections to a *port*."""
+    """Opens in-memory connections to *port*, the server's protocol factory."""
 
     def __init__(self, port: BoundedHttpFactory) -> None:
-        """Ask that port."""
         self.port = port
 
     def connect(self) -> tuple[Any, Any]:
-        """Open a connection; return it, and what it is answered on."""
+        """Open a connection, and return the server's protocol and transport."""
         connection = self.port.buildProtocol(None)
         transport = StringTransport()  # type: ignore[no-untyped-call]
         connection.makeConnection(transport)
         return connection, transport
 
     def send(self, data: bytes) -> Any:
-        """Open a connection, send *data* on it, and return what it is answered on."""
+        """Send *data* on a new connection, and return the transport that holds the response."""
         connection, transport = self.connect()
         connection.dataReceived(data)
         return transport
@@ -50,7 +47,7 @@ class HttpClient:
 
 @contextmanager
 def nothing_critical_logged() -> Iterator[list[LogEvent]]:
-    """Let nothing critical come into Twisted's log meanwhile; give what is logged."""
+    """Yield the events that Twisted logs during the block, and assert that none is critical."""
     events: list[LogEvent] = []
     observe: Any = events.append
     globalLogPublisher.addObserver(observe)

@@ -1,4 +1,4 @@
-"""A server with its metrics, for tests: on a simulated disk, without a socket."""
+"""A server for tests of Prometheus metrics and health, with a simulated disk and no sockets."""
 
 from pathlib import Path
 from typing import Any
@@ -13,7 +13,7 @@ from multipaxos.runtime.monitoring.metrics_and_health import ServerMonitor
 
 
 def samples(metrics: Metrics) -> dict[str, float]:
-    """Return the value of each line that *metrics* shows, by its name and the labels' values."""
+    """Return each sample's value, keyed by its metric name and label values."""
     text, _ = metrics.render("")
     values: dict[str, float] = {}
     for family in parse(text.decode()):
@@ -26,15 +26,16 @@ def samples(metrics: Metrics) -> dict[str, float]:
 
 class MonitoredServer:
     """
-    The server A of *servers*, with its metrics. Any other attribute is that server's.
+    Server A of a cluster of *servers*. Unknown attributes are delegated to the server.
 
-    The test starts its driver and takes its looks. Its messages go nowhere.
+    The test must start the server's driver, which runs the protocol, and poll its health. The
+    server's messages are not delivered.
     """
 
     def __init__(
         self, servers: int = 1, *, master: bool = False, directory: Path = Path("/")
     ) -> None:
-        """Build it; in *directory* its state would be."""
+        """Build the server, with *directory* as its nominal data directory."""
         cluster = Cluster(
             uids=UIDS[:servers],
             has_master=master,
@@ -46,22 +47,21 @@ class MonitoredServer:
         self.node: Any = cluster.build("A")
         self.disk = cluster.disks["A"]
         self.peer_silence_seconds: dict[str, float | None] = {}
-        """How long it has not heard from each peer."""
+        """The time since the last message from each peer."""
         self.node.silence_seconds = lambda: self.peer_silence_seconds
         self.monitor = ServerMonitor(self.node, self.node.back_end, self.metrics)
 
     def __getattr__(self, name: str) -> Any:
-        """Return the server's attribute."""
         return getattr(self.node, name)
 
     def samples(self) -> dict[str, float]:
-        """Return what it shows."""
+        """Return the current values of the server's metrics."""
         return samples(self.metrics)
 
     def sample_peer_clock(
         self, uid: str, *, rate: float = 1.0, started_at: float = 0.0, minutes: int = 20
     ) -> None:
-        """Ask *uid* for so long what its clock shows, at *rate* and *started_at* when."""
+        """Sample for *minutes* the clock of *uid*, which runs at *rate* since *started_at*."""
         for _ in range(2 * minutes):
             self.reactor.rightNow += 30.0
             self.health.clock_rates.record_reading(
@@ -69,5 +69,5 @@ class MonitoredServer:
             )
 
     def stall(self, seconds: float = 0.3) -> None:
-        """Let the disk take so long."""
+        """Advance the clock without firing timers, as a slow disk write would."""
         self.reactor.rightNow += seconds

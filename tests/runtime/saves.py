@@ -1,4 +1,10 @@
-"""A dictionary's storage in SQLite, and what a server would save of a chain there."""
+"""
+Helpers for storage tests: they build links, and save the resulting states in SQLite.
+
+A ``Save`` is one durable write: a server's state and its newly decided links. In that state,
+``instance`` is the number of the next link, and ``birth`` is the server's incarnation id.
+``Dictionary`` is the key-value state machine, and an ``Update`` is one client write.
+"""
 
 import sqlite3
 from collections.abc import Sequence
@@ -34,7 +40,7 @@ def sqlite_storage(
     sessions_max: int = SESSIONS_MAX,
     machine: StateMachine = MACHINE,
 ) -> SqliteStorage:
-    """Return the storage of a dictionary, or another *machine*."""
+    """Return the storage of server A in *directory*."""
     return SqliteStorage(
         directory,
         cluster="main",
@@ -51,7 +57,7 @@ def initial_state(machine: StateMachine = MACHINE) -> DurableState:
 
 
 def save_after(state: DurableState, *links: Link, machine: StateMachine = MACHINE) -> Save:
-    """Return the save of what *links* make of *state*."""
+    """Apply *links* to *state*, and return the resulting save."""
     decided = []
     for link in links:
         decided.append(DecidedLink(number=state.instance, link=link))
@@ -68,7 +74,7 @@ def save_after(state: DurableState, *links: Link, machine: StateMachine = MACHIN
 
 
 def with_accepted(save: Save, link: Link, *, number: int = 1) -> Save:
-    """Return *save* with the acceptance of *link* in the instance in progress, too."""
+    """Return a copy of *save* whose acceptor has accepted *link* in the current instance."""
     accepted = ProposalID(number, "A")
     acceptor = AcceptorState(promised_id=accepted, accepted_id=accepted, accepted_value=link)
     return replace(save, state=replace(save.state, acceptor=acceptor))
@@ -88,17 +94,17 @@ def set_link(key: str, value: str, *, client: str = "c", sequence: int = 1) -> U
 INITIAL_CONFIG_LINK = command_link(
     "MULTIPAXOS", "BEGIN", "sessions_max=3", "machine_version=3", "A:b", client="up"
 )
-"""Gives a chain its charter, and a version of the machine that has FLUSHDB."""
+"""Sets the initial members and settings, with a state machine version that has FLUSHDB."""
 
 
 def reload_state(directory: Path, **options: Any) -> DurableState | None:
-    """Return what the next process would find."""
+    """Return the state that a restarted server would load."""
     with closing(sqlite_storage(directory, **options)) as disk:
         return disk.load()
 
 
 def query_rows(directory: Path, query: str) -> list[Any]:
-    """Return what a person would find in the database; of rows with one column, that."""
+    """Run *query* directly on the database. Rows with one column are returned as plain values."""
     with closing(sqlite3.connect(directory / "A.sqlite3", isolation_level=None)) as database:
         fetched = database.execute(query).fetchall()
     return [row[0] if len(row) == 1 else row for row in fetched]

@@ -1,4 +1,14 @@
-"""Where a server's messages go, and whom it hears, when its files and the chain disagree."""
+"""
+Tests of which peer addresses a server uses and accepts when its sources disagree.
+
+Addresses come from the configuration file, from the membership in the chain, and from incoming
+messages. An unknown sender must first answer a probe (``WhereAreYou``) with ``IAmAt``.
+
+``MessengerHarness`` runs server A's networking on fake sockets; ``to_a`` and ``from_a`` build
+messages between A and B. A *position* is a chain id and the number of the next link (``instance``).
+A ``birth`` is an incarnation id, which is empty for a member that has yet to join. A ``newborn``
+server has no chain, ``founding`` is link 0, and ``founders`` are the initial members.
+"""
 
 from dataclasses import replace
 from typing import Any
@@ -25,13 +35,13 @@ def server_at(position: tuple[str, int] = (CHAIN_ID, 5), **options: Any) -> Mess
 
 
 def move_b(server: MessengerHarness, *, birth: str = "new", peer: str = "10.0.0.9:7109") -> None:
-    """Let the chain say that B is elsewhere."""
+    """Give B a new address in the chain's membership."""
     b = Member(uid="B", birth=birth, peer=peer, client="10.0.0.9:7009")
     server.messenger.update_members(replace(CLUSTER_CONFIG, members=(CLUSTER_CONFIG.members[0], b)))
 
 
 def sync_from_b(**fields: Any) -> Envelope:
-    """Return a message of B, at the same link as A unless *fields* differ."""
+    """Return a position report from B, by default at the same link as A."""
     return to_a(Sync(votes_from=0), **{"chain_id": CHAIN_ID, "instance": 5, **fields})
 
 
@@ -43,7 +53,7 @@ def destinations(server: MessengerHarness, uid: str = "B") -> list[SocketAddress
 
 
 def probe_reply(server: MessengerHarness, first: Envelope) -> Envelope:
-    """Return the answer of the sender of *first* to the newest question of *server*."""
+    """Return the reply that the sender of *first* would give to the latest probe of *server*."""
     probe = decode_envelope(server.reactor.sent_datagrams[-1][0]).message
     assert isinstance(probe, WhereAreYou)
     reply = IAmAt(
@@ -61,7 +71,7 @@ def probe_reply(server: MessengerHarness, first: Envelope) -> Envelope:
 
 
 def test_a_pending_member_is_reached_only_at_its_address_in_the_chain() -> None:
-    """The removed server of that name may still run at the configured one."""
+    """A removed server with the same name may still run at the configured address."""
     server = server_at()
     server.receive(sync_from_b())
 
@@ -75,7 +85,6 @@ def test_a_pending_member_is_reached_only_at_its_address_in_the_chain() -> None:
 
 
 def test_newer_address_in_the_chain_replaces_the_older() -> None:
-    """The first one was mistyped."""
     server = server_at()
     move_b(server, birth="", peer="10.0.0.9:7190")
 
@@ -115,7 +124,7 @@ def test_empty_server_at_the_old_address_does_not_take_the_members_place() -> No
     assert destinations(server) == [NEW_ADDRESS]
 
 
-# ---------------------------------------------------------------------------------------- strangers
+# ------------------------------------------------------------------------------------ unknown peers
 
 
 @pytest.mark.parametrize(
@@ -132,7 +141,6 @@ def test_empty_server_at_the_old_address_does_not_take_the_members_place() -> No
 def test_an_unknown_sender_is_accepted_after_it_answers_a_probe(
     position: tuple[str, int], first: Envelope
 ) -> None:
-    """One stray datagram changes nothing."""
     server = server_at(position)
 
     server.receive(first, NEW_ADDRESS)
@@ -154,7 +162,6 @@ def test_an_unknown_sender_is_accepted_after_it_answers_a_probe(
     ids=["not ahead", "known name on another chain", "no chain"],
 )
 def test_an_unknown_sender_without_newer_links_is_not_probed(first: Envelope) -> None:
-    """It has to be added first."""
     server = server_at()
 
     server.receive(first, NEW_ADDRESS)
@@ -163,8 +170,8 @@ def test_an_unknown_sender_without_newer_links_is_not_probed(first: Envelope) ->
 
 
 def test_an_unknown_peer_must_answer_a_probe_from_each_address() -> None:
-    """Its name proves nothing."""
-    server, first = server_at(), sync_from_b(sender="D", instance=9)
+    server = server_at()
+    first = sync_from_b(sender="D", instance=9)
     server.receive(first, NEW_ADDRESS)
     server.receive(probe_reply(server, first), NEW_ADDRESS)
 
@@ -174,7 +181,6 @@ def test_an_unknown_peer_must_answer_a_probe_from_each_address() -> None:
 
 
 def test_a_peer_that_seems_to_have_moved_is_probed_at_both_addresses() -> None:
-    """Even if all its messages so far came from the old one."""
     server = server_at()
     server.receive(sync_from_b())
 
@@ -184,7 +190,7 @@ def test_a_peer_that_seems_to_have_moved_is_probed_at_both_addresses() -> None:
 
 
 def test_an_unknown_peer_on_tcp_is_answered_at_the_port_that_it_names() -> None:
-    """A connection's own port is of no use."""
+    """A TCP connection's source port is ephemeral, so a probe carries the listening port."""
     server = server_at(tcp_only=True)
     connection = server.port.connect(NEW_ADDRESS[0])
     assert connection is not None
@@ -196,7 +202,6 @@ def test_an_unknown_peer_on_tcp_is_answered_at_the_port_that_it_names() -> None:
 
 
 def test_the_number_of_unknown_senders_is_bounded() -> None:
-    """Stray traffic cannot fill the memory."""
     server = server_at()
 
     for number in range(UNKNOWN_PEERS_MAX + 5):

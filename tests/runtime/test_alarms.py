@@ -1,4 +1,10 @@
-"""What a server says is wrong with it."""
+"""
+Tests of the alarms that a server reports about itself, as messages by alarm name.
+
+``MonitoredServer`` is one server with a simulated disk and clock; its ``driver`` runs the protocol.
+``Cluster`` is three servers in virtual time. With ``Sync``, a peer reports its next link
+(``instance``) and its state's digest. ``MULTIPAXOS RULES SET`` changes a replicated setting.
+"""
 
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -18,7 +24,7 @@ from multipaxos.runtime.peers.receiving import DropReason
 
 
 def bootstrapped_server(directory: Path) -> MonitoredServer:
-    """Return a server that has founded its chain."""
+    """Return a server that has bootstrapped ("founded") a cluster of its own."""
     server = MonitoredServer(directory=directory)
     server.driver.start()
     server.reactor.pump([server.replica.settings.founding_grace_seconds] * 2)
@@ -26,13 +32,11 @@ def bootstrapped_server(directory: Path) -> MonitoredServer:
 
 
 def test_a_healthy_server_has_no_alarm(tmp_path: Path) -> None:
-    """Nor does a server that is still starting: its phase reports that."""
     assert bootstrapped_server(tmp_path).alarms() == {}
     assert MonitoredServer(3, directory=tmp_path).alarms() == {}
 
 
 def test_a_state_near_its_quota_or_the_memory_limit_raises_an_alarm(tmp_path: Path) -> None:
-    """Well before writes are refused."""
     server = bootstrapped_server(tmp_path)
     server.driver.submit(RequestID("c", 1), ("MULTIPAXOS", "RULES", "SET", "0", "quota_mib", "1"))
     server.driver.submit(RequestID("c", 2), ("SET", "k", "x" * 800_000))
@@ -52,7 +56,6 @@ def test_a_state_near_its_quota_or_the_memory_limit_raises_an_alarm(tmp_path: Pa
 
 
 def test_lag_raises_an_alarm_with_its_duration(tmp_path: Path) -> None:
-    """A short lag raises none."""
     server = bootstrapped_server(tmp_path)
     ahead = Envelope(
         cluster="main",
@@ -78,7 +81,7 @@ def test_lag_raises_an_alarm_with_its_duration(tmp_path: Path) -> None:
 
 
 def test_repeated_slow_saves_raise_an_alarm(tmp_path: Path) -> None:
-    """One slow save does not, because a checkpoint may take a moment."""
+    """A single slow save raises no alarm, because a checkpoint may take a moment."""
     server = bootstrapped_server(tmp_path)
     alarms = []
     for number in range(1, 4):
@@ -92,7 +95,6 @@ def test_repeated_slow_saves_raise_an_alarm(tmp_path: Path) -> None:
 
 
 def test_differing_states_raise_an_alarm(tmp_path: Path) -> None:
-    """It clears when the digests match again."""
     server = MonitoredServer(2, directory=tmp_path)
     other = MonitoredServer(2, directory=tmp_path)
     server.replica.digests.append(1)
@@ -113,7 +115,7 @@ def test_differing_states_raise_an_alarm(tmp_path: Path) -> None:
 
 
 def test_the_clock_drift_of_an_unresponsive_peer_is_forgotten(tmp_path: Path) -> None:
-    """It may have been removed for its clock."""
+    """The peer may have been removed because of its clock."""
     server = bootstrapped_server(tmp_path)
     server.sample_peer_clock("C", rate=1.05)
 
@@ -123,7 +125,7 @@ def test_the_clock_drift_of_an_unresponsive_peer_is_forgotten(tmp_path: Path) ->
 
 
 def test_clock_drift_raises_an_alarm(tmp_path: Path) -> None:
-    """Drift within the allowance for both clocks does not."""
+    """Each clock may be off by 1 %, so a difference of 1.5 % is tolerated."""
     server = bootstrapped_server(tmp_path)
     server.sample_peer_clock("B", rate=1.015)
     assert server.alarms() == {}
@@ -151,7 +153,7 @@ def test_an_unusable_changed_file_raises_an_alarm(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "days, said",
+    "days, message",
     [
         (14.5, None),
         (5.5, "shows clients a certificate that ends in 5 days"),
@@ -159,18 +161,16 @@ def test_an_unusable_changed_file_raises_an_alarm(tmp_path: Path) -> None:
     ],
 )
 def test_an_expiring_certificate_raises_an_alarm(
-    tmp_path: Path, days: float, said: str | None
+    tmp_path: Path, days: float, message: str | None
 ) -> None:
-    """Early enough to get a new one."""
     server = bootstrapped_server(tmp_path)
     expires_at = datetime.now(UTC) + timedelta(days=days)
     server.node.certificate = SimpleNamespace(expires_at=expires_at, reload_error=None)
 
-    assert server.alarms().get("MultipaxosCertificateEnds") == said
+    assert server.alarms().get("MultipaxosCertificateEnds") == message
 
 
 def test_many_messages_refused_through_misconfiguration_raise_an_alarm(tmp_path: Path) -> None:
-    """An unreachable peer or a few stray messages do not."""
     server = bootstrapped_server(tmp_path)
     server.messenger.refused[DropReason.UNREACHABLE] += 500
     server.messenger.refused[DropReason.OTHER_CLUSTER] += 3
@@ -201,28 +201,26 @@ def test_many_messages_refused_through_misconfiguration_raise_an_alarm(tmp_path:
 def test_the_full_disk_threshold_depends_on_disk_size_and_state_size(
     free: float, size: float, state: float, *, is_full: bool
 ) -> None:
-    """A large one that is almost full has room for years; a small one is small on purpose."""
+    """A large disk has ample space even when almost full, and a small disk is small on purpose."""
     space = DiskSpace(free_bytes=int(free), size_bytes=int(size), state_bytes=int(state))
 
     assert is_nearly_full(space) is is_full
 
 
 def test_a_nearly_full_disk_raises_an_alarm(tmp_path: Path) -> None:
-    """It gives the free space and the size of the state."""
     server = bootstrapped_server(tmp_path)
     with server.options.state_path.open("wb") as file:
-        file.truncate(2**43)  # The file is all hole.
+        file.truncate(2**43)  # The file is sparse.
 
     assert "a state of 8796.1 GB" in server.alarms()["MultipaxosDiskNearlyFull"]
 
 
 class SmallPacketsOnly(Cluster):
-    """Its network loses long messages."""
+    """A cluster whose network drops large messages."""
 
     bytes_max = 1400
 
     def send(self, envelope: Envelope) -> None:
-        """Deliver *envelope* if it is short."""
         if len(encode_envelope(envelope)) <= self.bytes_max:
             super().send(envelope)
 
@@ -248,13 +246,13 @@ def test_a_link_that_stays_undecided_is_reported(caplog, is_master) -> None:
     assert server.alarms() == {}
 
 
-@pytest.mark.parametrize("is_founded", [True, False])
-def test_the_log_names_the_ports_of_a_peer_that_does_not_respond(caplog, is_founded) -> None:
-    """A firewall is most likely at the first start."""
+@pytest.mark.parametrize("is_bootstrapped", [True, False])
+def test_the_log_names_the_ports_of_a_peer_that_does_not_respond(caplog, is_bootstrapped) -> None:
+    """A firewall problem is most likely at the first start."""
     caplog.set_level("INFO", "multipaxos")
-    cluster = Cluster(starts=is_founded)
+    cluster = Cluster(starts=is_bootstrapped)
     cluster.cut_off.add("C")
-    if not is_founded:
+    if not is_bootstrapped:
         cluster.start("ABC")
 
     cluster.run(15)

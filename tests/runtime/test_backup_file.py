@@ -1,4 +1,12 @@
-"""The file of a backup: what is in it, and that nothing damaged passes for it."""
+"""
+Tests of the backup file format, of detecting damaged files, and of restoring from a backup.
+
+A backup consists of JSON lines: a header, the entries, and a trailer with a checksum.
+``Dictionary`` is the key-value state machine, and ``FirstDictionary`` is its version 1. A
+snapshot's ``charter`` is the cluster's configuration, whose ``rules`` are the replicated settings.
+``ManualReplica`` is a replica that the test drives, and ``instance`` is the number of its next
+link.
+"""
 
 import gzip
 import hashlib
@@ -46,7 +54,7 @@ SMALL_STATE: State = Map({"a": "1", "b": ("2", 9_000_000), "ß": "\U0010ffff"})
 
 
 def make_backup(state: State, chunk_characters: int = 10) -> bytes:
-    """Return the file of a backup of *state*, made from parts of that length."""
+    """Return a backup file of *state*, generated in chunks of *chunk_characters*."""
     snapshot = Snapshot(value=state, charter=VERSION_2_CONFIG, time=8_000_000)
     replica = ManualReplica(state=stored_state(instance=7, snapshot=snapshot), machine=Dictionary())
     lines = b"".join(backup_chunks(replica.replica, chunk_characters))
@@ -63,12 +71,10 @@ def read_state(text: bytes) -> State:
 @settings(max_examples=40)
 @given(STATES)
 def test_any_state_survives_the_round_trip(state: State) -> None:
-    """Whatever a state machine may keep, with keys or without, is the same afterwards."""
     assert is_same(read_state(make_backup(state)), state)
 
 
 def test_the_header_describes_the_backup() -> None:
-    """It gives the cluster, the chain, the link and the rules."""
     header = BackupReader(io.BytesIO(make_backup(SMALL_STATE))).header
 
     assert (header.cluster, header.chain, header.link) == ("test", "chain-1", 6)
@@ -78,7 +84,6 @@ def test_the_header_describes_the_backup() -> None:
 
 @pytest.mark.slow
 def test_a_file_truncated_anywhere_is_refused() -> None:
-    """Even if only the final newline is missing."""
     text = make_backup(SMALL_STATE)
 
     for length in range(len(text)):
@@ -90,7 +95,6 @@ def test_a_file_truncated_anywhere_is_refused() -> None:
 
 @pytest.mark.slow
 def test_a_file_with_any_byte_changed_is_refused() -> None:
-    """The checksum covers all lines before it."""
     text = make_backup(SMALL_STATE)
 
     for offset, byte in enumerate(text):
@@ -101,7 +105,6 @@ def test_a_file_with_any_byte_changed_is_refused() -> None:
 
 
 def test_a_newer_format_is_refused() -> None:
-    """The error names both formats."""
     newer = make_backup(SMALL_STATE).replace(b'"multipaxos_backup":1', b'"multipaxos_backup":2')
 
     with pytest.raises(BackupError, match=r"format 2, from a newer version .* reads format 1"):
@@ -109,8 +112,8 @@ def test_a_newer_format_is_refused() -> None:
 
 
 def test_a_compressed_backup_is_read_unless_it_is_truncated(tmp_path: Path) -> None:
-    """Many pipe a backup through gzip."""
-    path, text = tmp_path / "b.gz", gzip.compress(make_backup(SMALL_STATE))
+    path = tmp_path / "b.gz"
+    text = gzip.compress(make_backup(SMALL_STATE))
     path.write_bytes(text)
     with open_backup(path) as reader:
         assert sum(map(len, reader.entries())) == 3
@@ -127,7 +130,6 @@ def test_a_compressed_backup_is_read_unless_it_is_truncated(tmp_path: Path) -> N
 def test_a_backup_is_read_with_any_line_ending_and_encoding(
     encoding: str, end: str, block_bytes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Line endings within values stay as they are."""
     monkeypatch.setattr(backup_file, "BLOCK_BYTES", block_bytes)
     state = SMALL_STATE.update({f"text {length}": "é\r\n" * length for length in range(0, 300, 7)})
     text = f"{make_backup(state).decode()}\n".replace("\n", end)
@@ -136,10 +138,9 @@ def test_a_backup_is_read_with_any_line_ending_and_encoding(
 
 
 class EndlessFile(io.BytesIO):
-    """A file that goes on for ever with *filler*, as a small compressed one nearly can."""
+    """A file that repeats *filler* forever after *prefix*, like a decompression bomb."""
 
     def __init__(self, prefix: bytes, filler: bytes) -> None:
-        """Begin with *prefix*."""
         super().__init__(prefix)
         self._filler = filler
 
@@ -149,7 +150,7 @@ class EndlessFile(io.BytesIO):
 
 
 @pytest.mark.parametrize(
-    "more, entries, words",
+    "filler, entries, message",
     [
         (b"x", 3, "a line of more than 96 MiB"),
         (b"\n", 3, "more lines than its 3 entries need"),
@@ -158,18 +159,16 @@ class EndlessFile(io.BytesIO):
     ],
 )
 def test_an_endless_backup_is_refused_before_it_fills_the_memory(
-    more: bytes, entries: int, words: str
+    filler: bytes, entries: int, message: str
 ) -> None:
-    """Whatever its first line claims."""
     header = make_backup(SMALL_STATE).splitlines(keepends=True)[0]
-    file = EndlessFile(header.replace(b'"entries":3', b'"entries":%d' % entries), more)
+    file = EndlessFile(header.replace(b'"entries":3', b'"entries":%d' % entries), filler)
 
-    with pytest.raises(BackupError, match=words):
+    with pytest.raises(BackupError, match=message):
         load_backup(BackupReader(file), Dictionary(), now_microseconds=0)
 
 
 def test_a_backup_can_be_parsed_with_the_json_module_alone() -> None:
-    """Each line is JSON; an expiring entry includes its expiry time."""
     header, *entries, _ = map(json.loads, make_backup(SMALL_STATE).splitlines())
 
     seconds_left = {
@@ -182,7 +181,7 @@ def test_a_backup_can_be_parsed_with_the_json_module_alone() -> None:
 
 
 def test_a_restored_chain_has_the_state_and_higher_link_numbers(tmp_path: Path) -> None:
-    """Its time continues, and no link number or old request is reused."""
+    """The chain's clock continues, and no link number or old request is reused."""
     path = tmp_path / "A.backup"
     path.write_bytes(make_backup(SMALL_STATE))
 
@@ -198,10 +197,9 @@ def test_a_restored_chain_has_the_state_and_higher_link_numbers(tmp_path: Path) 
 
 
 def test_a_restore_with_hold_version_keeps_the_machine_version_of_the_backup() -> None:
-    """So a disaster does not make an upgrade final."""
-    *lines, _ = (
-        make_backup(SMALL_STATE).replace(b'"version":2', b'"version":3').splitlines(keepends=True)
-    )
+    """A restore must not make an upgrade irreversible."""
+    version_3_backup = make_backup(SMALL_STATE).replace(b'"version":2', b'"version":3')
+    *lines, _ = version_3_backup.splitlines(keepends=True)
     text = b"".join([*lines, trailer_line(hashlib.sha256(b"".join(lines)).hexdigest())])
     replica = ManualReplica(compose(("rejoin",)), empty_disk=True, machine=Dictionary())
 
@@ -214,7 +212,6 @@ def test_a_restore_with_hold_version_keeps_the_machine_version_of_the_backup() -
 
 
 def test_an_older_version_of_the_state_is_converted(tmp_path: Path) -> None:
-    """As it would have been by a rule of the chain."""
 
     class Third(Dictionary):
         version = 3
@@ -234,18 +231,17 @@ def test_an_older_version_of_the_state_is_converted(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "machine, words",
+    "machine, message",
     [
         (Register(), "state machine dictionary, and this server was started with register"),
         (FirstDictionary(), "version 2 of the state machine dictionary, and this program has"),
     ],
 )
 def test_a_backup_for_an_incompatible_state_machine_is_refused(
-    tmp_path: Path, machine: StateMachine, words: str
+    tmp_path: Path, machine: StateMachine, message: str
 ) -> None:
-    """The server does not start, and says what is wrong."""
     path = tmp_path / "A.backup"
     path.write_bytes(make_backup(SMALL_STATE))
 
-    with pytest.raises(NotStartedError, match=words):
+    with pytest.raises(NotStartedError, match=message):
         load_backup_file(path, machine)

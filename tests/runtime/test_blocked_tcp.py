@@ -1,4 +1,10 @@
-"""A route on which only datagrams pass is treated as cut, so that the cut is noticed."""
+"""
+Tests that a peer is treated as unreachable if UDP reaches it but TCP does not.
+
+Servers send small messages over UDP, and large messages over TCP. ``MessengerHarness`` runs server
+A's networking on fake sockets; ``to_a`` and ``from_a`` build messages between A and B. ``catch_up``
+builds a message of about the given size.
+"""
 
 import pytest
 from tests.runtime.fake_sockets import MessengerHarness, from_a, to_a
@@ -12,7 +18,7 @@ from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
 
 
 def fail_to_connect(server: MessengerHarness, times: int, *, udp_works: bool) -> None:
-    """Lose one long message to B each second."""
+    """Fail *times* to send a large message to B, waiting out the retry delay each time."""
     for _ in range(times):
         if udp_works:
             server.receive(to_a())
@@ -22,22 +28,23 @@ def fail_to_connect(server: MessengerHarness, times: int, *, udp_works: bool) ->
 
 
 def sends_datagrams(server: MessengerHarness) -> bool:
-    """Send a short message to B, and tell how it left."""
+    """Send a small message to B, and return whether it went over UDP."""
     server.reactor.sent_datagrams.clear()
     server.messenger.send(from_a())
     return bool(server.reactor.sent_datagrams)
 
 
-@pytest.mark.parametrize("stays_heard", [True, False])
+@pytest.mark.parametrize("udp_keeps_working", [True, False])
 def test_a_peer_with_blocked_tcp_gets_no_datagrams_until_it_accepts_a_connection(
-    stays_heard: bool,
+    udp_keeps_working: bool,
 ) -> None:
-    """A master would otherwise keep its lease, though its long link reaches nobody."""
-    server, reports = MessengerHarness(), []
+    """A master would otherwise keep its lease, although its large link reaches nobody."""
+    server = MessengerHarness()
+    reports = []
     server.messenger.blocked_tcp.on_change = lambda uid, why: reports.append((uid, bool(why)))
 
     fail_to_connect(server, 6, udp_works=True)
-    fail_to_connect(server, 10, udp_works=stays_heard)
+    fail_to_connect(server, 10, udp_works=udp_keeps_working)
 
     assert not sends_datagrams(server)
     assert read_frames(server.last_attempt.succeed().drain()) == [encode_envelope(from_a())]
@@ -47,7 +54,8 @@ def test_a_peer_with_blocked_tcp_gets_no_datagrams_until_it_accepts_a_connection
 
 def test_a_connect_error_is_reported_without_a_traceback() -> None:
     """Twisted nests two failures if the socket is hung up while it connects."""
-    server, reports = MessengerHarness(), []
+    server = MessengerHarness()
+    reports = []
     server.messenger.blocked_tcp.on_change = lambda _, why: reports.append(why)
     fail_to_connect(server, 5, udp_works=True)
     server.messenger.send(catch_up(100_000))
@@ -59,7 +67,7 @@ def test_a_connect_error_is_reported_without_a_traceback() -> None:
 
 
 def test_a_peer_that_was_down_gets_datagrams_at_once() -> None:
-    """An attempt from that time may still fail after its first message."""
+    """A connection attempt from the downtime may still fail after the peer's first message."""
     server = MessengerHarness()
 
     fail_to_connect(server, 1, udp_works=True)

@@ -1,4 +1,15 @@
-"""The newest changes are kept for those who watch, and what is missing is never hidden."""
+"""
+Tests of ``ChangeLog``, which keeps recent changes of keys for clients that watch them.
+
+A change's *position* is its link and its index within that link. Its *number* is a local sequence
+number. Missing changes are always reported as a gap; ``changes=None`` records the gap after
+catching up from a snapshot.
+
+Changes are computed lazily from a link's commands, and until then the link is *pending*. A
+*listener* is passed all changes, whereas a *waiter* is only woken. ``Dictionary`` is the key-value
+state machine, and a ``charter`` is the cluster's configuration, with its replicated settings
+(``Rules``).
+"""
 
 from dataclasses import replace
 
@@ -27,7 +38,7 @@ from multipaxos.runtime.node.change_log import (
 
 
 def make_log(*links: tuple[int, str], instance: int = 1) -> ChangeLog:
-    """Return a log that began at *instance*, and took one change for each of *links*."""
+    """Return a log that starts at link *instance*, with one change for each of *links*."""
     log = ChangeLog(instance)
     for link, value in links:
         log.record(Changes(link=link, changes=((None, value),)))
@@ -42,7 +53,6 @@ def values_after(log: ChangeLog, link: int, index: int = END_OF_LINK) -> list[ob
 
 
 def test_changes_after_a_position_are_returned_in_order() -> None:
-    """A reader that knows link 1 gets everything after it."""
     log = make_log((1, "a"), (3, "b"), (4, "c"))
 
     assert values_after(log, 1) == ["b", "c"]
@@ -52,7 +62,6 @@ def test_changes_after_a_position_are_returned_in_order() -> None:
 
 
 def test_reading_can_resume_in_the_middle_of_a_link() -> None:
-    """A position counts the changes within its link, so none is repeated."""
     log = ChangeLog(1)
     log.record(Changes(link=1, changes=(("k", "a"), ("l", "b"), ("k", None))))
 
@@ -61,7 +70,6 @@ def test_reading_can_resume_in_the_middle_of_a_link() -> None:
 
 
 def test_changes_before_the_start_are_reported_missing() -> None:
-    """A server that started at link 5 can serve readers that know link 4."""
     log = make_log((5, "e"), instance=5)
 
     assert values_after(log, 4) == ["e"]
@@ -70,9 +78,9 @@ def test_changes_before_the_start_are_reported_missing() -> None:
 
 
 def test_a_catch_up_leaves_a_gap_for_all_earlier_positions() -> None:
-    """Readers before it learn that changes are missing; later ones continue."""
     log = make_log((1, "a"))
-    up_to_date, behind = log.number_after(ChangePosition(1, END_OF_LINK)), 0
+    up_to_date = log.number_after(ChangePosition(1, END_OF_LINK))
+    behind = 0
     log.record(Changes(link=7, changes=None))
     log.record(Changes(link=8, changes=((None, "h"),)))
 
@@ -85,7 +93,6 @@ def test_a_catch_up_leaves_a_gap_for_all_earlier_positions() -> None:
 
 
 def test_the_oldest_changes_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The rest of a partly dropped link can still be read."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 3)
     log = ChangeLog(1)
     log.record(Changes(link=1, changes=(("k", "a"), ("l", "b"))))
@@ -97,7 +104,6 @@ def test_the_oldest_changes_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_large_values_are_dropped_sooner(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A few large values do not fill the memory."""
     monkeypatch.setattr(change_log, "CHARACTERS_MAX", 10)
 
     log = make_log((1, "x" * 6), (2, "y" * 6), (3, "z"))
@@ -108,8 +114,8 @@ def test_large_values_are_dropped_sooner(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_a_waiter_is_woken_until_it_unregisters() -> None:
-    """Every change and every gap wakes it."""
-    log, woken = make_log(), list[int]()
+    log = make_log()
+    woken = list[int]()
     log.set_wake_callback("one", lambda first, _: woken.append(first))
     log.record(Changes(link=1, changes=((None, "a"),)))
     log.record(Changes(link=3, changes=None))
@@ -120,8 +126,9 @@ def test_a_waiter_is_woken_until_it_unregisters() -> None:
 
 
 def test_a_waiter_on_a_key_is_not_woken_by_other_keys() -> None:
-    """A gap or the closing of the log does wake it. It hears how many are woken with it."""
-    log, woken = make_log(), list[tuple[int, ...]]()
+    """The callback gets the number of the first new change, and the count of woken waiters."""
+    log = make_log()
+    woken = list[tuple[int, ...]]()
     for waiter in ("one", "two"):
         log.set_wake_callback(waiter, lambda *event: woken.append(event), "k")
     log.record(Changes(link=1, changes=(("j", "a"), ("l", "b"))))
@@ -137,19 +144,18 @@ def test_a_waiter_on_a_key_is_not_woken_by_other_keys() -> None:
     assert woken[2:] == [(4, 1), (5, 1)]
 
 
-# -- changes that are found out later --------------------------------------------------------------
+# -- lazily computed changes -----------------------------------------------------------------------
 
 
 class CountingMachine(Dictionary):
-    """A dictionary that counts how often it is asked what a command changes."""
+    """A key-value state machine that counts the calls of :meth:`changes`."""
 
     def __init__(self) -> None:
-        """Begin without a question."""
         self.changes_calls = 0
 
     @override
     def at(self, time: int) -> "CountingMachine":
-        """Return no copy, which would count for itself."""
+        """Return this machine, because a copy would have its own counter."""
         return self
 
     @override
@@ -159,17 +165,16 @@ class CountingMachine(Dictionary):
 
 
 class FakeChain:
-    """A dictionary's chain that tells a *log* what its links apply."""
+    """Applies links to a key-value state, and records them in a change log."""
 
     def __init__(self) -> None:
-        """Begin at link 1, empty."""
         self.machine = CountingMachine()
         self.state = self.machine.initial()
         self.log = ChangeLog(1)
         self.link = 0
 
     def apply(self, *commands: Command) -> None:
-        """Let *commands* be the next link."""
+        """Apply *commands* as the next link."""
         self.link += 1
         before = self.state
         self.state, _ = self.machine.apply_all(before, commands)
@@ -183,13 +188,12 @@ class FakeChain:
 def changes_after(
     log: ChangeLog, link: int, index: int = END_OF_LINK
 ) -> list[tuple[int, int, str | None, object]]:
-    """Return the changes after a position, each with its own."""
+    """Return the changes after a position, each as (link, index, key, value)."""
     number = log.number_after(ChangePosition(link, index))
     return [(*change.position, change.key, change.value) for change in log.changes_since(number)]
 
 
 def test_changes_are_computed_only_on_demand() -> None:
-    """They then come in order, each with its position."""
     chain = FakeChain()
     chain.apply(("SET", "k", "a"), ("MSET", "k", "b", "l", "c"))
     chain.apply(("INCR", "n"), ("SET", "k", "b"), ("DEL", "l", "k"))
@@ -208,8 +212,8 @@ def test_changes_are_computed_only_on_demand() -> None:
 
 
 def test_a_listener_gets_each_new_link_at_once() -> None:
-    """It must ask for the links from before it registered."""
-    chain, received = FakeChain(), list[Changes]()
+    chain = FakeChain()
+    received = list[Changes]()
     chain.apply(("SET", "k", "a"))
     chain.log.set_listener("me", received.append)
     chain.apply(("SET", "k", "b"))
@@ -225,8 +229,8 @@ def test_a_listener_gets_each_new_link_at_once() -> None:
 
 
 def test_a_waiter_is_woken_only_when_the_change_is_readable() -> None:
-    """It can read everything up to that change."""
-    chain, woken = FakeChain(), list[int]()
+    chain = FakeChain()
+    woken = list[int]()
     chain.apply(("SET", "k", "a"))
     number = chain.log.number_after(ChangePosition(1, END_OF_LINK))
     chain.log.set_wake_callback(
@@ -239,7 +243,6 @@ def test_a_waiter_is_woken_only_when_the_change_is_readable() -> None:
 
 
 def test_a_catch_up_discards_earlier_pending_links() -> None:
-    """Links after the skip are still reported."""
     chain = FakeChain()
     chain.apply(("SET", "k", "a"))
     chain.log.record(Changes(link=7, changes=None))
@@ -254,7 +257,6 @@ def test_a_catch_up_discards_earlier_pending_links() -> None:
 
 
 def test_computed_and_pending_changes_stay_in_order() -> None:
-    """They come out in the order in which the log took them."""
     chain = FakeChain()
     chain.apply(("SET", "k", "a"))
     chain.log.record(Changes(link=2, changes=(("k", "b"),)))
@@ -265,12 +267,13 @@ def test_computed_and_pending_changes_stay_in_order() -> None:
 
 
 @pytest.mark.parametrize(
-    "bound, most",
+    "limit_name, limit",
     [("CHANGES_MAX", 3), ("CHARACTERS_MAX", 3 * len("SETk!"))],
 )
-def test_pending_links_are_bounded(bound: str, most: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The oldest are dropped uncomputed, and their readers learn of the gap."""
-    monkeypatch.setattr(change_log, bound, most)
+def test_pending_links_are_bounded(
+    limit_name: str, limit: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(change_log, limit_name, limit)
     chain = FakeChain()
     first_number = chain.log.next_number
     for value in "abcde":
@@ -282,13 +285,12 @@ def test_pending_links_are_bounded(bound: str, most: int, monkeypatch: pytest.Mo
     assert chain.log.complete_after == ChangePosition(2, END_OF_LINK)
     with pytest.raises(ChangesMissingError, match="up to link 2"):
         list(chain.log.changes_since(first_number))
-    # What was asked for once is bounded as everything is, and the count begins anew.
+    # Computed changes no longer count towards the limit for pending links.
     chain.apply(("SET", "k", "f"))
     assert [change[0] for change in changes_after(chain.log, 5)] == [6]
 
 
 def test_the_newest_link_is_kept_however_large_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Up to the bound for changes, like any other."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 2)
     chain = FakeChain()
     chain.apply(("SET", "k", "a"))
@@ -304,7 +306,7 @@ def test_commands_with_many_keys_do_not_pile_up(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(change_log, "CHANGES_MAX", 10)
     chain = FakeChain()
     for text in "abcdef":
-        chain.apply(("MSET", *(word for key in range(20) for word in (str(key), text))))
+        chain.apply(("MSET", *(argument for key in range(20) for argument in (str(key), text))))
 
     assert len(changes_after(chain.log, 6, 9)) == 10
     assert chain.machine.changes_calls == 2
@@ -313,7 +315,8 @@ def test_commands_with_many_keys_do_not_pile_up(monkeypatch: pytest.MonkeyPatch)
 @pytest.mark.parametrize("command", [("APPEND", "k", "x"), ("DEL", "k"), ("FLUSHALL",)])
 def test_the_values_that_links_replaced_count_towards_the_limit(command: Command) -> None:
     """A short command keeps the whole old value alive until its changes are computed."""
-    log, before = ChangeLog(1), Map({"k": "x" * (change_log.CHARACTERS_MAX // 3)})
+    log = ChangeLog(1)
+    before = Map({"k": "x" * (change_log.CHARACTERS_MAX // 3)})
 
     for link in range(1, 6):
         log.record(
@@ -328,9 +331,10 @@ def test_the_values_that_links_replaced_count_towards_the_limit(command: Command
 def test_the_pages_that_links_replaced_count_towards_the_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A few short members keep a leaf each alive, although the key's own entry is short."""
+    """Each short member keeps an old B-tree leaf alive, although the key's own entry is small."""
     monkeypatch.setattr(change_log, "CHARACTERS_MAX", 100_000)
-    machine, log = find_machine("dictionary"), ChangeLog(1)
+    machine = find_machine("dictionary")
+    log = ChangeLog(1)
     state, _ = machine.apply(Map(), ("SADD", "set", *(f"{index:040}" for index in range(3000))))
     rules = Rules(sessions_max=9, machine_version=machine.version)
     snapshot = Snapshot(value=state, charter=replace(CLUSTER_CONFIG, rules=rules))
@@ -348,8 +352,9 @@ def test_the_pages_that_links_replaced_count_towards_the_limit(
 def test_the_commands_of_a_link_that_flushes_are_not_read_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A transaction may replace all data. Going through it would stall the event loop."""
-    machine, log = find_machine("dictionary"), ChangeLog(1)
+    """A transaction may replace all data, and scanning it would stall the event loop."""
+    machine = find_machine("dictionary")
+    log = ChangeLog(1)
     charter = replace(CLUSTER_CONFIG, rules=Rules(sessions_max=9, machine_version=machine.version))
     writes = [("FLUSHALL",), ("SET", "new", "1")]
     reload = (
@@ -369,8 +374,10 @@ def test_the_commands_of_a_link_that_flushes_are_not_read_again(
 
 
 def test_changes_are_computed_at_the_time_of_their_link() -> None:
-    """A key that had expired by then was missing, however much later somebody asks."""
-    log, before, commands = ChangeLog(1), Map({"k": ("5", 1000)}), (("INCR", "k"),)
+    """The key had expired by the time of the link, so INCR starts from zero."""
+    log = ChangeLog(1)
+    before = Map({"k": ("5", 1000)})
+    commands = (("INCR", "k"),)
 
     log.record(
         AppliedCommands(link=1, commands=commands, before=before, machine=Dictionary(), time=2000)
@@ -383,25 +390,30 @@ def test_changes_are_computed_at_the_time_of_their_link() -> None:
 def test_clearing_a_large_state_is_a_gap_for_watchers(
     has_listener: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its changes are computed only for a listener, and the state is handed on to be freed."""
+    """The changes are computed only for a listener, and the old state is passed on to be freed."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 2)
-    chain, freed, received, woken = FakeChain(), list[State](), list[Changes](), list[int]()
+    chain = FakeChain()
+    freed = list[State]()
+    received = list[Changes]()
+    woken = list[int]()
     chain.log = ChangeLog(1, freed.append)
     chain.apply(("MSET", "a", "1", "b", "2", "c", "3"))
-    before, number = chain.state, chain.log.next_number
+    before = chain.state
+    number = chain.log.next_number
     chain.log.set_wake_callback("watcher", lambda first, _: woken.append(first), "a")
     chain.log.set_listener("listener", received.append if has_listener else None)
 
     chain.apply(("FLUSHDB",))
 
     assert (freed, woken, chain.machine.changes_calls) == ([before], [number], 1 + has_listener)
-    assert [len(link_changes.changes or ()) for link_changes in received] == [3] * has_listener
+    expected_counts = [3] if has_listener else []
+    assert [len(link_changes.changes or ()) for link_changes in received] == expected_counts
     with pytest.raises(ChangesMissingError):
         list(chain.log.changes_since(number))
 
 
 def test_incremental_computation_of_changes_catches_up_with_new_links() -> None:
-    """So a busy server gets ready for its first watcher, and answers meanwhile."""
+    """A busy server must keep serving requests while it prepares for its first watcher."""
     chain = FakeChain()
     for _ in range(3):
         chain.apply(("INCR", "n"))
@@ -415,8 +427,8 @@ def test_incremental_computation_of_changes_catches_up_with_new_links() -> None:
 
 
 def test_the_first_watch_begins_once_pending_changes_are_computed() -> None:
-    """No more pile up while that watcher lags."""
-    chain, service = FakeChain(), ManualServer()
+    chain = FakeChain()
+    service = ManualServer()
     service.server.change_log = chain.log
     chain.apply(("SET", "k", "value"))
     connection, transport = service.connect()
