@@ -1,4 +1,4 @@
-"""Traces allocations without crashing the run."""
+"""Starts tracing memory allocations in a way that is safe under pytest."""
 
 import faulthandler
 import tracemalloc

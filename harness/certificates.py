@@ -1,4 +1,4 @@
-"""Certificates for tests: quickly made, and valid for long unless a test wants another."""
+"""A certificate authority that issues TLS certificates for tests."""
 
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
@@ -20,7 +20,7 @@ DAY = timedelta(days=1)
 
 
 class CertificateAuthority:
-    """A CA, whose certificate is in *file*; what it issues is beside that."""
+    """A CA whose own certificate is in ``file``. It writes all files into one directory."""
 
     def __init__(self, directory: Path, name: str = "ca") -> None:
         """Write the CA's own certificate into *directory*."""
@@ -46,14 +46,13 @@ class CertificateAuthority:
         days: float = 999,
         passphrase: bytes | None = None,
     ) -> tuple[Path, Path]:
-        """Write a certificate for *names*, which ends in so many *days*, and its key."""
+        """Write a certificate for *names* that expires in *days*, and its key; return the paths."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
         not_after = datetime.now(UTC) + days * DAY
+        not_before = min(not_after, datetime.now(UTC)) - 2 * DAY
         certificate = (
-            self._builder(
-                subject, key.public_key(), min(not_after, datetime.now(UTC)) - 2 * DAY, not_after
-            )
+            self._builder(subject, key.public_key(), not_before, not_after)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(_key_usage(is_ca=False), critical=True)
             .add_extension(
@@ -62,11 +61,12 @@ class CertificateAuthority:
             .sign(self._key, SHA256())
         )
         encryption = NoEncryption() if passphrase is None else BestAvailableEncryption(passphrase)
-        files = self.directory / f"{name}.crt", self.directory / f"{name}.key"
-        files[0].write_bytes(certificate.public_bytes(Encoding.PEM))
-        files[1].touch(mode=0o600)
-        files[1].write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption))
-        return files
+        certificate_file = self.directory / f"{name}.crt"
+        key_file = self.directory / f"{name}.key"
+        certificate_file.write_bytes(certificate.public_bytes(Encoding.PEM))
+        key_file.touch(mode=0o600)
+        key_file.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption))
+        return certificate_file, key_file
 
     def _builder(
         self,

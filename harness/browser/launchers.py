@@ -1,4 +1,8 @@
-"""The lab as its user starts it, and a hidden Chromium: for tests, pictures and measures."""
+"""
+Starts the lab and a headless Chromium, for tests, screenshots and benchmarks.
+
+The lab is the web application that visualizes Paxos runs.
+"""
 
 import os
 import re
@@ -12,7 +16,8 @@ from pathlib import Path
 from selenium import webdriver
 from selenium.webdriver.chrome.service import Service
 
-CHROMIUM, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
+CHROMIUM = shutil.which("chromium")
+DRIVER = shutil.which("chromedriver")
 SKIP_REASON = (
     "needs Debian's chromium and chromium-driver: apt-get install chromium chromium-driver"
 )
@@ -32,20 +37,20 @@ SCRIPT_SECONDS_MAX = 110
 
 @contextmanager
 def running_lab(*arguments: str) -> Iterator[str]:
-    """Start the lab on a free port, and give the link to its instruments; end it after that."""
+    """Run the lab on a free port, and yield the URL of its run viewer."""
     for url in _launch("lab", *arguments):
         yield url.replace("/?", "/lab?")
 
 
 @contextmanager
 def running_cluster(*arguments: str) -> Iterator[str]:
-    """Start a cluster of real processes behind the lab, in the same manner."""
+    """Run a cluster of real processes with the lab attached, and yield the lab's URL."""
     return _launch("cluster", "--lab", "--quiet", *arguments)
 
 
 @contextmanager
 def running_attack(*arguments: str) -> Iterator[str]:
-    """Attack a program, and show the run in the lab, in the same manner."""
+    """Test a program under faults with ``multipaxos attack``; yield the URL that shows the run."""
     return _launch("attack", "--lab", *arguments)
 
 
@@ -66,7 +71,7 @@ def _launch(name: str, *arguments: str) -> Iterator[str]:
 def running_browser(
     home: Path, *arguments: str, width: int, height: int, program: str | None = None
 ) -> Iterator[webdriver.Chrome]:
-    """Start a browser that keeps what it must in *home*; SystemExit where there is none."""
+    """Run Chromium with the home directory *home*. Raise SystemExit if it is not installed."""
     if CHROMIUM is None or DRIVER is None:
         sys.exit(f"This {SKIP_REASON}")
     options = webdriver.ChromeOptions()
@@ -74,7 +79,7 @@ def running_browser(
     for argument in (*BROWSER_ARGUMENTS, *arguments, f"--window-size={width},{height}"):
         options.add_argument(argument)
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
-    # No helper program is looked for on the network: both executables are named.
+    # With both executables given, Selenium does not try to download any.
     service = Service(DRIVER, env={**os.environ, "HOME": str(home)})
     driver = webdriver.Chrome(options=options, service=service)
     try:

@@ -1,4 +1,9 @@
-"""The lab's page, as a test handles it: each step waits for what it leads to."""
+"""
+A Selenium page object for the lab, the web application that visualizes Paxos runs.
+
+A run is one simulated execution, described by a scenario script. The page draws it as a space-time
+diagram, and as a ring of servers with the messages in flight.
+"""
 
 from collections.abc import Callable
 from itertools import cycle
@@ -28,18 +33,17 @@ class Page:
     keys = Keys
 
     def __init__(self, driver: webdriver.Chrome, url: str) -> None:
-        """Handle that window."""
         self.driver = driver
         self.url = url
 
     def open(self, fragment: str = "") -> None:
-        """Open the page afresh, with what stands behind the ``#``, and wait for its first run."""
+        """Load the page with this URL *fragment*, and wait until a run is drawn."""
         self.driver.get(self.url + fragment)
         self.wait_for_run()
 
     def wait(self, condition: Callable[[], Result | None], description: str) -> Result:
-        """Wait until *condition* returns something, which is returned."""
-        # An element may be drawn anew between finding it and asking it.
+        """Wait until *condition* returns a truthy value, and return that value."""
+        # A redraw may replace an element between finding it and using it.
         ignored_errors = [StaleElementReferenceException]
         waiting = WebDriverWait(self.driver, WAIT_SECONDS_MAX, POLL_SECONDS, ignored_errors)
         result = waiting.until(lambda _: condition(), description)
@@ -47,7 +51,7 @@ class Page:
         return result
 
     def set_fragment(self, fragment: str) -> None:
-        """Change what stands behind the ``#`` of the page that is open."""
+        """Change the URL fragment without reloading the page."""
         self.run_js("location.hash = arguments[0]", fragment)
 
     def open_script(self, script: str) -> None:
@@ -55,7 +59,7 @@ class Page:
         self.open(f"#script={quote(script, safe='')}")
 
     def show(self, fragment: str, script: str) -> None:
-        """Let the page that is open show the run behind *fragment*, which is that of *script*."""
+        """Set the URL *fragment* without reloading, and wait until *script* is shown."""
         self.driver.execute_async_script(
             "const [fragment, script, done] = arguments;"
             "const field = document.querySelector('[data-run=script]');"
@@ -68,11 +72,11 @@ class Page:
         self.wait_for_render()
 
     def show_script(self, script: str) -> None:
-        """Let the page that is open show the run of *script*."""
+        """Show the run of *script* without reloading the page."""
         self.show(f"#script={quote(script, safe='')}", script)
 
     def resize(self, width: int = WIDTH, height: int = HEIGHT) -> None:
-        """Give the page this much room, in pixels: even numbers, as two of them share one."""
+        """Set the viewport's size. Use even numbers: the tests' device scale factor is 0.5."""
         read_size = "return [innerWidth, innerHeight]"
         if self.run_js(read_size) == [width, height]:
             return
@@ -95,7 +99,7 @@ class Page:
         return int(self.run_js("return document.querySelector('#spacetime').dataset.at") or 0)
 
     def drawn_svgs(self) -> list[str]:
-        """Return the diagram and the ring as they are drawn now, when they are at rest."""
+        """Wait for rendering, and return the SVG source of the diagram and of the ring."""
         self.wait_for_render()
         picture = "return [...document.querySelectorAll('#spacetime .st-svg, #ring svg')]"
         drawn: list[str] = self.run_js(f"{picture}.map((svg) => svg.outerHTML)")
@@ -114,13 +118,13 @@ class Page:
         Select(self.find(selector)).select_by_value(value)
 
     def fill(self, selector: str, text: str) -> None:
-        """Write *text* in place of what stands in the field that *selector* finds."""
+        """Replace the contents of the matching input field with *text*."""
         field = self.find(selector)
         field.clear()
         field.send_keys(text)
 
     def drag(self, selector: str, start: tuple[float, float], end: tuple[float, float]) -> None:
-        """Drag over what *selector* finds, from and to shares of its width and height."""
+        """Drag across the matching element. Points are fractions of its width and height."""
         element = self.find(selector)
         width, height = element.size["width"], element.size["height"]
         (x1, y1), (x2, y2) = (
@@ -132,12 +136,12 @@ class Page:
         actions.move_to_element_with_offset(element, x2, y2).release().perform()
 
     def download_to(self, directory: Path) -> None:
-        """Let the browser put what it saves into *directory*."""
+        """Make the browser save downloads in *directory*."""
         parameters = {"behavior": "allow", "downloadPath": str(directory)}
         self.driver.execute_cdp_cmd("Page.setDownloadBehavior", parameters)
 
     def set_offline(self, is_offline: bool) -> None:
-        """Take the network away, or give it back."""
+        """Turn the browser's offline emulation on or off."""
         conditions = {"latency": 0, "downloadThroughput": -1, "uploadThroughput": -1}
         self.driver.execute_cdp_cmd("Network.enable", {})
         self.driver.execute_cdp_cmd(
@@ -147,12 +151,12 @@ class Page:
             self.driver.execute_cdp_cmd("Network.disable", {})
 
     def emulate_media(self, feature: str, value: str) -> None:
-        """Let the person before the browser prefer *value* of a media *feature*."""
+        """Emulate a CSS media *feature*, such as ``prefers-reduced-motion``."""
         features = [{"name": feature, "value": value}]
         self.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": features})
 
     def contrast(self, selector: str) -> float:
-        """Return by how much the text of *selector* stands out from the page, as WCAG counts it."""
+        """Return the WCAG contrast ratio of the matching text to the page's background."""
         luminance = """
             const light = (colour) => {
               const parts = colour.match(/[\\d.]+/g).slice(0, 3).map((part) => {
@@ -168,21 +172,21 @@ class Page:
         return float(self.run_js(luminance, self.find(selector)))
 
     def value(self, selector: str) -> str:
-        """Return what stands in the field that *selector* finds."""
+        """Return the value of the matching input field."""
         return str(self.run_js("return arguments[0].value", self.find(selector)))
 
     def find_all(self, selector: str) -> list[WebElement]:
-        """Return what *selector* finds now."""
+        """Return all matching elements, without waiting."""
         return list(self.run_js("return [...document.querySelectorAll(arguments[0])]", selector))
 
     def find(self, selector: str) -> WebElement:
-        """Wait for what *selector* finds."""
+        """Wait for a matching element, and return it."""
         query = "return document.querySelector(arguments[0])"
         element: WebElement = self.wait(lambda: self.run_js(query, selector), selector)
         return element
 
     def click(self, selector: str) -> None:
-        """Click what *selector* finds, as soon as it can be."""
+        """Click the first visible matching element, as soon as it is clickable."""
         alignments = cycle(("center", "end", "start"))
         self.wait(lambda: self._try_click(selector, next(alignments)), selector)
 
@@ -200,7 +204,7 @@ class Page:
         try:
             element.click()
         except (ElementClickInterceptedException, StaleElementReferenceException):
-            # Something lies over it at this place, or it was drawn anew just now.
+            # Another element covers it at this scroll position, or a redraw has replaced it.
             return False
         return True
 
@@ -228,8 +232,8 @@ class Page:
         )
 
     def text(self, selector: str) -> str:
-        """Return the text that can be read in what *selector* finds."""
-        # One question to the browser: each takes as long as the page needs to draw a step.
+        """Return the visible text of the matching element."""
+        # Use a single round trip to the browser: each takes as long as drawing a step.
         read = (
             "const found = document.querySelector(arguments[0]);"
             "return found && [found.checkVisibility() ? found.innerText.trim() : ''];"

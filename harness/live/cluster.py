@@ -1,4 +1,4 @@
-"""Real servers for the live tests: processes on loopback, with short times."""
+"""A test cluster of three real server processes on loopback, with short timeouts."""
 
 import os
 import signal
@@ -40,9 +40,10 @@ FAST_SETTINGS = {
 
 def stop_and_check_servers(processes: Sequence[ServerProcess]) -> None:
     """
-    End servers, and look for what none may ever print.
+    Stop the servers, and assert that none printed a traceback.
 
-    The last one is not given its second: it may be a master that waits for a successor in vain.
+    The last server gets a shorter grace period than usual: it may be a master that is waiting to
+    hand over, although no peer is left.
     """
     for process in processes:
         if process.exit_code is None:
@@ -59,7 +60,7 @@ def stop_and_check_servers(processes: Sequence[ServerProcess]) -> None:
 
 
 class LiveCluster(ServerHarness):
-    """Three servers in *directory*; whoever makes one must call :meth:`close`."""
+    """Three servers in *directory*. The caller must call :meth:`close`."""
 
     wait_seconds_max = WAIT_SECONDS_MAX
 
@@ -78,11 +79,14 @@ class LiveCluster(ServerHarness):
         self.config_path = directory / "cluster.toml"
         self.state_directory = directory / "state"
         self.options = ["--config", str(self.config_path), "--data", str(self.state_directory)]
-        self.options += [*(["--storage", storage] if storage else []), *(["--master"] * master)]
+        if storage:
+            self.options += ["--storage", storage]
+        if master:
+            self.options.append("--master")
         write_config(self.config_path, self.config, settings)
 
     def start(self, *uids: str, options: Sequence[str] = (), **process_options: Any) -> None:
-        """Start servers, as :class:`ServerProcess` is told *how*, and wait until they are ready."""
+        """Start servers, passing *process_options* to :class:`ServerProcess`; wait until ready."""
         for uid in uids:
             self.spawn(uid, [*self.options, *options], **process_options)
         self.wait_until_ready(*uids)
@@ -118,7 +122,7 @@ class LiveCluster(ServerHarness):
         return outcome.result
 
     def status(self, uid: str) -> dict[str, Any]:
-        """Return how *uid* is; an empty status if it cannot be reached."""
+        """Return the status of server *uid*, or an empty dict if it is unreachable."""
         try:
             with self.client(uid) as client:
                 return client.status()
@@ -127,9 +131,10 @@ class LiveCluster(ServerHarness):
 
     def wait_until_serving(self, *uids: str) -> None:
         """
-        Wait until none of *uids* is without memory, or sits links out, and all know their chain.
+        Wait until all of *uids* vote and know their chain's id.
 
-        Whoever came too late to found it does, on a busy machine; none may be killed meanwhile.
+        On a busy machine a server may start too late to take part in the bootstrap. It then has no
+        state, and abstains for some links. Do not kill any server during that time.
         """
         for uid in uids:
             self.wait_for_status(
@@ -143,7 +148,7 @@ class LiveCluster(ServerHarness):
             return client.history(100_000, timeout_seconds=WAIT_SECONDS_MAX)
 
     def wait_for_status(self, uid: str, condition: Callable[[dict[str, Any]], bool]) -> None:
-        """Wait until the status of *uid* is as *condition* wants it."""
+        """Wait until the status of *uid* satisfies *condition*."""
         is_met = wait_until(lambda: condition(self.status(uid)), seconds=WAIT_SECONDS_MAX)
         assert is_met, (self.status(uid), self.processes[uid].lines[-30:])
 
@@ -157,7 +162,7 @@ def running_cluster(
     settings: Mapping[str, float] = FAST_SETTINGS,
     options: Sequence[str] = (),
 ) -> Iterator[LiveCluster]:
-    """Run three servers that all vote, and end them in any case."""
+    """Run three servers for the duration of a ``with`` block, which begins once all vote."""
     cluster = LiveCluster(directory, master=master, storage=storage, settings=settings)
     try:
         cluster.start(*UIDS, options=options)

@@ -1,4 +1,9 @@
-"""Real processes of ``multipaxos valkey``, for the live tests and the storm."""
+"""
+Runs real keeper processes, for integration tests and fault injection.
+
+A keeper (``multipaxos valkey``) supervises a Valkey server, and replicates its writes through the
+Paxos cluster.
+"""
 
 import os
 import signal
@@ -26,16 +31,17 @@ class KeeperProcess:
     def __init__(self, arguments: Sequence[object], program: Sequence[str] = PROGRAM) -> None:
         """Choose its ports; nothing runs yet."""
         ports = loopback_servers(["A"])["A"]
-        self.port, self.metrics_address = ports.client.port, str(ports.peer)
+        self.port = ports.client.port
+        self.metrics_address = str(ports.peer)
         self.command = [*program, "valkey", "--listen", str(ports.client), "--end-with-stdin"]
         self.command += ["--metrics", self.metrics_address, *map(str, arguments)]
         self.lines: list[str] = []
-        """What it has printed, in all its lives."""
+        """The keeper's output, across all restarts."""
         self._directory = TemporaryDirectory()
-        """Takes the directories that killed keepers leave behind."""
+        """Holds the temporary directories that killed keepers leave behind."""
 
     def start(self) -> None:
-        """Start it, and return at once."""
+        """Start the keeper without waiting for it to be ready."""
         self.process = subprocess.Popen(
             self.command,
             stdin=subprocess.PIPE,
@@ -53,12 +59,12 @@ class KeeperProcess:
         self._reader.start()
 
     def stop(self, signal_number: int = signal.SIGKILL) -> int:
-        """Send it a signal, and return its exit code."""
+        """Send the keeper a signal, and return its exit code."""
         self.process.send_signal(signal_number)
         return self.exit_code()
 
     def exit_code(self) -> int:
-        """Wait until it has ended, and all its lines are read."""
+        """Wait until the keeper has exited and its output is read; return its exit code."""
         self.process.wait(WAIT_SECONDS_MAX)
         self._reader.join()
         assert self.process.stdin is not None
@@ -66,13 +72,13 @@ class KeeperProcess:
         return self.process.returncode
 
     def close(self) -> None:
-        """End it for good. It must not have crashed."""
+        """Kill the keeper, remove its files, and assert that it printed no traceback."""
         self.stop()
         self._directory.cleanup()
         assert not self.count_log_lines("Traceback"), "".join(self.lines)
 
     def count_log_lines(self, text: str) -> int:
-        """Return how many of its lines have these *text*."""
+        """Return how many output lines contain *text*."""
         return sum(text in line for line in self.lines)
 
     def signal_valkey(self, signal_number: int) -> None:
@@ -83,16 +89,15 @@ class KeeperProcess:
                 os.kill(int(child), signal_number)
 
     def client(self, **options: Any) -> redis.Redis:
-        """Return a client that never repeats a command."""
+        """Return a client that never retries a command."""
         defaults = {"socket_timeout": WAIT_SECONDS_MAX, "retry": Retry(NoBackoff(), 0)}
         return redis.Redis(**{"host": "127.0.0.1", "port": self.port, **defaults, **options})
 
     def http_get(self, path: str) -> str:
-        """Return one of its pages for monitoring; empty if it does not answer."""
+        """Return the body of a monitoring endpoint, or "" if the keeper does not respond."""
+        url = f"http://{self.metrics_address}{path}"
         try:
-            with build_opener(ProxyHandler({})).open(
-                f"http://{self.metrics_address}{path}", timeout=2
-            ) as response:
+            with build_opener(ProxyHandler({})).open(url, timeout=2) as response:
                 return str(response.read().decode())
         except HTTPError as error:
             with error:
@@ -103,9 +108,8 @@ class KeeperProcess:
     def metric(self, name: str) -> float:
         """Return a metric; -1 if the keeper does not answer."""
         lines = self.http_get("/metrics").splitlines()
-        values = [
-            line.split()[-1] for line in lines if line.startswith(f"multipaxos_valkey_{name}{{")
-        ]
+        prefix = f"multipaxos_valkey_{name}{{"
+        values = [line.split()[-1] for line in lines if line.startswith(prefix)]
         return float(values[0]) if values else -1
 
     def wait(self, condition: Callable[[], object]) -> None:
@@ -117,7 +121,7 @@ class KeeperProcess:
         assert self.process.poll() is None, "".join(self.lines[-30:])
 
     def wait_until_ready(self) -> None:
-        """Wait until it serves, and could take over."""
+        """Wait until the keeper serves clients, and could take over as the primary."""
         self.wait(lambda: self.http_get("/readyz") == "ok\n")
 
     def _read(self, process: subprocess.Popen[str]) -> None:
@@ -128,7 +132,7 @@ class KeeperProcess:
 
 
 def wait_for_primary(keepers: Sequence[KeeperProcess]) -> KeeperProcess:
-    """Return the one of *keepers* that is the primary, once there is one."""
+    """Wait until exactly one of *keepers* is the primary, and return it."""
     primaries: list[KeeperProcess] = []
 
     def has_one_primary() -> bool:

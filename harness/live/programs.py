@@ -1,4 +1,14 @@
-"""Three servers and a proxy that job queues can use, as processes that can be killed."""
+"""
+Runs Redis applications, such as job queues, against real servers. The module has two parts.
+
+The first is a process supervisor, :class:`Processes`. It starts any program under a name, writes
+its output to a log file, and kills it with its children on request or at the end.
+
+The second is a cluster for Redis clients, :class:`Multipaxos`. Clients can reach it in three ways:
+directly, finding the master with Sentinel commands; through a proxy; or through a keeper, which
+supervises a real Valkey and replicates its writes. Proxies and keepers run under the process
+supervisor.
+"""
 
 import os
 import signal
@@ -63,14 +73,14 @@ class Processes(AbstractContextManager["Processes"]):
 
     @override
     def __exit__(self, *_: object) -> None:
-        with self.cleanup as stack:  # It goes on if Ctrl+C interrupts one of them.
+        with self.cleanup as stack:  # If Ctrl+C interrupts a callback, the others still run.
             for name in self._started:
                 stack.callback(self.kill, name)
 
     def start(self, name: str, command: Sequence[str], **environment: str) -> int:
         """Start *command*, with these additions to its *environment*; return its process id."""
         with (self.directory / f"{name}.log").open("a") as log:
-            self._started[name] = subprocess.Popen(  # noqa: S603 - a command of our own
+            self._started[name] = subprocess.Popen(
                 command,
                 cwd=self.directory,
                 env=os.environ | environment,
@@ -103,7 +113,7 @@ def _append_line(path: Path, line: Text) -> None:
 
 
 class Multipaxos(LocalCluster):
-    """Our servers at *addresses*, with their default settings, which end with *programs*."""
+    """A cluster for Redis clients, with default settings. It is killed when *programs* exits."""
 
     wait_seconds_max = WAIT_SECONDS_MAX
 
@@ -121,7 +131,7 @@ class Multipaxos(LocalCluster):
         self._program = program
 
     def start_all(self) -> None:
-        """Start all servers, and wait until they can bear a fault."""
+        """Start all servers, and wait until the cluster can tolerate a failure."""
         options = ["--elect-master", "--quiet"]
         for uid in self.addresses:
             log = partial(_append_line, self.programs.directory / f"{uid}.log")
@@ -134,7 +144,7 @@ class Multipaxos(LocalCluster):
         return try_command(address.host, address.port, *command)
 
     def master(self) -> str | None:
-        """Return the server that most Sentinels name, if there is one."""
+        """Return the master that a majority reports through the Sentinel API, or None."""
         command = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", CLUSTER)
         replies = [try_command(host, port, *command) for host, port in self.sentinels()]
         for name, server in self.addresses.items():
@@ -157,7 +167,7 @@ class Multipaxos(LocalCluster):
         return f"redis://127.0.0.1:{port}"
 
     def start_valkey(self, name: str = "valkey", *options: str) -> str:
-        """Start a Valkey's keeper, and return its URL once it is ready. The first one leads."""
+        """Start a keeper, and return its URL once ready. The first keeper becomes the primary."""
         port, metrics = free_ports(2, socket.SOCK_STREAM)
         addresses = ["--listen", f"127.0.0.1:{port}", "--metrics", f"127.0.0.1:{metrics}"]
         command = [*self._program, "valkey", "--config", "cluster.toml", *addresses, *options]

@@ -1,4 +1,9 @@
-"""A cluster that grows and shrinks: each server has a configuration of its own."""
+"""
+Real server processes for tests of membership changes, and a client that writes meanwhile.
+
+Each server can have its own configuration file. Server ids (uids) are single letters, so a string
+such as ``"ABC"`` lists three servers.
+"""
 
 import subprocess
 import sys
@@ -22,7 +27,7 @@ from multipaxos.instruments.cli.processes import (
 
 
 class ResizableCluster(ServerHarness):
-    """Servers that can be started one by one; whoever makes one must call :meth:`close`."""
+    """Servers that can be started one by one. The caller must call :meth:`close`."""
 
     wait_seconds_max = WAIT_SECONDS_MAX
 
@@ -42,30 +47,21 @@ class ResizableCluster(ServerHarness):
         return path
 
     def launch(self, uid: str, *, config_uids: str) -> ServerProcess:
-        """Start *uid* with a configuration that *config_uids* these servers."""
+        """Start *uid* with a configuration that lists *config_uids*."""
         state_directory = self.directory / "state"
-        options = [
-            "--config",
-            str(self.config_listing(config_uids)),
-            "--data",
-            str(state_directory),
-            *self.options,
-        ]
+        config_path = self.config_listing(config_uids)
+        options = ["--config", str(config_path), "--data", str(state_directory), *self.options]
         return self.spawn(uid, options)
 
     def start(self, uid: str, *, config_uids: str) -> None:
-        """Do the same, and wait until it is ready."""
+        """Call :meth:`launch`, and wait until the server is ready."""
         self.launch(uid, config_uids=config_uids)
         self.wait_until_ready(uid)
 
     def run_cli(self, name: str, *arguments: str, config_uids: str) -> tuple[int, str]:
-        """Run a command with a configuration that *config_uids* these servers; return what it says."""
-        options = [
-            "--config",
-            str(self.config_listing(config_uids)),
-            "--timeout",
-            str(WAIT_SECONDS_MAX),
-        ]
+        """Run a CLI command against the servers *config_uids*; return its exit code and output."""
+        config_path = self.config_listing(config_uids)
+        options = ["--config", str(config_path), "--timeout", str(WAIT_SECONDS_MAX)]
         result = subprocess.run(
             [sys.executable, "-m", "multipaxos", name, *arguments, *options],
             capture_output=True,
@@ -85,7 +81,7 @@ class ResizableCluster(ServerHarness):
         assert code == 0, (output, self.processes[uid].lines[-30:])
 
     def master(self) -> str:
-        """Return the master, once all servers that run name the same."""
+        """Return the master, once all running servers agree on it."""
         reported_masters: set[str | None] = set()
 
         def all_agree() -> bool:
@@ -101,25 +97,20 @@ class ResizableCluster(ServerHarness):
         return str(reported_masters.pop())
 
     def address_options(self, uid: str) -> tuple[str, ...]:
-        """Return the options that say where *uid* is."""
+        """Return the command-line options for the addresses of *uid*."""
         server = self.servers[uid]
         return ("--peer", str(server.peer), "--client", str(server.client))
 
     @override
     def close(self) -> None:
-        """End all servers that were ever started, and look for what none may ever print."""
+        """Stop all servers that were ever started, and assert that none printed a traceback."""
         stop_and_check_servers(self.all_processes)
 
 
 class BackgroundWriter:
-    """
-    Writes numbers one after the other, through a client that is told of one server only.
-
-    State: which were *acknowledged*; the longest time without one; why it failed, if it did.
-    """
+    """A thread that writes consecutive numbers, through a client given only one address."""
 
     def __init__(self, address: str) -> None:
-        """Begin."""
         self.acknowledged: list[int] = []
         self.longest_write_seconds = 0.0
         self.failure: ClientError | None = None
@@ -129,7 +120,7 @@ class BackgroundWriter:
         self._thread.start()
 
     def wait_for_more(self, count: int = 10) -> None:
-        """Wait until so many more are acknowledged."""
+        """Wait until *count* more writes are acknowledged."""
         target_count = len(self.acknowledged) + count
         is_met = wait_until(
             lambda: len(self.acknowledged) >= target_count or self.failure is not None,
@@ -139,7 +130,7 @@ class BackgroundWriter:
         assert self.failure is None, self.failure
 
     def stop(self) -> None:
-        """Write no more."""
+        """Stop writing, and assert that no write failed."""
         self._stop_requested.set()
         self._thread.join()
         assert self.failure is None, self.failure
@@ -152,9 +143,8 @@ class BackgroundWriter:
                     began_at = time.monotonic()
                     store.set(f"n{number}", str(number))
                     self.acknowledged.append(number)
-                    self.longest_write_seconds = max(
-                        self.longest_write_seconds, time.monotonic() - began_at
-                    )
+                    write_seconds = time.monotonic() - began_at
+                    self.longest_write_seconds = max(self.longest_write_seconds, write_seconds)
                     number += 1
         except ClientError as error:
             self.failure = error

@@ -1,4 +1,4 @@
-"""Stops the clusters that a test has started. This plugin imports no server, so it loads fast."""
+"""A pytest plugin that closes each test's clusters. It imports no server, so it loads fast."""
 
 from collections.abc import Callable, Iterator
 
@@ -10,7 +10,7 @@ closers: list[Callable[[], None]] = []
 
 @pytest.fixture(autouse=True)
 def _close_clusters() -> Iterator[None]:
-    """Spare the clusters of fixtures with a wider scope, which were started earlier."""
+    """Close the test's own clusters, but not those of fixtures with a wider scope."""
     earlier = [*closers]
     yield
     for close in [closer for closer in closers if closer not in earlier]:

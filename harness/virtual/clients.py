@@ -1,4 +1,4 @@
-"""A Redis client without a socket."""
+"""A Redis client without a socket, for servers that run in the test's process in virtual time."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
@@ -14,34 +14,32 @@ CLIENT_HOST = "10.0.0.5"
 
 
 def request(*arguments: object) -> bytes:
-    """Encode a request. A word that is no bytes is sent as its text."""
+    """Encode a request in RESP. Arguments other than bytes are converted with ``str``."""
     encoded = [
         argument if isinstance(argument, bytes) else str(argument).encode()
         for argument in arguments
     ]
-    return b"*%d\r\n" % len(encoded) + b"".join(
-        b"$%d\r\n%b\r\n" % (len(item), item) for item in encoded
-    )
+    bulk_strings = b"".join(b"$%d\r\n%b\r\n" % (len(item), item) for item in encoded)
+    return b"*%d\r\n" % len(encoded) + bulk_strings
 
 
 class FakeTransport:
-    """A TCP transport that keeps what is written."""
+    """A fake Twisted TCP transport that records what the server writes."""
 
     def __init__(self, host: str = "127.0.0.1") -> None:
-        """Begin open, reading and empty, with a client at *host*."""
         self.host = host
         self.producer: Any = None
-        """Whoever wants to know whether there is room for more."""
+        """The registered producer. A test pauses it to simulate a full send buffer."""
         self.written = b""
         self.closed: str | None = None
         self._is_reading = True
 
     def is_open(self) -> bool:
-        """Tell whether the server has not closed the connection."""
+        """Return whether the server has left the connection open."""
         return self.closed is None
 
     def is_reading(self) -> bool:
-        """Tell whether the server reads what arrives."""
+        """Return whether the server is reading from the connection."""
         return self._is_reading
 
     # ruff: disable[N802]
@@ -54,11 +52,11 @@ class FakeTransport:
         return IPv4Address("TCP", "127.0.0.1", 7001)
 
     def write(self, data: bytes) -> None:
-        """Keep *data*."""
+        """Append *data* to ``written``."""
         self.written += data
 
     def loseConnection(self) -> None:
-        """Close."""
+        """Record a graceful close."""
         self.closed = "after writing"
 
     def abortConnection(self) -> None:
@@ -70,7 +68,7 @@ class FakeTransport:
         self._is_reading = False
 
     def resumeProducing(self) -> None:
-        """Read."""
+        """Resume reading."""
         self._is_reading = True
 
     def registerProducer(self, producer: object, streaming: bool) -> None:
@@ -79,10 +77,10 @@ class FakeTransport:
         self.producer = producer
 
     def unregisterProducer(self) -> None:
-        """Take note of nothing."""
+        """Do nothing."""
 
     def setTcpNoDelay(self, enabled: bool) -> None:
-        """Take note of nothing."""
+        """Assert that the server enables TCP_NODELAY."""
         assert enabled
 
     # ruff: enable[N802]
@@ -94,18 +92,19 @@ class FakeTransport:
 
 
 class Client:
-    """One connection. In its replies, strings are texts, and an error begins with a dash."""
+    """One connection. Replies are decoded to ``str``, and errors begin with a dash."""
 
     def __init__(
         self, cluster: "Cluster", port: Any, *commands: str, host: str = CLIENT_HOST
     ) -> None:
         """Connect from *host* to the *port* of a server or a proxy, and send *commands*."""
-        self.cluster, self.transport = cluster, FakeTransport(host)
+        self.cluster = cluster
+        self.transport = FakeTransport(host)
         self.reader: Any = hiredis.Reader()
         self.decode = _decode_reply
         """Converts each reply of the reader."""
         self.replies: list[Any] = []
-        """The replies that it has read since its last question."""
+        """The replies read since the last :meth:`ask` or :meth:`ask_all` began."""
         self.repeated_command: Sequence[object] | None = None
         """The command that it sends after each reply."""
         self.connection: Any = port.buildProtocol(None)
@@ -128,7 +127,7 @@ class Client:
         self.send(command)
 
     def read(self) -> list[Any]:
-        """Return all replies since the last question."""
+        """Parse any new replies, and return :attr:`replies`."""
         if self.transport.written:
             self.reader.feed(self.transport.take())
             while (reply := self.reader.gets()) is not False:
@@ -154,7 +153,7 @@ class Client:
         return self.ask("EVAL", script, len(keys), *keys)
 
     def half_close(self) -> None:
-        """Close the connection, as the server would notice it."""
+        """Shut down the client's sending side of the connection."""
         self.connection.readConnectionLost()
 
     def disconnect(self) -> None:

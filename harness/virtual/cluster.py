@@ -1,4 +1,8 @@
-"""Whole servers in one process and in virtual time, whose network the test controls."""
+"""
+Complete servers in one process and in virtual time, on a network that the test controls.
+
+Server ids (uids) are single letters, so a string such as ``"ABC"`` lists three servers.
+"""
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping
@@ -44,7 +48,7 @@ class Cluster:
     hop_seconds = 0.001
     """How long a message takes between two servers."""
     may_halt = False
-    """Whether the test goes on if a server stops by itself."""
+    """Whether a server may halt itself without failing the test."""
 
     def __init__(
         self,
@@ -60,25 +64,23 @@ class Cluster:
         **settings: Any,
     ) -> None:
         """
-        Start the servers *uids*, and wait until they serve. Unless it *starts*, none runs yet.
+        Start the servers *uids* and wait until they serve, unless *starts* is false.
 
-        *settings* are fields of their Config, and *options* are fields of their ServerOptions.
-        They keep their states in *directory*, or without one in memory. With a *version* of the
-        machine, the chain stays at that version until an operator finishes the upgrade.
+        *settings* are fields of Config, and *options* are fields of ServerOptions. State is stored
+        in *directory*, or by default in memory. If a state machine *version* is given, the chain
+        stays at that version until an operator finishes the upgrade.
         """
         self._is_in_memory = directory is None
         self.directory = directory or Path(mkdtemp())
         self.config = replace(built_in_config(len(uids)), hold_version=bool(version), **settings)
-        self.has_master, self._is_traced, self._option_overrides = (
-            has_master,
-            is_traced,
-            options or {},
-        )
+        self.has_master = has_master
+        self._is_traced = is_traced
+        self._option_overrides = options or {}
         self.reactor = VirtualReactor()
         self.servers: dict[str, Server] = {}
         """The servers that run."""
         self.script_threads: dict[str, InlineScriptThreads] = {}
-        """What runs the scripts of each server."""
+        """Each server's runner of Lua scripts."""
         self.links: dict[str, list[Link]] = {}
         """The links that each server has applied since its start."""
         self.warnings: list[str] = []
@@ -95,7 +97,8 @@ class Cluster:
         """The clients that read each reply at once, to send their command again."""
         self.disks: dict[str, SimulatedDisk] = defaultdict(SimulatedDisk)
         """Where the servers keep their states, unless those are in files."""
-        self._seed, self._rngs = seed, dict[str, Random]()
+        self._seed = seed
+        self._rngs: dict[str, Random] = {}
         closers.append(self.close)
         if starts:
             self.start(uids)
@@ -112,7 +115,7 @@ class Cluster:
         self.close()
 
     def close(self) -> None:
-        """Stop all servers for good."""
+        """Stop all servers, and remove the temporary directory if there is one."""
         closers.remove(self.close)
         self.stop("".join(self.servers))
         if self._is_in_memory:
@@ -127,17 +130,17 @@ class Cluster:
 
     @property
     def master(self) -> str:
-        """The server that holds a lease and can be reached, or nothing."""
+        """The reachable server that holds the master lease, or "" if there is none."""
         holders = (uid for uid, server in self.servers.items() if server.replica.lease is not None)
         return next((uid for uid in holders if uid not in self.cut_off), "")
 
     @property
     def followers(self) -> list[str]:
-        """The other servers."""
+        """The running servers other than the master."""
         return [uid for uid in sorted(self.servers) if uid != self.master]
 
     def connect(self, uid: str = "A", *commands: str, host: str = CLIENT_HOST) -> Client:
-        """Return a client of the server *uid* at *host*, which has sent *commands*."""
+        """Connect to server *uid* from *host*, send *commands*, and return the client."""
         return Client(self, self.servers[uid].port, *commands, host=host)
 
     def ask(self, command: str, uid: str = "") -> Any:
@@ -146,9 +149,8 @@ class Cluster:
 
     def applied_commands(self) -> list[str]:
         """Return the names of all commands in the chain."""
-        updates = (
-            update for link in max(self.links.values(), key=len) for update in updates_in(link)
-        )
+        longest_chain = max(self.links.values(), key=len)
+        updates = (update for link in longest_chain for update in updates_in(link))
         return [command[0] for update in updates for command in commands_of(update.command)]
 
     # -- time --------------------------------------------------------------------------------------
@@ -159,7 +161,7 @@ class Cluster:
         self.run_until(lambda: not end.active(), seconds + 1)
 
     def run_until(self, condition: Callable[[], object], seconds_max: float = 60) -> None:
-        """Make one call after the other until *condition* holds. Hashing takes no time."""
+        """Run scheduled calls until *condition* holds. Password hashing takes no virtual time."""
         end = self.reactor.seconds() + seconds_max
         while not condition():
             assert self.reactor.seconds() < end, "the condition never held"
@@ -180,10 +182,10 @@ class Cluster:
         self.run()
 
     def finish_password_hash(self) -> None:
-        """Wait for the hash that a thread computes, and let its server have it."""
+        """Wait for a password hashing thread, and deliver its result to the server."""
         self.reactor.from_threads.get()()
 
-    # -- restarts and gaps -------------------------------------------------------------------------
+    # -- restarts and catching up ------------------------------------------------------------------
 
     def build(self, uid: str) -> Server:
         """Return the server *uid*, which is neither started nor connected to the network."""
@@ -234,7 +236,12 @@ class Cluster:
         self.start(uid)
 
     def set_rules(self, value: object = None, /, **rules: int) -> None:
-        """Restart all servers as if their chain had always had these *rules*, and this *value*."""
+        """
+        Restart all servers with edited snapshots.
+
+        *rules* override the replicated settings in the charter (the cluster configuration).
+        *value*, if given, replaces the state machine's state.
+        """
         self.run(1)
         for uid, server in tuple(self.servers.items()):
             state = server.replica.durable
@@ -246,7 +253,7 @@ class Cluster:
         self.run_until_serving()
 
     def forget_links(self) -> None:
-        """Leave a server that lags no other way to catch up than a snapshot."""
+        """Discard all recent links, so that a lagging server can only catch up from a snapshot."""
         for server in self.servers.values():
             replica: Any = server.replica
             replica.recent_links.clear()
@@ -264,14 +271,13 @@ class Cluster:
     # -- what a subclass may replace ---------------------------------------------------------------
 
     def send(self, envelope: Envelope) -> None:
-        """Deliver *envelope* a moment later."""
+        """Deliver *envelope* after ``hop_seconds``, unless its route is blocked."""
         route = envelope.sender, envelope.receiver
         is_lost = self.cut_off.intersection(route) or route in self.blocked
         if not is_lost and envelope.receiver not in self.cannot_receive:
             self.reactor.callLater(self.hop_seconds, self._deliver, envelope)
 
     def _connect_to_network(self, server: Server) -> None:
-        """Connect *server* to the network."""
         server.driver.messenger = self
 
     def _options(self, uid: str) -> ServerOptions:
@@ -296,7 +302,7 @@ class Cluster:
         server.link_learned(link)
 
     def _deliver(self, envelope: Envelope) -> None:
-        """Do what the receiver's messenger would."""
+        """Pass *envelope* to its receiver, as the real network layer would."""
         if (server := self.servers.get(envelope.receiver)) is None:
             return
         server._on_peer_status(envelope)  # noqa: SLF001

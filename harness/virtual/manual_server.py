@@ -1,4 +1,4 @@
-"""A whole server whose clients' requests wait until the test answers them."""
+"""A server in virtual time whose client requests stay pending until the test answers them."""
 
 from collections.abc import Callable, Collection
 from dataclasses import replace
@@ -15,11 +15,11 @@ from multipaxos.machines.state_machine import Command
 OnOutcome: TypeAlias = Callable[[Outcome], None]
 
 CURRENT_LINK = 7
-"""The link in progress. A new chain's numbers could be mistaken for defaults."""
+"""The number of the link in progress. A number such as 0 or 1 could be mistaken for a default."""
 
 
 class ManualServer:
-    """Takes each request on its way from the client port to the protocol, and holds it."""
+    """Intercepts each request between the client port and the consensus protocol."""
 
     def __init__(
         self,
@@ -32,7 +32,8 @@ class ManualServer:
         self.cluster = Cluster(
             uids="A", has_master=False, client_password=password, value_bytes_max=value_bytes_max
         )
-        self.server, self.clock = self.cluster.server, self.cluster.reactor
+        self.server = self.cluster.server
+        self.clock = self.cluster.reactor
         for number in range(1, CURRENT_LINK):
             self.server.requests.submit(RequestID("filler", number), ("SET", "v"), lambda _: None)
             self.clock.advance(0)
@@ -52,7 +53,7 @@ class ManualServer:
         self.immediate_outcome: Outcome | None = None
         """If set, each request gets this answer without waiting."""
         self.served: list[tuple[list[Command], type[Outcome], float]] = []
-        """What the port has told the metrics."""
+        """What the port has reported to the metrics: commands, type of outcome, and seconds."""
 
     def connect(self) -> tuple[ClientConnection, FakeTransport]:
         """Open a connection."""
@@ -71,7 +72,7 @@ class ManualServer:
         self.clock.advance(0)
 
     def lose_majority(self) -> None:
-        """Find that too few others answer."""
+        """Make the server believe that it cannot reach a majority."""
         self.server.connectivity.why_cut_off = NO_MAJORITY
         self.server.on_cut_off(NO_MAJORITY)
 

@@ -1,4 +1,4 @@
-"""A proxy in virtual time, in front of a cluster."""
+"""Runs the Redis proxy in front of an in-process cluster, with fake sockets and virtual time."""
 
 from itertools import count
 from typing import Any
@@ -18,24 +18,26 @@ _PROXY_NUMBERS = count(1)
 
 
 class RecordingLog(list[str]):
-    """An operator's log that keeps its sentences."""
+    """A fake log that collects its messages in a list."""
 
     def info_event(self, event: str, text: str, **_: object) -> None:
-        """Keep *text*."""
+        """Record the event."""
         self.append(f"{event}: {text}")
 
     warning_event = info_event
 
     def report_chain(self, **_: object) -> None:
-        """Log nothing of the chain."""
+        """Do nothing."""
 
 
 class _ServerSocket(FakeTransport):
-    """A connection to the server *uid*: a wire to the proxy, and a transport to the server."""
+    """A connection that acts as a socket for the proxy, and as a transport for server *uid*."""
 
     def __init__(self, harness: "ProxyHarness", uid: str, receiver: Receiver) -> None:
         super().__init__()
-        self.uid, self._harness, self._receiver = uid, harness, receiver
+        self.uid = uid
+        self._harness = harness
+        self._receiver = receiver
         self.undelivered = b""
         self.connection: Any = None
         if uid in harness.cluster.servers and uid not in harness.dead:
@@ -71,18 +73,21 @@ class _ServerSocket(FakeTransport):
 
 class ProxyHarness:
     """
-    A *proxy* with its *log*, and its *wires* to the servers.
+    A proxy, its log, and its connections to the servers.
 
-    The *dead* ones refuse connections, the *frozen* ones read nothing, and the answers of the
-    *mute* ones are lost.
+    Servers in ``dead`` refuse connections, servers in ``frozen`` read nothing, and replies from
+    servers in ``cannot_send`` are lost.
     """
 
     def __init__(
         self, cluster: Cluster, configured_uids: str = UIDS, credentials: Credentials = ()
     ) -> None:
-        """Start a proxy that is *configured_uids* some of the servers of *cluster*."""
-        self.cluster, self.clock = cluster, cluster.reactor
-        self.dead, self.frozen, self.cannot_send = set[str](), set[str](), set[str]()
+        """Start a proxy that is configured with the addresses of *configured_uids*."""
+        self.cluster = cluster
+        self.clock = cluster.reactor
+        self.dead: set[str] = set()
+        self.frozen: set[str] = set()
+        self.cannot_send: set[str] = set()
         self.sockets: list[_ServerSocket] = []
         self.log = RecordingLog()
         uids = {
@@ -101,7 +106,7 @@ class ProxyHarness:
 
     @property
     def current_server(self) -> str:
-        """The server to which it sends the commands of clients without a password."""
+        """The server to which the proxy forwards the commands of clients without a password."""
         connection = self.proxy.login_contexts[()].upstream.current
         return "" if connection is None else self._uids[connection.server]
 
@@ -130,5 +135,5 @@ class ProxyHarness:
 
 
 def send_as_proxy(client: Client, *messages: ProxyMessage) -> str:
-    """Let *client* speak as a proxy; return the server's answer as a text."""
+    """Send proxy protocol *messages* through *client*; return the reply as a string."""
     return str(client.ask("MULTIPAXOS", "PROXY", msgpack.encode(messages)))

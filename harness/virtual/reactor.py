@@ -1,4 +1,4 @@
-"""A reactor in virtual time."""
+"""A Twisted reactor in virtual time, for tests that run servers in their own process."""
 
 from collections.abc import Callable
 from heapq import heappop, heappush
@@ -15,7 +15,6 @@ class VirtualReactor(Clock):
     """Keeps its calls in a heap: Twisted's clock would sort a thousand timeouts for each call."""
 
     def __init__(self) -> None:
-        """Begin at zero, without calls."""
         super().__init__()
         self.from_threads: SimpleQueue[Callable[[], object]] = SimpleQueue()
         """Calls from other threads wait here until the test takes them."""
@@ -40,7 +39,7 @@ class VirtualReactor(Clock):
             self.call_next()
 
     def call_next(self) -> None:
-        """Move on to the next call, and make it unless it was cancelled or moved."""
+        """Advance to the next scheduled call, and run it unless it was cancelled or rescheduled."""
         due, _, call = heappop(self._heap)
         self.rightNow = max(self.rightNow, due)
         if not call.active() or call.time != due:
@@ -54,7 +53,7 @@ class VirtualReactor(Clock):
 
     # ruff: disable[N802]
     def callFromThread(self, action: Callable[[], object]) -> None:
-        """Keep *action*."""
+        """Queue *action* in :attr:`from_threads`."""
         self.from_threads.put(action)
 
     def addReader(self, _: object) -> None:

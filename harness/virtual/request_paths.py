@@ -1,4 +1,9 @@
-"""The ways in which commands reach a server, on one server in virtual time."""
+"""
+Sends commands to a server by each possible path, so that tests can compare the results.
+
+The paths are single commands, pipelines, requests with an id, the embedding API, transactions and
+Lua scripts. The server runs in virtual time.
+"""
 
 import sys
 from collections.abc import Callable, Sequence
@@ -31,7 +36,7 @@ while place <= #ARGV do
 end
 return replies
 """
-"""Runs commands, each of which follows its number of words."""
+"""Runs the commands in ARGV. Each is preceded by its number of arguments, counting its name."""
 
 
 def wrap_in_script(commands: Sequence[RawCommand]) -> RawCommand:
@@ -72,9 +77,10 @@ class SimulatedStore:
         **settings: Any,
     ) -> None:
         """
-        Start the server with these *settings*; as one of three, if it *has_master*.
+        Start the server with these *settings*. With *has_master*, it is one of three.
 
-        A member that is cut off keeps its chain at an earlier *version*.
+        For an older state machine *version* there are three servers too. Server C is then cut off,
+        which keeps the chain from upgrading.
         """
         is_single_server = version == RELEASE and not has_master
         self.cluster = Cluster(
@@ -91,10 +97,12 @@ class SimulatedStore:
         self.initial_checkpoint = server.replica.instance, server.replica.snapshot
         server.change_log.set_listener(self, self._record_changes)
         add = server.back_end.blocked_clients.add
-        # Nobody else would push, so a wait times out at once, and all ways take the same time.
+        # No other client will push, so blocking commands time out at once. All paths then take
+        # the same time.
         server.back_end.blocked_clients.add = lambda waiter: add(_with_instant_timeout(waiter))  # type: ignore[method-assign]
         self._value: Any = ReplicatedValue("A", server.config, directory=self.cluster.directory)
-        self.client, self._sequence = self.cluster.connect(), 0
+        self.client = self.cluster.connect()
+        self._sequence = 0
         self.client.decode = normalize_reply
 
     @property
@@ -120,26 +128,25 @@ class SimulatedStore:
     def propose(self, command: RawCommand) -> Any:
         """Send *command* with an id, as the Python client does."""
         self._sequence += 1
-        (reply,) = self.send(
-            [(b"MULTIPAXOS", b"PROPOSE", b"c", b"%d" % self._sequence, b"0", *command)]
-        )
-        return (
-            reply if isinstance(reply, str) else normalize_reply(result_from_json(loads(reply[1])))
-        )
+        request = (b"MULTIPAXOS", b"PROPOSE", b"c", b"%d" % self._sequence, b"0", *command)
+        (reply,) = self.send([request])
+        if isinstance(reply, str):
+            return reply
+        return normalize_reply(result_from_json(loads(reply[1])))
 
     def embedded(self, command: RawCommand) -> Any:
-        """Execute *command* as the program does in which the server runs."""
-        call_later, outcomes = self.cluster.reactor.callLater, list[Any]()
+        """Execute *command* through the API for programs that embed a server."""
+        call_later = self.cluster.reactor.callLater
+        outcomes: list[Any] = []
         loop = SimpleNamespace(new_future=_Future, call_later=call_later, check_thread=lambda: None)
         vars(self._value).update(server=self.server, _event_loop=loop)
         ensureDeferred(self._value.execute(*command)).addBoth(outcomes.append)
         self.cluster.run_until(lambda: bool(outcomes))
-        assert isinstance(outcomes[0], Chosen | Refused), outcomes
-        return (
-            outcomes[0].reason
-            if isinstance(outcomes[0], Refused)
-            else normalize_reply(outcomes[0].result)
-        )
+        outcome = outcomes[0]
+        assert isinstance(outcome, Chosen | Refused), outcomes
+        if isinstance(outcome, Refused):
+            return outcome.reason
+        return normalize_reply(outcome.result)
 
     def _record_changes(self, event: Any) -> None:
         self.changes += [
@@ -162,7 +169,7 @@ RequestPath = Callable[[Any, Sequence[RawCommand]], list[Any]]
 
 
 def _per_command_replies(reply: Any, commands: Sequence[RawCommand]) -> list[Any]:
-    """Return the replies of a unit; if it was refused as a whole, each has that error."""
+    """Return the replies of a transaction or script, or its one error once for each command."""
     return reply if isinstance(reply, list) else [reply] * len(commands)
 
 
@@ -182,7 +189,7 @@ def _send_in_transaction_with_script(store: Any, commands: Sequence[RawCommand])
 
 
 NON_ATOMIC_PATHS: dict[str, RequestPath] = {
-    "alone": lambda store, commands: [store.send([one])[0] for one in commands],
+    "alone": lambda store, commands: [store.send([command])[0] for command in commands],
     "pipeline": lambda store, commands: store.send(commands),
     "with an id": lambda store, commands: [*map(store.propose, commands)],
     "embedded": lambda store, commands: [*map(store.embedded, commands)],

@@ -1,4 +1,4 @@
-"""Runs real Lua without threads, so that a script takes virtual time."""
+"""Runs a test server's Lua scripts without threads, so that they take virtual time."""
 
 from functools import cache
 from typing import Any
@@ -16,16 +16,15 @@ _executor = cache(Executor)
 
 
 class InlineScriptThreads(ScriptThreads):
-    """Runs each script at once, but hides the end of a slow one for a while."""
+    """Runs each script at once, but reports a slow script as done only after a delay."""
 
     slow_seconds = 0.6
     """How long a slow script takes."""
 
     def __init__(self, server: Any) -> None:
-        """Work for *server*."""
         super().__init__(server.value_bytes_max)
         self.execution_count = 0
-        """How many runs have begun."""
+        """How many script executions have started."""
         self._slow_executions: list[ScriptExecution] = []
         self._reactor = server.reactor
 

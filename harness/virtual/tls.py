@@ -1,4 +1,4 @@
-"""A TLS connection between a port and a client, both in memory."""
+"""A TLS connection between a server's client port and a test client, both in memory."""
 
 import ssl
 from typing import Any
@@ -14,7 +14,7 @@ from multipaxos.runtime.tls.connections import TlsConnections
 
 
 class TlsClient:
-    """A client whose every byte is carried at once; Twisted's next turn comes with it."""
+    """A client whose bytes arrive instantly. Each transfer also runs the reactor's due calls."""
 
     def __init__(
         self,
@@ -25,18 +25,20 @@ class TlsClient:
         host: str = "localhost",
         session: ssl.SSLSession | None = None,
     ) -> None:
-        """Connect to *port*, as in an earlier *session*; the handshake begins with :meth:`exchange`."""
+        """Connect to *port*, resuming *session* if given. :meth:`exchange` does the handshake."""
         self.transport = FakeTransport()
-        self._clock, self._has_received_eof = clock, False
+        self._clock = clock
+        self._has_received_eof = False
         self._server: Any = port.buildProtocol(None)
         self._server.makeConnection(self.transport)
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(
             self._incoming, self._outgoing, server_hostname=host, session=session
         )
 
     def exchange(self, request: bytes = b"") -> bytes:
-        """Send *request*, and return what comes back; ssl.SSLError if an end refuses the other."""
+        """Send *request* and return the reply. Raise ssl.SSLError if either side refuses."""
         self._retry_until_done(self._tls.do_handshake)
         if request:
             self._tls.write(request)
@@ -54,22 +56,22 @@ class TlsClient:
                 return received
 
     def disconnect(self) -> None:
-        """Close the socket, as the server would notice it."""
+        """Notify the server that the connection is lost."""
         self._server.connectionLost()
 
     @property
     def is_open(self) -> bool:
-        """Whether the server has neither closed the socket nor said that it will."""
+        """Whether the server has neither closed the socket nor sent a TLS close_notify."""
         return self.transport.is_open() and not self._has_received_eof
 
     @property
     def session(self) -> ssl.SSLSession | None:
-        """What the client would show to go on as the same one."""
+        """The TLS session, which a later connection can resume."""
         return self._tls.session
 
     @property
     def certificate(self) -> dict[str, Any]:
-        """What the server has shown."""
+        """The certificate that the server presented."""
         return self._tls.getpeercert() or {}
 
     def _retry_until_done(self, step: Any) -> None:
@@ -82,7 +84,7 @@ class TlsClient:
                 return
 
     def _pump(self) -> int:
-        """Return how many bytes moved."""
+        """Transfer pending bytes in both directions, and return their number."""
         sent = self._outgoing.read()
         if sent:
             self._server.dataReceived(sent)
@@ -94,7 +96,7 @@ PLAINTEXT_REPLY = b"-ERR with TLS only\r\n"
 
 
 class TlsPort:
-    """A server's client port behind TLS, and what it *told* people."""
+    """A server's client port behind TLS. It records the certificate's warnings."""
 
     def __init__(self, files: TlsFiles, *, connections_max: int = 1000) -> None:
         """Listen with the certificate in *files*."""

@@ -1,4 +1,4 @@
-"""The files of a server with users."""
+"""A server in virtual time with user accounts, for tests of authentication and permissions."""
 
 from functools import cache
 from pathlib import Path
@@ -38,21 +38,20 @@ class ServerWithUsers(Cluster):
         if users is not None:
             self.write_file("users.toml", format_users_file(users))
             settings += '\nusers_file = "users.toml"'
-        config = load_config(
-            self.write_file("cluster.toml", f'cluster = "main"\n{settings}{SERVER_TOML}')
-        )
+        config_path = self.write_file("cluster.toml", f'cluster = "main"\n{settings}{SERVER_TOML}')
+        config = load_config(config_path)
         options = {"config": config, "state": state}
         super().__init__(directory, uids="A", has_master=False, options=options)
 
     def write_file(self, name: str, text: str) -> Path:
-        """Write a private file."""
+        """Write a file that only its owner can access."""
         path = self.directory / name
         path.write_text(text)
         path.chmod(0o600)
         return path
 
     def replace_users(self, users: Users) -> None:
-        """Replace the users' file, and wait for as long as the manual says."""
+        """Replace the users file, and wait for the documented reload interval."""
         self.write_file("users.toml", format_users_file(users))
         self.run(RELOAD_SECONDS)
 
@@ -64,4 +63,4 @@ class ServerWithUsers(Cluster):
 
 
 running = ServerWithUsers
-"""The name by which the tests of the manual know it."""
+"""An alias that the documentation tests use."""

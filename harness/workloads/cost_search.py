@@ -1,8 +1,12 @@
 """
-A search for the costliest commands, from their declarations: a new one is found without its name.
+Searches for the most expensive arguments of each Redis command.
 
-It runs at a small scale, and counts what Python really does. ``benchmarks/stalls.py`` sends what it
-finds to a real server, at the scale of the limits.
+The server charges each command an estimated cost, in order to limit how long it may run. This
+search measures the real function calls and allocations, for comparison with that estimate.
+Arguments are generated from each command's declared syntax, so new commands are covered too.
+
+The search runs at a small scale. ``benchmarks/stalls.py`` sends the commands that it finds to a
+real server, at the scale of the limits.
 """
 
 import sys
@@ -34,11 +38,11 @@ from multipaxos.machines.state_machine import Command, Failure, Result
 
 MACHINE = Dictionary()
 SAMPLES_PER_KEY = 3
-"""How many commands are drawn for each declaration and key."""
+"""How many samples are generated for each command and key."""
 REPEATS = 3
 """How often a transaction or script runs its command."""
 COPIED_BYTES_PER_COST_UNIT = 16
-"""A unit of work pays for copying so many bytes."""
+"""How many copied bytes one unit of cost covers."""
 IGNORED_ALLOCATION_BYTES = 10_000
 """Smaller allocations are part of the cost of their call."""
 HUGE_NUMBER = 2**62
@@ -48,13 +52,16 @@ _WIDEST_STREAM_ARGUMENTS = {
     "id": b"2",
     "threshold": b"3",
     "group": b"g",
+    "consumer": b"c",
+    "new-id": b"*",
+    "timeout": b"1",
+    "min-idle": b"0",
 }
-_WIDEST_STREAM_ARGUMENTS |= {"consumer": b"c", "new-id": b"*", "timeout": b"1", "min-idle": b"0"}
-"""The arguments that reach the most of a stream."""
+"""The arguments that make a command touch the largest part of a stream."""
 
 
 class Scale(NamedTuple):
-    """The *value_bytes* of a large value, the *element_count* of a large collection, a command's *argument_count*."""
+    """The sizes of a large value, of a large collection, and of a command's argument list."""
 
     value_bytes: int
     element_count: int
@@ -73,12 +80,8 @@ def setup_commands(scale: Scale) -> Iterator[RawCommand]:
     }
     yield from ((b"SET", key, value) for key, value in large_values.items())
     yield b"SET", b"digits", b"1" * 4900
-    for name, score_or_field in {
-        b"RPUSH": (),
-        b"SADD": (),
-        b"ZADD": (b"1",),
-        b"HSET": (b"0",),
-    }.items():
+    extra_arguments = {b"RPUSH": (), b"SADD": (), b"ZADD": (b"1",), b"HSET": (b"0",)}
+    for name, score_or_field in extra_arguments.items():
         prefix = name[:1].lower() + b":"
         yield from (
             (name, prefix + key, *score_or_field, value) for key, value in large_values.items()
@@ -120,7 +123,7 @@ KEYS = [*dict.fromkeys(map(setup_key, setup_commands(Scale(10, 1, 1))))]
 
 
 class Case(NamedTuple):
-    """The command *name* on *key*, as it is drawn with this *seed* at any scale."""
+    """A command *name*, a *key*, and the *seed* that determines the other arguments."""
 
     name: str
     key: bytes
@@ -136,24 +139,23 @@ class _ExtremeCommandGenerator(RedisCommandGenerator):
 
     def __init__(self, case: Case, scale: Scale) -> None:
         super().__init__(Random(repr(case)), {})
-        self._case, self._scale = case, scale
+        self._case = case
+        self._scale = scale
 
     def generate(self) -> RawCommand:
         syntax = COMMANDS[self._case.name].syntax
         names = self._random_syntax_tokens(syntax)
         self._is_lexical = "LEX" in syntax.name + "".join(names)
         self._is_scored = "SCORE" in syntax.name or "BYSCORE" in names or "min" in names
-        # One word for each name, so that the choices are the same at any scale.
+        # Generate one argument for each name, so that the choices are the same at any scale.
         chosen = {name: self._argument(syntax, name) for name in dict.fromkeys(names)}
         return syntax.name.encode(), *map(chosen.__getitem__, names)
 
     @override
     def _repetitions(self) -> int:
-        return (
-            self._scale.argument_count // 2 - 8
-            if self._scale.argument_count > SMALL_SCALE.argument_count
-            else self._scale.argument_count
-        )
+        if self._scale.argument_count > SMALL_SCALE.argument_count:
+            return self._scale.argument_count // 2 - 8
+        return self._scale.argument_count
 
     @override
     def _argument(self, syntax: CommandParser, name: str) -> bytes:
@@ -162,13 +164,17 @@ class _ExtremeCommandGenerator(RedisCommandGenerator):
             is_other = name.startswith(("destination", "new")) and self.rng.random() < 0.7
             return b"other" if is_other else self._case.key
         if syntax.name in STREAM_COMMANDS and name in _WIDEST_STREAM_ARGUMENTS:
-            is_read = name == "id" and "READ" in syntax.name
-            return (
-                self.rng.choice((b"0", b"0", b">")) if is_read else _WIDEST_STREAM_ARGUMENTS[name]
-            )
+            if name == "id" and "READ" in syntax.name:
+                return self.rng.choice((b"0", b"0", b">"))
+            return _WIDEST_STREAM_ARGUMENTS[name]
         if name in ("min", "max", "start", "stop", "end"):
-            ends = (b"-inf", b"+inf") if self._is_scored else (b"0", b"-1")
-            return ((b"[0", b"[\xff") if self._is_lexical else ends)[name not in ("min", "start")]
+            if self._is_lexical:
+                lowest, highest = b"[0", b"[\xff"
+            elif self._is_scored:
+                lowest, highest = b"-inf", b"+inf"
+            else:
+                lowest, highest = b"0", b"-1"
+            return lowest if name in ("min", "start") else highest
         numbers = (1, -1, elements // 2, -elements // 20, size - 1, HUGE_NUMBER, -HUGE_NUMBER)
         choices = {
             **dict.fromkeys(("element", "pivot", "member", "field"), (b"0", b"0", b"none")),
@@ -178,17 +184,17 @@ class _ExtremeCommandGenerator(RedisCommandGenerator):
             "weight": (b"1",),
             **dict.fromkeys(("radius", "width", "height"), (b"1e9",)),
         }
-        return (
-            self.rng.choice(choices[name]) if name in choices else super()._argument(syntax, name)
-        )
+        if name in choices:
+            return self.rng.choice(choices[name])
+        return super()._argument(syntax, name)
 
 
 class MeasuredCost(NamedTuple):
     """
-    What a command has *charged_cost* by its own account, and the *python_calls* and *allocated_bytes* that it really took.
+    A command's charged cost, and the calls and allocations that it really made.
 
-    *uncharged_bytes* is the most by which its allocations ran ahead of its account, at any moment.
-    *growth_bytes* is that of the state.
+    *uncharged_bytes* is the peak excess of the bytes allocated over the bytes charged for so far.
+    *growth_bytes* is the growth of the stored state.
     """
 
     charged_cost: int
@@ -200,7 +206,7 @@ class MeasuredCost(NamedTuple):
 
 
 def prepare_command(raw_command: RawCommand) -> Command:
-    """Return the command that a server makes of *raw_command*."""
+    """Decode and timestamp *raw_command*, as a server does."""
     command = decode_command(MACHINE, raw_command[0].decode(), raw_command[1:])
     return MACHINE.dated(command, 1_800_000_000_000)
 
@@ -208,9 +214,9 @@ def prepare_command(raw_command: RawCommand) -> Command:
 @cache
 def populated_state() -> SizedState:
     """Return the state in which the search runs."""
-    return measure_state(
-        MACHINE.apply_all(MACHINE.initial(), map(prepare_command, setup_commands(SMALL_SCALE)))[0]
-    )
+    commands = map(prepare_command, setup_commands(SMALL_SCALE))
+    state = MACHINE.apply_all(MACHINE.initial(), commands)[0]
+    return measure_state(state)
 
 
 def measure_cost(command: Command) -> MeasuredCost:
@@ -224,14 +230,11 @@ def measure_cost(command: Command) -> MeasuredCost:
         if event == "return":
             current_bytes, peak = tracemalloc.get_traced_memory()
             tracemalloc.reset_peak()
-            allocated, live_bytes = (
-                allocated
-                + (peak - live_bytes if peak - live_bytes > IGNORED_ALLOCATION_BYTES else 0),
-                current_bytes,
-            )
-            uncharged_bytes = max(
-                uncharged_bytes, allocated - COPIED_BYTES_PER_COST_UNIT * keyspace.total_cost
-            )
+            if peak - live_bytes > IGNORED_ALLOCATION_BYTES:
+                allocated += peak - live_bytes
+            live_bytes = current_bytes
+            charged_bytes = COPIED_BYTES_PER_COST_UNIT * keyspace.total_cost
+            uncharged_bytes = max(uncharged_bytes, allocated - charged_bytes)
 
     start_tracing()
     sys.setprofile(on_profile_event)
@@ -246,15 +249,15 @@ def measure_cost(command: Command) -> MeasuredCost:
 
 
 def sample_costs(name: str, seed: int = 0) -> Iterator[tuple[Case, MeasuredCost]]:
-    """Yield the different commands that are drawn for the declaration *name*, with their costs."""
+    """Yield distinct random cases of the command *name*, with their costs."""
     seen: set[RawCommand] = set()
     for key in KEYS:
-        for case in (
-            Case(name, key, seed * SAMPLES_PER_KEY + sample) for sample in range(SAMPLES_PER_KEY)
-        ):
+        for sample in range(SAMPLES_PER_KEY):
+            case = Case(name, key, seed * SAMPLES_PER_KEY + sample)
             if (raw_command := case.raw_command(SMALL_SCALE)) not in seen:
                 seen.add(raw_command)
-                yield case, (cost := measure_cost(prepare_command(raw_command)))
+                cost = measure_cost(prepare_command(raw_command))
+                yield case, cost
                 if isinstance(cost.result, Failure) and cost.result.text == WRONG_TYPE:
                     break
 
@@ -270,11 +273,12 @@ def costliest_cases(samples: list[tuple[Case, MeasuredCost]]) -> list[Case]:
 
 def repeating_requests(case: Case) -> Iterator[Command]:
     """Yield a transaction that repeats *case*, and the effects of a script that does."""
-    command, key = prepare_command(case.raw_command(SMALL_SCALE)), case.key.decode()
+    command = prepare_command(case.raw_command(SMALL_SCALE))
+    key = case.key.decode()
     if COMMANDS[case.name].is_read:
         yield pack_conditional([], [command] * REPEATS)
         return
-    # The second time it meets its own work, and then a fresh copy of the key.
+    # The second repetition sees the effects of the first. The last sees a fresh copy of the key.
     refill = ("COPY", "kept", key, "REPLACE")
     commands = [("COPY", key, "kept"), *[command] * (REPEATS - 1), refill, command]
     yield pack_conditional([], commands)

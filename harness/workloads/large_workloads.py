@@ -1,9 +1,10 @@
 """
-Ordinary large work for each declared command. ``benchmarks/large.py`` sends it to real servers.
+Large but realistic workloads for each command. ``benchmarks/large.py`` sends them to real servers.
 
-In a line, ``#`` stands for the number of the command, ``@`` for a scattered element, and ``N`` for
-the size of the collections. A word that ends in ``...`` is repeated for each element, together
-with the words that are joined to it by commas.
+In a command template, ``#`` stands for a sequence number, ``@`` for a pseudo-random element number,
+and ``N`` for the size of the collections. A token that ends in ``...`` is repeated for each
+element; commas in it separate arguments. Commands that Redis lacks, such as ``TIE`` and ``MFILL``,
+are this server's extensions.
 """
 
 from collections.abc import Iterator
@@ -19,7 +20,7 @@ SETUP_TEMPLATES = {
     "x": ["XADD x 1-#1 field #", "XGROUP CREATE x new 0", "XGROUP CREATE x old 0"],
     "k": ["MSET k:#,#..."],
 }
-"""What fills each large key. A first line without ``...`` is sent once for each element."""
+"""The commands that fill each large key. A first template without ``...`` is sent per element."""
 SETUP_TEMPLATES["x"].append("XREADGROUP GROUP old ann COUNT 200000 STREAMS x >")
 SMALL_KEY_SETUP = (
     *("RPUSH few 1 2 3", "SADD s1 a b c", "SADD s2 b c d", "ZADD z1 1 a 2 b", "ZADD z2 1 b 2 c"),
@@ -60,14 +61,10 @@ BULK_COMMANDS = (
     *("XAUTOCLAIM x old bob 0 - COUNT N", "XGROUP DELCONSUMER x old ann", "XPENDING x old - + N"),
     "XINFO STREAM x FULL COUNT 0",
     *("GEOADD g 14.@,52.#,new:#...", "GEOPOS g element:@...", "GEOHASH g element:@..."),
-    *(
-        f"GEORADIUS g 13.5 52.5 {_RADIUS_OPTIONS}",
-        f"GEORADIUSBYMEMBER g element:7 {_RADIUS_OPTIONS}",
-    ),
-    *(
-        f"GEORADIUS_RO g 13.5 52.5 {_RADIUS_OPTIONS}",
-        f"GEORADIUSBYMEMBER_RO g element:7 {_RADIUS_OPTIONS}",
-    ),
+    f"GEORADIUS g 13.5 52.5 {_RADIUS_OPTIONS}",
+    f"GEORADIUSBYMEMBER g element:7 {_RADIUS_OPTIONS}",
+    f"GEORADIUS_RO g 13.5 52.5 {_RADIUS_OPTIONS}",
+    f"GEORADIUSBYMEMBER_RO g element:7 {_RADIUS_OPTIONS}",
     "GEOSEARCHSTORE other g FROMLONLAT 13.5 52.5 BYBOX 400 400 km",
     *("PFADD other #...", "MGET k:#...", "MSET k:#,new...", "MSETNX new:#,#...", "EXISTS k:#..."),
     *("TOUCH k:#...", "MPTTL k:#...", "MFILL new:#,99999,#...", "KEYS k:*", "GETPREFIX k:"),
@@ -112,10 +109,8 @@ SMALL_WRITES = (
     *("XAUTOCLAIM x old bob 0 1-#1 COUNT 1", "SORT few STORE other", "SETBIT other @ 1"),
     *("BITFIELD other INCRBY u8 @ 1", "BITOP OR other text k:#", "PFADD other #"),
     *("PFMERGE other p1", "GEOADD g 14.@ 52.# new:#", "GEORADIUS g1 13 52 1 km STORE other"),
-    *(
-        "GEORADIUSBYMEMBER g1 a 1 km STORE other",
-        "GEOSEARCHSTORE other g1 FROMMEMBER a BYRADIUS 1 km",
-    ),
+    "GEORADIUSBYMEMBER g1 a 1 km STORE other",
+    "GEOSEARCHSTORE other g1 FROMMEMBER a BYRADIUS 1 km",
 )
 """A transaction or a script has 100,000 of each, on collections of 200,000."""
 COSTLIER_WRITES = tuple(
@@ -131,7 +126,7 @@ UNMIXABLE_WRITES = tuple(
     for template in SMALL_WRITES
     if template.startswith(("XSETID", "LSET", "LREM", "FLUSH"))
 )
-"""Among the others, these would fail, search a whole list in vain, or remove the others' keys."""
+"""Mixed with other writes, these would fail, scan a whole list, or delete the others' keys."""
 INTERNAL_COMMANDS = frozenset({"EXPIRED", "PRESENT", "EVALSHA"})
 """The declared commands that only servers send, or that no client can reach."""
 _SCATTER_PRIME = 7919
@@ -151,10 +146,10 @@ def _expand_token(token: str, size: int, number: int) -> Iterator[str]:
         for index in range(size):
             yield from _fill_placeholders(token[:-3], size, index).split(",")
     elif token.lstrip("-")[:2] in ("N", "N/", "N*"):
-        numerator, _, denominator = (
-            token.removeprefix("-").removeprefix("N").removeprefix("*").partition("/")
-        )
-        yield f"{'-' * token.startswith('-')}{size * int(numerator or 1) // int(denominator or 1)}"
+        sign = "-" if token.startswith("-") else ""
+        fraction = token.removeprefix("-").removeprefix("N").removeprefix("*")
+        numerator, _, denominator = fraction.partition("/")
+        yield f"{sign}{size * int(numerator or 1) // int(denominator or 1)}"
     else:
         yield _fill_placeholders(token, size, number)
 

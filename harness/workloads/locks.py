@@ -1,4 +1,10 @@
-"""Commands that put locks into the states that random commands would seldom reach."""
+"""
+Command sequences that put locks into states that random commands would seldom reach.
+
+They use this server's extensions to Redis. ``LOCK``, ``UNLOCK``, ``ACQUIRE`` and ``RELEASE`` begin
+with three keys: the lock, its wait queue, and the caller's queue entry. ``TIE`` attaches a key to a
+lease key, so that both expire together.
+"""
 
 from multipaxos.instruments.simulation.workloads.redis.command_generator import (
     FREE_LOCK_VALUE,

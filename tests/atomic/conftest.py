@@ -1,4 +1,4 @@
-"""A blocking store on three servers that fail as they are told."""
+"""Fixtures: three fake key-value servers with scriptable faults, and a blocking client."""
 
 from collections.abc import Iterator
 
@@ -12,7 +12,6 @@ from multipaxos.machines.dictionary import Dictionary
 
 @pytest.fixture
 def cluster() -> Iterator[SocketCluster]:
-    """Three servers with a dictionary."""
     cluster = SocketCluster(A, B, C, machine=Dictionary())
     yield cluster
     cluster.close()
@@ -20,6 +19,5 @@ def cluster() -> Iterator[SocketCluster]:
 
 @pytest.fixture
 def store(cluster: SocketCluster) -> Iterator[Value]:
-    """Yield a blocking store of the cluster."""
     with connect(ADDRESSES, open_socket=cluster.connect, timeout_seconds=200) as store:
         yield store

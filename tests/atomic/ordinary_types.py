@@ -1,4 +1,8 @@
-"""Ordinary types, each with a value. ``ordinary_types.json`` has their stored JSON."""
+"""
+Sample types that a ``ReplicatedDict`` must be able to store, each with a value.
+
+``ordinary_types.json`` has the expected JSON of the values.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, make_dataclass
@@ -33,8 +37,6 @@ class Row(TypedDict):
 
 
 class Pair(NamedTuple):
-    """A named tuple."""
-
     x: int
     y: str
 
@@ -47,12 +49,14 @@ class Private(BaseModel, extra="allow"):
 
 @dataclass
 class Derived:
-    """Its attributes that are no fields come back, or hold no data."""
+    """Has attributes besides its fields, which are recomputed on decoding or hold no data."""
 
     sizes: list[float]
 
     def __post_init__(self) -> None:
-        self.total, self.lock, self.family = sum(self.sizes), Lock(), [self]
+        self.total = sum(self.sizes)
+        self.lock = Lock()
+        self.family = [self]
 
     @cached_property
     def largest(self) -> float:
@@ -103,9 +107,11 @@ class Trip:
 
 WALLET = Wallet("EUR")
 WALLET.balance, WALLET.limit = 500, 7
-DAY, MOMENT = date(2030, 1, 2), datetime(2030, 1, 2, 3, tzinfo=UTC)
+DAY = date(2030, 1, 2)
+MOMENT = datetime(2030, 1, 2, 3, tzinfo=UTC)
 ID = UUID("12345678-1234-4234-8234-123456789012")
-NON_EMPTY, TRIM = Field(min_length=1), BeforeValidator(lambda text: text.strip())
+NON_EMPTY = Field(min_length=1)
+TRIM = BeforeValidator(lambda text: text.strip())
 
 _TOP_LEVEL_TYPES: dict[str, tuple[Any, Any]] = {
     "int": (int, 2**70),

@@ -1,4 +1,8 @@
-"""An asyncio store in virtual time, whose requests meet the fates that a test gives them."""
+"""
+An asyncio client in virtual time, in which the test decides how each request is delivered.
+
+It serves the tests of atomic functions (``store.atomic``), which run as optimistic transactions.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -39,11 +43,11 @@ class Delivery(Enum):
     RESENT = auto()
     """The first reply is lost, and the servers have not kept the result of a transaction."""
     LATE = auto()
-    """It is applied after its sender has stopped waiting."""
+    """The request is applied after its sender has timed out."""
 
 
 class VirtualRunner(AsyncAtomicRunner):
-    """The real runner, on the clock of the event loop."""
+    """The real runner of atomic functions, on the event loop's virtual clock."""
 
     @override
     def _now(self) -> float:
@@ -64,13 +68,13 @@ class SimulatedStore(AsyncMethods):
 
     @override
     async def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
-        self.requests.append((asyncio.get_running_loop().time(), arguments := to_strings(command)))
+        arguments = to_strings(command)
+        self.requests.append((now(), arguments))
         delivery = self.delivery_for(arguments)
+        seconds = timeout_seconds or self.timeout_seconds
         try:
-            async with asyncio.timeout(timeout_seconds or self.timeout_seconds):
-                return await self._exchange(
-                    arguments, delivery, timeout_seconds or self.timeout_seconds
-                )
+            async with asyncio.timeout(seconds):
+                return await self._exchange(arguments, delivery, seconds)
         except TimeoutError:
             return Unknown(reason="no answer came")
 
@@ -80,14 +84,14 @@ class SimulatedStore(AsyncMethods):
             await asyncio.sleep(self.latency_seconds())
             if delivery is Delivery.UNREACHABLE:
                 raise NotReachableError("nobody answers")
-            return (
-                Refused(reason="NOPERM no")
-                if delivery is Delivery.REFUSED
-                else Unknown(reason="lost")
-            )
+            if delivery is Delivery.REFUSED:
+                return Refused(reason="NOPERM no")
+            return Unknown(reason="lost")
         # Once it is sent, a request does not depend on its sender.
         applied: asyncio.Future[Outcome] = loop.create_future()
-        delay = self.latency_seconds() + seconds * (delivery is Delivery.LATE)
+        delay = self.latency_seconds()
+        if delivery is Delivery.LATE:
+            delay += seconds
         loop.call_later(delay, lambda: applied.set_result(self._apply(command)))
         outcome = await asyncio.shield(applied)
         await asyncio.sleep(self.latency_seconds())
@@ -127,7 +131,7 @@ class SimulatedStore(AsyncMethods):
 
 
 def is_commit(command: Command) -> bool:
-    """Tell whether *command* is the commit of atomic functions."""
+    """Return whether *command* commits the writes of atomic functions."""
     return command[0] == TRANSACTION and not {"MSET", "SET", "DEL"}.isdisjoint(command)
 
 
@@ -137,6 +141,5 @@ def now() -> float:
 
 
 def run_in_virtual_time(main: Coroutine[Any, Any, T]) -> T:
-    """Run *main* in virtual time."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(main)

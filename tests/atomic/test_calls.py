@@ -1,4 +1,11 @@
-"""Atomic functions: what a function sees, what is written, and how calls share a commit."""
+"""
+Tests what an atomic function reads and writes, and how concurrent calls share a commit.
+
+``store.atomic`` runs a function on ``ReplicatedDict`` objects as an optimistic transaction. An
+attempt is aborted and retried if it needs a key that is not fetched yet, or on a conflict. After
+repeated conflicts a call reserves its keys, which makes other atomic calls wait. ``store`` is a
+client (class ``Value``) of three fake servers.
+"""
 
 import asyncio
 import contextvars
@@ -68,7 +75,7 @@ def sent_requests(cluster: SocketCluster, name: str) -> list[list[str]]:
 
 
 def atomic_incrementer(store: Any) -> Callable[..., Any]:
-    """Return an atomic function that adds 1 to a key, calls *then*, and returns the sum."""
+    """Return an atomic function that increments a key, runs a callback, and returns the count."""
     counts = ReplicatedDict(store, "", type=int)
 
     def add(key: str, callback: Callable[[], object] = int) -> int:
@@ -80,7 +87,7 @@ def atomic_incrementer(store: Any) -> Callable[..., Any]:
 
 
 @pytest.mark.parametrize(
-    "kind, value",
+    "value_type, value",
     [
         (Booking, Booking("Zoë", Decimal("12.50"))),
         (Model, Model(who="Ada", Price=Decimal("1.10"))),
@@ -92,9 +99,8 @@ def atomic_incrementer(store: Any) -> Callable[..., Any]:
         (int | None, None),
     ],
 )
-def test_typed_values_round_trip(store: Value, kind: Any, value: Any) -> None:
-    """That holds within a function and outside."""
-    values = ReplicatedDict(store, type=kind)
+def test_typed_values_round_trip(store: Value, value_type: Any, value: Any) -> None:
+    values = ReplicatedDict(store, type=value_type)
 
     values["k"] = value
 
@@ -102,10 +108,11 @@ def test_typed_values_round_trip(store: Value, kind: Any, value: Any) -> None:
     assert [values["k"], values.pop("k"), len(values)] == [value, value, 0]
 
 
-@pytest.mark.parametrize("kind", [Booking, Model])
-def test_a_value_of_the_wrong_type_raises_and_is_left_unchanged(store: Value, kind: type) -> None:
-    """No misfit is stored either."""
-    seats = ReplicatedDict(store, "seats/", type=kind)
+@pytest.mark.parametrize("value_type", [Booking, Model])
+def test_a_value_of_the_wrong_type_raises_and_is_left_unchanged(
+    store: Value, value_type: type
+) -> None:
+    seats = ReplicatedDict(store, "seats/", type=value_type)
     store.set("seats/7F", '{"who":7}')
 
     for use in (seats.get, seats.pop, lambda key: seats.update({key: {"who": 8}})):
@@ -122,7 +129,7 @@ def test_a_value_that_json_cannot_keep_gets_a_warning(store: Value) -> None:
 
 
 def test_a_secret_is_not_replaced_by_asterisks(store: Value) -> None:
-    """Pydantic would write it so."""
+    """Pydantic serializes a SecretStr as asterisks."""
     store.set("k", text := '[{"word":"sesame"}]')
     rows = ReplicatedDict(store, "", type=list[Secret])
 
@@ -133,8 +140,9 @@ def test_a_secret_is_not_replaced_by_asterisks(store: Value) -> None:
 
 
 def test_changes_in_place_are_written_once(store: Value) -> None:
-    """Each run has its own copy of an argument, and a value that is read twice is one object."""
-    seats, untyped = ReplicatedDict(store, "seats/", type=Booking), ReplicatedDict(store)
+    """Each attempt copies the arguments, and reading a key twice returns the same object."""
+    seats = ReplicatedDict(store, "seats/", type=Booking)
+    untyped = ReplicatedDict(store)
 
     @store.atomic
     def book(booking: Booking) -> None:
@@ -151,8 +159,8 @@ def test_changes_in_place_are_written_once(store: Value) -> None:
 
 
 def test_an_exception_arrives_as_it_is_and_nothing_is_written(store: Value) -> None:
-    """That includes the writes of a nested call."""
-    add, error = atomic_incrementer(store), StopIteration()
+    add = atomic_incrementer(store)
+    error = StopIteration()
 
     def fail() -> None:
         assert add("a") == 2
@@ -165,7 +173,6 @@ def test_an_exception_arrives_as_it_is_and_nothing_is_written(store: Value) -> N
 
 
 def test_an_attempt_that_swallows_the_retry_exception_is_not_committed(store: Value) -> None:
-    """The function runs again all the same."""
     counts = ReplicatedDict(store, type=int)
     counts["a"] = 5
 
@@ -181,19 +188,15 @@ def test_an_attempt_that_swallows_the_retry_exception_is_not_committed(store: Va
 
 
 def test_a_thousand_keys_take_one_read(store: Value, cluster: SocketCluster) -> None:
-    """A reader commits nothing."""
     counts = ReplicatedDict(store, "", type=int)
     store.set("999", 1)
 
     assert counts.get_many(*map(str, range(1000))) == [None] * 999 + [1]
-    assert (len(sent_requests(cluster, "MULTIPAXOS")), sent_requests(cluster, "TRANSACTION")) == (
-        1,
-        [],
-    )
+    assert len(sent_requests(cluster, "MULTIPAXOS")) == 1
+    assert sent_requests(cluster, "TRANSACTION") == []
 
 
 def test_a_random_key_is_written_only_by_the_last_attempt(store: Value) -> None:
-    """Only the key of its last run is written."""
     seats = ReplicatedDict(store, type=Booking)
 
     store.atomic(lambda: seats.update({uuid4().hex: Booking("Ada")}))()
@@ -202,8 +205,8 @@ def test_a_random_key_is_written_only_by_the_last_attempt(store: Value) -> None:
 
 
 def test_a_function_that_reads_a_new_key_in_each_attempt_times_out(store: Value) -> None:
-    """The error says what to change."""
-    seats, ticks = ReplicatedDict(store, type=Booking), iter(range(10**6))
+    seats = ReplicatedDict(store, type=Booking)
+    ticks = iter(range(10**6))
     store._atomic_runner._now = lambda: next(ticks)  # noqa: SLF001 - its clock
 
     with pytest.raises(RefusedError, match=r"wrote nothing.*random key"):
@@ -211,7 +214,6 @@ def test_a_function_that_reads_a_new_key_in_each_attempt_times_out(store: Value)
 
 
 def test_a_long_value_is_checked_without_sending_it(store: Value, cluster: SocketCluster) -> None:
-    """A change to it still makes the function run again."""
     texts = ReplicatedDict(store, "", type=str)
     texts["long"] = "é" * 9000
 
@@ -229,7 +231,6 @@ def test_a_long_value_is_checked_without_sending_it(store: Value, cluster: Socke
 def test_a_commit_whose_reply_is_lost_is_applied_at_most_once(
     store: Value, cluster: SocketCluster
 ) -> None:
-    """If no server can tell its outcome, the function does not run again."""
     add = atomic_incrementer(store)
     cluster.servers[A].scripted_replies += [b"", LOSE_REPLY]
     cluster.servers[B].scripted_replies += [b"", b"", b"-UNKNOWN:FORGOTTEN too late\r\n"]
@@ -243,7 +244,6 @@ def test_a_commit_whose_reply_is_lost_is_applied_at_most_once(
 def test_a_call_that_loses_every_race_eventually_commits(
     store: Value, cluster: SocketCluster
 ) -> None:
-    """Its rival commits during each of its runs. No claim is left behind."""
     competing_values = iter(range(100, 200))
 
     def competing_write() -> None:
@@ -258,8 +258,8 @@ def test_a_call_that_loses_every_race_eventually_commits(
 def test_a_call_whose_read_set_keeps_changing_eventually_commits(
     store: Value, cluster: SocketCluster
 ) -> None:
-    """Which key it needs depends on a value that changes after each read."""
-    counts, competing_values = ReplicatedDict(store, "", type=int), iter(range(100, 200))
+    counts = ReplicatedDict(store, "", type=int)
+    competing_values = iter(range(100, 200))
 
     @store.atomic
     def follow() -> None:
@@ -275,14 +275,13 @@ def test_a_call_whose_read_set_keeps_changing_eventually_commits(
 
 
 def test_threads_on_one_key_lose_no_update(store: Value) -> None:
-    """Each gets another sum."""
     with ThreadPoolExecutor(20) as threads:
         assert sorted(threads.map(atomic_incrementer(store), "n" * 60)) == [*range(1, 61)]
 
 
 def test_what_cannot_be_atomic_is_refused(store: Value, cluster: SocketCluster) -> None:
-    """Nothing is written."""
-    counts, add = ReplicatedDict(store, type=int), atomic_incrementer(store)
+    counts = ReplicatedDict(store, type=int)
+    add = atomic_incrementer(store)
     with connect(ADDRESSES, open_socket=cluster.connect) as other:
         for forbidden_call, message in (
             (lambda: store.get("a"), "only through a ReplicatedDict"),
@@ -300,7 +299,6 @@ def test_what_cannot_be_atomic_is_refused(store: Value, cluster: SocketCluster) 
 
 
 def test_a_thousand_tasks_share_a_few_commits() -> None:
-    """Each function sees its own caller's context."""
     caller = contextvars.ContextVar[int]("caller")
 
     async def main(cluster: SocketCluster, store: Any) -> None:
@@ -318,8 +316,6 @@ def test_a_thousand_tasks_share_a_few_commits() -> None:
 
 
 def test_one_callers_failure_does_not_fail_the_others() -> None:
-    """Its key is a list or too long, it raises, it forgets to await, or it is cancelled."""
-
     async def main(_: SocketCluster, store: Any) -> None:
         add = atomic_incrementer(store)
         await store.call("RPUSH", "list", "a")
@@ -342,8 +338,6 @@ def test_one_callers_failure_does_not_fail_the_others() -> None:
 
 
 def test_a_result_that_depends_on_a_refused_write_is_not_returned() -> None:
-    """The reader runs again without that write."""
-
     async def main(cluster: SocketCluster, store: Any) -> None:
         read = store.atomic(ReplicatedDict(store, "", type=int).get)
         cluster.servers[A].scripted_replies += [b"", b"-NOPERM no\r\n"] * 2
@@ -358,7 +352,7 @@ def test_a_result_that_depends_on_a_refused_write_is_not_returned() -> None:
 
 
 def test_a_call_that_always_conflicts_blocks_no_other() -> None:
-    """Plain writes ignore claims, so this call loses until they stop."""
+    """Plain writes ignore reservations, so the call on ``n`` conflicts until they stop."""
 
     async def main(cluster: SocketCluster, store: Any) -> None:
         add = atomic_incrementer(store)
@@ -372,8 +366,6 @@ def test_a_call_that_always_conflicts_blocks_no_other() -> None:
 
 
 def test_an_asyncio_function_lists_large_dicts_from_one_snapshot() -> None:
-    """Outside a function, its dicts say what to do."""
-
     async def main(_: SocketCluster, store: Any) -> None:
         a, b = (ReplicatedDict(store, prefix, type=str) for prefix in "ab")
         await store.atomic(lambda: (a.update(x="x" * 100_000), b.update(y="y")))()
@@ -386,7 +378,6 @@ def test_an_asyncio_function_lists_large_dicts_from_one_snapshot() -> None:
 
 
 def test_an_argument_is_not_consumed_by_the_first_attempt(store: Value) -> None:
-    """A container is copied, and an iterator is refused."""
     counts = ReplicatedDict(store, "counts/", type=int)
 
     @store.atomic
@@ -403,7 +394,6 @@ def test_an_argument_is_not_consumed_by_the_first_attempt(store: Value) -> None:
 
 
 def test_a_change_that_json_hides_gets_a_warning(store: Value) -> None:
-    """Reading such a value gets none."""
     secrets = ReplicatedDict(store, "secrets/", type=Secret)
     store.set("secrets/a", '{"word":"old"}')
     store.atomic(lambda: secrets["a"])()
@@ -414,8 +404,9 @@ def test_a_change_that_json_hides_gets_a_warning(store: Value) -> None:
 
 @pytest.mark.parametrize("odd", [Path("a"), {(1, 2): 3}, Secret(word="x"), object(), print])
 def test_an_argument_is_copied_whatever_else_it_holds(store: Value, odd: object) -> None:
-    """Otherwise each run would change it again. What is not data stays the same object."""
-    fees, connection = ReplicatedDict(store, "", type=int), object()
+    """Without a copy, each attempt would change the argument again. Only data is copied."""
+    fees = ReplicatedDict(store, "", type=int)
+    connection = object()
     fees.update(shipping=5, handling=1)
 
     @store.atomic
@@ -432,7 +423,6 @@ def test_an_argument_is_copied_whatever_else_it_holds(store: Value, odd: object)
 
 
 def test_pydantic_checks_its_own_constraints(store: Value) -> None:
-    """That holds outside a model too."""
     accounts = ReplicatedDict(store, "accounts/", type=Account)
     counts = ReplicatedDict(store, "counts/", type=list[pydantic.NonNegativeInt])
     accounts["a"] = Account(Balance=1)
@@ -449,8 +439,10 @@ def test_pydantic_checks_its_own_constraints(store: Value) -> None:
 def test_a_starved_call_reports_why_it_could_not_reserve_its_keys(
     store: Value, cluster: SocketCluster
 ) -> None:
-    """Its user may only read the key that others keep writing."""
-    ticks, competing_values, execute = iter(range(10**6)), iter(range(10**6)), store.execute
+    """The user has read-only permission for a key that other clients keep writing."""
+    ticks = iter(range(10**6))
+    competing_values = iter(range(10**6))
+    execute = store.execute
     store._atomic_runner._now = lambda: next(ticks)  # noqa: SLF001 - its clock
     store.execute = lambda *command, **options: (
         Refused(reason="NOPERM no") if "SADD" in command else execute(*command, **options)

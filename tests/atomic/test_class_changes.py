@@ -1,4 +1,10 @@
-"""Each row of the guide's table for changing a class, with old and new code side by side."""
+"""
+Tests schema changes: old and new versions of a class share one typed ``ReplicatedDict``.
+
+The tests follow the user guide's table on changing a class. Values are stored as JSON, and a write
+preserves stored fields that the writer's class lacks. ``store`` is a client of fake servers, and
+``store.atomic`` runs a function as an optimistic transaction.
+"""
 
 import copy
 import json
@@ -17,15 +23,11 @@ from multipaxos import ReplicatedDict
 
 @dataclass
 class Booking:
-    """A booking without a meal."""
-
     who: str
 
 
 @dataclass
 class BookingWithMeal:
-    """A booking with a meal."""
-
     who: str
     meal: str = ""
 
@@ -36,7 +38,6 @@ def typed_dicts(store, *value_types):
 
 
 def test_an_added_field_has_its_default_and_survives_old_code(store):
-    """New code reads the default, and old code keeps the field."""
     old, new = typed_dicts(store, Booking, BookingWithMeal)
     old["1"] = Booking("Ada")
     new["2"] = BookingWithMeal("Bob", "fish")
@@ -47,7 +48,6 @@ def test_an_added_field_has_its_default_and_survives_old_code(store):
 
 
 def test_a_removed_field_stays_stored_until_it_is_dropped(store):
-    """It stays until it is dropped, and dropping it loses no write of another process."""
     old, new = typed_dicts(store, BookingWithMeal, Booking)
     old["1"] = BookingWithMeal("Ada", "fish")
     new.update({"1": Booking("Ada L."), "2": Booking("Bob")})
@@ -82,15 +82,12 @@ class RenamedModel(pydantic.BaseModel):
 
 
 class RenamedStruct(msgspec.Struct):
-    """The same as a struct."""
-
     guest: str = msgspec.field(name="who")
 
 
-@pytest.mark.parametrize("kind", [RenamedModel, RenamedStruct])
-def test_a_field_renamed_with_an_alias_keeps_its_stored_name(store, kind):
-    """Its stored name stays."""
-    old, new = typed_dicts(store, Booking, kind)
+@pytest.mark.parametrize("value_type", [RenamedModel, RenamedStruct])
+def test_a_field_renamed_with_an_alias_keeps_its_stored_name(store, value_type):
+    old, new = typed_dicts(store, Booking, value_type)
     old["1"] = Booking("Ada")
 
     booking = new["1"]
@@ -101,7 +98,6 @@ def test_a_field_renamed_with_an_alias_keeps_its_stored_name(store, kind):
 
 
 def test_old_code_fails_only_on_values_with_a_new_enum_member(store):
-    """Old code reads all values but those with the new member."""
     meal = Enum("Meal", ["FISH", "RICE"])
     old, new = typed_dicts(store, Enum("Meal", ["FISH"]), meal)
 
@@ -113,7 +109,6 @@ def test_old_code_fails_only_on_values_with_a_new_enum_member(store):
 
 
 def test_a_new_record_inherits_unknown_fields_unless_the_key_is_deleted_first(store):
-    """Bob gets Ada's meal unless the key is deleted first."""
     old, new = typed_dicts(store, Booking, BookingWithMeal)
     new.update(dict.fromkeys("12", BookingWithMeal("Ada", "fish")))
 
@@ -128,8 +123,6 @@ def test_a_new_record_inherits_unknown_fields_unless_the_key_is_deleted_first(st
 
 
 def test_a_model_that_allows_extra_fields_keeps_them_itself(store):
-    """A changed copy has its fields anywhere in a list, and a new object has none."""
-
     class Open(pydantic.BaseModel, extra="allow"):
         who: str
 
@@ -143,7 +136,7 @@ def test_a_model_that_allows_extra_fields_keeps_them_itself(store):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "program, said",
+    "program, expected_text",
     [
         ("import pydantic; kind = make_dataclass('Row', [('n', int)])", '{"n":1}'),
         ("from pydantic import v1; kind = v1.create_model('Row', n=0)", "needs pydantic 2"),
@@ -153,8 +146,8 @@ def test_a_model_that_allows_extra_fields_keeps_them_itself(store):
         ),
     ],
 )
-def test_a_bare_or_old_pydantic_causes_no_obscure_error(program, said):
-    """It takes a new process, because pydantic loads its modules on first use."""
+def test_a_bare_or_old_pydantic_causes_no_obscure_error(program, expected_text):
+    """A new process is needed, because pydantic loads its modules on first use."""
     program = f"""
 import sys
 from dataclasses import make_dataclass
@@ -166,4 +159,4 @@ print(TypedCodec(kind).encode("key", kind(n=1)))
         [sys.executable, "-c", program], capture_output=True, text=True, check=False
     )
 
-    assert said in (process.stdout or process.stderr).splitlines()[-1]
+    assert expected_text in (process.stdout or process.stderr).splitlines()[-1]

@@ -1,4 +1,11 @@
-"""A call has exactly the effect that its caller sees, whatever interrupts it or runs late."""
+"""
+Tests edge cases of atomic functions: a call has exactly the effect that its caller sees.
+
+``store.atomic`` runs a function on ``ReplicatedDict`` objects as an optimistic transaction, which
+may take several attempts. After repeated conflicts, a call creates a reservation key that makes
+other calls wait. ``store`` is a client (class ``Value``) of fake servers. Recipes are the client's
+coordination primitives, such as locks and queues.
+"""
 
 import asyncio
 import inspect
@@ -30,16 +37,15 @@ from multipaxos.client.atomic.requests import reservation_key
 
 
 def cancel_others(*excluded: asyncio.Task[Any]) -> None:
-    """Cancel all tasks except *spared*, as a graceful shutdown does."""
+    """Cancel all other tasks except *excluded*, as a graceful shutdown does."""
     for task in asyncio.all_tasks() - {*excluded, asyncio.current_task()}:
         task.cancel()
 
 
 def test_a_call_whose_commit_was_interrupted_never_runs_again() -> None:
-    """Its caller learns at once that the outcome is unknown, and later calls work."""
-
     async def main() -> None:
-        add = atomic_incrementer(store := SimulatedStore())
+        store = SimulatedStore()
+        add = atomic_incrementer(store)
         request = asyncio.create_task(add("n"))
         await asyncio.sleep(2.5 * LATENCY_SECONDS)
         assert store.commits
@@ -56,7 +62,7 @@ def test_a_call_whose_commit_was_interrupted_never_runs_again() -> None:
 
 @pytest.mark.parametrize("seconds", [0, LATENCY_SECONDS])
 def test_a_call_that_has_sent_no_commit_outlives_the_stores_task(seconds: float) -> None:
-    """That task is cancelled before it has begun, or during its read."""
+    """The client's worker task is cancelled before it starts, or during its read."""
 
     async def main() -> None:
         request = asyncio.create_task(atomic_incrementer(SimulatedStore())("n"))
@@ -70,8 +76,8 @@ def test_a_call_that_has_sent_no_commit_outlives_the_stores_task(seconds: float)
 
 
 def test_an_unexpected_error_during_a_commit_gives_an_unknown_outcome(store: Value) -> None:
-    """The commit was applied here."""
-    add, execute = atomic_incrementer(store), store.execute
+    add = atomic_incrementer(store)
+    execute = store.execute
 
     def fail_late(*command: str, **options: Any) -> Any:
         outcome = execute(*command, **options)
@@ -115,7 +121,8 @@ class Cart:
     articles: list[str]
 
     def __post_init__(self) -> None:
-        self.lock, self.log = threading.Lock(), list[str]()
+        self.lock = threading.Lock()
+        self.log = list[str]()
 
 
 class ModelCart(pydantic.BaseModel):
@@ -131,10 +138,11 @@ class StructCart(msgspec.Struct, gc=False):
     articles: Any
 
 
-@pytest.mark.parametrize("kind", [Cart, ModelCart, StructCart])
-def test_an_argument_is_copied_although_it_holds_a_lock(store: Value, kind: type) -> None:
-    """Otherwise the discarded runs would empty the cart."""
-    ordered, cart = ReplicatedDict(store, "", type=int), kind(articles=["lamp", "desk"])
+@pytest.mark.parametrize("value_type", [Cart, ModelCart, StructCart])
+def test_an_argument_is_copied_although_it_holds_a_lock(store: Value, value_type: type) -> None:
+    """Without a copy, the aborted attempts would empty the cart."""
+    ordered = ReplicatedDict(store, "", type=int)
+    cart = value_type(articles=["lamp", "desk"])
 
     @store.atomic
     def check_out(carts: dict[str, Any]) -> None:
@@ -147,8 +155,6 @@ def test_an_argument_is_copied_although_it_holds_a_lock(store: Value, kind: type
 
 
 def test_an_argument_that_cannot_be_copied_is_refused(store: Value) -> None:
-    """It refuses itself, or is nested too deeply."""
-
     class Stubborn(list[int]):
         def __reduce_ex__(self, _: object) -> Any:
             raise RuntimeError("not me")
@@ -163,7 +169,6 @@ def test_an_argument_that_cannot_be_copied_is_refused(store: Value) -> None:
 
 
 def test_an_iterator_is_found_wherever_it_is_in_an_argument(store: Value) -> None:
-    """It follows a cycle or an odd key, or is no field."""
     cycle: list[Any] = [iter("a")]
     cycle.insert(0, cycle)
     cart = Cart([])
@@ -175,7 +180,6 @@ def test_an_iterator_is_found_wherever_it_is_in_an_argument(store: Value) -> Non
 
 
 async def stream() -> Any:
-    """Yield a number later."""
     yield 1
 
 
@@ -191,7 +195,7 @@ async def stream() -> Any:
     ],
 )
 def test_a_lazy_result_is_refused(store: Value, lazy: Callable[[Any], object]) -> None:
-    """It would read after the call. Nothing is written."""
+    """A lazy result would read the dict after the transaction has ended."""
     counts = ReplicatedDict(store, type=int)
 
     with pytest.raises(TypeError, match="cannot return a lazy"):
@@ -211,10 +215,9 @@ def test_a_buffer_is_no_lazy_result_but_a_coroutine_is(store: Value) -> None:
 
 
 def test_an_asyncio_recipe_is_refused_within_a_function() -> None:
-    """That holds for each of its coroutines, even if it was looked up before."""
-
     async def main() -> None:
-        store, refused = SimulatedStore(), []
+        store = SimulatedStore()
+        refused = []
         options = {"AsyncSemaphore": {"permits": 1}, "AsyncBarrier": {"parties": 1}}
         options["AsyncSchedule"] = {"every_seconds": 1}
         instances = [recipes.AsyncSession(store), recipes.AsyncConfiguration(store, "")]
@@ -240,10 +243,11 @@ def test_an_asyncio_recipe_is_refused_within_a_function() -> None:
 
 
 def test_a_task_that_a_function_has_started_is_not_within_it() -> None:
-    """It inherits the function's context variables, but runs after the call."""
+    """The task inherits the function's context variables, but runs after the call."""
 
     async def main() -> None:
-        add = atomic_incrementer(store := SimulatedStore())
+        store = SimulatedStore()
+        add = atomic_incrementer(store)
 
         async def later() -> object:
             return await add("n"), await store.get("n")
@@ -257,7 +261,8 @@ def test_a_task_that_a_function_has_started_is_not_within_it() -> None:
 
 def test_what_a_validator_reads_is_part_of_the_call(store: Value, cluster: SocketCluster) -> None:
     """The customer is deleted after the validator has seen it."""
-    customers, is_raced = ReplicatedDict(store, "customers/", type=str), [False]
+    customers = ReplicatedDict(store, "customers/", type=str)
+    is_raced = [False]
     customers["ada"] = "Ada"
 
     @dataclass
@@ -271,7 +276,8 @@ def test_what_a_validator_reads_is_part_of_the_call(store: Value, cluster: Socke
             if is_raced[0]:
                 cluster.run_as_other_client("DEL", "customers/ada")
 
-    orders, order = ReplicatedDict(store, "orders/", type=Order), Order("ada")
+    orders = ReplicatedDict(store, "orders/", type=Order)
+    order = Order("ada")
     orders["1"] = order
     store.atomic(lambda: orders["1"].lines.append("lamp"))()
     is_raced[0] = True
@@ -283,7 +289,7 @@ def test_what_a_validator_reads_is_part_of_the_call(store: Value, cluster: Socke
 
 
 def test_a_validator_cannot_write(store: Value) -> None:
-    """It runs after the function has returned."""
+    """Validators run after the atomic function has returned."""
     log = ReplicatedDict(store, "log/", type=str)
 
     class Noisy(pydantic.BaseModel):
@@ -297,10 +303,10 @@ def test_a_validator_cannot_write(store: Value) -> None:
 
 
 def test_frameworks_take_an_atomic_function_for_a_coroutine_function() -> None:
-    """It keeps its signature, works as a method, and can be made atomic again."""
-
     async def main() -> None:
-        store, tasks, app = SimulatedStore(), fastapi.BackgroundTasks(), fastapi.FastAPI()
+        store = SimulatedStore()
+        tasks = fastapi.BackgroundTasks()
+        app = fastapi.FastAPI()
         counts = ReplicatedDict(store, "", type=int)
 
         class Site:
@@ -330,10 +336,9 @@ def test_frameworks_take_an_atomic_function_for_a_coroutine_function() -> None:
 
 
 def test_a_watcher_sees_the_writes_of_each_call_in_a_shared_commit() -> None:
-    """It sees no value that a call has had only meanwhile."""
-
     async def main() -> None:
-        orders = ReplicatedDict(store := SimulatedStore(), "", type=str)
+        store = SimulatedStore()
+        orders = ReplicatedDict(store, "", type=str)
 
         @store.atomic
         def mark(state: str | None) -> None:
@@ -349,13 +354,14 @@ def test_a_watcher_sees_the_writes_of_each_call_in_a_shared_commit() -> None:
     run_in_virtual_time(main())
 
 
-# -- keys that look like claims --------------------------------------------------------------------
+# -- keys that look like reservations --------------------------------------------------------------
 
 
-@pytest.mark.parametrize("kind", [None, int])
-def test_a_dict_refuses_to_write_a_reservation_key(store: Value, kind: Any) -> None:
-    """Such a key from an earlier release can be read and removed."""
-    scores, key = ReplicatedDict(store, "", type=kind), reservation_key("ada")
+@pytest.mark.parametrize("value_type", [None, int])
+def test_a_dict_refuses_to_write_a_reservation_key(store: Value, value_type: Any) -> None:
+    """An earlier release may have stored such a key, so reading and deleting it still work."""
+    scores = ReplicatedDict(store, "", type=value_type)
+    key = reservation_key("ada")
     store.set(key, "1")
 
     for write in (scores.__setitem__, scores.setdefault, lambda k, v: scores.update({k: v})):
@@ -366,15 +372,17 @@ def test_a_dict_refuses_to_write_a_reservation_key(store: Value, kind: Any) -> N
 
 
 @pytest.mark.parametrize(
-    "squat", [("SET", "1"), ("SET", "1", "EX", "9999"), ("SADD", "1"), ("RPUSH", "1")]
+    "setup_command", [("SET", "1"), ("SET", "1", "EX", "9999"), ("SADD", "1"), ("RPUSH", "1")]
 )
-def test_an_ordinary_key_named_like_a_reservation_blocks_no_call(squat: tuple[str, ...]) -> None:
-    """It stays as it is, even if a call needs that claim."""
-
+def test_an_ordinary_key_named_like_a_reservation_blocks_no_call(
+    setup_command: tuple[str, ...],
+) -> None:
     async def main() -> None:
-        add, competing_values = atomic_incrementer(store := SimulatedStore()), iter(range(8))
+        store = SimulatedStore()
+        add = atomic_incrementer(store)
+        competing_values = iter(range(8))
         await store.set("n", "0")
-        await store.call(squat[0], reservation_key("n"), *squat[1:])
+        await store.call(setup_command[0], reservation_key("n"), *setup_command[1:])
 
         def competing_write() -> None:
             if (number := next(competing_values, None)) is not None:
@@ -389,10 +397,11 @@ def test_an_ordinary_key_named_like_a_reservation_blocks_no_call(squat: tuple[st
 # -- expiry ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("kind", [None, list[int]])
-def test_an_expiry_is_part_of_the_commit(store: Value, cluster: SocketCluster, kind: Any) -> None:
-    """It applies to a new, a changed and an unchanged value, until the key is assigned again."""
-    values = ReplicatedDict(store, "", type=kind)
+@pytest.mark.parametrize("value_type", [None, list[int]])
+def test_an_expiry_is_part_of_the_commit(
+    store: Value, cluster: SocketCluster, value_type: Any
+) -> None:
+    values = ReplicatedDict(store, "", type=value_type)
     store.set_many({"changed": "[]", "same": "[ 1 ]", "assigned": "[]"})
     store.set("kept", "[]", expires_seconds=9)
     links = len(cluster.links)
@@ -413,7 +422,6 @@ def test_an_expiry_is_part_of_the_commit(store: Value, cluster: SocketCluster, k
 
 
 def test_expire_works_outside_a_function_and_refuses_invalid_ttls(store: Value) -> None:
-    """A function that raises sets none."""
     values = ReplicatedDict(store, "", type=int)
     values["k"] = 1
 

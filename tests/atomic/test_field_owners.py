@@ -1,4 +1,10 @@
-"""Random programs of old code, on values in which each unknown field names its owner."""
+"""
+Tests with random edits that unknown fields stay with the record that they belong to.
+
+When old code writes to a typed ``ReplicatedDict``, it must preserve stored fields that only newer
+code declares. Here that field is ``owner``, a number that identifies its record. ``store`` is a
+client (class ``Value``) of fake servers; ``store.atomic`` runs a function as a transaction.
+"""
 
 import json
 from collections.abc import Iterator
@@ -29,8 +35,6 @@ class New:
 
 @dataclass
 class Plain:
-    """A dataclass."""
-
     size: int
     named: dict[str, "Plain"]
     listed: list["Plain"]
@@ -46,24 +50,18 @@ class Slotted:
 
 
 class Struct(msgspec.Struct):
-    """A struct."""
-
     size: int
     named: dict[str, "Struct"]
     listed: list["Struct"]
 
 
 class Model(pydantic.BaseModel):
-    """A model."""
-
     size: int
     named: dict[str, "Model"]
     listed: list["Model"]
 
 
 class Row(TypedDict):
-    """A typed dict."""
-
     size: int
     named: dict[str, "Row"]
     listed: list["Row"]
@@ -83,15 +81,14 @@ def walk_records(value: Any) -> Iterator[Any]:
 
 def random_value(rng: Random, owners: Iterator[int], depth: int) -> New:
     """Return a value in which many records differ only in their owners, and some have none."""
-    children = [
-        random_value(rng, owners, depth - 1) for _ in range(rng.randint(1, 4) * bool(depth))
-    ]
+    child_count = rng.randint(1, 4) * bool(depth)
+    children = [random_value(rng, owners, depth - 1) for _ in range(child_count)]
     owner = next(owners) if depth == 2 or rng.random() < 0.7 else msgspec.UNSET
     return New(rng.randrange(2), dict(zip("x", children, strict=False)), children[1:], owner)
 
 
 class RandomEditor:
-    """Changes the *values* that were read from *stored*, and predicts the result by the rules."""
+    """Edits the *values* that were read from *stored*, and is the reference model of the result."""
 
     def __init__(self, values: dict[str, Any], stored: dict[str, New]) -> None:
         self.values = values
@@ -104,13 +101,15 @@ class RandomEditor:
             for name in ("named", "listed")
         }
         self.owners_at_risk: set[object] = set()
-        """The owners in lists that have got a new element."""
+        """The owners in lists that gained a new element, which could be a copy of a removed one."""
 
     def step(self, rng: Random, record_type: Any) -> None:
         """Move, copy, add or remove something."""
         children = [child for value in self.values.values() for child in walk_records(value)]
-        target, other = rng.choice(children), rng.choice(children)
-        named, listed = get_field(target, "named"), get_field(target, "listed")
+        target = rng.choice(children)
+        other = rng.choice(children)
+        named = get_field(target, "named")
+        listed = get_field(target, "listed")
         fresh = record_type(size=rng.randrange(2), named={}, listed=[])
         is_cycle = any(get_field(child, "named") is named for child in walk_records(other))
         other = fresh if is_cycle else rng.choice([other, other, copy(other), fresh])
@@ -142,7 +141,8 @@ class RandomEditor:
     def expected(self, value: Any, replaced: New | None, used_owners: set[Any]) -> New:
         """Return what the new code must read where *value* takes the place of *replaced*."""
         source = self.sources.get(id(value)) or replaced or New(0, {}, [])
-        named, listed = get_field(value, "named"), get_field(value, "listed")
+        named = get_field(value, "named")
+        listed = get_field(value, "listed")
         replaced_children = self.containers.get(id(named), source.named)
         replaced_children = {
             name: old for name, old in replaced_children.items() if old.owner not in used_owners
@@ -165,11 +165,13 @@ class RandomEditor:
 
 def check_program(store: Value, record_type: Any, seed: int, write_mode: str) -> bool:
     """Run one program, and check its result; return whether it has written."""
-    rng, owners = Random(seed), count()
+    rng = Random(seed)
+    owners = count()
     stored = {key: random_value(rng, owners, 2) for key in KEYS}
     store.set_many({key: json.dumps(msgspec.to_builtins(stored[key])) for key in KEYS})
     dicts = {prefix: ReplicatedDict(store, prefix, type=record_type) for prefix in ("a", "b", "")}
-    expected, lost = {}, set()
+    expected = {}
+    lost = set()
 
     def change() -> dict[str, Any]:
         editor = RandomEditor({key: dicts[key[0]][key[1:]] for key in KEYS}, stored)
@@ -197,19 +199,19 @@ def check_program(store: Value, record_type: Any, seed: int, write_mode: str) ->
     return not lost
 
 
-@pytest.mark.parametrize("way", ["inside", "outside", "argument"])
-@pytest.mark.parametrize("kind", [Plain, Slotted, Struct, Model, Row])
+@pytest.mark.parametrize("write_mode", ["inside", "outside", "argument"])
+@pytest.mark.parametrize("value_type", [Plain, Slotted, Struct, Model, Row])
 def test_unknown_fields_end_up_where_the_reference_model_predicts(
-    store: Value, kind: Any, way: str
+    store: Value, value_type: Any, write_mode: str
 ) -> None:
-    """A write raises exactly if it would lose the field of an element that may still be there."""
-    have_written = [check_program(store, kind, seed, way) for seed in range(60)]
+    """A write must raise exactly if it would drop a field of an element that may still exist."""
+    have_written = [check_program(store, value_type, seed, write_mode) for seed in range(60)]
 
     assert 30 < sum(have_written) < 60
 
 
 def copy_with_children(value: Any, **named: Any) -> Any:
-    """Return a copy of *value* with other *named* parts, as a frozen class is changed."""
+    """Return a copy of *value* with other *named* children, as one updates a frozen object."""
     return type(value)(size=get_field(value, "size"), named=named, listed=[])
 
 
@@ -219,7 +221,8 @@ def assign_at_random(values: Any, seed: int, copy_of: Any) -> None:
     for _ in range(8):
         first, second = rng.sample(KEYS, 2)
         value, other = values[first], values[second]
-        child, other_child = get_field(value, "named")["x"], get_field(other, "named")["x"]
+        child = get_field(value, "named")["x"]
+        other_child = get_field(other, "named")["x"]
         match rng.randrange(4):
             case 0:
                 values[first] = copy_of(value, x=copy_of(child))
@@ -236,12 +239,12 @@ def assign_at_random(values: Any, seed: int, copy_of: Any) -> None:
 
 
 @pytest.mark.parametrize("is_atomic", [True, False])
-@pytest.mark.parametrize("kind", [Plain, Slotted, Struct, Model, Row])
+@pytest.mark.parametrize("value_type", [Plain, Slotted, Struct, Model, Row])
 def test_a_copy_inherits_the_unknown_fields_of_the_value_it_replaces(
-    store: Value, kind: Any, *, is_atomic: bool
+    store: Value, value_type: Any, *, is_atomic: bool
 ) -> None:
     """Old code leaves the same values as new code, whose copies have all fields."""
-    old, new = (ReplicatedDict(store, "", type=record_type) for record_type in (kind, New))
+    old, new = (ReplicatedDict(store, "", type=record_type) for record_type in (value_type, New))
     for seed in range(10):
         expected = {
             key: New(0, {"x": New(0, {}, [], -number)}, [], number)
@@ -252,8 +255,7 @@ def test_a_copy_inherits_the_unknown_fields_of_the_value_it_replaces(
             expected, seed, lambda value, **children: replace(value, named={**children})
         )
 
-        (store.atomic(assign_at_random) if is_atomic else assign_at_random)(
-            old, seed, copy_with_children
-        )
+        assign = store.atomic(assign_at_random) if is_atomic else assign_at_random
+        assign(old, seed, copy_with_children)
 
         assert new.copy() == expected, seed

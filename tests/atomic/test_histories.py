@@ -1,8 +1,10 @@
 """
-Random programs under random faults have the effects of some serial execution.
+Tests that atomic functions are strictly serializable, with random programs and faults.
 
-Each call that writes also counts itself in a receipt, as its last write. So the changes that a
-watcher sees give the order of the calls. The same programs then run in that order on a plain dict.
+``store.atomic`` runs a function on ``ReplicatedDict`` objects as an optimistic transaction. Here
+the last write of each call increments a key of its own, its receipt. The cluster's change log
+therefore gives the order of the calls. The programs are then replayed in that order on a plain
+dict.
 """
 
 import asyncio
@@ -26,7 +28,7 @@ KEYS = "abcd"
 RARE_KEYS = [f"rare {number}" for number in range(SEPARATE_CONDITIONS_MAX + 2)]
 READS = ("get", "has", "follow", "get many", "raise if odd")
 WRITES = ("assign", "assign long", "append", "delete", "create", "create rare", "move", "expire")
-FAULTS = [fate for fate in Delivery if fate is not Delivery.ANSWERED]
+FAULTS = [delivery for delivery in Delivery if delivery is not Delivery.ANSWERED]
 
 
 class OddError(Exception):
@@ -34,7 +36,7 @@ class OddError(Exception):
 
 
 class ReferenceDict(dict[str, list[int]]):
-    """What a ReplicatedDict should behave like. It notes the *expiries* that a program asks for."""
+    """The reference model of a ReplicatedDict. It records TTLs in ``expiries``."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -51,11 +53,9 @@ class ReferenceDict(dict[str, list[int]]):
         self.expiries.pop(key, None)
 
     def get_many(self, *keys: str) -> list[list[int] | None]:
-        """Return the value of each key."""
         return [*map(self.get, keys)]
 
     def expire(self, key: str, seconds: int) -> bool:
-        """Note the expiry of *key*."""
         if key in self:
             self.expiries[key] = seconds
             self.touched.add(key)
@@ -128,7 +128,7 @@ def write(values: Any, action: str, key: str, value: list[int]) -> None:
 
 @dataclass
 class Call:
-    """One call, and what its caller saw. Its interval is given in links."""
+    """One call, its outcome, and the link numbers at its start and end."""
 
     number: int
     program: list[tuple[str, str]]
@@ -164,14 +164,15 @@ class History:
         self._callers: list[asyncio.Task[None]] = []
 
     async def run_workload(self) -> None:
-        """Make the calls, and wait until no request is on its way."""
+        """Make the calls, and wait until no request is in flight."""
         rng = self.rng
         for store in self.stores:
             latency = rng.choice([0.001, 0.005, 0.04])
             store.latency_seconds = lambda latency=latency: rng.uniform(0, 2 * latency)  # type: ignore[misc]
             store.timeout_seconds = 60
             if self.has_faults:
-                rate, faults = rng.choice([0, 0.05, 0.3]), rng.sample(FAULTS, 3)
+                rate = rng.choice([0, 0.05, 0.3])
+                faults = rng.sample(FAULTS, 3)
                 store.delivery_for = lambda _, rate=rate, faults=faults: (  # type: ignore[misc]
                     rng.choice(faults) if rng.random() < rate else Delivery.ANSWERED
                 )
@@ -191,7 +192,7 @@ class History:
         return self._callers[-1]
 
     async def _keep_writing(self, count: int) -> None:
-        """Write one key *count* times in a row, so that slower callers need a claim."""
+        """Write one key *count* times in a row, so that slower callers have to reserve it."""
         for _ in range(count):
             await asyncio.wait([self._start(self.stores[0], [("assign", KEYS[0])])])
 
@@ -223,7 +224,8 @@ class History:
 
         if self.has_faults:
             store.timeout_seconds = self.rng.choice([0.02, 0.06, 0.3, 2])
-        deadline, call.first_link = now() + store.timeout_seconds, len(self.cluster.links)
+        deadline = now() + store.timeout_seconds
+        call.first_link = len(self.cluster.links)
         try:
             call.outcome = await function(call.program)
         except (OddError, ClientError, asyncio.CancelledError) as error:
@@ -250,7 +252,8 @@ class History:
         for caller in self._callers:
             with suppress(asyncio.CancelledError):
                 caller.result()
-        states, applied = [(0, ReferenceDict())], set()
+        states = [(0, ReferenceDict())]
+        applied = set()
         for link, call, changes in self.serial_execution():
             before = states[-1][1]
             after, result = before.execute(call)
@@ -284,7 +287,7 @@ class History:
 
 
 def run_and_check(seed: int) -> History:
-    """Play and check the run with this *seed*. Every fourth run has conflicts, but no faults."""
+    """Run and check the workload for *seed*. Every fourth seed has conflicts, but no faults."""
     history = History(seed, has_faults=seed % 4 > 0)
     run_in_virtual_time(history.run_workload())
     history.check()
@@ -293,13 +296,12 @@ def run_and_check(seed: int) -> History:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_calls_are_strictly_serializable(seed: int) -> None:
-    """A call takes effect at most once, and exactly as its caller and a watcher see it."""
     run_and_check(seed)
 
 
 @pytest.mark.slow
 def test_many_runs_are_serializable_and_reach_every_outcome() -> None:
-    """The runs are not vacuous: calls share commits, claim keys, and end in every way."""
+    """Guards against vacuous runs: calls must share commits, reserve keys, and fail in each way."""
     reached: Counter[str] = Counter()
 
     for history in map(run_and_check, range(4, 60)):

@@ -1,4 +1,11 @@
-"""When a call reads, pauses, claims its keys and gives up, in virtual time."""
+"""
+Tests when an atomic function reads, backs off, reserves its keys and times out.
+
+``store.atomic`` runs a function on ``ReplicatedDict`` objects as an optimistic transaction. After
+repeated conflicts, a call reserves its keys: it creates marker keys with a TTL, which make other
+atomic calls wait. Concurrent asyncio calls are batched into one commit, while threads (using the
+blocking client, ``Value``) queue for a contended key.
+"""
 
 import asyncio
 import threading
@@ -35,7 +42,7 @@ from multipaxos.machines.state_machine import Command, Failure
 
 
 def max_backoff_store(latency_seconds: float = LATENCY_SECONDS) -> SimulatedStore:
-    """Return a store whose pauses are as long as they may be."""
+    """Return a client whose random backoff always takes its maximum."""
     store = SimulatedStore()
     store.latency_seconds = lambda: latency_seconds
     store._atomic_runner._rng.uniform = lambda low, high: high - low  # noqa: SLF001 - its random source
@@ -43,7 +50,7 @@ def max_backoff_store(latency_seconds: float = LATENCY_SECONDS) -> SimulatedStor
 
 
 def inject_conflicts(store: SimulatedStore, conflicts: int) -> Callable[[Command], Delivery]:
-    """Return fates under which a plain write to ``n`` precedes each of the first *conflicts* commits."""
+    """Return a hook that overwrites ``n`` before each of the first *conflicts* commits."""
     numbers = count(1)
 
     def delivery_for(command: Command) -> Delivery:
@@ -55,18 +62,25 @@ def inject_conflicts(store: SimulatedStore, conflicts: int) -> Callable[[Command
 
 
 def request_letters(store: SimulatedStore) -> str:
-    """Return a letter for each request: read, write, claim, look at claims, or delete a claim."""
+    """
+    Return a letter for each request sent.
+
+    ``r`` is a read and ``w`` a write. ``c`` creates reservations, ``l`` looks up their TTLs, and
+    ``d`` deletes them.
+    """
 
     def letter(command: Command) -> str:
         if command[0] == "TRANSACTION":
             return "c" if "SADD" in command else "w"
-        return "d" if command[0] == "DEL" else "l" if "PTTL" in command[-1] else "r"
+        if command[0] == "DEL":
+            return "d"
+        return "l" if "PTTL" in command[-1] else "r"
 
     return "".join(letter(command) for _, command in store.requests)
 
 
 def reservation_ttls(store: SimulatedStore) -> list[dict[str, int]]:
-    """Return the milliseconds for which each request has claimed each key."""
+    """Return the TTLs in milliseconds, by key, of each request that made reservations."""
     transactions = [
         split_request(command).commands for _, command in store.requests if "SADD" in command
     ]
@@ -75,40 +89,37 @@ def reservation_ttls(store: SimulatedStore) -> list[dict[str, int]]:
     ]
 
 
-@pytest.mark.parametrize("hop, pause", [(0.001, 0.032), (0.01, 0.1)])
+@pytest.mark.parametrize("latency, backoff", [(0.001, 0.032), (0.01, 0.1)])
 def test_backoff_after_a_conflict_is_proportional_to_the_attempt_and_capped(
-    hop: float, pause: float
+    latency: float, backoff: float
 ) -> None:
-    """The pause is at most eight times as long as the attempt, and at most 0.1 s."""
+    """The backoff is at most eight times as long as the attempt, and at most 0.1 s."""
 
     async def main() -> None:
-        store = max_backoff_store(hop)
+        store = max_backoff_store(latency)
         store.delivery_for = inject_conflicts(store, conflicts=1)
         await asyncio.sleep(7)
 
         assert await atomic_incrementer(store)("n") == 101
 
         assert request_letters(store) == "rwrw"
-        assert store.requests[2][0] - store.requests[1][0] == pytest.approx(2 * hop + pause)
+        assert store.requests[2][0] - store.requests[1][0] == pytest.approx(2 * latency + backoff)
 
     run_in_virtual_time(main())
 
 
 def test_a_call_reserves_the_contended_key_after_3_conflicts_and_all_keys_after_6() -> None:
-    """It then pauses only briefly, and gives its claim back after each attempt."""
-
     async def main() -> None:
         store = max_backoff_store()
-        store.delivery_for, counts = (
-            inject_conflicts(store, conflicts=7),
-            ReplicatedDict(store, "", type=int),
-        )
+        store.delivery_for = inject_conflicts(store, conflicts=7)
+        counts = ReplicatedDict(store, "", type=int)
         store.cluster.run_as_other_client("SET", "quiet", "1")
 
         await store.atomic(lambda: counts.update(n=len(counts.get_many("n", "quiet"))))()
 
         assert request_letters(store) == "rwrwrw" + "crwd" * 2 + "l" + "crwd" * 2 + "crw"
-        few, every = {reservation_key("n")}, {reservation_key("n"), reservation_key("quiet")}
+        few = {reservation_key("n")}
+        every = {reservation_key("n"), reservation_key("quiet")}
         assert [{*ttls} for ttls in reservation_ttls(store)] == [few] * 3 + [every] * 2
         assert reservation_ttls(store)[0][reservation_key("n")] in (108, 109)
         assert store.requests[6][0] - store.requests[5][0] == pytest.approx(0.006)
@@ -118,24 +129,25 @@ def test_a_call_reserves_the_contended_key_after_3_conflicts_and_all_keys_after_
 
 
 @pytest.mark.parametrize(
-    "hop, timeout, sent, milliseconds",
+    "latency, timeout, expected_letters, milliseconds",
     [(0.03, 60, "rwrwcrw", 340), (0.02, 60, "rwrwrw", None), (0.1, 1.7, "rwrwcrw", 850)],
 )
 def test_a_slow_call_reserves_its_keys_sooner(
-    hop: float, timeout: float, sent: str, milliseconds: int | None
+    latency: float, timeout: float, expected_letters: str, milliseconds: int | None
 ) -> None:
-    """It does once it has lost 0.2 s. A claim lasts two attempts, or half of the timeout."""
+    """A call reserves after losing 0.2 s, for the time of two attempts or half the timeout."""
 
     async def main() -> None:
-        store = max_backoff_store(hop)
-        store.delivery_for, store.timeout_seconds = inject_conflicts(store, conflicts=2), 60
+        store = max_backoff_store(latency)
+        store.delivery_for = inject_conflicts(store, conflicts=2)
+        store.timeout_seconds = 60
 
         call = asyncio.create_task(atomic_incrementer(store)("n"))
-        await asyncio.sleep(hop)
+        await asyncio.sleep(latency)
         store.timeout_seconds = timeout
         await call
 
-        assert request_letters(store) == sent
+        assert request_letters(store) == expected_letters
         reserved_ms = [ttls[reservation_key("n")] for ttls in reservation_ttls(store)]
         assert reserved_ms == ([pytest.approx(milliseconds, abs=1)] if milliseconds else [])
 
@@ -143,10 +155,11 @@ def test_a_slow_call_reserves_its_keys_sooner(
 
 
 def test_a_reservation_blocks_updates_until_it_is_gone() -> None:
-    """Its holder has died. Creating a key ignores its claim."""
+    """The first call succeeds because creating a key ignores its reservation."""
 
     async def main() -> None:
-        add = atomic_incrementer(store := SimulatedStore())
+        store = SimulatedStore()
+        add = atomic_incrementer(store)
         store.cluster.run_as_other_client(*requests.reserve_command([reservation_key("n")], 60))
         assert await add("n") == 1
 
@@ -161,11 +174,12 @@ def test_a_reservation_blocks_updates_until_it_is_gone() -> None:
 
 
 def test_no_commit_is_sent_in_the_last_tenth_of_the_time() -> None:
-    """Its outcome would probably be unknown. The error counts the runs."""
+    """The outcome of such a late commit would probably be unknown."""
 
     async def main() -> None:
         await asyncio.sleep(7)
-        early, late = max_backoff_store(2.24), max_backoff_store(2.26)
+        early = max_backoff_store(2.24)
+        late = max_backoff_store(2.26)
 
         with pytest.raises(UnknownOutcomeError):
             await atomic_incrementer(early)("n")
@@ -178,8 +192,6 @@ def test_no_commit_is_sent_in_the_last_tenth_of_the_time() -> None:
 
 
 def test_a_call_keeps_trying_through_an_outage() -> None:
-    """It asks twenty times a second, and then names the cause."""
-
     async def main() -> None:
         store = SimulatedStore()
         store.delivery_for = lambda _: Delivery.UNREACHABLE
@@ -195,8 +207,6 @@ def test_a_call_keeps_trying_through_an_outage() -> None:
 
 
 def test_the_next_batch_reads_a_common_key_at_once() -> None:
-    """Each call needs its own key first. A call that is alone reads only what it has needed."""
-
     async def main() -> None:
         store = SimulatedStore()
         counts = ReplicatedDict(store, "", type=int)
@@ -213,10 +223,11 @@ def test_the_next_batch_reads_a_common_key_at_once() -> None:
 
 
 def test_a_commit_holds_at_most_128_calls() -> None:
-    """Their runs block the event loop."""
+    """The calls of a batch block the event loop while they run."""
 
     async def main() -> None:
-        add = atomic_incrementer(store := SimulatedStore())
+        store = SimulatedStore()
+        add = atomic_incrementer(store)
 
         await asyncio.gather(*(add(str(number)) for number in range(129)))
 
@@ -226,8 +237,6 @@ def test_a_commit_holds_at_most_128_calls() -> None:
 
 
 def test_a_reader_does_not_wait_for_the_commit_of_a_known_writer() -> None:
-    """The writer has lost a race, and the reader comes during its pause."""
-
     async def main() -> None:
         store = max_backoff_store()
         store.delivery_for = inject_conflicts(store, conflicts=1)
@@ -242,7 +251,6 @@ def test_a_reader_does_not_wait_for_the_commit_of_a_known_writer() -> None:
 
 
 def test_a_commit_request_is_compact() -> None:
-    """It compares long values by a hash, counts many missing keys, and merges its writes."""
     short, long = "x" * 256, "x" * 257
     few, many = (dict.fromkeys(map(str, range(number))) for number in (8, 9))
     writes = [
@@ -253,12 +261,8 @@ def test_a_commit_request_is_compact() -> None:
     ]
 
     def conditions(read_set: Any) -> list[str]:
-        return [
-            condition[0]
-            for condition in split_request(
-                requests.commit_command(read_set, [], ["claim"])
-            ).conditions
-        ]
+        commit = requests.commit_command(read_set, [], ["claim"])
+        return [condition[0] for condition in split_request(commit).conditions]
 
     assert conditions({"a": short, "b": long, "c": f"\t{long}"}) == ["WATCHED", "EXPECT", "WATCHED"]
     assert (conditions(few), conditions(many)) == (["WATCHED"] * 8, ["EXPECT"])
@@ -271,14 +275,10 @@ def test_a_commit_request_is_compact() -> None:
 
 
 def test_a_call_keeps_its_reservation_while_it_reads_further_keys() -> None:
-    """The contested key says which other key it needs."""
-
     async def main() -> None:
         store = max_backoff_store()
-        store.delivery_for, counts = (
-            inject_conflicts(store, conflicts=3),
-            ReplicatedDict(store, "", type=int),
-        )
+        store.delivery_for = inject_conflicts(store, conflicts=3)
+        counts = ReplicatedDict(store, "", type=int)
 
         await store.atomic(lambda: counts.update(copy=counts.get(str(counts.get("n")), 0)))()
 
@@ -288,10 +288,9 @@ def test_a_call_keeps_its_reservation_while_it_reads_further_keys() -> None:
 
 
 def test_a_call_without_permission_to_read_reservations_still_commits() -> None:
-    """Its user has no right to their keys."""
-
     async def main() -> None:
-        competing_write = inject_conflicts(store := max_backoff_store(), conflicts=5)
+        store = max_backoff_store()
+        competing_write = inject_conflicts(store, conflicts=5)
         store.delivery_for = lambda command: (
             Delivery.REFUSED if "PTTL" in str(command) else competing_write(command)
         )
@@ -303,8 +302,8 @@ def test_a_call_without_permission_to_read_reservations_still_commits() -> None:
 
 
 def test_a_thread_queues_for_a_key_only_until_its_timeout(store: Value) -> None:
-    """Another thread has the turn. It leaves no queue behind."""
-    runner, add = store._atomic_runner, atomic_incrementer(store)  # noqa: SLF001 - its clock and its queues
+    runner = store._atomic_runner  # noqa: SLF001 - to set its clock and its queues
+    add = atomic_incrementer(store)
     ticks = iter([10_000, 10_000 + 0.9 * store.timeout_seconds])
     runner._now = lambda: next(ticks)  # noqa: SLF001
     runner._queues["n"] = deque([holder := threading.Event()])  # noqa: SLF001
@@ -321,8 +320,9 @@ def test_a_thread_queues_for_a_key_only_until_its_timeout(store: Value) -> None:
 def test_a_thread_queues_for_a_key_after_a_conflict_on_it(
     store: Value, cluster: SocketCluster
 ) -> None:
-    """It has seen the key change in its second run, and waits for its turn before the third."""
-    queues, competing_values = store._atomic_runner._queues, iter("12")  # noqa: SLF001 - its queues
+    """The second attempt reveals which key changed, so the thread queues before the third."""
+    queues = store._atomic_runner._queues  # noqa: SLF001 - no public access
+    competing_values = iter("12")
     seen = []
 
     def competing_write() -> None:
@@ -335,8 +335,6 @@ def test_a_thread_queues_for_a_key_after_a_conflict_on_it(
 
 
 def test_a_read_mixes_keys_and_listings_and_names_what_is_no_json() -> None:
-    """Of many suspects, it names the last ten."""
-
     async def main() -> None:
         store = SimulatedStore()
         await store.set_many({"a/1": "1", "b/1": "2", "c": "3"})
@@ -361,8 +359,6 @@ def test_a_read_mixes_keys_and_listings_and_names_what_is_no_json() -> None:
 
 
 def test_a_commit_that_reached_no_server_is_not_called_unknown() -> None:
-    """The caller may repeat such a call."""
-
     async def main() -> None:
         store = SimulatedStore()
         store.delivery_for = lambda command: (
@@ -376,28 +372,27 @@ def test_a_commit_that_reached_no_server_is_not_called_unknown() -> None:
 
 
 @pytest.mark.parametrize(
-    "kind, value, sent", [(int, 1, "w"), (list[int], [1], "rw"), (dict[str, int], {}, "rw")]
+    "value_type, value, expected_letters",
+    [(int, 1, "w"), (list[int], [1], "rw"), (dict[str, int], {}, "rw")],
 )
 def test_an_assignment_reads_only_what_may_have_unknown_fields(
-    kind: Any, value: Any, sent: str
+    value_type: Any, value: Any, expected_letters: str
 ) -> None:
-    """A number has none."""
-
     async def main() -> None:
-        values = ReplicatedDict(store := SimulatedStore(), "", type=kind)
+        store = SimulatedStore()
+        values = ReplicatedDict(store, "", type=value_type)
 
         await store.atomic(values.update)(k=value)
 
-        assert request_letters(store) == sent
+        assert request_letters(store) == expected_letters
 
     run_in_virtual_time(main())
 
 
 def test_a_call_does_not_read_what_it_has_written() -> None:
-    """It knows that value."""
-
     async def main() -> None:
-        counts = ReplicatedDict(store := SimulatedStore(), "", type=int)
+        store = SimulatedStore()
+        counts = ReplicatedDict(store, "", type=int)
 
         assert await store.atomic(lambda: (counts.update(k=1), counts["k"]))() == (None, 1)
 
@@ -407,10 +402,11 @@ def test_a_call_does_not_read_what_it_has_written() -> None:
 
 
 def test_a_key_that_is_overwritten_is_read_before_it_is_assumed_to_be_new() -> None:
-    """The call learns of that key only in its second run. Otherwise its first commit would fail."""
+    """The call finds the key only in its second attempt. Without a read, its commit would fail."""
 
     async def main() -> None:
-        lists = ReplicatedDict(store := SimulatedStore(), "", type=list[str])
+        store = SimulatedStore()
+        lists = ReplicatedDict(store, "", type=list[str])
         store.cluster.run_as_other_client("MSET", "pointer", '["k"]', "k", "[]")
 
         await store.atomic(lambda: lists.update({lists["pointer"][0]: ["new"]}))()
@@ -421,10 +417,9 @@ def test_a_key_that_is_overwritten_is_read_before_it_is_assumed_to_be_new() -> N
 
 
 def test_an_unexpected_error_of_a_read_reaches_each_caller() -> None:
-    """Nothing was written."""
-
     async def main() -> None:
-        add = atomic_incrementer(store := SimulatedStore())
+        store = SimulatedStore()
+        add = atomic_incrementer(store)
         store.delivery_for = lambda _: Delivery["no such fate"]
 
         results = await asyncio.gather(add("a"), add("b"), return_exceptions=True)
@@ -435,10 +430,11 @@ def test_an_unexpected_error_of_a_read_reaches_each_caller() -> None:
 
 
 def test_a_refusal_of_a_shared_commit_costs_few_requests() -> None:
-    """The calls are halved until the one that is refused is alone."""
+    """The batch is bisected until the refused call is alone."""
 
     async def main() -> None:
-        add = atomic_incrementer(store := SimulatedStore())
+        store = SimulatedStore()
+        add = atomic_incrementer(store)
         store.delivery_for = lambda command: (
             Delivery.REFUSED if "a" in command[1:] else Delivery.ANSWERED
         )
@@ -446,21 +442,16 @@ def test_a_refusal_of_a_shared_commit_costs_few_requests() -> None:
         results = await asyncio.gather(*map(add, "abcdef"), return_exceptions=True)
 
         assert (type(results[0]), results[1:]) == (RefusedError, [1] * 5)
-        assert [len(split_request(commit).commands[0]) // 2 for commit in store.commits] == [
-            6,
-            3,
-            2,
-            3,
-        ]
+        batch_sizes = [len(split_request(commit).commands[0]) // 2 for commit in store.commits]
+        assert batch_sizes == [6, 3, 2, 3]
 
     run_in_virtual_time(main())
 
 
 def test_a_call_that_needs_no_key_or_only_a_listing_is_not_batched() -> None:
-    """The first sends nothing, and the second sends only its own read."""
-
     async def main() -> None:
-        counts = ReplicatedDict(store := SimulatedStore(), "", type=int)
+        store = SimulatedStore()
+        counts = ReplicatedDict(store, "", type=int)
 
         assert await store.atomic(abs)(-1) == 1
         assert await asyncio.gather(*(store.atomic(counts.copy)() for _ in "ab")) == [{}, {}]
@@ -471,8 +462,8 @@ def test_a_call_that_needs_no_key_or_only_a_listing_is_not_batched() -> None:
 
 
 def test_the_thread_that_has_queued_longest_goes_next(store: Value, cluster: SocketCluster) -> None:
-    """Two threads begin to wait while this one has the turn."""
-    queues, competing_values = store._atomic_runner._queues, iter("12")  # noqa: SLF001 - its queues
+    queues = store._atomic_runner._queues  # noqa: SLF001 - no public access
+    competing_values = iter("12")
     waiting = [threading.Event(), threading.Event()]
 
     def competing_write() -> None:
@@ -487,7 +478,7 @@ def test_the_thread_that_has_queued_longest_goes_next(store: Value, cluster: Soc
 
 
 def test_a_batch_is_not_committed_if_one_of_its_calls_has_timed_out() -> None:
-    """The time of the first call ends during the run of the second, which has seen its write."""
+    """The first call times out while the second, which has seen its write, is running."""
 
     async def main() -> None:
         store = SimulatedStore()
@@ -516,8 +507,6 @@ def test_a_batch_is_not_committed_if_one_of_its_calls_has_timed_out() -> None:
 
 @pytest.mark.slow
 def test_many_processes_contending_for_one_key_waste_few_requests() -> None:
-    """No call runs out of time."""
-
     async def keep_adding(store: SimulatedStore) -> None:
         store.latency_seconds = lambda: 0.004
         while now() < 8:
@@ -536,10 +525,9 @@ def test_many_processes_contending_for_one_key_waste_few_requests() -> None:
 
 
 def test_a_long_backoff_does_not_block_calls_with_other_keys() -> None:
-    """They share the store's worker."""
-
     async def main() -> None:
-        add = atomic_incrementer(store := max_backoff_store(0.01))
+        store = max_backoff_store(0.01)
+        add = atomic_incrementer(store)
         store.cluster.run_as_other_client(*requests.reserve_command([reservation_key("n")], 60))
         store.delivery_for = inject_conflicts(store, conflicts=3)
         pausing = asyncio.create_task(add("n"))

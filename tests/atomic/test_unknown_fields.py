@@ -1,4 +1,13 @@
-"""During a rolling deployment, old code keeps the fields that new code has added."""
+"""
+Tests that old code preserves the fields that new code has added, as in a rolling deployment.
+
+A typed ``ReplicatedDict`` stores objects as JSON. Stored fields that the reader's class lacks are
+unknown fields. ``ORIGIN_REGISTRY`` remembers them for each decoded object, so that a write can
+restore them. A new object inherits the unknown fields of the object that it replaces.
+
+``store`` is a client (class ``Value``) of fake servers, and ``store.atomic`` runs a function as an
+optimistic transaction.
+"""
 
 import gc
 import json
@@ -82,7 +91,6 @@ NEW_LINE = {"article": "new", "count": 1}
 
 
 def stored_json(store: Value, key: str = "17") -> Any:
-    """Return the JSON value of *key*."""
     return json.loads(store.get(key))
 
 
@@ -94,7 +102,7 @@ def orders(store: Value) -> ReplicatedDict[Order]:
 
 
 @pytest.mark.parametrize("is_atomic", [True, False])
-@pytest.mark.parametrize("kind", [Order, OrderModel, OrderStruct])
+@pytest.mark.parametrize("value_type", [Order, OrderModel, OrderStruct])
 @pytest.mark.parametrize(
     "change, changed",
     [
@@ -108,11 +116,15 @@ def orders(store: Value) -> ReplicatedDict[Order]:
     ],
 )
 def test_unknown_fields_stay_with_their_objects(
-    store: Value, kind: type, change: Callable[[Any], object], changed: Any, *, is_atomic: bool
+    store: Value,
+    value_type: type,
+    change: Callable[[Any], object],
+    changed: Any,
+    *,
+    is_atomic: bool,
 ) -> None:
-    """That holds within a function, and for a read and an assignment outside."""
     store.set("17", json.dumps(ORDER))
-    orders = ReplicatedDict(store, "", type=kind)
+    orders = ReplicatedDict(store, "", type=value_type)
 
     if is_atomic:
         store.atomic(lambda: change(orders["17"]))()
@@ -127,8 +139,6 @@ def test_unknown_fields_stay_with_their_objects(
 def test_a_changed_copy_inherits_unknown_fields(
     store: Value, orders: Any, *, is_atomic: bool
 ) -> None:
-    """That is how a frozen class is changed."""
-
     def change() -> None:
         order = orders["17"]
         orders["17"] = replace(order, who="Bob", gift=replace(order.gift, count=2))
@@ -139,7 +149,6 @@ def test_a_changed_copy_inherits_unknown_fields(
 
 
 def test_fields_move_with_their_objects_to_other_keys(store: Value, orders: Any) -> None:
-    """An object may also become a part of another value."""
     archive = ReplicatedDict(store, "archive/", type=dict[str, list[Order]])
     store.set("18", '{"who":"Bob","lines":[],"gift":null}')
 
@@ -152,10 +161,8 @@ def test_fields_move_with_their_objects_to_other_keys(store: Value, orders: Any)
     store.atomic(lambda: orders.update({"19": orders.pop("18")}))()
 
     assert stored_json(store) == {"who": "Bob", "lines": [], "gift": None}
-    assert (stored_json(store, "19"), stored_json(store, "archive/all")) == (
-        ORDER,
-        {"Ada": [ORDER]},
-    )
+    assert stored_json(store, "19") == ORDER
+    assert stored_json(store, "archive/all") == {"Ada": [ORDER]}
 
 
 @pytest.mark.parametrize(
@@ -201,7 +208,6 @@ def test_a_new_object_inherits_from_the_last_one_assigned(store: Value, orders: 
 
 
 def test_an_object_can_be_changed_and_written_twice(store: Value, orders: Any) -> None:
-    """The second write starts from the places that the first has left."""
     order = orders["17"]
     order.gift = order.lines.pop()
     orders["17"] = order
@@ -214,7 +220,7 @@ def test_an_object_can_be_changed_and_written_twice(store: Value, orders: Any) -
 
 
 def test_equal_elements_can_change_places(store: Value) -> None:
-    """The old code's own JSON does not show that change."""
+    """The swap is invisible in the fields that the old code knows."""
     lines = ReplicatedDict(store, "", type=list[Line])
     store.set("17", json.dumps(lamps := [LAMP, LAMP | {"colour": "blue"}]))
 
@@ -223,7 +229,7 @@ def test_equal_elements_can_change_places(store: Value) -> None:
     assert stored_json(store) == lamps[::-1]
 
 
-@pytest.mark.parametrize("kind", [Order, Any])
+@pytest.mark.parametrize("value_type", [Order, Any])
 @pytest.mark.filterwarnings("ignore:.*another value")
 @pytest.mark.parametrize(
     "read",
@@ -235,17 +241,14 @@ def test_equal_elements_can_change_places(store: Value) -> None:
     ],
 )
 def test_every_read_method_preserves_unknown_fields(
-    store: Value, orders: Any, read: Any, kind: Any
+    store: Value, orders: Any, read: Any, value_type: Any
 ) -> None:
-    """The object takes its fields to another dict."""
-    ReplicatedDict(store, "archive/", type=kind).setdefault("17", read(orders))
+    ReplicatedDict(store, "archive/", type=value_type).setdefault("17", read(orders))
 
     assert stored_json(store, "archive/17") == ORDER
 
 
 def test_fields_follow_a_result_into_the_next_call() -> None:
-    """Under asyncio, an object leaves as a result, and comes back as an argument."""
-
     async def main() -> str:
         store = SimulatedStore()
         orders = ReplicatedDict(store, "", type=OrderStruct)
@@ -257,7 +260,6 @@ def test_fields_follow_a_result_into_the_next_call() -> None:
 
 
 def test_the_reads_of_other_threads_change_nothing(store: Value) -> None:
-    """That holds however many objects they keep, even without weak references."""
     lines = ReplicatedDict(store, "", type=dict[int, LineStruct])
     store.set("17", json.dumps({1: LAMP}))
     first_read = lines["17"][1]
@@ -273,7 +275,6 @@ def test_the_reads_of_other_threads_change_nothing(store: Value) -> None:
 
 
 def test_an_object_outlives_its_dict(store: Value, orders: Any) -> None:
-    """A program may create a dict for each read."""
     order = ReplicatedDict(store, "", type=Order)["17"]
     gc.collect()
 
@@ -291,10 +292,9 @@ class LinkedOrder(Order):
 
 
 @pytest.mark.parametrize("is_atomic", [True, False])
-@pytest.mark.parametrize("kind", [Order, OrderModel, OrderStruct, LinkedOrder])
-def test_discarded_values_are_freed(store: Value, kind: Any, *, is_atomic: bool) -> None:
-    """A value that is still in use keeps its fields meanwhile."""
-    orders = ReplicatedDict(store, "", type=kind)
+@pytest.mark.parametrize("value_type", [Order, OrderModel, OrderStruct, LinkedOrder])
+def test_discarded_values_are_freed(store: Value, value_type: Any, *, is_atomic: bool) -> None:
+    orders = ReplicatedDict(store, "", type=value_type)
     large = ORDER | {"lines": [LAMP | {"article": "x" * 100_000}]}
     store.set("17", json.dumps(large))
     read = store.atomic(orders.__getitem__) if is_atomic else orders.__getitem__
@@ -328,8 +328,8 @@ def test_nothing_inherits_from_an_object_that_has_moved(store: Value, orders: An
 
 
 def test_one_new_object_inherits_at_each_key_separately(store: Value) -> None:
-    """A constant carries no fields from one key to the next."""
-    lines, new = ReplicatedDict(store, "", type=Line), Line("new")
+    lines = ReplicatedDict(store, "", type=Line)
+    new = Line("new")
     store.set_many({"1": json.dumps(LAMP), "2": json.dumps(DESK)})
 
     lines["1"] = new
@@ -339,7 +339,6 @@ def test_one_new_object_inherits_at_each_key_separately(store: Value) -> None:
 
 
 def test_an_element_that_was_written_is_no_longer_new(store: Value, orders: Any) -> None:
-    """So it cannot be a copy of an element that is removed later."""
     order = orders["17"]
     order.lines.append(Line("new"))
     orders["17"] = order
@@ -354,8 +353,6 @@ def test_an_element_that_was_written_is_no_longer_new(store: Value, orders: Any)
 def test_a_deletion_lets_an_element_be_replaced(
     store: Value, orders: Any, *, is_atomic: bool
 ) -> None:
-    """The other elements keep their fields."""
-
     def change() -> None:
         order = orders.pop("17")
         order.lines[0] = Line("new")
@@ -386,7 +383,7 @@ RENAMED = [{"item": "lamp", "colour": "red"}, {"item": "desk", "colour": "oak"}]
 
 
 @pytest.mark.parametrize(
-    "kind, before, after",
+    "value_type, before, after",
     [
         (list[NormalizedLine], PADDED, [LAMP, DESK]),
         (list[NormalizedLine], RENAMED, [LAMP, DESK]),
@@ -401,10 +398,9 @@ RENAMED = [{"item": "lamp", "colour": "red"}, {"item": "desk", "colour": "oak"}]
     ],
 )
 def test_decoding_may_normalise_and_migrate(
-    store: Value, kind: Any, before: Any, after: Any
+    store: Value, value_type: Any, before: Any, after: Any
 ) -> None:
-    """What a validator has consumed is no unknown field."""
-    values = ReplicatedDict(store, "", type=kind)
+    values = ReplicatedDict(store, "", type=value_type)
     store.set("17", json.dumps(before))
 
     values["17"] = values["17"]
@@ -413,7 +409,7 @@ def test_decoding_may_normalise_and_migrate(
 
 
 @pytest.mark.parametrize(
-    "kind, change, before",
+    "value_type, change, before",
     [
         (list[NormalizedLine], lambda lines: sorted(lines, key=str), RENAMED),
         (
@@ -425,10 +421,10 @@ def test_decoding_may_normalise_and_migrate(
     ],
 )
 def test_changed_elements_out_of_order_are_refused(
-    store: Value, kind: Any, change: Any, before: Any
+    store: Value, value_type: Any, change: Any, before: Any
 ) -> None:
-    """Neither their positions nor their contents show whose field is whose."""
-    values = ReplicatedDict(store, "", type=Annotated[kind, pydantic.AfterValidator(change)])
+    """Neither position nor content shows which element an unknown field belongs to."""
+    values = ReplicatedDict(store, "", type=Annotated[value_type, pydantic.AfterValidator(change)])
     store.set("17", json.dumps(before))
 
     with pytest.raises(ValueError, match=r"colour.*unclear"):
@@ -437,7 +433,6 @@ def test_changed_elements_out_of_order_are_refused(
 
 @pytest.mark.parametrize("is_atomic", [True, False])
 def test_fields_can_be_dropped_on_purpose(store: Value, orders: Any, *, is_atomic: bool) -> None:
-    """Deleting the key and assigning a deep copy starts afresh."""
     expected = msgspec.to_builtins(orders["17"])
 
     def change() -> None:
@@ -449,7 +444,7 @@ def test_fields_can_be_dropped_on_purpose(store: Value, orders: Any, *, is_atomi
 
 
 class User(pydantic.BaseModel):
-    """Its role has replaced a flag. Each decoding draws a new number."""
+    """A model whose ``role`` has replaced ``is_admin``. Each decoding changes ``drawn``."""
 
     role: str = "guest"
     drawn: int = 0
@@ -471,7 +466,6 @@ NUMBERS = count()
 def test_a_field_that_would_change_the_value_is_left_out(
     store: Value, role: str, flags: Any
 ) -> None:
-    """Other fields stay."""
     users = ReplicatedDict(store, "", type=list[User])
     store.set("17", json.dumps([{"role": "admin", "is_admin": True, "age": age} for age in (1, 2)]))
 
@@ -502,7 +496,7 @@ class Row(TypedDict):
 
 
 @pytest.mark.parametrize(
-    "kind, before, after",
+    "value_type, before, after",
     [
         (Sparse, '{"who":"Ada","price":0}', '{"who":"Bob"}'),
         (Sparse, '{"who":"Ada","rate":0.10000000000000000001}', None),
@@ -511,13 +505,13 @@ class Row(TypedDict):
     ],
 )
 def test_only_unknown_fields_are_kept_and_exactly(
-    store: Value, kind: Any, before: str, after: str | None
+    store: Value, value_type: Any, before: str, after: str | None
 ) -> None:
     """A known field may be left out because it has its default."""
-    values = ReplicatedDict(store, "", type=kind)
+    values = ReplicatedDict(store, "", type=value_type)
     store.set("k", before)
 
-    store.atomic(lambda: values["k"] and values.update(k=kind(who="Bob")))()
+    store.atomic(lambda: values["k"] and values.update(k=value_type(who="Bob")))()
 
     assert store.get("k") == (after or before.replace("Ada", "Bob"))
 
@@ -530,7 +524,6 @@ class Seat:
 
 
 def sorted_by_number(seats: Any) -> list[Seat]:
-    """Return *seats* in order."""
     return sorted(seats, key=lambda seat: seat.number)
 
 
@@ -540,7 +533,7 @@ def seats_json(numbers: Any) -> list[dict[str, int]]:
 
 
 @pytest.mark.parametrize(
-    "kind",
+    "value_type",
     [
         set[Seat],
         frozenset[Seat],
@@ -548,9 +541,8 @@ def seats_json(numbers: Any) -> list[dict[str, int]]:
         Annotated[list[Seat], pydantic.AfterValidator(sorted_by_number)],
     ],
 )
-def test_a_field_never_goes_to_another_element(store: Value, kind: Any) -> None:
-    """That holds even if decoding changes their order."""
-    values = ReplicatedDict(store, "", type=kind)
+def test_a_field_never_goes_to_another_element(store: Value, value_type: Any) -> None:
+    values = ReplicatedDict(store, "", type=value_type)
     store.set("17", json.dumps(seats_json(range(20, 0, -1))))
     seats = values["17"]
 
@@ -562,17 +554,17 @@ def test_a_field_never_goes_to_another_element(store: Value, kind: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    "kind, seats",
+    "value_type, seats",
     [
         (set[Seat], [{"number": 1}, {"number": 1, "deck": 2}]),
         (Annotated[set[Seat], pydantic.PlainSerializer(sorted_by_number)], seats_json(range(20))),
     ],
 )
 def test_elements_that_cannot_be_matched_to_their_json_are_refused(
-    store: Value, kind: Any, seats: Any
+    store: Value, value_type: Any, seats: Any
 ) -> None:
     """A set has merged two elements, or a serializer writes them in another order."""
-    values = ReplicatedDict(store, "", type=kind)
+    values = ReplicatedDict(store, "", type=value_type)
     store.set("17", json.dumps(seats))
 
     with pytest.raises(ValueError, match="would drop"):
@@ -581,8 +573,8 @@ def test_elements_that_cannot_be_matched_to_their_json_are_refused(
 
 def test_a_sorted_set_keeps_its_fields_when_it_grows_at_the_end(store: Value) -> None:
     """The serializer hides the elements, but the list begins like the list that it replaces."""
-    kind = Annotated[set[Seat], pydantic.PlainSerializer(sorted_by_number)]
-    values = ReplicatedDict(store, "", type=kind)
+    value_type = Annotated[set[Seat], pydantic.PlainSerializer(sorted_by_number)]
+    values = ReplicatedDict(store, "", type=value_type)
     store.set("17", json.dumps(seats_json(range(19, -1, -1))))
 
     store.atomic(lambda: values["17"].add(Seat(99)))()
@@ -592,7 +584,7 @@ def test_a_sorted_set_keeps_its_fields_when_it_grows_at_the_end(store: Value) ->
 
 @pytest.mark.filterwarnings("ignore:.*another value")
 @pytest.mark.parametrize(
-    "kind, change",
+    "value_type, change",
     [
         (list[Seat], deepcopy),
         (list[Seat], lambda seats: seats[::-1]),
@@ -607,15 +599,17 @@ def test_a_sorted_set_keeps_its_fields_when_it_grows_at_the_end(store: Value) ->
         (dict[int, User], lambda users: {number: User() for number in users}),
     ],
 )
-def test_cost_is_linear_in_the_size_of_the_value(store: Value, kind: Any, change: Any) -> None:
-    """Four times as many elements take about four times as many calls."""
-    values = ReplicatedDict(store, "", type=kind)
+def test_cost_is_linear_in_the_size_of_the_value(
+    store: Value, value_type: Any, change: Any
+) -> None:
+    values = ReplicatedDict(store, "", type=value_type)
 
     def calls(size: int) -> int:
         seats = [seat | {"is_admin": True} for seat in seats_json(range(size))]
-        is_dict = dict in (kind.__origin__, get_origin(kind.__origin__))
+        is_dict = dict in (value_type.__origin__, get_origin(value_type.__origin__))
         store.set("k", json.dumps(dict(enumerate(seats)) if is_dict else seats))
-        counter, profile = count(), sys.getprofile()
+        counter = count()
+        profile = sys.getprofile()
         sys.setprofile(lambda *_: next(counter))
         try:
             with suppress(ValueError):
@@ -628,21 +622,17 @@ def test_cost_is_linear_in_the_size_of_the_value(store: Value, kind: Any, change
 
 
 def test_a_new_value_with_a_field_that_the_type_lacks_is_refused(store: Value) -> None:
-    """It is probably a typing mistake."""
+    """The extra field is probably a typo."""
     with pytest.raises(ValueError, match=r"would drop `\$.prize`.*does not fit the type$"):
         ReplicatedDict(store, type=Sparse)["k"] = {"who": "Bob", "prize": 1}
 
 
 def test_an_object_cannot_bring_its_fields_into_a_class_that_forbids_them(store: Value) -> None:
-    """That value could not be read again."""
-
     class Closed(msgspec.Struct, forbid_unknown_fields=True):
         who: str
 
-    rows, closed = (
-        ReplicatedDict(store, "", type=Row),
-        ReplicatedDict(store, "closed/", type=Closed),
-    )
+    rows = ReplicatedDict(store, "", type=Row)
+    closed = ReplicatedDict(store, "closed/", type=Closed)
     store.set("k", '{"who":"Ada","paid":true}')
 
     with pytest.warns(UserWarning, match="another value"), pytest.raises(ValueError, match="paid"):
@@ -657,7 +647,7 @@ def lines(store):
 
 
 def test_a_shared_constant_carries_no_unknown_fields_between_keys(store, lines):
-    """It inherits anew in each call. Within one call, it cannot be told from a copied value."""
+    """Within one call, a shared constant cannot be distinguished from a copied value."""
     constant = Line(**NEW_LINE)
 
     @store.atomic
@@ -677,7 +667,6 @@ def test_a_shared_constant_carries_no_unknown_fields_between_keys(store, lines):
 
 @pytest.mark.parametrize("raises", [False, True])
 def test_an_object_keeps_its_fields_however_it_leaves_a_function(store, lines, raises):
-    """It need not be the result."""
     kept = []
 
     @store.atomic
@@ -694,7 +683,6 @@ def test_an_object_keeps_its_fields_however_it_leaves_a_function(store, lines, r
 
 
 def test_copies_of_a_list_can_grow_again_and_again(store, orders):
-    """The elements were read from an earlier value than the one that is replaced."""
     order = orders["17"]
     for _ in range(3):
         orders["17"] = order = replace(order, lines=[Line(**NEW_LINE), *order.lines])
@@ -703,11 +691,11 @@ def test_copies_of_a_list_can_grow_again_and_again(store, orders):
 
 
 @pytest.mark.parametrize("is_atomic", [True, False])
-@pytest.mark.parametrize("kind", [Order, OrderModel, OrderStruct])
-def test_a_deep_copy_is_saved_again_and_again(store, kind, is_atomic):
-    """Its list begins like the list that it replaces, so the elements inherit by position."""
+@pytest.mark.parametrize("value_type", [Order, OrderModel, OrderStruct])
+def test_a_deep_copy_is_saved_again_and_again(store, value_type, is_atomic):
+    """The copied list begins like the list that it replaces, so elements inherit by position."""
     store.set("17", json.dumps(ORDER))
-    orders = ReplicatedDict(store, "", type=kind)
+    orders = ReplicatedDict(store, "", type=value_type)
 
     def change():
         for _ in range(3):
@@ -722,7 +710,6 @@ def test_a_deep_copy_is_saved_again_and_again(store, kind, is_atomic):
 
 
 def test_a_copied_list_is_compared_with_the_last_write(store, orders):
-    """Its elements have changed places since the read."""
     order = orders["17"]
     order.lines.reverse()
     orders["17"] = order
@@ -734,7 +721,6 @@ def test_a_copied_list_is_compared_with_the_last_write(store, orders):
 
 
 def test_an_equal_element_in_the_same_list_is_no_copy(store):
-    """The fields have moved away with their owner."""
     store.set_many({"todo": json.dumps([LAMP]), "done": "[]"})
     lists = ReplicatedDict(store, "", type=list[Line])
 
@@ -765,7 +751,6 @@ def test_a_copy_is_recognized_although_its_sets_have_another_order(store):
 
 
 def test_a_shared_list_carries_no_unknown_fields_between_keys(store, orders):
-    """Its elements inherit at one key, and still count as new at the next."""
     constant = [Line("lamp"), Line("desk")]
 
     for key in ("17", "18"):
@@ -782,16 +767,15 @@ class Article(TypedDict, total=False):
 
 
 def unexpired(entries):
-    """Prune a dict by its keys."""
     return {name: entry for name, entry in entries.items() if not name.startswith("expired")}
 
 
-def pruning_dataclass(kind):
-    """Return a dataclass that prunes its field of the type *kind*."""
+def pruning_dataclass(value_type):
+    """Return a dataclass that prunes its field of *value_type*."""
 
     @dataclass
     class Account:
-        tokens: kind
+        tokens: value_type
         last: Article
 
         def __post_init__(self):
@@ -800,11 +784,11 @@ def pruning_dataclass(kind):
     return Account
 
 
-def pruning_model(kind):
+def pruning_model(value_type):
     """Return a model that prunes its field before pydantic looks at the entries."""
 
     class Account(pydantic.BaseModel):
-        entries: Annotated[kind, pydantic.BeforeValidator(unexpired)] = pydantic.Field(
+        entries: Annotated[value_type, pydantic.BeforeValidator(unexpired)] = pydantic.Field(
             alias="tokens"
         )
         last: Article
@@ -815,11 +799,10 @@ def pruning_model(kind):
 @pytest.mark.parametrize("kept", [[], ["valid"]])
 @pytest.mark.parametrize("pruning", [pruning_dataclass, pruning_model])
 @pytest.mark.parametrize(
-    "kind", [dict, Any, dict[str, Any], dict[str, Line] | None, Mapping[str, Article]]
+    "value_type", [dict, Any, dict[str, Any], dict[str, Line] | None, Mapping[str, Article]]
 )
-def test_pruned_entries_do_not_come_back(store, pruning, kind, kept):
-    """The other entries keep their unknown fields, and so does a TypedDict."""
-    accounts = ReplicatedDict(store, "", type=list[pruning(kind)])
+def test_pruned_entries_do_not_come_back(store, pruning, value_type, kept):
+    accounts = ReplicatedDict(store, "", type=list[pruning(value_type)])
     tokens = dict.fromkeys(kept, LAMP)
     store.set("17", json.dumps([{"tokens": {"expired": DESK} | tokens, "last": PEN}]))
 

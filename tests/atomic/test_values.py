@@ -1,4 +1,10 @@
-"""What a typed dict checks in its values: that they come back, and pydantic's rules."""
+"""
+Tests that a typed ``ReplicatedDict`` checks its values.
+
+The dict stores values as JSON. It warns if a value would not survive the round trip, and enforces
+pydantic's constraints. ``store`` is a client (class ``Value``) of fake servers, and
+``store.atomic`` runs a function as an optimistic transaction.
+"""
 
 import json
 import threading
@@ -31,8 +37,6 @@ class Login(BaseModel):
 
 @dataclass(eq=False)
 class ComparedByIdentity:
-    """It is equal only to itself."""
-
     value: Any
 
 
@@ -45,8 +49,6 @@ class AlwaysEqual:
 
 @dataclass
 class Incomparable:
-    """It cannot be compared."""
-
     value: Any
 
     def __eq__(self, _: object) -> bool:
@@ -55,21 +57,19 @@ class Incomparable:
     __hash__ = None  # type: ignore[assignment]
 
 
-@pytest.mark.parametrize("kind", [ComparedByIdentity, AlwaysEqual, Incomparable])
-def test_values_are_compared_by_their_fields(store: Value, kind: Any) -> None:
-    """A sound value gets no warning, and a tuple in a field without a type gets one."""
-    values = ReplicatedDict(store, type=kind)
+@pytest.mark.parametrize("value_type", [ComparedByIdentity, AlwaysEqual, Incomparable])
+def test_values_are_compared_by_their_fields(store: Value, value_type: Any) -> None:
+    values = ReplicatedDict(store, type=value_type)
 
-    values["k"] = kind([1, {"a": 2.5}])
+    values["k"] = value_type([1, {"a": 2.5}])
     store.atomic(lambda: values["k"].value[0])()
     with pytest.warns(UserWarning, match="another value"):
-        values["k"] = kind((1, 2))
+        values["k"] = value_type((1, 2))
     with pytest.warns(UserWarning, match="is lost"):
         store.atomic(lambda: setattr(values["k"], "value", (1, 2)))()
 
 
 def test_a_secret_is_noticed_in_a_model_that_is_never_equal(store: Value) -> None:
-    """It is not stored as asterisks."""
     with pytest.raises(ValueError, match="has a secret"):
         ReplicatedDict(store, type=list[Login])["k"] = [Login(token="t0k3n")]
 
@@ -84,13 +84,11 @@ class Tag:
 
 
 class Box(BaseModel, Generic[T], extra="allow", ser_json_inf_nan="constants"):
-    """A generic model."""
-
     item: T
 
 
 @pytest.mark.parametrize(
-    "kind, value",
+    "value_type, value",
     [
         (set[Tag], {Tag("a"), Tag("b"), Tag("c")}),
         (frozenset[float], {9, 10, 2.5}),
@@ -101,9 +99,10 @@ class Box(BaseModel, Generic[T], extra="allow", ser_json_inf_nan="constants"):
         (dict[int, datetime], {1: datetime(2031, 1, 5, tzinfo=UTC)}),
     ],
 )
-def test_a_value_that_round_trips_gets_no_warning(store: Value, kind: Any, value: Any) -> None:
-    """Nor does reading it."""
-    values = ReplicatedDict(store, type=kind)
+def test_a_value_that_round_trips_gets_no_warning(
+    store: Value, value_type: Any, value: Any
+) -> None:
+    values = ReplicatedDict(store, type=value_type)
 
     with warnings.catch_warnings(action="error"):
         values["k"] = value
@@ -111,8 +110,6 @@ def test_a_value_that_round_trips_gets_no_warning(store: Value, kind: Any, value
 
 
 def test_a_value_too_deep_to_compare_gets_a_warning(store: Value) -> None:
-    """The check does not pass in silence."""
-
     class Cyclic:
         def __init__(self) -> None:
             self.itself = self
@@ -125,7 +122,7 @@ def test_a_value_too_deep_to_compare_gets_a_warning(store: Value) -> None:
 
 
 def test_a_lazy_field_is_never_stored_empty(store: Value) -> None:
-    """Pydantic makes an iterator of it, which only a read outside a function leaves intact."""
+    """Pydantic decodes an Iterable as an iterator, which only a non-atomic read leaves intact."""
     boxes = ReplicatedDict(store, "", type=Box[Iterable[int]])
     store.set("k", '{"item":[1,2]}')
 
@@ -136,11 +133,12 @@ def test_a_lazy_field_is_never_stored_empty(store: Value) -> None:
     assert [*boxes["k"].item] == [1, 2]
 
 
-@pytest.mark.parametrize("kind, name", [(Private, "_tries"), (Derived, "total"), (Derived, "note")])
-def test_a_lost_attribute_gets_a_warning(store: Value, kind: Any, name: str) -> None:
-    """JSON shows neither a private attribute nor any other that is no field."""
-    values = ReplicatedDict(store, type=list[kind])
-    values["k"] = [value := kind(sizes=[1])]
+@pytest.mark.parametrize(
+    "value_type, name", [(Private, "_tries"), (Derived, "total"), (Derived, "note")]
+)
+def test_a_lost_attribute_gets_a_warning(store: Value, value_type: Any, name: str) -> None:
+    values = ReplicatedDict(store, type=list[value_type])
+    values["k"] = [value := value_type(sizes=[1])]
 
     with pytest.warns(UserWarning, match="is lost"):
         store.atomic(lambda: setattr(values["k"][0], name, 7))()
@@ -150,8 +148,6 @@ def test_a_lost_attribute_gets_a_warning(store: Value, kind: Any, name: str) -> 
 
 
 def test_an_attribute_from_a_default_factory_gets_no_warning(store: Value) -> None:
-    """A change to another attribute still does."""
-
     class Stamped(pydantic.BaseModel):
         _made: int = pydantic.PrivateAttr(default_factory=time.perf_counter_ns)
         _lock: Any = pydantic.PrivateAttr(default_factory=threading.Lock)
@@ -167,7 +163,6 @@ def test_an_attribute_from_a_default_factory_gets_no_warning(store: Value) -> No
 
 
 def test_a_cached_property_gets_no_warning(store: Value) -> None:
-    """It can be computed again."""
     values = ReplicatedDict(store, type=Derived)
 
     with warnings.catch_warnings(action="error"):
@@ -182,8 +177,8 @@ GOLDEN_JSON = json.loads(Path(__file__).with_name("ordinary_types.json").read_by
 @pytest.mark.parametrize("name", GOLDEN_JSON)
 def test_an_ordinary_type_keeps_its_json(store: Value, name: str) -> None:
     """Earlier releases write the same text, so each release reads what the others have written."""
-    kind, value = TYPES[name]
-    values = ReplicatedDict(store, "", type=kind)
+    value_type, value = TYPES[name]
+    values = ReplicatedDict(store, "", type=value_type)
 
     with warnings.catch_warnings(action="error"):
         values["k"] = value
@@ -192,7 +187,7 @@ def test_an_ordinary_type_keeps_its_json(store: Value, name: str) -> None:
         assert values["k"] == store.atomic(values.get)("k") == value
 
 
-# -- pydantic's rules ------------------------------------------------------------------------------
+# -- pydantic's constraints ------------------------------------------------------------------------
 
 Count = Annotated[int, Field(ge=0)]
 Pieces = NewType("Pieces", Count)
@@ -200,7 +195,7 @@ Pieces = NewType("Pieces", Count)
 
 @pydantic.dataclasses.dataclass(frozen=True, config={"strict": True})
 class Stock:
-    """A dataclass with a rule, an alias and a default that only pydantic knows."""
+    """A dataclass with a constraint, an alias and a default that only pydantic knows."""
 
     pieces: int = Field(ge=0, alias="Pieces")
     unit: str = Field("piece")
@@ -208,54 +203,52 @@ class Stock:
 
 @dataclass
 class Plain(Generic[T]):
-    """A plain dataclass."""
-
     item: T
 
 
 class Row(TypedDict):
-    """A typed dict with a rule."""
+    """A typed dict with a constraint."""
 
     count: NotRequired[Count]
 
 
 class Pair(NamedTuple):
-    """A named tuple with a rule."""
+    """A named tuple with a constraint."""
 
     name: str
     count: Count  # type: ignore[assignment]
 
 
 class Record(msgspec.Struct, frozen=True, rename="upper"):
-    """A struct with a rule."""
+    """A struct with a constraint."""
 
     count: Count
 
 
 @attrs.define
 class Attributes:
-    """An attrs class with a rule."""
+    """An attrs class with a constraint."""
 
     count: Count
 
 
 @dataclass
 class Defaulted:
-    """A plain dataclass with a rule in its default."""
+    """A plain dataclass with a constraint in its default."""
 
     count: int = Field(0, ge=0, alias="Count")
 
 
 @dataclass
 class Tree:
-    """A recursive class with a rule."""
+    """A recursive class with a constraint."""
 
     count: Count
     children: list["Tree"] = field(default_factory=list)
 
 
 @pytest.mark.parametrize(
-    "kind, text",
+    "value_type, text",
     [
         (Count, "7"),
         (Stock, '{"pieces":7}'),
@@ -281,10 +274,10 @@ class Tree:
     ],
 )
 def test_pydantic_constraints_apply_in_the_fields_of_a_plain_class(
-    store: Value, kind: Any, text: str
+    store: Value, value_type: Any, text: str
 ) -> None:
     """The JSON stays as release 0.9.0 has written it: bytes in base64, and no aliases."""
-    outer = msgspec.defstruct("Outer", [("photo", bytes), ("inner", kind)])
+    outer = msgspec.defstruct("Outer", [("photo", bytes), ("inner", value_type)])
     values = ReplicatedDict(store, "", type=outer)
     store.set("good", good := f'{{"photo":"/w==","inner":{text}}}')
     store.set("bad", good.replace("7", "-7"))
@@ -297,8 +290,6 @@ def test_pydantic_constraints_apply_in_the_fields_of_a_plain_class(
 
 
 def test_a_change_in_place_cannot_violate_a_nested_constraint(store: Value) -> None:
-    """The error names the field. A validator that converts takes effect too."""
-
     @dataclass
     class Article:
         stock: Stock
@@ -329,7 +320,7 @@ ALIASED = Aliased.model_validate(
 
 
 @pytest.mark.parametrize(
-    "kind, value",
+    "value_type, value",
     [
         (Aliased, ALIASED),
         (Box[list[Aliased]], Box[list[Aliased]](item=[ALIASED])),
@@ -337,9 +328,10 @@ ALIASED = Aliased.model_validate(
         (tuple[Aliased, Count], (ALIASED, 1)),
     ],
 )
-def test_a_model_with_one_way_aliases_round_trips(store: Value, kind: Any, value: Any) -> None:
-    """That holds at any depth."""
-    values = ReplicatedDict(store, type=kind)
+def test_a_model_with_one_way_aliases_round_trips(
+    store: Value, value_type: Any, value: Any
+) -> None:
+    values = ReplicatedDict(store, type=value_type)
 
     values["k"] = value
     values["k"] = value

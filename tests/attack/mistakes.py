@@ -1,10 +1,15 @@
-"""Classic mistakes, each as an edit of a right solution, with the milestone that must find it."""
+"""
+Classic Paxos bugs, each as a text edit of a correct program in ``solutions/``.
+
+``multipaxos attack`` tests students' programs in a series of seeded runs with faults. It must find
+each bug at the given milestone (assignment) of the course.
+"""
 
 from typing import NamedTuple
 
 
 class Mistake(NamedTuple):
-    """In the *solution*, each key of *edits* becomes its value. That fails in the *failing_run*."""
+    """Replacing each key of *edits* by its value makes *solution* fail run number *failing_run*."""
 
     milestone: int
     failing_run: int

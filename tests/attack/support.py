@@ -1,4 +1,10 @@
-"""Programs to attack: the solutions, the same with a mistake, and a few lines of Python."""
+"""
+Builds programs for the tests of ``multipaxos attack``, and runs it on them.
+
+That command tests a student's consensus program under faults, as Maelstrom does. A milestone is one
+assignment of the course, and a campaign is a series of runs. In lockstep mode, nodes handle one
+event at a time in virtual time.
+"""
 
 import shutil
 import sys
@@ -17,7 +23,7 @@ from multipaxos.instruments.course.starter import LANGUAGES
 SOLUTIONS = Path(__file__).with_name("solutions")
 PYTHON = (sys.executable, "-S", "-B")
 TIMEOUT_SECONDS = 100.0
-"""So long that only a node that never answers meets it, at any load."""
+"""Long enough that only a hung node times out, even on a busy machine."""
 
 NO_QUORUM_METHODS = """
     def on_propose(self, client, body):
@@ -27,21 +33,23 @@ NO_QUORUM_METHODS = """
     def on_take(self, sender, body):
         self.decided(1, body["value"])
 """
-"""The methods of a server that decides whatever it hears."""
+"""The methods of a server that decides any value that it receives."""
 
 
 def write_solution(folder: Path, name: str, mistake: Mistake | None = None) -> tuple[str, ...]:
-    """Copy the solutions into *folder*, plant *mistake*, and return the command for *name*."""
+    """Copy the solutions into *folder*, inject *mistake*, and return the command to run *name*."""
     for path in SOLUTIONS.glob("*.*"):
         shutil.copy(path, folder)
     for language in LANGUAGES.values():
         shutil.copy(language.files[1], folder)
     source = (folder / name).read_text(encoding="utf-8")
-    for original, replacement in mistake.edits.items() if mistake else ():
+    edits = mistake.edits if mistake else {}
+    for original, replacement in edits.items():
         assert source.count(original) == 1, original
         source = source.replace(original, replacement)
     (folder / name).write_text(source, encoding="utf-8")
-    return (*(PYTHON if name.endswith(".py") else ["node"]), str(folder / name))
+    interpreter = PYTHON if name.endswith(".py") else ("node",)
+    return (*interpreter, str(folder / name))
 
 
 def server_source(methods: str) -> str:
@@ -70,15 +78,14 @@ def run_attack(
     shrinks: bool = True,
     timeout_seconds: float = TIMEOUT_SECONDS,
 ) -> CampaignResult:
-    """Attack *command* for *milestone*, or with *only_run* its run of that number."""
+    """Test *command* against *milestone*. *only_run* selects a single run, counting from 1."""
 
     def plan(is_lockstep: bool) -> list[Setup]:
         setups = [*MILESTONES[milestone - 1].setups("1", runs, is_lockstep=is_lockstep)]
         if only_run is None:
             return setups
-        return [
-            replace(setups[only_run - 1], patience_seconds=5.0)
-        ]  # It saves time in a stuck run.
+        # A shorter wait for progress saves time in a stuck run.
+        return [replace(setups[only_run - 1], patience_seconds=5.0)]
 
     with Program(command, timeout_seconds=timeout_seconds) as program:
         return run_campaign(program, plan, shrinks=shrinks)

@@ -1,4 +1,10 @@
-"""What the clients of lin-kv saw, and the sentence about what no single copy could have shown."""
+"""
+Tests how ``multipaxos attack``, a Maelstrom-like tester, explains linearizability violations.
+
+The histories are of Maelstrom's key-value workload, lin-kv. Its error codes are 0 (timeout), 10
+(not supported), 11 (unavailable), 12 (malformed), 13 (crash), 20 (no such key) and 22 (precondition
+failed).
+"""
 
 import math
 
@@ -18,16 +24,15 @@ def call(
     fields = dict(zip(names, map(int, values), strict=False))
     body = {"type": "error", "code": reply} if isinstance(reply, int) else reply
     request = {"type": kind, "key": 0, "msg_id": start, **fields}
-    return KeyValueCall(
-        client, request, start, None if body is None else {"type": f"{kind}_ok"} | body, end
-    )
+    reply_body = None if body is None else {"type": f"{kind}_ok"} | body
+    return KeyValueCall(client, request, start, reply_body, end)
 
 
 INITIAL_WRITE = call("c1", "write 0", {}, 1, 2)
 
 
 @pytest.mark.parametrize(
-    "calls, sentence",
+    "calls, explanation",
     [
         (
             [
@@ -78,12 +83,11 @@ INITIAL_WRITE = call("c1", "write 0", {}, 1, 2)
         ),
     ],
 )
-def test_an_anomaly_is_explained(calls: list[KeyValueCall], sentence: str) -> None:
-    """It names the first reply that was impossible."""
+def test_an_anomaly_is_explained(calls: list[KeyValueCall], explanation: str) -> None:
     anomaly = find_anomaly(calls)
 
     assert anomaly is not None
-    assert anomaly[1] == sentence
+    assert anomaly[1] == explanation
 
 
 @pytest.mark.parametrize("reply, end", [(None, math.inf), (0, 2), (13, 2), (1000, 2)])
@@ -103,7 +107,6 @@ def test_an_error_without_a_known_code_is_a_timeout(code: Body) -> None:
 
 
 def test_the_services_answer_as_maelstrom_specifies() -> None:
-    """Each store has its own keys."""
     services = Services()
     cas = {"type": "cas", "key": "k", "from": 1, "to": 2}
     requests: list[tuple[str, Body]] = [

@@ -1,4 +1,9 @@
-"""A student is told the likely cause of a failure, and is not told a wrong one."""
+"""
+Tests that ``multipaxos attack`` reports the likely cause of a failure, and never a wrong one.
+
+That command tests a student's Paxos program under faults, against one milestone (assignment) of the
+course. ``MISTAKES`` are known bugs, injected into correct solutions.
+"""
 
 from pathlib import Path
 
@@ -20,21 +25,24 @@ EXPECTED_CAUSES = {
 }
 
 
-@pytest.mark.parametrize("name", [name for name, one in MISTAKES.items() if one.milestone <= 3])
+@pytest.mark.parametrize(
+    "name", [name for name, mistake in MISTAKES.items() if mistake.milestone <= 3]
+)
 def test_a_likely_cause_is_reported_only_if_the_run_shows_it(tmp_path: Path, name: str) -> None:
-    """The other mistakes get the milestone's common causes."""
     mistake = MISTAKES[name]
     command = write_solution(tmp_path, mistake.solution, mistake)
 
-    cause = likely_cause(
-        run_attack(command, mistake.milestone, only_run=mistake.failing_run).last_run
-    )
+    run = run_attack(command, mistake.milestone, only_run=mistake.failing_run).last_run
+    cause = likely_cause(run)
 
-    assert EXPECTED_CAUSES[name] in str(cause) if name in EXPECTED_CAUSES else cause is None
+    if name in EXPECTED_CAUSES:
+        assert EXPECTED_CAUSES[name] in str(cause)
+    else:
+        assert cause is None
 
 
 @pytest.mark.parametrize(
-    "methods, said",
+    "methods, expected_text",
     [
         (
             NO_QUORUM_METHODS,
@@ -46,21 +54,13 @@ def test_a_likely_cause_is_reported_only_if_the_run_shows_it(tmp_path: Path, nam
     ids=["common", "null", "silent"],
 )
 def test_the_report_has_either_the_likely_cause_or_the_common_ones(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, methods: str, said: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, methods: str, expected_text: str
 ) -> None:
-    """Never both."""
     monkeypatch.chdir(tmp_path)
-    arguments = [
-        "attack",
-        "--milestone",
-        "1",
-        "--timeout",
-        "100",
-        "--",
-        *write_server(tmp_path, methods),
-    ]
+    command = write_server(tmp_path, methods)
+    arguments = ["attack", "--milestone", "1", "--timeout", "100", "--", *command]
 
     printed = CliRunner().invoke(main, arguments).output
 
-    assert said in printed
+    assert expected_text in printed
     assert ("Likely cause" in printed) != ("most common causes" in printed)

@@ -1,4 +1,9 @@
-"""``multipaxos attack`` as its user meets it."""
+"""
+Tests the command line of ``multipaxos attack``, which tests a consensus program under faults.
+
+A program runs either in lockstep (one event at a time, in virtual time) or in real time, as under
+Maelstrom. A milestone is one assignment of the course, with a fixed workload and faults.
+"""
 
 from pathlib import Path
 
@@ -33,22 +38,20 @@ for number, line in enumerate(sys.stdin):
     else:
         send(src, reply | dict(value=None))
 """
-"""Knows nothing of lockstep. It leaves the work to Maelstrom's store, or else forgets all."""
+"""A plain Maelstrom node. With IS_PROXY it forwards to lin-kv; otherwise it stores nothing."""
 
 
 @pytest.fixture(autouse=True)
-def _in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _in_tmp_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
 def attack(options: str, command: tuple[str, ...]) -> Result:
-    """Run the command line."""
     arguments = ["attack", "--timeout", "100", *options.split(), "--", *command]
     return CliRunner().invoke(main, arguments, catch_exceptions=False)
 
 
 def test_a_failure_is_drawn_and_replays_until_the_program_is_fixed(tmp_path: Path) -> None:
-    """The picture has the node's own message names, log lines and state."""
     failed = attack("--milestone 1", write_server(tmp_path, NO_QUORUM_METHODS))
     replayed = attack("--replay attack.json", write_server(tmp_path, NO_QUORUM_METHODS))
     fixed = attack("--replay attack.json", write_solution(tmp_path, "one_value.py"))
@@ -61,7 +64,6 @@ def test_a_failure_is_drawn_and_replays_until_the_program_is_fixed(tmp_path: Pat
 
 
 def test_a_few_runs_do_not_pass_a_milestone(tmp_path: Path) -> None:
-    """A teacher's attack has all of them."""
     result = attack("--milestone 1 --runs 2", write_solution(tmp_path, "one_value.py"))
 
     assert result.exit_code == 0
@@ -84,7 +86,7 @@ def test_the_legend_stands_apart_and_long_values_wrap_between_their_items(tmp_pa
 
 
 def test_a_node_for_maelstrom_runs_in_real_time() -> None:
-    """As there, it may use a service during init, and clients ignore what they do not await."""
+    """As in Maelstrom, a node may use a service during init, and clients ignore extra replies."""
     result = attack("--seconds 0.2", python_command(MAELSTROM_NODE.replace("IS_PROXY", "True")))
 
     assert result.exit_code == 0
@@ -92,7 +94,7 @@ def test_a_node_for_maelstrom_runs_in_real_time() -> None:
 
 
 def test_a_failure_in_real_time_is_explained_and_can_be_shown_again() -> None:
-    """It cannot be replayed, so the file holds what happened."""
+    """A real-time run cannot be re-executed, so the saved file holds its events."""
     command = python_command(MAELSTROM_NODE.replace("IS_PROXY", "False"))
 
     results = [attack("--seconds 0.2", command), attack("--replay attack.json", command)]
@@ -111,7 +113,6 @@ def test_a_workload_mismatch_names_the_workload_that_ran(tmp_path: Path) -> None
 
 
 def test_a_file_of_the_user_s_is_not_overwritten(tmp_path: Path) -> None:
-    """It may have the name that failures are saved under."""
     Path("attack.json").write_text("mine", encoding="utf-8")
 
     result = attack("--milestone 1", write_server(tmp_path, NO_QUORUM_METHODS))
@@ -121,7 +122,7 @@ def test_a_file_of_the_user_s_is_not_overwritten(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "options, command, said",
+    "options, command, expected_text",
     [
         ("", "", "Name the program"),
         ("", "./missing", "./missing cannot be started"),
@@ -133,11 +134,10 @@ def test_a_file_of_the_user_s_is_not_overwritten(tmp_path: Path) -> None:
         ("--port 1", "x", "add --lab"),
     ],
 )
-def test_bad_input_is_refused(options: str, command: str, said: str) -> None:
-    """The exit code tells it from a broken rule."""
+def test_bad_input_is_refused(options: str, command: str, expected_text: str) -> None:
     Path("bad.json").write_text("{}", encoding="utf-8")
 
     result = attack(options, tuple(command.split()))
 
     assert result.exit_code == 2
-    assert said in result.output
+    assert expected_text in result.output

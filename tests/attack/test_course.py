@@ -1,4 +1,10 @@
-"""``multipaxos course``: starters, and grading what learning platforms export."""
+"""
+Tests ``multipaxos course``, which writes starter code for students and grades their servers.
+
+A starter is a skeleton ``server.py`` and a library, ``node.py``. Grading reads an export from a
+learning platform such as Canvas, whose layout is its file naming scheme. It tests each submission
+under faults (``run_attack``) for each milestone, or assignment.
+"""
 
 import csv
 import json
@@ -22,27 +28,25 @@ QUICK_OPTIONS = "--points 1=2.5 --runs 1 --timeout 100"
 
 
 @pytest.fixture(autouse=True)
-def _in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _in_tmp_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
 def course(line: str) -> Result:
-    """Run the command line."""
     return CliRunner().invoke(main, f"course {line}", catch_exceptions=False)
 
 
 def test_the_starter_runs_solves_nothing_and_overwrites_nothing() -> None:
-    """It holds the plumbing alone."""
-    first, second = course("start python"), course("start python")
+    first = course("start python")
+    second = course("start python")
 
     assert (first.exit_code, second.exit_code) == (0, 2)
-    assert "it has reported no decision" in str(
-        run_attack((*PYTHON, "server.py"), 1).last_run.violation
-    )
+    violation = run_attack((*PYTHON, "server.py"), 1).last_run.violation
+    assert "it has reported no decision" in str(violation)
 
 
 def test_start_adds_the_starter_library_and_keeps_an_existing_server() -> None:
-    """A teacher needs this to run a hand-in that consists of one file."""
+    """A teacher needs this to run a submission that consists of one file."""
     Path("server.py").write_bytes(CORRECT_SOLUTION)
 
     result = course("start python")
@@ -55,7 +59,7 @@ def test_start_adds_the_starter_library_and_keeps_an_existing_server() -> None:
 @pytest.mark.skipif(not shutil.which("node"), reason="needs: apt-get install nodejs")
 @pytest.mark.parametrize("call", ["decided(1, body.typo)", 'save("key", body.typo)'])
 def test_an_undefined_value_is_traced_to_the_students_line(call: str) -> None:
-    """JSON would drop the field without a word."""
+    """JSON.stringify would silently drop the field."""
     course("start javascript")
     server = Path("server.js")
     server.write_text(server.read_text().replace("body) {}", f"body) {{ this.{call}; }}"))
@@ -67,7 +71,6 @@ def test_an_undefined_value_is_traced_to_the_students_line(call: str) -> None:
 
 
 def test_the_course_s_first_page_shows_the_real_output(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A student who types it in sees the same."""
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent))
     (documented,) = (
         block for block in blocks_in("docs/course/start.md") if block.kind == "console course"
@@ -78,7 +81,7 @@ def test_the_course_s_first_page_shows_the_real_output(monkeypatch: pytest.Monke
 
 
 def test_every_student_gets_a_row_and_a_result() -> None:
-    """A missing starter's plumbing is added, and a name is never a formula."""
+    """The name ``=hasty`` must be escaped, or a spreadsheet would evaluate it as a formula."""
     files = {
         "zoë.zip": zipped({"paxos/Server.py": CORRECT_SOLUTION, "paxos/test_it.py": b""}),
         "=hasty/mine.py": server_source(NO_QUORUM_METHODS).encode(),
@@ -107,7 +110,7 @@ def test_every_student_gets_a_row_and_a_result() -> None:
 
 
 def test_students_whose_server_never_ran_are_listed() -> None:
-    """Their 0 may be our mistake, or a forgotten file. Late work is marked, and still graded."""
+    """A score of 0 may be due to the grader or to a forgotten file, so the teacher should check."""
     files = {
         "al_LATE_1_5_server.py": CORRECT_SOLUTION,
         "bo_2_6_server.py": b"import paxos",
@@ -124,7 +127,6 @@ def test_students_whose_server_never_ran_are_listed() -> None:
 
 
 def test_the_least_nested_server_file_is_graded() -> None:
-    """A backup in a subfolder costs no points, but two servers side by side are unclear."""
     files = {
         "al/hw/server.py": CORRECT_SOLUTION,
         "al/hw/old/server.py": b"",
@@ -139,7 +141,6 @@ def test_the_least_nested_server_file_is_graded() -> None:
 
 
 def test_the_teacher_is_told_of_a_second_version() -> None:
-    """In the student's row, and again at the end, since the 0 may be for an abandoned draft."""
     files = {
         "al/server.py": server_source(NO_QUORUM_METHODS).encode(),
         "al/server_final.py": CORRECT_SOLUTION,
@@ -153,7 +154,7 @@ def test_the_teacher_is_told_of_a_second_version() -> None:
 
 
 @pytest.mark.parametrize(
-    "name, contents, is_doubted",
+    "name, contents, is_ambiguous",
     [
         ("Copy of Server.PY", b"own plumbing", True),
         ("latest.py", b"run( paxos.Server )", True),
@@ -171,18 +172,16 @@ def test_the_teacher_is_told_of_a_second_version() -> None:
     ],
 )
 def test_only_another_version_of_a_graded_file_is_flagged_as_ambiguous(
-    name: str, contents: bytes, is_doubted: bool
+    name: str, contents: bytes, is_ambiguous: bool
 ) -> None:
-    """Of the server or of a file that it imports. A dry run already says so."""
     files = {"server.py": b"import paxos\nrun(Server)", "paxos.py": b"from server_log import Log"}
 
     result = course(f"grade {write_export(files | {name: contents})} --one --dry-run")
 
-    assert (name in result.output.partition("\n")[2]) == is_doubted
+    assert (name in result.output.partition("\n")[2]) == is_ambiguous
 
 
 def test_student_names_cannot_escape_or_collide_in_the_results_folder() -> None:
-    """A name may lead out of it, hide it, or differ from another only in case."""
     files = dict.fromkeys(["x_.._a", "x_Al_a", "x_al_a", "../x_b_a", "other"], b"")
 
     result = course(
@@ -196,7 +195,6 @@ def test_student_names_cannot_escape_or_collide_in_the_results_folder() -> None:
 
 
 def test_a_dry_run_shows_whose_each_file_is() -> None:
-    """Nothing runs, and nothing is written."""
     path = write_export({"al_1_5_server.py": b"", "al_1_6_log.py": b""})
 
     result = course(f"grade {path} --dry-run --csv grades.csv")
@@ -208,7 +206,6 @@ def test_a_dry_run_shows_whose_each_file_is() -> None:
 
 
 def test_an_autograder_gets_one_result() -> None:
-    """Gradescope hands over one submission at a time."""
     folder = write_export({"server.py": CORRECT_SOLUTION}, is_zipped=False)
 
     course(f"grade {folder} --one {QUICK_OPTIONS} --seed secret --gradescope results")
@@ -221,7 +218,7 @@ def test_an_autograder_gets_one_result() -> None:
 
 
 @pytest.mark.parametrize(
-    "line, said",
+    "line, expected_text",
     [
         ("start cobol", "not 'course start cobol'"),
         ("--csv x", "only for 'course grade FOLDER'"),
@@ -236,16 +233,14 @@ def test_an_autograder_gets_one_result() -> None:
         ("grade . --points 1=1,1=2", 'cannot use "1=2"'),
     ],
 )
-def test_bad_input_is_refused(line: str, said: str) -> None:
-    """The sentence names the cause."""
+def test_bad_input_is_refused(line: str, expected_text: str) -> None:
     result = course(line)
 
     assert result.exit_code == 2
-    assert said in result.output
+    assert expected_text in result.output
 
 
 def test_the_teachers_page_lists_the_milestones_as_they_are() -> None:
-    """Its table has their titles, points and runs."""
     page = (SOLUTIONS.parents[2] / "docs/course/teachers.md").read_text(encoding="utf-8")
 
     assert re.findall(r"^\| \d\. .*", page, re.MULTILINE) == [

@@ -1,4 +1,10 @@
-"""The aimed faults of a run in real time. Here they run in virtual time, so that they repeat."""
+"""
+Tests the nemesis of ``multipaxos attack`` that targets the leader, on Raft with injected bugs.
+
+That command tests a consensus program under faults, as Maelstrom does. This nemesis normally runs
+in real time. Here it runs in lockstep (one event at a time, in virtual time), so that the results
+are reproducible.
+"""
 
 from pathlib import Path
 
@@ -6,7 +12,7 @@ import pytest
 from tests.attack.mistakes import Mistake
 from tests.attack.support import TIMEOUT_SECONDS, write_solution
 
-from multipaxos.instruments.attack import run as running
+from multipaxos.instruments.attack import run as run_module
 from multipaxos.instruments.attack.cluster import Cluster
 from multipaxos.instruments.attack.leader_nemesis import LeaderNemesis
 from multipaxos.instruments.attack.process import Program
@@ -46,29 +52,28 @@ MISTAKES = {
 
 
 @pytest.fixture(autouse=True)
-def _aims(monkeypatch: pytest.MonkeyPatch) -> None:
+def _use_leader_nemesis(monkeypatch: pytest.MonkeyPatch) -> None:
     def inject_faults(cluster: Cluster, workload: Workload) -> None:
         nemesis = LeaderNemesis(cluster, workload, RUN_SECONDS)
         for number in range(round(5 * RUN_SECONDS)):
             nemesis.scheduler.time.call_at(number / 5, nemesis.send_client_request)
         cluster.start()
         nemesis.scheduler.run(RUN_SECONDS)
-        cluster.is_lockstep = False  # Its end is that of a run in real time.
+        cluster.is_lockstep = False  # Stop the nemesis as a real-time run would.
         nemesis.stop()
         cluster.is_lockstep = True
 
-    monkeypatch.setattr(running, "_inject_faults", inject_faults)
+    monkeypatch.setattr(run_module, "_inject_faults", inject_faults)
 
 
 def run_with_leader_nemesis(command: tuple[str, ...]) -> AttackRun:
-    """Play one run with aimed faults."""
     setup = Setup(workload="lin-kv", seed="1", seconds=RUN_SECONDS, patience_seconds=5.0)
     with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
         return run_from_seed(program, setup)
 
 
 def test_a_correct_raft_passes_and_its_leader_is_killed_once(tmp_path: Path) -> None:
-    """It has shown that a majority goes on without it."""
+    """The nemesis kills a leader only after a majority has made progress without it."""
     run = run_with_leader_nemesis(write_solution(tmp_path, "raft.py"))
 
     assert run.violation is None
@@ -77,10 +82,10 @@ def test_a_correct_raft_passes_and_its_leader_is_killed_once(tmp_path: Path) -> 
 
 @pytest.mark.parametrize("name", MISTAKES)
 def test_a_bug_in_raft_is_found_in_one_run(tmp_path: Path, name: str) -> None:
-    """Each needs the lead to change at a certain moment, some of them five times in a row."""
-    run = run_with_leader_nemesis(
-        write_solution(tmp_path, "raft.py", Mistake(5, 1, MISTAKES[name]))
-    )
+    """Each bug needs a precisely timed leader change, and some need five in a row."""
+    command = write_solution(tmp_path, "raft.py", Mistake(5, 1, MISTAKES[name]))
+
+    run = run_with_leader_nemesis(command)
 
     assert run.violation is not None
     assert run.violation.rule in ("Linearizability", "Progress") or "_ok" in str(run.violation)

@@ -1,4 +1,10 @@
-"""Whose each file of an export is. Every file has one place, and a doubt is never guessed away."""
+"""
+Tests how the grader assigns the files in a learning platform's export to students.
+
+A layout is the file naming scheme of Moodle, Canvas, Blackboard, Gradescope or a teacher. Every
+file must be accounted for, and an ambiguity must be reported instead of guessed. The starter is the
+skeleton code that students are given.
+"""
 
 import io
 import zipfile
@@ -13,17 +19,16 @@ from multipaxos.instruments.course.starter import LANGUAGES
 from multipaxos.instruments.course.submissions import ExportError, read_single_submission
 
 UUID = "3f2b8c1e-7a44-4d0b-9c55-1b2e6f7a8d90"
-MANUAL_NAMES = ("a_3_1_al", "A_3_2_bo", "a_3_3_cy")
+AD_HOC_NAMES = ("a_3_1_al", "A_3_2_bo", "a_3_3_cy")
 ATTEMPT_TIMESTAMP = "attempt_2026-01-02-10-00-00"
 
 
 @pytest.fixture(autouse=True)
-def _in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _in_tmp_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
 def zipped(files: Mapping[str, bytes]) -> bytes:
-    """Return a zip file of *files*."""
     contents = io.BytesIO()
     with zipfile.ZipFile(contents, "w", zipfile.ZIP_DEFLATED) as archive:
         for name, data in files.items():
@@ -42,7 +47,7 @@ def write_export(files: Mapping[str, bytes], *, is_zipped: bool = True) -> Path:
 
 
 def files_by_student(path: Path, layout: str | None = None) -> dict[str, str]:
-    """Return each student's files. What is not used stands under the empty name."""
+    """Return each student's file names. Unused files are listed under the key ""."""
     parsed = read_export(path, layout)
     unused = {"": " ".join(line.split(":")[0] for line in parsed.unused)} if parsed.unused else {}
     files = {
@@ -99,7 +104,7 @@ def files_by_student(path: Path, layout: str | None = None) -> dict[str, str]:
             ["al.py", "al.zip", "bo/", "venv/a.py", "__MACOSX/._al.py", ".git/a", ".git/b"],
             {"al": "al.py al.zip", "bo": "nothing", "venv": "a.py", "": ".git"},
         ),
-        (["a_3_1_al.py", "A_3_2_bo.py", "a_3_3_cy.py"], {n: f"{n}.py" for n in MANUAL_NAMES}),
+        (["a_3_1_al.py", "A_3_2_bo.py", "a_3_3_cy.py"], {n: f"{n}.py" for n in AD_HOC_NAMES}),
         (["al.zip", "bo.zip", "cy_3_1_a.zip"], {n: f"{n}.zip" for n in ("al", "bo", "cy_3_1_a")}),
         (
             ["team_1_1234_5678_server.py", "team_1_1234_5679_2_b.py", "team_2_LATE_1235_5690_a.py"],
@@ -129,10 +134,9 @@ def files_by_student(path: Path, layout: str | None = None) -> dict[str, str]:
 def test_files_are_grouped_by_student(
     names: list[str], students: dict[str, str], is_zipped: bool
 ) -> None:
-    """Moodle, Canvas and Blackboard each name them in their own way, and so do teachers."""
-    assert (
-        files_by_student(write_export(dict.fromkeys(names, b""), is_zipped=is_zipped)) == students
-    )
+    path = write_export(dict.fromkeys(names, b""), is_zipped=is_zipped)
+
+    assert files_by_student(path) == students
 
 
 @pytest.mark.parametrize(
@@ -157,7 +161,7 @@ def test_files_are_grouped_by_student(
 def test_an_ambiguous_layout_is_refused_unless_specified(
     names: str, layout: str, students: str
 ) -> None:
-    """Either reading could merge or split students."""
+    """A wrong guess could merge two students, or split one student's files."""
     path = write_export(dict.fromkeys(names.split(), b""))
 
     with pytest.raises(ExportError, match=r"not clear.*--layout"):
@@ -167,7 +171,6 @@ def test_an_ambiguous_layout_is_refused_unless_specified(
 
 
 def test_the_tenth_attempt_is_later_than_the_ninth() -> None:
-    """The numbers need no leading zeros."""
     path = write_export({"al_9_old.py": b"pass", "al_10_new.py": b"pass"})
 
     assert files_by_student(path, "{student}_{attempt}_{file}")["al"] == "new.py"
@@ -176,7 +179,7 @@ def test_the_tenth_attempt_is_later_than_the_ninth() -> None:
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
 @pytest.mark.parametrize("end", ["\r\n", "\n", "\r"])
 def test_blackboard_s_receipt_tells_the_user_from_the_assignment(end: str, encoding: str) -> None:
-    """All users may begin alike. It does not matter how the receipt was saved."""
+    """All user names may share a prefix, so the file names alone are ambiguous."""
     receipts = {n: f"Name: Zoë (Bo) Li (s_{n}){end}Assignment: HW_1{end * 1000}" for n in "12"}
     files = {
         f"HW_1_s_{n}_{ATTEMPT_TIMESTAMP}.txt": text.encode(encoding) for n, text in receipts.items()
@@ -186,7 +189,6 @@ def test_blackboard_s_receipt_tells_the_user_from_the_assignment(end: str, encod
 
 
 def test_gradescope_s_index_names_the_students() -> None:
-    """A group is one hand-in, and neither a missing folder nor a missing name is overlooked."""
     index = """---
 submission_1:
   :submitters:
@@ -214,13 +216,13 @@ submission_2:
 
 
 @pytest.mark.parametrize(
-    "oddity",
+    "malformed_line",
     ["...\n", "---\n", "    output: \x1b[0m\n", "  :a: *9\n", "submission_9: [\n", "a: b\n"],
 )
-def test_a_malformed_line_in_gradescope_s_index_loses_no_student(oddity: str) -> None:
-    """An autograder's output is in there, too."""
+def test_a_malformed_line_in_gradescope_s_index_loses_no_student(malformed_line: str) -> None:
+    """The index also contains arbitrary output of autograders."""
     entry = "submission_{}:\n  :score: 1\n  :submitters:\n  - :name: {}\n  :results:\n    a: b\n"
-    index = entry.format(1, "Al") + oddity + entry.format(2, "Bo")
+    index = entry.format(1, "Al") + malformed_line + entry.format(2, "Bo")
     files = {f"submission_{n}/server.py": b"" for n in "12"}
 
     parsed = files_by_student(write_export(files | {"submission_metadata.yml": index.encode()}))
@@ -244,14 +246,13 @@ def test_a_malformed_line_in_gradescope_s_index_loses_no_student(oddity: str) ->
     ],
 )
 def test_files_of_different_canvas_uploads_are_not_mixed(names: str, used: str) -> None:
-    """Two downloads in one folder hold both uploads, and no name says which file is of which."""
+    """Two downloads into one folder mix the uploads, and file names do not identify the upload."""
     files = {f"al_{name}": zipped({"hw/server.py": b""}) for name in names.split()}
 
     assert files_by_student(write_export(files), "canvas") == {"al_7": used}
 
 
 def test_two_versions_in_zip_files_are_not_merged() -> None:
-    """The later one counts, and a module that only the earlier one has is not there."""
     files = {"hw.zip": {"server.py": b"1", "old.py": b""}, "hw (1).zip": {"server.py": b"2"}}
     submission = read_single_submission(
         write_export({name: zipped(inner) for name, inner in files.items()})
@@ -262,11 +263,12 @@ def test_two_versions_in_zip_files_are_not_merged() -> None:
     assert submission.remarks == ["hw.zip was left out: it holds another version."]
 
 
-@pytest.mark.parametrize("own", ["server (1).py", "paxos.py", "1: Paxos/server.py", "server.js"])
-def test_an_unmodified_starter_is_never_graded(own: str) -> None:
-    """A name in a comment does not make it the student's work."""
+@pytest.mark.parametrize(
+    "student_file", ["server (1).py", "paxos.py", "1: Paxos/server.py", "server.js"]
+)
+def test_an_unmodified_starter_is_never_graded(student_file: str) -> None:
     starter = b"# Ada\r\n" + LANGUAGES["python"].files[0].read_bytes().replace(b"\n", b"\r\n")
-    submission = read_single_submission(write_export({"server.py": starter, own: b"mine"}))
+    submission = read_single_submission(write_export({"server.py": starter, student_file: b"mine"}))
 
     (path,) = submission.unpack(Path("here"))
 
@@ -275,7 +277,6 @@ def test_an_unmodified_starter_is_never_graded(own: str) -> None:
 
 @pytest.mark.parametrize("index", [b"", b"[", b"a: b", b"a: {':submitters': [1]}", b"\xff"])
 def test_a_damaged_index_is_refused(index: bytes) -> None:
-    """Otherwise the table would name nobody."""
     with pytest.raises(ExportError, match="is damaged"):
         read_export(write_export({"a/server.py": b"", "submission_metadata.yml": index}))
 
@@ -291,7 +292,6 @@ def test_a_name_in_utf_8_is_read_without_its_flag() -> None:
 def test_unsafe_oversized_and_damaged_files_are_skipped_and_reported(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Nothing is written outside the folder, and nothing large pushes out the student's code."""
     monkeypatch.setattr(submissions, "SUBMISSION_BYTES_MAX", submissions.MIB)
     monkeypatch.setattr(submissions, "SUBMISSION_FILES_MAX", 2)
     inner = {"../out.py": b"", "a.mp4": bytes(2 * submissions.MIB), "z\\z\\z\\ok.py": b""}
@@ -302,18 +302,14 @@ def test_unsafe_oversized_and_damaged_files_are_skipped_and_reported(
 
     submission.unpack(Path("here"))
 
-    assert [remark.split()[0] for remark in submission.remarks] == [
-        "a.rar",
-        "b.zip",
-        "../out.py",
-        "a.mp4",
-    ]
+    reported_files = [remark.split()[0] for remark in submission.remarks]
+    assert reported_files == ["a.rar", "b.zip", "../out.py", "a.mp4"]
     assert "and 2 more files were left out" in submission.remarks[-1]
     assert [path.as_posix() for path in Path().rglob("*.py")] == ["here/z/z/z/ok.py"]
 
 
 def test_a_numbered_copy_gets_its_original_name_back() -> None:
-    """It keeps the other too, which the program may use. A choice between two is noted."""
+    """The numbered name is kept too, because the program may import it."""
     files = {"server (1).py": b"1", "server (2).py": b"2", f"log-{UUID}.py": b"", "part-1.js": b""}
     submission = read_single_submission(write_export(files | {"a.zip": zipped({"part-1.js": b""})}))
 
@@ -329,7 +325,6 @@ def test_a_numbered_copy_gets_its_original_name_back() -> None:
 
 
 def test_an_unopened_archive_is_flagged_as_ambiguous(tmp_path: Path) -> None:
-    """It may hold the final version, and so may a numbered copy."""
     (folder := tmp_path / "ann").mkdir()
     for name in ("server.py", "server (1).py", "final.tar.gz"):
         (folder / name).write_text("print(1)\n")

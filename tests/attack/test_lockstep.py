@@ -1,4 +1,10 @@
-"""Runs in lockstep: right solutions pass, classic mistakes are found, and failures repeat."""
+"""
+Tests ``multipaxos attack`` in lockstep: correct programs pass, bugs are found, failures replay.
+
+That command tests a student's consensus program under faults. In lockstep, nodes handle one event
+at a time in virtual time, so a seed determines the run. A milestone is one assignment of the
+course, and ``patience_seconds`` is how long a run waits for progress.
+"""
 
 import re
 import shutil
@@ -60,7 +66,6 @@ def find_violation(command: tuple[str, ...], milestone: int = 1) -> Violation:
     ],
 )
 def test_a_right_solution_passes(tmp_path: Path, name: str, milestone: int, runs: int) -> None:
-    """A solution to a later milestone also passes the earlier ones."""
     outcome = run_attack(write_solution(tmp_path, name), milestone, runs=runs)
 
     assert outcome.last_run.violation is None
@@ -69,7 +74,6 @@ def test_a_right_solution_passes(tmp_path: Path, name: str, milestone: int, runs
 
 @pytest.mark.parametrize("name, milestone", [("example_node", 3), ("service_node", 5)])
 def test_our_own_servers_pass(name: str, milestone: int) -> None:
-    """The example decides one value, and the service is a linearizable store."""
     command = (sys.executable, "-m", f"multipaxos.instruments.course.{name}")
     setup = Setup(workload="consensus" if milestone == 3 else "lin-kv")
 
@@ -84,7 +88,6 @@ def test_our_own_servers_pass(name: str, milestone: int) -> None:
 
 @pytest.mark.parametrize("name", MISTAKES)
 def test_a_classic_mistake_is_found(tmp_path: Path, name: str) -> None:
-    """The milestone finds it with the default seed. The runs before that one are skipped here."""
     mistake = MISTAKES[name]
     command = write_solution(tmp_path, mistake.solution, mistake)
 
@@ -104,7 +107,7 @@ def test_a_store_without_a_leader_is_too_slow(tmp_path: Path) -> None:
 def test_shrinking_goes_on_while_a_run_is_too_long_to_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each attempt at a long run is costly, so the usual effort is soon spent."""
+    """Replaying a long run is expensive, so the usual shrinking budget soon runs out."""
     monkeypatch.setattr("multipaxos.instruments.attack.shrink.COST_MAX", 1)
     monkeypatch.setattr("multipaxos.instruments.attack.shrink.READABLE_STEPS_MAX", 25)
     mistake = MISTAKES["own value although one was reported"]
@@ -117,7 +120,6 @@ def test_shrinking_goes_on_while_a_run_is_too_long_to_read(
 
 
 def test_a_failure_is_shrunk_to_the_steps_that_matter_and_replayed(tmp_path: Path) -> None:
-    """Two proposals and two deliveries are enough, and the saved file shows the same again."""
     command = write_server(tmp_path, NO_QUORUM_METHODS)
 
     run = run_attack(command, 3).last_run
@@ -132,21 +134,18 @@ def test_a_failure_is_shrunk_to_the_steps_that_matter_and_replayed(tmp_path: Pat
 
 
 def test_a_file_of_release_0_3_replays(tmp_path: Path) -> None:
-    """Format 1 stays, and so do the names of the nodes in it."""
-    saved = msgspec.json.decode(
-        Path(__file__).with_name("attack-0.3.0.json").read_bytes(), type=SavedFailure
-    )
+    path = Path(__file__).with_name("attack-0.3.0.json")
+    saved = msgspec.json.decode(path.read_bytes(), type=SavedFailure)
+    command = write_server(tmp_path, NO_QUORUM_METHODS)
 
-    with Program(
-        write_server(tmp_path, NO_QUORUM_METHODS), timeout_seconds=TIMEOUT_SECONDS
-    ) as program:
+    with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
         run = replay_saved_failure(program, saved)
 
     assert str(run.violation) == f"{saved.rule}: {saved.sentence}"
 
 
 @pytest.mark.parametrize(
-    "edits, said",
+    "edits, expected_text",
     [
         (
             {" = on_cas = on_request": " = on_request\n    " + REFUSES_CAS},
@@ -158,7 +157,9 @@ def test_a_file_of_release_0_3_replays(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_a_store_must_serve_a_cas(tmp_path: Path, edits: dict[str, str], said: str) -> None:
+def test_a_store_must_serve_a_cas(
+    tmp_path: Path, edits: dict[str, str], expected_text: str
+) -> None:
     """A refusal is linearizable, but it is no progress."""
     command = write_solution(tmp_path, "store.py", Mistake(5, 1, edits))
     setup = Setup(workload="lin-kv", patience_seconds=2.0)
@@ -166,7 +167,7 @@ def test_a_store_must_serve_a_cas(tmp_path: Path, edits: dict[str, str], said: s
     with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
         run = replay(program, setup, [], checks_progress=True)
 
-    assert re.search(said, str(run.violation))
+    assert re.search(expected_text, str(run.violation))
 
 
 def test_a_reply_that_takes_most_of_a_second_is_progress(tmp_path: Path) -> None:
@@ -188,7 +189,6 @@ def test_a_reply_that_takes_most_of_a_second_is_progress(tmp_path: Path) -> None
 
 
 def test_a_seed_repeats_its_run(tmp_path: Path) -> None:
-    """Another seed gives another run."""
     with Program(write_solution(tmp_path, "store.py"), timeout_seconds=TIMEOUT_SECONDS) as program:
         first, other, replayed = (
             run_from_seed(program, Setup(workload="log", seed=seed)) for seed in "aba"
@@ -198,7 +198,7 @@ def test_a_seed_repeats_its_run(tmp_path: Path) -> None:
 
 
 def test_the_steps_of_a_run_replay_it_exactly(tmp_path: Path) -> None:
-    """Otherwise a deterministic node would be blamed. This one saves and sends as it starts."""
+    """An inexact replay would make a deterministic node look nondeterministic."""
     start = 'self.is_decided = False; self.save("up", 1); self.broadcast({"type": "hello"})'
     edits = {"self.is_decided = False": start, "(Node):": "(Node):\n    on_hello = lambda *_: None"}
     command = write_solution(tmp_path, "one_value.py", Mistake(3, 1, edits))
@@ -215,35 +215,32 @@ def test_the_steps_of_a_run_replay_it_exactly(tmp_path: Path) -> None:
 
 
 def test_a_value_that_nobody_proposed_breaks_validity(tmp_path: Path) -> None:
-    """Agreeing on a constant is no consensus."""
     command = write_server(tmp_path, "    def on_propose(self, client, body): self.decided(1, 42)")
 
     assert "decided 42 in slot 1, but no client has proposed" in find_violation(command).explanation
 
 
 @pytest.mark.parametrize(
-    "report, lack",
+    "report, expected_text",
     [
         ("1, None", "only null, which no client proposed"),
         ('1 + body["msg_id"], body["value"]', "but not slot 1"),
     ],
 )
 def test_deciding_null_or_another_slot_is_not_progress(
-    tmp_path: Path, report: str, lack: str
+    tmp_path: Path, report: str, expected_text: str
 ) -> None:
-    """Neither a no-op nor a slot of one's own counts."""
     command = write_server(
         tmp_path, f"    def on_propose(self, client, body): self.decided({report})"
     )
 
-    assert lack in find_violation(command).explanation
+    assert expected_text in find_violation(command).explanation
 
 
 @pytest.mark.parametrize("source", ['__import__("os").urandom(8).hex()', "next(self.counter)"])
 def test_nondeterminism_is_reported_with_the_first_differing_line(
     tmp_path: Path, source: str
 ) -> None:
-    """State that a reused process keeps counts too."""
     edits = {
         "(Node):": '(Node):\n    counter = __import__("itertools").count()',
         "self.is_decided = False": f"self.is_decided = False; self.show(luck={source})",
@@ -256,7 +253,7 @@ def test_nondeterminism_is_reported_with_the_first_differing_line(
 
 
 def test_a_crash_loses_memory_and_keeps_what_was_saved_before_it() -> None:
-    """The node is not reusable, so its process is killed; the cut falls between two saves."""
+    """``cut=1`` crashes the node between its two saves. Its process is not reusable, and dies."""
     command = python_command("""
         import json, sys
         events = 0
@@ -274,21 +271,15 @@ def test_a_crash_loses_memory_and_keeps_what_was_saved_before_it() -> None:
             say("attack", type="done")
     """)
     steps = [msgspec.structs.replace(PROPOSE, cut=1), ScheduleStep(Action.RESTART, "n1")]
+    setup = Setup(workload="log", nodes=1)
 
     with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
-        run = replay(
-            program,
-            Setup(workload="log", nodes=1),
-            steps,
-            checks_progress=False,
-            collects_logs=True,
-        )
+        run = replay(program, setup, steps, checks_progress=False, collects_logs=True)
 
     assert [event.text for event in run.events if event.text] == ["2 {}", "2 {'first': 1}"]
 
 
 def test_a_timer_never_fires_early_and_a_cancelled_one_not_at_all(tmp_path: Path) -> None:
-    """That also holds in a replay whose steps come sooner than they did."""
     methods = """
     def on_start(self, disk):
         self.due = self.now + 0.1
@@ -296,21 +287,16 @@ def test_a_timer_never_fires_early_and_a_cancelled_one_not_at_all(tmp_path: Path
     def on_timer(self, name): print(name, self.now >= self.due)
     """
     steps = [ScheduleStep(Action.TIMER, "n1", name) for name in ("gone", "kept", "kept")]
+    setup = Setup(workload="log", nodes=1)
 
     with Program(write_server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
-        run = replay(
-            program,
-            Setup(workload="log", nodes=1),
-            steps,
-            checks_progress=False,
-            collects_logs=True,
-        )
+        run = replay(program, setup, steps, checks_progress=False, collects_logs=True)
 
     assert [event.text for event in run.events if event.text] == ["kept True"]
 
 
 def test_a_reply_that_a_retry_follows_is_drawn_as_lost(tmp_path: Path) -> None:
-    """The second reply counts, so a store that applies the retry again is caught."""
+    """The checker uses the second reply, which exposes a store that applies the retry again."""
     methods = """
     value = None
     def on_write(self, client, body):

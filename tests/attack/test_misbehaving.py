@@ -1,4 +1,11 @@
-"""A program that misbehaves gets a sentence, and none outlives the attack."""
+"""
+Tests that ``multipaxos attack`` explains a program's protocol errors, and limits its resources.
+
+That command tests a student's consensus program under faults. Nodes exchange JSON lines as in
+Maelstrom. In lockstep mode, a node ends each event with a ``done`` message, and a ``reusable`` node
+keeps its process across restarts. The number passed to ``run_attack`` is the milestone (assignment)
+of the course.
+"""
 
 import subprocess
 import sys
@@ -15,7 +22,7 @@ from multipaxos.instruments.attack.protocol import Violation
 
 
 @pytest.mark.parametrize(
-    "source, said",
+    "source, expected_text",
     [
         ("raise SystemExit(3)", "n1 exited with code 3 before it could answer init."),
         ("class Server: ...", "With a starter, end your file by calling run(Server)."),
@@ -34,13 +41,12 @@ from multipaxos.instruments.attack.protocol import Violation
         ('print(\'{"src":"n1","dest":"c0","body":{"type":"init_ok"}}\')', 'need "lockstep": true'),
     ],
 )
-def test_a_bad_start_is_explained(source: str, said: str) -> None:
-    """Text from the program cannot reach the terminal as control characters."""
-    assert said in str(run_attack(python_command(source), 1).last_run.violation)
+def test_a_bad_start_is_explained(source: str, expected_text: str) -> None:
+    assert expected_text in str(run_attack(python_command(source), 1).last_run.violation)
 
 
 @pytest.mark.parametrize(
-    "statement, said",
+    "statement, expected_text",
     [
         ('self.send("n9", {"type": "hi"})', 'to "n9": there is no such node or client'),
         ('self.send("lin-kv", {"type": "read"})', "there is no such node or client"),
@@ -53,9 +59,9 @@ def test_a_bad_start_is_explained(source: str, said: str) -> None:
     ],
 )
 def test_a_bad_message_is_explained(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, statement: str, said: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, statement: str, expected_text: str
 ) -> None:
-    """The milestones have no services, or a student could leave the work to them."""
+    """Milestones offer no services such as lin-kv, or a student could delegate the work."""
     monkeypatch.setattr(scheduler, "IN_FLIGHT_MAX", 50)
     monkeypatch.setattr(scheduler, "STEPS_MAX", 100)
     monkeypatch.setattr("multipaxos.instruments.attack.run.FAULTY_STEPS_MAX", 50)
@@ -64,13 +70,13 @@ def test_a_bad_message_is_explained(
     violation = run_attack(command, 1).last_run.violation
 
     assert violation is not None
-    assert said in violation.explanation
+    assert expected_text in violation.explanation
     assert violation.rule != "Determinism"
 
 
 @pytest.mark.parametrize("is_reusable", [True, False])
 @pytest.mark.parametrize(
-    "slip, said",
+    "stray_output, expected_text",
     [
         ('"init": say("attack", type="done")', '"done"}} after init_ok, which needs no done.'),
         ('"start": say("attack", type="done")', '"done"}} after the done of the event "start".'),
@@ -79,9 +85,9 @@ def test_a_bad_message_is_explained(
     ],
 )
 def test_output_between_two_events_is_a_protocol_error(
-    slip: str, said: str, is_reusable: bool
+    stray_output: str, expected_text: str, is_reusable: bool
 ) -> None:
-    """It would count for the next event, and the algorithm would get the blame."""
+    """Such output would be attributed to the next event, and look like a bug in the algorithm."""
     command = python_command(f"""
         import json, sys
         def say(dest, **body): print(json.dumps(dict(src=me, dest=dest, body=body)), flush=True)
@@ -89,26 +95,27 @@ def test_output_between_two_events_is_a_protocol_error(
             me, kind = json.loads(line)["dest"], json.loads(line)["body"]["type"]
             if kind == "init": say("c0", type="init_ok", lockstep=True, reusable={is_reusable})
             else: say("attack", type="done")
-            if kind == {slip}
+            if kind == {stray_output}
     """)
 
     violation = run_attack(command, 1).last_run.violation
 
     assert violation is not None
     assert violation.rule == "Protocol"
-    assert said in violation.explanation
+    assert expected_text in violation.explanation
 
 
 @pytest.mark.parametrize(
-    "end, awaited, said",
+    "end, awaited, expected_text",
     [
         ("}", "answer init", "never ended the line. End each message with a newline."),
         ("}\r", None, "never ended the line. End each message with a newline."),
         ("", None, "stopped in the middle of a line"),
     ],
 )
-def test_an_unterminated_line_is_reported(end: str, awaited: str | None, said: str) -> None:
-    """A whole message lacks its newline, and half of one a flush; also where none is awaited."""
+def test_an_unterminated_line_is_reported(
+    end: str, awaited: str | None, expected_text: str
+) -> None:
     text = '{"src":"n1","dest":"c0","body":{}' + end
     with Program(python_command(f"print({text!r}, end='', flush=True); input()")) as program:
         node = program.start()
@@ -119,11 +126,10 @@ def test_an_unterminated_line_is_reported(end: str, awaited: str | None, said: s
             while not read_future.done():
                 node.enforce_limits(1.0, is_overdue=False)
 
-    assert said in str(read_future.exception())
+    assert expected_text in str(read_future.exception())
 
 
 def test_a_decision_sent_to_the_client_is_reported_as_misaddressed(tmp_path: Path) -> None:
-    """Its server believes that it has reported."""
     methods = '    def on_propose(self, client, body): self.send(client, {"type": "decided"})'
 
     violation = run_attack(write_server(tmp_path, methods), 1, shrinks=False).last_run.violation
@@ -134,10 +140,9 @@ def test_a_decision_sent_to_the_client_is_reported_as_misaddressed(tmp_path: Pat
 def test_an_exception_comes_with_its_traceback_and_the_one_step_that_causes_it(
     tmp_path: Path,
 ) -> None:
-    """A death is shrunk like any other failure."""
-    run = run_attack(
-        write_server(tmp_path, "    def on_propose(self, client, body): 1 / 0"), 3
-    ).last_run
+    command = write_server(tmp_path, "    def on_propose(self, client, body): 1 / 0")
+
+    run = run_attack(command, 3).last_run
 
     assert run.violation is not None
     assert 'before it could finish the event "propose"' in run.violation.explanation
@@ -146,14 +151,13 @@ def test_an_exception_comes_with_its_traceback_and_the_one_step_that_causes_it(
 
 
 def test_a_program_that_never_answers_times_out() -> None:
-    """The sentence names the usual cause."""
     outcome = run_attack(python_command("import time; time.sleep(999)"), 1, timeout_seconds=0.1)
 
     assert "did not answer init within 0.1 s" in str(outcome.last_run.violation)
 
 
 def test_an_event_that_never_ends_may_be_an_endless_loop() -> None:
-    """A student with a starter has never heard of "done", which the plumbing sends."""
+    """Students need not know about ``done`` messages: the provided library sends them."""
     with Program(python_command("input(); input()")) as program:
         node = program.start()
         node.inputs.append({"type": "propose"})
@@ -186,7 +190,6 @@ def test_total_output_in_one_run_is_limited(
 
 
 def test_a_flood_of_log_lines_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It would fill the disk."""
     monkeypatch.setattr(process, "LOG_BYTES_MAX", process.MIB)
     command = python_command('import sys\nwhile True: print("again and again", file=sys.stderr)')
 
@@ -198,7 +201,6 @@ def test_a_flood_of_log_lines_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_program_that_cannot_start_gives_a_clear_error(tmp_path: Path) -> None:
-    """A source file alone is the usual cause."""
     _, *_, path = write_server(tmp_path, "    pass")
 
     with pytest.raises(CannotStartError, match="Name its interpreter too"):
@@ -207,7 +209,7 @@ def test_a_program_that_cannot_start_gives_a_clear_error(tmp_path: Path) -> None
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs a named pipe")
 def test_no_process_outlives_an_attack_that_is_killed(tmp_path: Path) -> None:
-    """A node and its child hold a pipe open; it ends only when both are gone."""
+    """A node and its child hold a pipe open, so EOF shows that both have exited."""
     pipe = tmp_path / "pipe"
     subprocess.run(["mkfifo", pipe], check=True)  # noqa: S607
     node = python_command(f"""

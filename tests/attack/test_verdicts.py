@@ -1,4 +1,10 @@
-"""Each sentence of a verdict is held against the history, by code that shares none with it."""
+"""
+Checks each claim in a failure report against the history, with an independent checker.
+
+The reports come from ``multipaxos attack``, which tests a consensus program under faults. Error
+codes are Maelstrom's: 0 is a timeout, 11 is unavailable, and 22 is a failed compare-and-set.
+``MISTAKES`` are known bugs, each with the milestone (course assignment) and the run that find it.
+"""
 
 import math
 import re
@@ -32,7 +38,8 @@ def random_history(random: Random) -> list[KeyValueCall]:
     first = {"type": "write", "key": 0, "value": 0, "msg_id": 1}
     calls = [KeyValueCall("c9", first, -2, {"type": "write_ok"}, -1)]
     for number in range(count):
-        old, new = random.choice((0, 0, 0, 1, 2)), random.randrange(3)
+        old = random.choice((0, 0, 0, 1, 2))
+        new = random.randrange(3)
         request: Body = random.choice(
             [
                 {"type": "read"},
@@ -50,21 +57,24 @@ def random_history(random: Random) -> list[KeyValueCall]:
 
 
 def error_code(call: KeyValueCall) -> int | None:
-    """Return None if *call* succeeded, and 0 if its outcome is unknown."""
+    """Return the error code of *call*: None if it succeeded, and 0 if its outcome is unknown."""
     return 0 if call.reply is None else call.reply.get("code")
 
 
 def is_linearizable(calls: Sequence[KeyValueCall], stored: object = None) -> bool:
-    """Try every order of *calls* on a single copy that has *stored*."""
+    """Try every order of *calls* on a register whose initial value is *stored*."""
     completed = [
         c
         for c in calls
         if error_code(c) is None or (error_code(c), c.request["type"]) == (22, "cas")
     ]
-    for call in (
-        [*completed, *(call for call in calls if error_code(call) == 0)] if completed else ()
-    ):
-        request, code, after = call.request, error_code(call), stored
+    if not completed:
+        return True
+    indeterminate = [call for call in calls if error_code(call) == 0]
+    for call in completed + indeterminate:
+        request = call.request
+        code = error_code(call)
+        after = stored
         if request["type"] == "read":
             fits = code == 0 or (call.reply or {})["value"] == stored
         else:
@@ -74,7 +84,7 @@ def is_linearizable(calls: Sequence[KeyValueCall], stored: object = None) -> boo
         is_next = all(other.returned_at > call.called_at for other in completed)
         if fits and is_next and is_linearizable([c for c in calls if c is not call], after):
             return True
-    return not completed
+    return False
 
 
 def without_replies(
@@ -85,7 +95,7 @@ def without_replies(
 
 
 def described_call(description: str, calls: Sequence[KeyValueCall]) -> KeyValueCall:
-    """Return the call that *description* tell of; its request and its reply must be as told."""
+    """Return the call that *description* refers to, and assert that the description is right."""
     (call,) = (call for call in calls if description.startswith(f"{call.client}'s "))
     request, reply = call.request, call.reply or {}
     expected = {
@@ -93,11 +103,9 @@ def described_call(description: str, calls: Sequence[KeyValueCall]) -> KeyValueC
         "write": f"write of {request.get('value')} to key 0 succeeded",
         "cas": f"cas of key 0 from {request.get('from')} to {request.get('to')} succeeded",
     }[request["type"]]
-    failure = f"failed with error {reply.get('code')}"
-    assert (
-        description
-        == f"{call.client}'s {expected.replace('succeeded', failure) if error_code(call) else expected}"
-    )
+    if error_code(call):
+        expected = expected.replace("succeeded", f"failed with error {reply.get('code')}")
+    assert description == f"{call.client}'s {expected}"
     return call
 
 
@@ -135,8 +143,8 @@ def check_reason(reason: str, culprit: KeyValueCall, calls: list[KeyValueCall]) 
 
 
 def test_every_claim_about_an_anomaly_is_true() -> None:
-    """The reply that is named is the first impossible one, and each kind of reason occurs."""
-    random, reasons = Random(1), Counter[str]()
+    random = Random(1)
+    reasons = Counter[str]()
     for _ in range(1000):
         calls = random_history(random)
         anomaly = find_anomaly(calls)
@@ -165,13 +173,13 @@ def messages_of_kind(run: AttackRun, kind: str) -> list[tuple[str, object, str]]
 
 @pytest.mark.parametrize("name", ["promise not recorded", "no retransmission"])
 def test_a_verdict_on_consensus_is_true_of_the_shrunk_run(tmp_path: Path, name: str) -> None:
-    """It is the run that the student sees."""
     mistake = MISTAKES[name]
     command = write_solution(tmp_path, mistake.solution, mistake)
 
     run = run_attack(command, mistake.milestone, only_run=mistake.failing_run).last_run
 
-    reports, verdict = messages_of_kind(run, "decided"), str(run.violation)
+    reports = messages_of_kind(run, "decided")
+    verdict = str(run.violation)
     agreement = r"Agreement: (n\d) decided (\S+) in slot 1, but (\w+) had decided (\S+) there\."
     if match := re.fullmatch(agreement, verdict):
         node, value, first, other = match.groups()
@@ -191,23 +199,19 @@ def test_a_verdict_on_consensus_is_true_of_the_shrunk_run(tmp_path: Path, name: 
 
 
 def test_a_proposal_that_is_never_decided_is_not_said_to_be_slow(tmp_path: Path) -> None:
-    """The leader stops while it is timed."""
+    """The edits make the leader stop proposing while its latency is being measured."""
     edits = {"        entry = {": "        if self.now > self.began + 5: return\n        entry = {"}
     edits["super().on_start(disk)"] = "super().on_start(disk); self.began = self.now + 0.03"
     mistake = MISTAKES["leader leaves gaps"]._replace(edits=edits)
+    command = write_solution(tmp_path, "leader.py", mistake)
 
-    verdict = str(
-        run_attack(
-            write_solution(tmp_path, "leader.py", mistake), 6, only_run=1, shrinks=False
-        ).last_run.violation
-    )
+    run = run_attack(command, 6, only_run=1, shrinks=False).last_run
 
-    assert verdict.startswith("Progress: ")
+    assert str(run.violation).startswith("Progress: ")
 
 
 @pytest.mark.parametrize("width", [60, 100, 160])
 def test_long_labels_do_not_overwrite_the_diagram_s_lifelines(tmp_path: Path, width: int) -> None:
-    """Only an arrow crosses one."""
     methods = """
     def on_propose(self, client, body):
         self.broadcast({"type": "take", "value": body["value"], "log": [{"slot": "x" * 50}] * 9})

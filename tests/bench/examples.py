@@ -1,4 +1,8 @@
-"""Results of load processes as the tests need them."""
+"""
+Sample results for the tests of ``multipaxos bench``, the load generator.
+
+A slice is a tenth of a second of a run. The gap is the longest time without a reply.
+"""
 
 from collections.abc import Mapping
 
@@ -16,7 +20,6 @@ MILLISECOND_NS = 1_000_000
 
 
 def histogram_of(*milliseconds: float) -> Histogram:
-    """Return a histogram of these times."""
     histogram = Histogram()
     for latency_ms in milliseconds:
         histogram.add(round(latency_ms * MILLISECOND_NS))
@@ -31,7 +34,7 @@ def load_result(
     errors: Mapping[str, int] | None = None,
     gap_seconds: float = 0.0,
 ) -> LoadResult:
-    """Return what a load process saw in slices of a tenth of a second."""
+    """Return the result of one load-generating process, with a histogram for each slice."""
     return LoadResult(
         seconds=len(slices) / 10,
         answers=sum(histogram.total for histogram in slices),
@@ -53,7 +56,7 @@ def measurement(
     milliseconds: tuple[float, ...] = (1.0, 2.0),
     observed: ServerObservation | None = None,
 ) -> Measurement:
-    """Return a measurement of two slices that answered in *milliseconds*, all of them writes."""
+    """Return a measurement of two slices, each with writes of these latencies."""
     slices = histogram_of(*milliseconds), histogram_of(*milliseconds)
     result = load_result(*slices, writes=2 * len(milliseconds), gap_seconds=0.07)
     server_observation = observed or observation(servers=servers)
@@ -61,7 +64,7 @@ def measurement(
 
 
 def observation(*, servers: int = 3, killed: tuple[str, float] | None = None) -> ServerObservation:
-    """Return what servers used in two tenths of a second: A, the master, most."""
+    """Return the servers' resource usage over 0.2 s. The master, A, uses the most CPU."""
     names = "ABCDEFG"[:servers]
     return ServerObservation(
         servers=servers,

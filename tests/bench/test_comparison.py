@@ -1,4 +1,10 @@
-"""How the benchmarks report their measurements."""
+"""
+Tests the tables that compare this server with etcd and others, and how pages are updated.
+
+Each benchmark program rewrites its own marked section of a Markdown page. If it has a headline
+result, it also rewrites a section of the README. The case ``many`` reports the throughput of many
+clients, and ``one`` the latency of a single client.
+"""
 
 import re
 from dataclasses import replace
@@ -23,7 +29,6 @@ def runs(*rates: float, seconds: float | None = 0.01) -> list[Measurement]:
 
 
 def test_a_cell_shows_our_median_next_to_etcds() -> None:
-    """A load shows either its rate or its latency."""
     assert cell(CASES["many"], runs(3100, 1, 3300), runs(2000)) == "3,100 / 2,000 (1.55)"
     assert cell(CASES["one"], runs(20, seconds=0.05), runs(25, seconds=0.04)) == (
         "50.0 / 40.0 (1.25)"
@@ -31,7 +36,6 @@ def test_a_cell_shows_our_median_next_to_etcds() -> None:
 
 
 def test_a_load_that_failed_shows_no_figure_but_its_errors() -> None:
-    """It must not pass for a result."""
     failed = [replace(run, errors={"ERR full": 3}) for run in runs(0, seconds=None)]
 
     assert cell(CASES["many"], failed, runs(100)) == "- / 100"
@@ -40,7 +44,6 @@ def test_a_load_that_failed_shows_no_figure_but_its_errors() -> None:
 
 
 def test_each_marked_section_has_a_program_that_rewrites_it() -> None:
-    """The README has a section for each program that has a headline."""
     sources = "".join(path.read_text("utf-8") for path in report.PAGE.parent.glob("*.py"))
     calls = dict(re.findall(r'report\.publish\("(\w+)"(.*)', sources))
     with_headline = {name for name, arguments in calls.items() if "headline=" in arguments}
@@ -51,8 +54,8 @@ def test_each_marked_section_has_a_program_that_rewrites_it() -> None:
 
 @pytest.mark.parametrize("name", ["etcd", "size"])
 def test_only_the_marked_section_is_rewritten(name: str, tmp_path: Path) -> None:
-    """The new text is taken literally."""
-    copy, before = tmp_path / "copy.md", report.PAGE.read_text(encoding="utf-8")
+    copy = tmp_path / "copy.md"
+    before = report.PAGE.read_text(encoding="utf-8")
     copy.write_text(before, encoding="utf-8")
 
     report.rewrite(copy, name, r"new \1")

@@ -1,4 +1,4 @@
-"""Histograms of times: what they say is what the times say."""
+"""Tests the latency histogram of ``multipaxos bench`` against the raw samples."""
 
 import math
 
@@ -27,17 +27,14 @@ def histogram_of(times: list[int]) -> Histogram:
 
 @given(TIMES, st.sampled_from([1.0, 50.0, 90.0, 99.0, 99.9, 100.0]))
 def test_a_percentile_is_the_nearest_rank(times: list[int], percent: float) -> None:
-    """It is the time at that rank, or above it by less than a bucket's width; never the longest."""
+    """The result may exceed the exact value by a bucket's width, but never exceeds the maximum."""
     expected = sorted(times)[math.ceil(len(times) * percent / 100 - 1e-6) - 1]
 
     percentile = histogram_of(times).percentile(percent)
 
     assert percentile is not None
-    assert (
-        expected
-        <= round(percentile * 1e9)
-        <= max(expected + 1, expected * (1 + RELATIVE_BUCKET_WIDTH))
-    )
+    upper_bound = max(expected + 1, expected * (1 + RELATIVE_BUCKET_WIDTH))
+    assert expected <= round(percentile * 1e9) <= upper_bound
     assert round(percentile * 1e9) <= max(times)
 
 
@@ -45,7 +42,6 @@ def test_a_percentile_is_the_nearest_rank(times: list[int], percent: float) -> N
 def test_merged_histograms_equal_one_built_from_all_samples(
     first: list[int], second: list[int]
 ) -> None:
-    """It does not matter which load process measured a time."""
     merged = merge_histograms([histogram_of(first), histogram_of(second)])
 
     assert merged == histogram_of(first + second)
@@ -53,7 +49,6 @@ def test_merged_histograms_equal_one_built_from_all_samples(
 
 @given(st.integers(0, 10**15))
 def test_a_sample_lies_within_the_bounds_of_its_bucket(time: int) -> None:
-    """And nothing of another bucket: the next longer time lies in the next."""
     longest = bucket_upper_bound(bucket_of(time))
 
     assert time <= longest
@@ -62,7 +57,6 @@ def test_a_sample_lies_within_the_bounds_of_its_bucket(time: int) -> None:
 
 
 def test_each_answer_of_a_batch_is_counted() -> None:
-    """A pipeline of 16 that is answered at once is 16 answers."""
     histogram = Histogram()
 
     histogram.add(1_000, 16)
@@ -74,5 +68,4 @@ def test_each_answer_of_a_batch_is_counted() -> None:
 
 
 def test_an_empty_histogram_has_no_percentile() -> None:
-    """Where nothing was answered, no latency is made up."""
     assert Histogram().percentile(50) is None

@@ -1,4 +1,8 @@
-"""What is read of the machine and of servers' metrics."""
+"""
+Tests how ``multipaxos bench`` reads /proc and the servers' Prometheus metrics.
+
+``Counts`` holds the numbers of answered requests, disk saves, peer messages and links.
+"""
 
 import os
 from pathlib import Path
@@ -25,7 +29,7 @@ tmpfs /tmp tmpfs rw 0 0
 
 
 def test_the_metrics_of_our_servers_are_read() -> None:
-    """Their names are those that a server gives them; refused requests are no answers."""
+    """Only requests with the outcome Chosen (committed) count as answered."""
     metrics = Metrics(Dictionary())
     for kind in (Chosen, Chosen, Refused):
         metrics.record_requests([("SET", "k", "v")], kind, 0.001)
@@ -36,7 +40,6 @@ def test_the_metrics_of_our_servers_are_read() -> None:
 
 
 def test_all_counts_are_read() -> None:
-    """Messages of all types are added."""
     text = (
         "# TYPE multipaxos_messages_sent_total counter\n"
         'multipaxos_messages_sent_total{type="Accept"} 4.0\n'
@@ -56,7 +59,7 @@ def test_all_counts_are_read() -> None:
 
 
 def test_the_resource_use_of_a_process_is_read(tmp_path: Path) -> None:
-    """Whatever its name is."""
+    """The process name contains a parenthesis and a space, which could confuse the parser."""
     process_directory = tmp_path / "7"
     process_directory.mkdir()
     fields = ["S", *["0"] * 10, "250", "50", *["0"] * 30]
@@ -74,6 +77,5 @@ def test_the_resource_use_of_a_process_is_read(tmp_path: Path) -> None:
     [("/var", "ext4"), ("/tmp/x", "tmpfs"), ("/tmp/a disk/x", "xfs")],  # noqa: S108
 )
 def test_the_file_system_of_a_directory_is_found_in_the_mounts(directory: str, kind: str) -> None:
-    """The innermost one counts; a place may have a blank in its name."""
     assert file_system_in_mounts(Path(directory), MOUNTS) == kind
     assert file_system_in_mounts(Path(directory), "") == ""

@@ -1,4 +1,10 @@
-"""The figures of a load: sums over load processes, shares of servers, and what must not be."""
+"""
+Tests how ``multipaxos bench`` combines its clients' results with the servers' metrics.
+
+A slice is a tenth of a second of a run. In a measurement, ``seen`` and ``counted`` are the numbers
+of replies according to clients and to servers, ``uses`` is each server's resource usage, and
+``faults`` lists failed consistency checks.
+"""
 
 from dataclasses import replace
 
@@ -12,16 +18,14 @@ from multipaxos.instruments.bench.runner import split_plan
 
 
 def test_the_results_of_several_processes_are_summed() -> None:
-    """Answers of the same tenth of a second belong together."""
     first = load_result(histogram_of(1), histogram_of(1, 1), writes=3, errors={"busy": 1})
     second = load_result(histogram_of(9), histogram_of(1), writes=1, reads=2, errors={"busy": 2})
 
     measured = build_measurement(Load(), [first, second], observation())
 
     assert measured.requests_per_second == pytest.approx(5 / 0.2)
-    assert [time_slice.requests_per_second for time_slice in measured.slices] == pytest.approx(
-        [20, 30]
-    )
+    slice_rates = [time_slice.requests_per_second for time_slice in measured.slices]
+    assert slice_rates == pytest.approx([20, 30])
     assert measured.slices[0].latency.longest == pytest.approx(0.009)
     assert measured.latency.longest == pytest.approx(0.009)
     assert measured.latency.p50 == pytest.approx(0.001, rel=0.01)
@@ -30,7 +34,6 @@ def test_the_results_of_several_processes_are_summed() -> None:
 
 
 def test_each_servers_resource_use_is_reported() -> None:
-    """A tenth of a second of processor in two tenths is half a processor."""
     measured = measurement()
 
     cpu_by_server = {use.name: use.cpu for use in measured.uses}
@@ -42,17 +45,15 @@ def test_each_servers_resource_use_is_reported() -> None:
 
 
 def test_costs_are_reported_per_write() -> None:
-    """Saves and messages of all servers; a link is counted by each of them."""
+    """Each of the three servers counts every link, so a count of 9 means 3 links."""
     counts = Counts(answers=12, saves=24, messages=48, links=9)
     result = load_result(histogram_of(1), writes=12)
 
     measured = build_measurement(Load(), [result], replace(observation(), counts=counts))
 
-    assert (measured.saves_per_write, measured.messages_per_write, measured.writes_per_link) == (
-        2,
-        4,
-        4,
-    )
+    assert measured.saves_per_write == 2
+    assert measured.messages_per_write == 4
+    assert measured.writes_per_link == 4
     assert measured.faults == []
 
 
@@ -63,7 +64,7 @@ def test_costs_are_reported_per_write() -> None:
 def test_clients_and_servers_must_agree_on_the_answer_count(
     counted: int, unknown: int, *, is_fault: bool
 ) -> None:
-    """Servers may have counted what broke on its way, and nothing else; no fault is hidden."""
+    """The servers' count may be higher only by requests whose outcome the clients do not know."""
     result = load_result(histogram_of(1), writes=7, reads=3, unknown=unknown)
     observed = replace(observation(), counts=Counts(answers=counted))
 
@@ -75,7 +76,6 @@ def test_clients_and_servers_must_agree_on_the_answer_count(
 
 
 def test_costs_are_unknown_without_metrics() -> None:
-    """Servers of others have no metrics and no processes here; who only reads writes nothing."""
     without_usage = replace(observation(), before={}, after={})
     result = load_result(histogram_of(), reads=1)
 
@@ -91,7 +91,6 @@ def test_costs_are_unknown_without_metrics() -> None:
 
 
 def test_a_failover_is_the_longest_time_without_an_answer() -> None:
-    """It is told with who was killed, and when."""
     measured = measurement(observed=observation(killed=("B", 0.11)))
 
     assert measured.failover is not None
@@ -101,7 +100,6 @@ def test_a_failover_is_the_longest_time_without_an_answer() -> None:
 
 
 def test_clients_are_divided_among_processes() -> None:
-    """All of them, each once; with fewer clients than processes some have nothing to do."""
     plan = LoadPlan(
         addresses=(("127.0.0.1", 1),),
         load=Load(clients=8, pipeline=4),

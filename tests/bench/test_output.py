@@ -1,4 +1,9 @@
-"""Tables, files and plots of the figures."""
+"""
+Tests the tables, result files and plots of ``multipaxos bench``, the load generator.
+
+``measurement`` builds a sample result of two slices (tenths of a second), and ``observation``
+builds the servers' resource usage.
+"""
 
 import csv
 import sys
@@ -20,7 +25,6 @@ from multipaxos.instruments.cli.bench_output import check_output_directory, writ
 
 
 def test_the_table_says_what_clients_saw() -> None:
-    """A row a load; three digits that count."""
     [row] = map(dict, client_rows([measurement(Load(clients=64))]))
 
     assert row["clients"] == "64"
@@ -31,7 +35,6 @@ def test_the_table_says_what_clients_saw() -> None:
 
 
 def test_the_table_shows_the_servers_resource_use() -> None:
-    """The master comes first; what is not known is a dash."""
     [row] = map(dict, server_rows([measurement(servers=5)]))
 
     assert row["servers"] == "5"
@@ -41,8 +44,8 @@ def test_the_table_shows_the_servers_resource_use() -> None:
 
 
 def test_costs_are_compared_with_the_smallest_cluster() -> None:
-    """Under the same load; what ran on one size only, or reads, is left out."""
-    single_size, read_only = Load(clients=9), Load(reads=1.0)
+    single_size = Load(clients=9)
+    read_only = Load(reads=1.0)
     measurements = [
         measurement(servers=5),
         measurement(servers=3),
@@ -58,7 +61,6 @@ def test_costs_are_compared_with_the_smallest_cluster() -> None:
 
 
 def test_csv_has_a_line_for_each_load(tmp_path: Path) -> None:
-    """And one for each tenth of a second, with the same first columns."""
     measurements = [measurement(), measurement(Load(clients=2, pipeline=16))]
 
     write_files(tmp_path, measurements, machine=describe_host(tmp_path), options={})
@@ -76,7 +78,6 @@ def test_csv_has_a_line_for_each_load(tmp_path: Path) -> None:
 
 
 def test_json_has_the_options_the_host_and_all_measurements(tmp_path: Path) -> None:
-    """With the machine, without which figures say nothing."""
     check_output_directory(tmp_path / "new")
 
     write_files(
@@ -97,7 +98,6 @@ def test_json_has_the_options_the_host_and_all_measurements(tmp_path: Path) -> N
 
 
 def test_only_earlier_results_are_replaced(tmp_path: Path) -> None:
-    """What is somebody else's stays as it is."""
     path = tmp_path / "results.json"
     for text in ('{"kind": "holiday"}', '{"accuracy": 0.9}', "[]", "no JSON"):
         path.write_text(text, encoding="utf-8")
@@ -109,7 +109,6 @@ def test_only_earlier_results_are_replaced(tmp_path: Path) -> None:
 
 
 def test_throughput_is_plotted_against_latency() -> None:
-    """A line for each cluster and pipeline, with ever more clients, however they were measured."""
     loads = [Load(clients=64), Load(clients=1), Load(clients=64, pipeline=16)]
 
     figure = throughput_figure([measurement(load) for load in loads])
@@ -120,7 +119,6 @@ def test_throughput_is_plotted_against_latency() -> None:
 
 
 def test_a_failover_is_marked() -> None:
-    """The plot over time shows when who was killed, and what came of it."""
     figure = over_time_figure([measurement(observed=observation(killed=("B", 0.11)))])
     plain = over_time_figure([measurement()])
 
@@ -131,7 +129,6 @@ def test_a_failover_is_marked() -> None:
 
 @pytest.mark.slow
 def test_plots_are_written_in_all_formats(tmp_path: Path) -> None:
-    """Those for which there are measurements, and the same each time; a gap has no latencies."""
     slices = histogram_of(1.0), histogram_of(), histogram_of(2.0)
     result = load_result(*slices, writes=2, gap_seconds=0.1)
     failover = build_measurement(Load(), [result], observation(killed=("B", 0.11)))
@@ -152,7 +149,6 @@ def test_plots_are_written_in_all_formats(tmp_path: Path) -> None:
 def test_without_matplotlib_the_error_says_what_to_install(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """It is no dependency of the servers. The other results are written all the same."""
     monkeypatch.setitem(sys.modules, "matplotlib", None)
 
     check_output_directory(tmp_path)

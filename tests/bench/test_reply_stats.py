@@ -1,4 +1,8 @@
-"""What a load process makes of the answers that it saw."""
+"""
+Tests the reply statistics of one load-generating process of ``multipaxos bench``.
+
+A slice is a tenth of a second of a run. The gap is the longest time without a reply.
+"""
 
 import pytest
 
@@ -8,7 +12,7 @@ SECOND_NS = 1_000_000_000
 
 
 def make_stats(*replies: tuple[float, float]) -> ReplyStats:
-    """Return a tally of answers: when each came, and how long it took, in seconds."""
+    """Return statistics for *replies*, each an arrival time and a latency in seconds."""
     stats = ReplyStats()
     for time, latency in replies:
         stats.times.append(round(time * SECOND_NS))
@@ -18,14 +22,12 @@ def make_stats(*replies: tuple[float, float]) -> ReplyStats:
 
 
 def result_between(stats: ReplyStats, began: float, ended: float) -> LoadResult:
-    """Return what happened from *began* to *ended*."""
     return stats.result(
         start_ns=round(began * SECOND_NS), end_ns=round(ended * SECOND_NS), cpu_seconds=0.0
     )
 
 
 def test_the_warm_up_is_not_measured() -> None:
-    """Nor what comes after the end, while the last answers are waited for."""
     stats = make_stats((0.5, 9.0), (1.05, 0.1), (1.15, 0.2), (2.0, 9.0))
 
     result = result_between(stats, 1.0, 2.0)
@@ -37,7 +39,6 @@ def test_the_warm_up_is_not_measured() -> None:
 
 
 def test_the_longest_time_without_an_answer_is_found() -> None:
-    """Wherever it lies: between two answers, before the first or after the last."""
     for times, gap, began in (
         ((1.2, 1.3, 1.8, 1.9), 0.5, 0.3),
         ((1.6, 1.7, 1.9), 0.6, 0.0),
@@ -51,7 +52,7 @@ def test_the_longest_time_without_an_answer_is_found() -> None:
 
 
 def test_the_number_of_error_kinds_is_bounded() -> None:
-    """A server that makes up a new sentence each time does not fill the memory."""
+    """A server whose error messages all differ must not exhaust the memory."""
     stats = ReplyStats()
 
     for number in range(ERRORS_MAX + 5):

@@ -1,4 +1,4 @@
-"""What clients send: encoded before, with the replies that they must get."""
+"""Tests the pre-encoded requests of ``multipaxos bench``, and their expected replies."""
 
 import random
 from itertools import starmap
@@ -27,7 +27,7 @@ def parse_resp(data: bytes) -> list[Any]:
 
 
 def execute_batch(batch: RequestBatch, store: dict[bytes, bytes]) -> list[bytes | None]:
-    """Return what a dictionary of *store* answers to *batch*."""
+    """Apply *batch* to the dict *store*, and return the replies."""
     replies: list[bytes | None] = []
     for command in parse_resp(batch.request):
         match command:
@@ -40,7 +40,7 @@ def execute_batch(batch: RequestBatch, store: dict[bytes, bytes]) -> list[bytes 
 
 
 def preloaded_store(data_set: DataSet) -> dict[bytes, bytes]:
-    """Return the texts of a dictionary in which all keys of *data_set* were written once."""
+    """Return the keys and values that preloading *data_set* writes."""
     store: dict[bytes, bytes] = {}
     for request in starmap(encode_resp, preload_commands(data_set)):
         [[name, *pairs]] = parse_resp(request)
@@ -50,7 +50,7 @@ def preloaded_store(data_set: DataSet) -> dict[bytes, bytes]:
 
 
 def test_expected_replies_are_precomputed() -> None:
-    """Each key has one value, whoever writes it: a wrong answer cannot pass for a right one."""
+    """Replies are predictable because all clients write the same value to a given key."""
     data_set = DataSet(keys=50, value_bytes=20)
     batches = generate_batches(Load(pipeline=7, reads=0.5), data_set, random.Random(1))
     store = preloaded_store(data_set)
@@ -66,7 +66,7 @@ def test_expected_replies_are_precomputed() -> None:
 
 
 def test_different_keys_have_different_values() -> None:
-    """So the answer for another key is a wrong one; and all are as large as was asked for."""
+    """Distinct values expose a reply that belongs to another key."""
     store = preloaded_store(DataSet(keys=300, value_bytes=10))
 
     assert len(store) == len(set(store.values())) == 300
@@ -74,7 +74,6 @@ def test_different_keys_have_different_values() -> None:
 
 
 def test_batches_have_the_requested_read_fraction() -> None:
-    """None, all, or about the part."""
     for fraction, least, most in ((0.0, 0.0, 0.0), (1.0, 1.0, 1.0), (0.25, 0.2, 0.3)):
         batches = generate_batches(Load(reads=fraction), DataSet(), random.Random(1))
 
@@ -84,7 +83,7 @@ def test_batches_have_the_requested_read_fraction() -> None:
 
 
 def test_a_register_has_one_value() -> None:
-    """There is no key in a command, and each read must see what all write."""
+    """The register state machine holds a single value, so its commands have no key."""
     data_set = DataSet(state="register", value_bytes=8)
 
     batches = generate_batches(Load(pipeline=2, reads=0.5), data_set, random.Random(1))
@@ -95,7 +94,6 @@ def test_a_register_has_one_value() -> None:
 
 
 def test_large_values_are_preloaded_in_several_commands() -> None:
-    """No command is larger than a server takes, as long as a single value is not."""
     data_set = DataSet(keys=10, value_bytes=200_000)
 
     requests = list(starmap(encode_resp, preload_commands(data_set)))
@@ -105,7 +103,6 @@ def test_large_values_are_preloaded_in_several_commands() -> None:
 
 
 def test_an_increment_batch_has_no_expected_replies() -> None:
-    """The counter says how often it was incremented: that is held against what clients saw."""
     batch = increment_batch(3, b"k")
 
     assert parse_resp(batch.request) == [[b"INCR", b"k"]] * 3
@@ -115,8 +112,6 @@ def test_an_increment_batch_has_no_expected_replies() -> None:
 
 
 def test_commands_are_encoded_as_resp() -> None:
-    """Lengths count bytes."""
-    assert (
-        encode_resp(b"SET", b"k", "é".encode())
-        == b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\n\xc3\xa9\r\n"
-    )
+    encoded = encode_resp(b"SET", b"k", "é".encode())
+
+    assert encoded == b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\n\xc3\xa9\r\n"

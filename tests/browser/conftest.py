@@ -1,4 +1,4 @@
-"""A real browser on a real lab: the command as its user starts it, and a hidden Chromium."""
+"""Fixtures that open the lab, the web application that visualizes Paxos, in headless Chromium."""
 
 import shutil
 from collections.abc import Iterator
@@ -42,8 +42,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.fixture(scope="session")
-def lab_link() -> Iterator[str]:
-    """Start one lab for all tests, and return the link that it prints."""
+def lab_url() -> Iterator[str]:
+    """Start one lab for all tests, and yield its URL."""
     with running_lab() as url:
         yield url
 
@@ -59,10 +59,10 @@ def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[webdriver.Chr
 
 
 @pytest.fixture
-def page(chromium: webdriver.Chrome, lab_link: str) -> Iterator[Page]:
-    """Let a test open the lab; whatever it does, no error may stand on the console."""
+def page(chromium: webdriver.Chrome, lab_url: str) -> Iterator[Page]:
+    """Yield a page object for the lab. Fail the test if it leaves an error on the console."""
     _drain_console_log(chromium)
-    page = Page(chromium, lab_link)
+    page = Page(chromium, lab_url)
     yield page
     page.resize()
     chromium.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": []})
@@ -70,12 +70,12 @@ def page(chromium: webdriver.Chrome, lab_link: str) -> Iterator[Page]:
 
 
 def _is_error(entry: Any) -> bool:
-    # The browser itself notes each refusal of the lab; the page tells it in a sentence.
+    # The browser logs each API request that the lab rejects, although the page handles the error.
     is_refusal = entry["source"] == "network" and "/api/" in entry["message"]
     return entry["level"] == "SEVERE" and not is_refusal
 
 
 def _drain_console_log(chromium: webdriver.Chrome) -> list[Any]:
-    """Return what was written on the console since it was last asked for."""
+    """Return the console entries since the last call."""
     entries: list[Any] = chromium.get_log("browser")  # type: ignore[no-untyped-call]
     return entries

@@ -1,4 +1,4 @@
-"""A plain file server, as a site without a program of its own has it."""
+"""A static file server for tests of the exported website, which runs Python in a web worker."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -14,7 +14,7 @@ WORKER_CSP = "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; connect-
 
 
 class StaticFileHandler(SimpleHTTPRequestHandler):
-    """Hands out files. It holds the worker to the policy that the pages have themselves."""
+    """Serves files, and gives the web worker the same Content Security Policy as the pages."""
 
     @override
     def handle(self) -> None:
@@ -34,10 +34,9 @@ class StaticFileHandler(SimpleHTTPRequestHandler):
 
 @contextmanager
 def serve_directory(directory: Path) -> Iterator[str]:
-    """Hand out what is in *directory*, and give its address."""
-    with ThreadingHTTPServer(
-        ("127.0.0.1", 0), partial(StaticFileHandler, directory=str(directory))
-    ) as server:
+    """Serve *directory* over HTTP, and yield its URL."""
+    handler = partial(StaticFileHandler, directory=str(directory))
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         Thread(target=server.serve_forever, daemon=True).start()
         yield f"http://127.0.0.1:{server.server_port}/"
         server.shutdown()

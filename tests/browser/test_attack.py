@@ -1,4 +1,8 @@
-"""The page of ``multipaxos attack --lab``: stepping through a program's run, and forking it."""
+"""
+Tests the web page of ``multipaxos attack --lab``, which shows a consensus program's failing run.
+
+The user can step through the run, and fork it: change a step, and continue from there.
+"""
 
 from pathlib import Path
 
@@ -13,17 +17,17 @@ from tests.attack.support import NO_QUORUM_METHODS, write_server
 def test_a_failure_is_stepped_through_and_forked(
     chromium: webdriver.Chrome, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Messages, log lines and state stay text; a fork can be undone."""
+    """The log line contains HTML, which must be shown as text."""
     monkeypatch.chdir(tmp_path)
     command = write_server(tmp_path, NO_QUORUM_METHODS.replace('"got"', '"<b>got</b>"'))
 
     with running_attack("--milestone", "1", "--timeout", "100", "--", *command) as url:
         page = Page(chromium, url)
 
-        def wait_for_text(selector: str, words: str) -> None:
+        def wait_for_text(selector: str, text: str) -> None:
             script = "return document.querySelector(arguments[0])?.textContent ?? ''"
             page.wait(
-                lambda: words in page.run_js(script, selector) or None, f"{words} in {selector}"
+                lambda: text in page.run_js(script, selector) or None, f"{text} in {selector}"
             )
 
         chromium.get(url)

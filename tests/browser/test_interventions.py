@@ -1,4 +1,14 @@
-"""A hand on the run, in a real browser: forks, walls, comparisons, and what is shared."""
+"""
+Browser tests of changing, comparing and exporting runs in the lab, the Paxos visualizer.
+
+A run is a simulated execution of a scenario script. An intervention, such as dropping a message,
+forks the run into a new branch. Strategies are optional protocol features.
+
+In selectors, ``#spacetime`` is the space-time diagram, ``#ring`` shows the servers in a circle, a
+wall is a partition, and a lamp shows whether an invariant holds: I1 is agreement, I3 that promises
+are kept, and I8 that state is saved before it is sent. The keys 1, 2 and 5 open the panels for
+explanations, the run's settings, and sharing.
+"""
 
 from functools import partial
 from pathlib import Path
@@ -24,7 +34,7 @@ def wait_for_branch(page: Page) -> None:
 
 
 def decision_count(page: Page) -> int:
-    """Return how many instants of choice are drawn."""
+    """Return how many decisions the diagram shows."""
     return len(page.find_all("#spacetime [data-decision]"))
 
 
@@ -32,13 +42,12 @@ def decision_count(page: Page) -> int:
 
 
 def test_dropping_a_message_forks_the_run_and_keeps_the_original(page: Page) -> None:
-    """The branch shows the loss; the run before it shows none."""
     page.open_script(TWO_PROPOSALS_SCRIPT)
     page.click("[data-manual=messages] summary")
     page.click("[data-manual=messages] [data-command^='drop #']")
 
     wait_for_branch(page)
-    # One question, as the diagram may be drawn anew between two.
+    # Use a single query, because the diagram may be redrawn between two.
     is_lost = (
         "return document.querySelector('#spacetime [data-fate=dropped]')"
         "?.checkVisibility({opacityProperty: true, visibilityProperty: true});"
@@ -49,7 +58,6 @@ def test_dropping_a_message_forks_the_run_and_keeps_the_original(page: Page) -> 
 
 
 def test_playback_continues_after_an_intervention(page: Page) -> None:
-    """The protocol goes on from the change, and decides."""
     page.open_script(TWO_PROPOSALS_SCRIPT)
     page.click("[data-manual=servers] summary")
     page.click("[data-manual=servers] [data-command='crash C']")
@@ -58,15 +66,15 @@ def test_playback_continues_after_an_intervention(page: Page) -> None:
 
     page.press_on_page(page.keys.SPACE)
 
-    assert (
-        page.wait(lambda: page.event_position != changed_at and page.event_position, "a step")
-        > changed_at
+    position = page.wait(
+        lambda: page.event_position != changed_at and page.event_position, "a step"
     )
+    assert position > changed_at
     assert "advance" in page.value("[data-run=script]")
 
 
 def test_the_diagram_stops_redrawing_when_idle(page: Page) -> None:
-    """Also where its room ends in the midst of a pixel, as under the row of branches."""
+    """The row of branches gives the diagram a fractional height, which must not cause redraws."""
     page.emulate_media("prefers-reduced-motion", "no-preference")
     page.open_script(TWO_PROPOSALS_SCRIPT)
     page.click("[data-manual=messages] summary")
@@ -87,7 +95,6 @@ def test_the_diagram_stops_redrawing_when_idle(page: Page) -> None:
 
 
 def test_a_run_in_virtual_time_can_be_forked_midway(page: Page) -> None:
-    """From its middle: the past is common, the new future is as long as the old one."""
     page.open_script("# Alone\nseed 5\nautomatic\npropose A x\nadvance 3s\n")
     page.press_without_render("Home", *9 * ["ArrowRight"])
     page.click("[data-manual=servers] summary")
@@ -100,7 +107,6 @@ def test_a_run_in_virtual_time_can_be_forked_midway(page: Page) -> None:
 
 
 def test_a_message_can_be_selected_and_delivered_by_keyboard(page: Page) -> None:
-    """Enter chooses it, and its commands are next to hand."""
     page.open_script(TWO_PROPOSALS_SCRIPT)
     page.run_js("document.querySelector('#ring [data-message]').focus()")
     page.press(page.keys.ENTER)
@@ -114,12 +120,11 @@ def test_a_message_can_be_selected_and_delivered_by_keyboard(page: Page) -> None
 
 
 def focus_is_in(page: Page, selector: str) -> bool:
-    """Tell whether what has the focus, or something around it, is what *selector* finds."""
+    """Return whether the focused element or one of its ancestors matches *selector*."""
     return bool(page.run_js("return !!document.activeElement.closest(arguments[0])", selector))
 
 
 def test_focus_returns_to_the_menu_after_an_intervention_by_keyboard(page: Page) -> None:
-    """It has closed; the focus is not lost."""
     page.open_script(TWO_PROPOSALS_SCRIPT)
     page.run_js("document.querySelector('[data-manual=clients] summary').focus()")
     page.press(page.keys.ENTER)
@@ -142,7 +147,6 @@ def test_focus_returns_to_the_menu_after_an_intervention_by_keyboard(page: Page)
 def test_focus_moves_to_the_picture_after_an_intervention_by_pointer(
     page: Page, menu: str, button: str
 ) -> None:
-    """Each menu closes when it has done what it was asked for."""
     page.open_script(TWO_PROPOSALS_SCRIPT)
     page.click(f"[data-manual={menu}] summary")
     page.click(f"[data-manual={menu}] {button}")
@@ -153,7 +157,6 @@ def test_focus_moves_to_the_picture_after_an_intervention_by_pointer(
 
 
 def test_dragging_a_line_between_servers_partitions_them(page: Page) -> None:
-    """From above to below, between A on the one side and another on the other."""
     page.open_script(TWO_PROPOSALS_SCRIPT)
     page.drag("#ring svg", (0.08, 0.5), (0.92, 0.45))
 
@@ -163,7 +166,7 @@ def test_dragging_a_line_between_servers_partitions_them(page: Page) -> None:
 
 
 def test_two_settings_are_compared_side_by_side(page: Page) -> None:
-    """The same script with a bug: two diagrams, both counts; what it expects is let go."""
+    """The bug breaks the script's ``expect`` line, which the comparison must ignore."""
     script = "# One proposer\npropose A x\ndeliver A->B Prepare\nexpect promised B 2.A\n"
     page.open_script(script + "deliver B->A Promise\n")
     page.press_on_page("2")
@@ -178,7 +181,6 @@ def test_two_settings_are_compared_side_by_side(page: Page) -> None:
 
 
 def test_strategies_are_switched_on_and_off(page: Page) -> None:
-    """Those that are there on request, the usual ones, and one of somebody's own."""
     custom_strategy = "tests.strategies.own:Favourite"
     page.open_script(f"# Mine\nwith {custom_strategy}\npropose A x\n")
     page.press_on_page("2")
@@ -195,7 +197,6 @@ def test_strategies_are_switched_on_and_off(page: Page) -> None:
 
 @pytest.mark.parametrize("width", [1024, 1440])
 def test_a_comparison_can_be_closed_by_button_or_key(page: Page, width: int) -> None:
-    """Also in a narrow window, which has no room for the ring and the panels meanwhile."""
     page.resize(width)
     page.open_script(TWO_PROPOSALS_SCRIPT)
     for close in ("button", "key"):
@@ -215,7 +216,6 @@ def test_a_comparison_can_be_closed_by_button_or_key(page: Page, width: int) -> 
 
 
 def test_an_exploration_opens_the_shortest_failure_of_the_chosen_bug(page: Page) -> None:
-    """Beside the run that was shown, whose settings stay."""
     page.open_script(f"bug no-phase-one\n{TWO_PROPOSALS_SCRIPT}")
     page.press_on_page("2")
 
@@ -228,7 +228,6 @@ def test_an_exploration_opens_the_shortest_failure_of_the_chosen_bug(page: Page)
 
 
 def test_clicking_a_violated_invariant_explains_the_violation(page: Page) -> None:
-    """The others are whole; one click says who conflicts."""
     page.open("#scenario=18_two_memberships")
     page.wait(lambda: "Two memberships" in page.title, "the scenario")
     page.press_on_page(page.keys.END)
@@ -241,7 +240,6 @@ def test_clicking_a_violated_invariant_explains_the_violation(page: Page) -> Non
 
 
 def test_an_invalid_script_shows_an_error_and_keeps_the_run(page: Page) -> None:
-    """Nothing is lost."""
     page.open_script(TWO_PROPOSALS_SCRIPT)
     page.press_on_page("2")
     page.fill("[data-run=script]", "propose Z x\n")
@@ -251,11 +249,10 @@ def test_an_invalid_script_shows_an_error_and_keeps_the_run(page: Page) -> None:
     assert page.title == "Begun"
 
 
-# ------------------------------------------------------------------------------------------- shared
+# ------------------------------------------------------------------------------------------ sharing
 
 
 def test_a_saved_file_opens_from_disk_with_the_network_off(page: Page, tmp_path: Path) -> None:
-    """The whole viewer with its run: drawn, stepped and explained, without a server."""
     page.open("#scenario=04_value_survives_its_proposer")
     page.wait(lambda: "survives" in page.title, "the scenario")
     page.download_to(tmp_path)
@@ -280,7 +277,6 @@ def test_a_saved_file_opens_from_disk_with_the_network_off(page: Page, tmp_path:
 
 
 def test_a_copied_test_passes_as_it_stands(page: Page) -> None:
-    """It is Python that plays the script and asserts."""
     page.open("#scenario=08_delayed_accept")
     page.wait(lambda: "delayed Accept" in page.title, "the scenario")
     page.press_on_page("5")
@@ -293,9 +289,8 @@ def test_a_copied_test_passes_as_it_stands(page: Page) -> None:
     test()
 
 
-@pytest.mark.parametrize("kind, begins", [("svg", b"<svg"), ("png", b"\x89PNG")])
-def test_a_picture_is_saved(page: Page, tmp_path: Path, kind: str, begins: bytes) -> None:
-    """As what its name says."""
+@pytest.mark.parametrize("kind, magic_bytes", [("svg", b"<svg"), ("png", b"\x89PNG")])
+def test_a_picture_is_saved(page: Page, tmp_path: Path, kind: str, magic_bytes: bytes) -> None:
     page.open()
     page.download_to(tmp_path)
     page.press_on_page("5")
@@ -303,11 +298,10 @@ def test_a_picture_is_saved(page: Page, tmp_path: Path, kind: str, begins: bytes
 
     path = page.wait(lambda: next(tmp_path.glob(f"*.{kind}"), None), "the picture")
     page.wait(lambda: path.stat().st_size > 0, "its bytes")
-    assert path.read_bytes().startswith(begins)
+    assert path.read_bytes().startswith(magic_bytes)
 
 
 def test_a_partition_is_drawn_once_and_disables_delivery_across_it(page: Page) -> None:
-    """What a wall keeps back can be lost, and not delivered; the button says why."""
     page.open_script("propose A x\npartition A | B C\n")
     page.wait(lambda: page.find_all("#ring [data-wall=across]"), "the wall")
     page.click("[data-manual=messages] summary")
@@ -323,12 +317,9 @@ def test_a_partition_is_drawn_once_and_disables_delivery_across_it(page: Page) -
 
 
 def test_the_network_menu_shows_the_partition_that_is_in_force(page: Page) -> None:
-    """It follows the moment that is shown."""
-
     def groups() -> list[str]:
-        return [
-            str(field.get_attribute("value")) for field in page.find_all("[aria-label^='Group of']")
-        ]
+        fields = page.find_all("[aria-label^='Group of']")
+        return [str(field.get_attribute("value")) for field in fields]
 
     page.open_script("propose A x\npartition A C | B\n")
     page.click("[data-manual=network] summary")
@@ -341,7 +332,6 @@ def test_the_network_menu_shows_the_partition_that_is_in_force(page: Page) -> No
 
 
 def test_compared_runs_show_their_totals(page: Page) -> None:
-    """The page says what both runs came to."""
     page.open_script(TWO_PROPOSALS_SCRIPT)
     page.press_on_page("2")
     page.click("[data-run=compare]")
@@ -353,7 +343,6 @@ def test_compared_runs_show_their_totals(page: Page) -> None:
 
 
 def test_a_menu_opens_inside_the_window(page: Page) -> None:
-    """Also while no panel is open, and its button stands at the lower edge."""
     page.open_script(TWO_PROPOSALS_SCRIPT)
 
     page.click("[data-manual=servers] summary")
@@ -366,20 +355,19 @@ def test_a_menu_opens_inside_the_window(page: Page) -> None:
 
 
 def test_interventions_at_the_end_of_a_fork_extend_it(page: Page) -> None:
-    """Whoever plays on loses no future: no branch is added for each move."""
     page.open_script(TWO_PROPOSALS_SCRIPT)
     for move in range(1, 4):
         page.click("[data-manual=messages] summary")
         page.click("[data-manual=messages] [data-command^='drop #']")
         page.wait(
-            lambda n=move: len(page.find_all("#spacetime [data-fate=dropped]")) == n, "a loss"
-        )  # type: ignore[misc]
+            lambda n=move: len(page.find_all("#spacetime [data-fate=dropped]")) == n,  # type: ignore[misc]
+            "a loss",
+        )
 
     assert branch_count(page) == 2
 
 
 def test_a_simulation_shows_itself_in_a_notebook(page: Page, tmp_path: Path) -> None:
-    """In a frame that can reach neither the notebook around it nor the network."""
     html = Simulation(seed=3, faults="calm", seconds=2.0).run()._repr_html_()
     path = tmp_path / "notebook.html"
     path.write_text(f"<!doctype html><meta charset=utf-8><h1>cell</h1>{html}", encoding="utf-8")

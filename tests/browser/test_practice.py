@@ -1,4 +1,9 @@
-"""The exercises in the lab: the editor, the verdict, and the run beside it."""
+"""
+Browser tests of the coding exercises in the lab, the web application that visualizes Paxos.
+
+A student writes one Paxos function in an editor. The lab checks it, and draws a counterexample if
+it is wrong. Internal invariant numbers, such as I1, must not be shown to the student.
+"""
 
 import re
 from pathlib import Path
@@ -32,7 +37,6 @@ def submit_solution(page: Page, source: str) -> str:
 
 
 def test_the_editor_shows_all_instructions_highlighted(page: Page) -> None:
-    """Nothing is cut off, in a narrow window either."""
     open_exercises(page)
 
     for width in (1440, 400):
@@ -43,13 +47,11 @@ def test_the_editor_shows_all_instructions_highlighted(page: Page) -> None:
             " && field.scrollHeight <= field.clientHeight + 1"
         )
     assert page.find(".practice-highlighted .is-name").text == "receive_prepare"
-    assert "raise" in [
-        element.text for element in page.find_all(".practice-highlighted .is-keyword")
-    ]
+    keywords = [element.text for element in page.find_all(".practice-highlighted .is-keyword")]
+    assert "raise" in keywords
 
 
 def test_the_counterexample_is_removed_once_the_solution_is_correct(page: Page) -> None:
-    """Until then it is shown, and the lines that gave the wrong answer are marked."""
     open_exercises(page)
     before = page.title
 

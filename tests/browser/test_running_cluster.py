@@ -1,4 +1,9 @@
-"""A running cluster, given faults by clicks in a real browser."""
+"""
+Browser tests of ``multipaxos cluster --lab``, a web page that injects faults into real servers.
+
+In selectors, ``said`` is the status line, ``cut`` blocks one direction between two servers, and
+``freeze`` opens the last seconds of events as a run in the space-time diagram.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,8 +20,8 @@ SERVER_CARD_SELECTOR = '.live-card[data-server="{}"]'
 
 
 @pytest.fixture(scope="module")
-def cluster_link(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Start one cluster for all tests, and return the link that it prints."""
+def cluster_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """Start one cluster for all tests, and yield the URL of its page."""
     directory: Path = tmp_path_factory.mktemp("cluster")
     config = directory / "cluster.toml"
     write_config(config, Config(cluster="lab", servers=loopback_servers("ABC")))
@@ -26,9 +31,9 @@ def cluster_link(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @pytest.fixture
-def cluster(chromium: webdriver.Chrome, cluster_link: str) -> Iterator[Page]:
-    """Open the cluster's page afresh; leave its network whole."""
-    page = Page(chromium, cluster_link)
+def cluster_page(chromium: webdriver.Chrome, cluster_url: str) -> Iterator[Page]:
+    """Load the cluster's page, and heal the network after the test."""
+    page = Page(chromium, cluster_url)
     page.open()
     page.wait(lambda: len(page.find_all(".live-card")) == 3 or None, "three servers")
     yield page
@@ -37,12 +42,12 @@ def cluster(chromium: webdriver.Chrome, cluster_link: str) -> Iterator[Page]:
 
 
 def status_text(page: Page) -> str:
-    """Return what the panel says of the last wish."""
+    """Return the status message about the last action."""
     return page.text("[data-live=said]")
 
 
 def write_value(page: Page, server: str, value: str) -> None:
-    """Have *server* set *value*, however often it must be asked."""
+    """Write *value* through *server*, retrying until it succeeds."""
     page.select_option("[data-live=ask]", server)
     page.fill("[data-live=value]", value)
 
@@ -72,55 +77,59 @@ RECORD_EVENT_KINDS_JS = """
 
 
 def recorded_event_kinds(page: Page) -> set[str]:
-    """Return the kinds of the events that were in the list since they are noted."""
+    """Return the kinds of events listed since ``RECORD_EVENT_KINDS_JS`` ran."""
     return set(page.run_js("return [...window.kinds]"))
 
 
-def test_writes_succeed_while_a_server_is_killed_or_paused(cluster: Page) -> None:
-    """What can be done to each, its buttons show."""
-    # Each event stays in the list only until so many others have come.
-    cluster.run_js(RECORD_EVENT_KINDS_JS)
-    write_value(cluster, "A", "first")
-    # Killed without a state to come back to, it would need both others; one will stand still.
+def test_writes_succeed_while_a_server_is_killed_or_paused(cluster_page: Page) -> None:
+    # The page lists only the latest events, so record them as they appear.
+    cluster_page.run_js(RECORD_EVENT_KINDS_JS)
+    write_value(cluster_page, "A", "first")
+    # Without saved state, B would need both peers to rejoin, but C is about to be paused.
     link = f'{SERVER_CARD_SELECTOR.format("B")} [data-live="about"]'
-    cluster.wait(lambda: cluster.text(link).startswith("at link") or None, "B has saved something")
-    apply_action(cluster, "B", "kill", "down")
-    write_value(cluster, "A", "without B")
-    assert not cluster.find(
-        f'{SERVER_CARD_SELECTOR.format("B")} [data-action="pause"]'
-    ).is_enabled()
-    apply_action(cluster, "B", "restart", "up")
+    cluster_page.wait(
+        lambda: cluster_page.text(link).startswith("at link") or None, "B has saved something"
+    )
+    apply_action(cluster_page, "B", "kill", "down")
+    write_value(cluster_page, "A", "without B")
+    pause_button = f'{SERVER_CARD_SELECTOR.format("B")} [data-action="pause"]'
+    assert not cluster_page.find(pause_button).is_enabled()
+    apply_action(cluster_page, "B", "restart", "up")
 
-    apply_action(cluster, "C", "pause", "paused")
-    write_value(cluster, "A", "without C")
-    apply_action(cluster, "C", "resume", "up")
+    apply_action(cluster_page, "C", "pause", "paused")
+    write_value(cluster_page, "A", "without C")
+    apply_action(cluster_page, "C", "resume", "up")
 
     expected_kinds = {"crashed", "paused", "resumed", "resolved"}
-    cluster.wait(
-        lambda: expected_kinds <= recorded_event_kinds(cluster) or None,
+    cluster_page.wait(
+        lambda: expected_kinds <= recorded_event_kinds(cluster_page) or None,
         f"{expected_kinds} in the list",
     )
 
 
-def test_a_reopened_page_shows_the_current_faults(cluster: Page) -> None:
-    """And one that changes leaves the others alone."""
-    cluster.click('[data-cut="A->C"]')
-    cluster.wait(lambda: status_text(cluster) == "The network is faulty." or None, "a cut")
+def test_a_reopened_page_shows_the_current_faults(cluster_page: Page) -> None:
+    cluster_page.click('[data-cut="A->C"]')
+    cluster_page.wait(
+        lambda: status_text(cluster_page) == "The network is faulty." or None, "a cut"
+    )
 
-    cluster.open()
+    cluster_page.open()
     blocked_checkbox = '[data-cut="A->C"]:checked'
-    cluster.wait(lambda: cluster.find_all(blocked_checkbox) or None, "the cut is shown")
-    cluster.find("[data-live=loss]").send_keys(cluster.keys.ARROW_RIGHT)
-    cluster.wait(lambda: status_text(cluster) == "The network is faulty." or None, "some loss")
-    cluster.open()
+    cluster_page.wait(lambda: cluster_page.find_all(blocked_checkbox) or None, "the cut is shown")
+    cluster_page.find("[data-live=loss]").send_keys(cluster_page.keys.ARROW_RIGHT)
+    cluster_page.wait(
+        lambda: status_text(cluster_page) == "The network is faulty." or None, "some loss"
+    )
+    cluster_page.open()
 
-    cluster.wait(lambda: cluster.find_all(blocked_checkbox) or None, "the cut is still there")
-    assert cluster.value("[data-live=loss]") == "0.05"
+    cluster_page.wait(
+        lambda: cluster_page.find_all(blocked_checkbox) or None, "the cut is still there"
+    )
+    assert cluster_page.value("[data-live=loss]") == "0.05"
 
 
-def test_the_reply_stays_visible_below_the_form(cluster: Page) -> None:
-    """Directly under the form, and never below the panel's edge."""
-    write_value(cluster, "A", "in view")
+def test_the_reply_stays_visible_below_the_form(cluster_page: Page) -> None:
+    write_value(cluster_page, "A", "in view")
 
     in_view = """
         const said = document.querySelector("[data-live=said]").getBoundingClientRect();
@@ -129,10 +138,10 @@ def test_the_reply_stays_visible_below_the_form(cluster: Page) -> None:
     """
     for selector in (".live-card", "[data-live=value]", "[data-freeze]"):
         scroll = "document.querySelector(arguments[0]).scrollIntoView({block: 'nearest'})"
-        cluster.run_js(scroll, selector)
-        assert cluster.run_js(in_view), selector
+        cluster_page.run_js(scroll, selector)
+        assert cluster_page.run_js(in_view), selector
     form = "return document.querySelector('[data-live=said]').previousElementSibling.tagName"
-    assert cluster.run_js(form) == "FORM"
+    assert cluster_page.run_js(form) == "FORM"
 
 
 WAIT_UNTIL_IDLE_JS = """
@@ -148,41 +157,43 @@ WAIT_UNTIL_IDLE_JS = """
 """
 
 
-def test_while_nothing_happens_nothing_is_drawn(cluster: Page) -> None:
-    """The page looks at the cluster four times a second, which must not empty a battery."""
-    cluster.driver.execute_async_script(WAIT_UNTIL_IDLE_JS)
+def test_while_nothing_happens_nothing_is_drawn(cluster_page: Page) -> None:
+    """The page polls the cluster four times a second, which must not drain a battery."""
+    cluster_page.driver.execute_async_script(WAIT_UNTIL_IDLE_JS)
 
 
-def test_the_diagram_shows_the_live_cluster_only_after_follow_is_ticked(cluster: Page) -> None:
-    """Who follows sees the cluster, and the sentence goes."""
-    assert "until “follow” is ticked" in cluster.text("[data-live=story]")
+def test_the_diagram_shows_the_live_cluster_only_after_follow_is_ticked(cluster_page: Page) -> None:
+    assert "until “follow” is ticked" in cluster_page.text("[data-live=story]")
 
-    cluster.click("[data-live=follow]")
+    cluster_page.click("[data-live=follow]")
 
     hidden = "return document.querySelector('[data-live=story]').hidden"
-    cluster.wait(lambda: cluster.run_js(hidden) or None, "the cluster is in the picture")
-    assert cluster.title.endswith("of the running cluster")
+    cluster_page.wait(lambda: cluster_page.run_js(hidden) or None, "the cluster is in the picture")
+    assert cluster_page.title.endswith("of the running cluster")
 
 
-def test_a_time_range_opens_as_a_run_in_the_viewer(cluster: Page) -> None:
-    """As a run of its own, with its decision and the message that was cut off."""
-    cluster.click('[data-cut="A->C"]')
-    cluster.wait(lambda: status_text(cluster) == "The network is faulty." or None, "a cut")
-    write_value(cluster, "A", "frozen")
+def test_a_time_range_opens_as_a_run_in_the_viewer(cluster_page: Page) -> None:
+    cluster_page.click('[data-cut="A->C"]')
+    cluster_page.wait(
+        lambda: status_text(cluster_page) == "The network is faulty." or None, "a cut"
+    )
+    write_value(cluster_page, "A", "frozen")
     dropped = '.live-line[data-kind="dropped"]'
-    cluster.wait(lambda: cluster.find_all(dropped) or None, "a message is cut off")
+    cluster_page.wait(lambda: cluster_page.find_all(dropped) or None, "a message is cut off")
 
     def freeze() -> bool:
-        runs = len(cluster.find_all("[data-branch]"))
-        cluster.click('[data-freeze="30"]')
-        cluster.wait(lambda: len(cluster.find_all("[data-branch]")) > runs, "a new run")
-        assert cluster.title.endswith("of the running cluster")
-        cluster.press_on_page("D")  # Only the part of the diagram around the position is drawn.
-        cluster.wait_for_render()
-        is_drawn = "frozen" in cluster.text("#spacetime")
+        runs = len(cluster_page.find_all("[data-branch]"))
+        cluster_page.click('[data-freeze="30"]')
+        cluster_page.wait(lambda: len(cluster_page.find_all("[data-branch]")) > runs, "a new run")
+        assert cluster_page.title.endswith("of the running cluster")
+        cluster_page.press_on_page(
+            "D"
+        )  # Only the part of the diagram around the position is drawn.
+        cluster_page.wait_for_render()
+        is_drawn = "frozen" in cluster_page.text("#spacetime")
         if not is_drawn:
-            write_value(cluster, "A", "frozen")
+            write_value(cluster_page, "A", "frozen")
         return is_drawn
 
     # The page gets the events later than the answer; on a slow machine, 30 s may also have passed.
-    cluster.wait(freeze, "its decision")
+    cluster_page.wait(freeze, "its decision")

@@ -1,4 +1,10 @@
-"""The exported site, from a plain file server: Python in the page plays what the lab would."""
+"""
+Browser tests of the exported static site, where Pyodide replaces the lab's server.
+
+The lab is the web application that simulates and draws Paxos runs from scenario scripts. The story
+is its illustrated tutorial, whose frames have names such as ``3.5``. A move is a reader's action in
+a frame, which the API call ``touch`` applies.
+"""
 
 import json
 from collections.abc import Iterator
@@ -45,7 +51,7 @@ API_REQUESTS = [
     ("play", {"script": "propose A\nno command\n"}),
 ]
 SKELETON_CHECKS = [
-    ("check", {"name": name, "source": one.skeleton}) for name, one in exercises().items()
+    ("check", {"name": name, "source": exercise.skeleton}) for name, exercise in exercises().items()
 ]
 
 FORGETFUL_SOLUTION = """\
@@ -93,8 +99,8 @@ Promise.all(questions.map(ask)).then((answers) => {
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Export the site, and return the address of a folder in which it is."""
+def site_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """Export and serve the site under a nested path, and yield its URL."""
     if not (which("npm") and which("node")):
         pytest.skip("needs Debian's npm: apt-get install npm")
     root = tmp_path_factory.mktemp("web")
@@ -127,16 +133,17 @@ def call_server(url: str, name: str, body: object) -> list[Any]:
 
 
 def wait_for_python(page: Page, script: str) -> Any:
-    """Wait until *script* returns something, which is returned."""
+    """Wait until the JavaScript *script* returns a truthy value, and return that value."""
     waiting = WebDriverWait(page.driver, PYTHON_WAIT_SECONDS_MAX)
     return waiting.until(lambda _: page.run_js(script), script)
 
 
-def test_the_exported_story_leads_to_a_lab_that_can_change_the_run(page: Page, site: str) -> None:
-    """At that instant, in the page; Python in it plays exactly what the lab's server does."""
+def test_the_exported_story_leads_to_a_lab_that_can_change_the_run(
+    page: Page, site_url: str
+) -> None:
     frame = next(frame for frame in load_chapter_json(3)["frames"] if frame["name"] == "3.5")
 
-    page.driver.get(f"{site}#3.5")
+    page.driver.get(f"{site_url}#3.5")
     page.find("#picture [data-server]")
     page.click("#to-lab")
     page.wait_for_run()
@@ -156,12 +163,11 @@ def test_the_exported_story_leads_to_a_lab_that_can_change_the_run(page: Page, s
         page, "return document.querySelectorAll('#branches [data-branch]').length === 2"
     )
     fetched = page.run_js("return performance.getEntriesByType('resource').map(({ name }) => name)")
-    assert [name for name in fetched if not name.startswith(site)] == []
+    assert [name for name in fetched if not name.startswith(site_url)] == []
 
 
-def test_an_exported_scenario_page_can_be_forked(page: Page, site: str) -> None:
-    """The manual links to these pages."""
-    page.driver.get(f"{site}runs/08_delayed_accept.html#at=62")
+def test_an_exported_scenario_page_can_be_forked(page: Page, site_url: str) -> None:
+    page.driver.get(f"{site_url}runs/08_delayed_accept.html#at=62")
     page.wait_for_run()
     assert page.event_position == 62
     page.set_fragment("#at=154")
@@ -182,15 +188,14 @@ if (location.hash === "#3.5" && location.search === "?slow") {
   });
 }
 """
-"""Keeps a page from hearing that Python has loaded, until the test lets it."""
+"""Holds back the worker's messages until the test calls ``letPythonLoad``."""
 
 
-def test_a_tap_before_python_has_loaded_is_kept(page: Page, site: str) -> None:
-    """The page says that the move waits, and then gives the answer that the lab's server would."""
+def test_a_tap_before_python_has_loaded_is_kept(page: Page, site_url: str) -> None:
     page.driver.execute_cdp_cmd(
         "Page.addScriptToEvaluateOnNewDocument", {"source": DELAY_PYTHON_JS}
     )
-    page.driver.get(f"{site}?slow#3.5")
+    page.driver.get(f"{site_url}?slow#3.5")
     page.click("[data-server=B] .name")
     page.click("[data-move='crash B']")
     page.wait(lambda: "Python is starting" in page.text(".words"), "word that the move waits")
@@ -216,9 +221,8 @@ def submit_solution(page: Page, source: str) -> str:
     return str(wait_for_python(page, headline))
 
 
-def test_the_exercises_are_checked_in_the_page(page: Page, site: str) -> None:
-    """A runaway solution is stopped and spoils nothing; a mistake opens in the diagram."""
-    page.driver.get(f"{site}lab.html#panel=practice")
+def test_the_exercises_are_checked_in_the_page(page: Page, site_url: str) -> None:
+    page.driver.get(f"{site_url}lab.html#panel=practice")
     wait_for_python(page, "return document.querySelector('.practice-code')?.value")
     assert "receive_prepare does not terminate" in submit_solution(page, ENDLESS_LOOP_SOLUTION)
     assert "takes too much memory" in submit_solution(page, MEMORY_HOG_SOLUTION)
@@ -232,7 +236,7 @@ def test_the_exercises_are_checked_in_the_page(page: Page, site: str) -> None:
 def test_the_404_page_links_to_the_index_under_any_path(
     chromium: webdriver.Chrome, tmp_path: Path
 ) -> None:
-    """It cannot know where the site is, and a host shows it at any depth."""
+    """The 404 page does not know the site's root, and a host serves it at any depth."""
     wrong = tmp_path / "any/path/no/such.html"
     wrong.parent.mkdir(parents=True)
     wrong.write_bytes((Path(__file__).parents[2] / "tools/site/404.html").read_bytes())

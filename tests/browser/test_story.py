@@ -1,4 +1,11 @@
-"""The story in a real browser: forward, back, a wrong answer, a move by hand, and the lab."""
+"""
+Browser tests of the story, an illustrated Paxos tutorial in which servers sell a ticket.
+
+The story consists of frames, named by chapter and position, such as ``3.5``. The reader can answer
+questions, make moves such as crashing a server, and open a frame in the lab (the full simulator).
+In selectors, ``.words`` is the caption, ``.said`` is the feedback line, a star marks a chosen
+value, and ``data-hand`` marks the buttons that control the playback of moves.
+"""
 
 from pathlib import Path
 
@@ -15,14 +22,14 @@ PROJECTOR = (1366, 768)
 
 
 def open_story(page: Page, fragment: str = "") -> None:
-    """Open the story, in pictures that stand still."""
+    """Open the story with animations turned off."""
     page.emulate_media("prefers-reduced-motion", "reduce")
     page.driver.get(page.url.replace("/lab?", "/?") + fragment)
     page.find("#picture .server")
 
 
 def go_to_frame(page: Page, name: str) -> None:
-    """Show the frame *name*, as its address does."""
+    """Navigate to the frame *name* through the URL fragment."""
     page.driver.execute_async_script(
         "const [name, done] = arguments;"
         "const look = () => (document.body.dataset.frame === name ? done() : setTimeout(look, 5));"
@@ -33,19 +40,17 @@ def go_to_frame(page: Page, name: str) -> None:
 
 
 def wait_for_frame(page: Page, name: str) -> None:
-    """Wait until the frame *name* is shown."""
     page.wait(lambda: page.run_js("return document.body.dataset.frame") == name or None, name)
 
 
 def make_move(page: Page, target: str, verb: str) -> None:
-    """Tap *target*, choose the move with this *verb*, and wait for what it leads to."""
+    """Tap *target*, choose the move that begins with *verb*, and wait for the result."""
     page.click(target)
     page.click(f"[data-move^={verb}]")
     page.find("body:not(.is-busy)")
 
 
 def test_navigation_works_and_a_wrong_answer_returns_to_its_question(page: Page) -> None:
-    """With the button, with the keys of a presenter, and by the address."""
     open_story(page)
     page.click("#next")
     wait_for_frame(page, "1.2")
@@ -66,7 +71,6 @@ def test_navigation_works_and_a_wrong_answer_returns_to_its_question(page: Page)
 
 
 def test_a_tap_changes_the_run_and_one_more_returns_to_the_story(page: Page) -> None:
-    """On a phone. Undo takes back one move."""
     page.resize(*PHONE)
     open_story(page, "#3.5")
     caption = page.text(".words")
@@ -84,7 +88,6 @@ def test_a_tap_changes_the_run_and_one_more_returns_to_the_story(page: Page) -> 
 
 
 def test_a_challenge_can_be_won_with_the_keyboard(page: Page) -> None:
-    """Tab reaches each message, and Enter opens its menu. Escape starts over."""
     open_story(page, "#1.10")
     page.run_js("document.querySelector('#picture').focus()")
 
@@ -102,7 +105,6 @@ def test_a_challenge_can_be_won_with_the_keyboard(page: Page) -> None:
 
 
 def test_a_solution_is_narrated_step_by_step_before_the_verdict(page: Page) -> None:
-    """It goes on by itself, and waits where the missing rule bites."""
     open_story(page, "#1.10")
     page.emulate_media("prefers-reduced-motion", "no-preference")
 
@@ -117,7 +119,6 @@ def test_a_solution_is_narrated_step_by_step_before_the_verdict(page: Page) -> N
 
 
 def test_an_optional_branch_returns_to_the_main_path_and_old_urls_work(page: Page) -> None:
-    """Next passes the side trip by."""
     open_story(page, "#7.13")
     page.click("#more a")
     wait_for_frame(page, "7.14")
@@ -136,7 +137,6 @@ return Math.min(...[...document.querySelectorAll("#picture text")].map((text) =>
 
 
 def test_text_stays_readable_with_five_servers_on_a_short_phone(page: Page) -> None:
-    """A crowded picture scrolls instead."""
     page.resize(*SHORT_PHONE)
     open_story(page, "#4.6")
     assert page.run_js(SMALLEST_FONT_JS) >= 10
@@ -147,7 +147,6 @@ def test_text_stays_readable_with_five_servers_on_a_short_phone(page: Page) -> N
 
 
 def test_majorities_and_sliders_can_be_dragged(page: Page) -> None:
-    """The arrow keys move them too, and do not turn the page."""
     open_story(page, "#1.6")
     page.click("[data-count='7']")
     page.drag(".band.is-x", (0.5, 0.1), (0.1, 0.1))
@@ -163,7 +162,6 @@ def test_majorities_and_sliders_can_be_dragged(page: Page) -> None:
 
 
 def test_a_frame_shows_its_code_on_request(page: Page) -> None:
-    """The example's lines first."""
     open_story(page, "#2.4")
 
     page.click("#show-code")
@@ -223,11 +221,7 @@ const show = (name) => document.body.dataset.frame === name || after(() => {
 
 
 def test_every_frame_fits_a_phone_and_a_projector(page: Page) -> None:
-    """
-    Every server is in view, targets have 44 pixels, and no majority's line touches anything.
-
-    A frame that follows an answer is reached by it, since it then repeats the answer.
-    """
+    """A frame that follows a question is reached by answering, as it then shows the answer too."""
     frames = [
         frame
         for chapter in chapter_parser.chapters()
@@ -245,7 +239,6 @@ def test_every_frame_fits_a_phone_and_a_projector(page: Page) -> None:
 
 
 def test_a_rule_at_the_end_leads_back_to_its_picture(page: Page) -> None:
-    """The rules stand in place of a picture, and only there."""
     open_story(page, "#10.5")
     page.click("#next")
     wait_for_frame(page, "10.6")
@@ -258,7 +251,6 @@ def test_a_rule_at_the_end_leads_back_to_its_picture(page: Page) -> None:
 
 
 def test_the_story_works_with_a_keyboard_and_a_screen_reader(page: Page) -> None:
-    """The focus is never lost, and each picture is described in its chapter's words."""
     open_story(page, "#3.4")
     page.find("#next").send_keys(page.keys.ENTER)
     wait_for_frame(page, "3.5")
@@ -282,7 +274,6 @@ def test_the_story_works_with_a_keyboard_and_a_screen_reader(page: Page) -> None
 
 
 def test_a_message_arrives_before_its_effect_unless_motion_is_reduced(page: Page) -> None:
-    """With reduced motion, the first picture of a frame is its last."""
     first_picture = """
         const done = arguments[0];
         const look = () => [
@@ -309,7 +300,6 @@ return star.top >= view.top + 24 && star.bottom <= view.bottom; // Names of colu
 
 
 def test_the_lab_opens_at_the_same_event_as_the_story(page: Page) -> None:
-    """With the same script, and the choice in view; and a link to a run still leads there."""
     open_story(page, "#3.5")
     frame = next(frame for frame in load_chapter_json(3)["frames"] if frame["name"] == "3.5")
 
@@ -328,7 +318,6 @@ def test_the_lab_opens_at_the_same_event_as_the_story(page: Page) -> None:
 
 
 def test_the_story_can_be_read_from_a_disk(page: Page, tmp_path: Path) -> None:
-    """With no server; a move is refused, and the lab opens at the same instant."""
     write_site(tmp_path)
     page.driver.get(f"{(tmp_path / 'index.html').as_uri()}#10.1")
     wait_for_frame(page, "10.1")
