@@ -1,4 +1,14 @@
-"""The SQLite storage saves links, not states: what it loads is what they lead to."""
+"""
+Checkpoints in the SQLite storage.
+
+The storage appends each decided link, and only occasionally writes a checkpoint (a snapshot of the
+whole state). Loading replays the links after the checkpoint.
+
+A Save is one atomic write of the durable state; ``save_after`` builds the Save that follows some
+decided links, and ``set_link`` builds a link with one SET. In a state, ``instance`` is the number
+of the first undecided link, and ``votes_from`` is the first link on which the server may vote.
+``MULTIPAXOS RULES SET`` changes a replicated setting.
+"""
 
 import sqlite3
 from contextlib import closing
@@ -40,14 +50,14 @@ from multipaxos.runtime.storage.link_rows import CheckpointTracker
 
 
 def checkpoint_link(directory: Path) -> int:
-    """Return the link in progress where the snapshot on disk was written."""
+    """Return the number of the first link that the checkpoint does not include."""
     (instance,) = query_rows(directory, "SELECT instance FROM snapshot")
     assert isinstance(instance, int)
     return instance
 
 
 def test_saving_a_link_does_not_rewrite_the_snapshot(tmp_path: Path) -> None:
-    """What a write costs does not grow with the number of keys."""
+    """The cost of a write must not grow with the number of keys."""
     state = save_links(tmp_path, [set_link(f"k{n}", "v", sequence=n + 1) for n in range(50)])
 
     assert checkpoint_link(tmp_path) == 0
@@ -56,7 +66,7 @@ def test_saving_a_link_does_not_rewrite_the_snapshot(tmp_path: Path) -> None:
 
 
 def test_the_snapshot_is_rewritten_when_the_links_exceed_its_size(tmp_path: Path) -> None:
-    """Otherwise the start would take longer and longer."""
+    """Otherwise each restart would have more links to replay."""
     links = [set_link(f"k{n % 4}", str(n) * 15_000, sequence=n + 1) for n in range(90)]
 
     state = save_links(tmp_path, links, history_max=5)
@@ -66,7 +76,7 @@ def test_the_snapshot_is_rewritten_when_the_links_exceed_its_size(tmp_path: Path
 
 
 def test_flushing_many_keys_writes_only_what_is_left(tmp_path: Path) -> None:
-    """And at once. A later checkpoint would list every deleted key, and free them in one step."""
+    """A deferred checkpoint would list every deleted key, and free them all in one step."""
     pairs = chain.from_iterable((f"key-{n}", "v" * 99) for n in range(11_000))
     links = [
         INITIAL_CONFIG_LINK,
@@ -83,13 +93,14 @@ def test_flushing_many_keys_writes_only_what_is_left(tmp_path: Path) -> None:
 
 
 def test_a_change_of_members_or_settings_needs_no_checkpoint(tmp_path: Path) -> None:
-    """It would compare all entries. Only a new version of the machine can change them."""
+    """A checkpoint compares all entries, which only a new state machine version can change."""
     rule = command_link("MULTIPAXOS", "RULES", "SET", "0", "sessions_max", "8", sequence=3)
     switch = command_link("MULTIPAXOS", "RULES", "SET", "2", "machine_version", "4", sequence=4)
     links = [INITIAL_CONFIG_LINK, set_link("k", "\0", sequence=2), rule, switch]
 
     for count, instance in ((3, 1), (4, 4)):
-        state = save_links(directory := tmp_path / str(count), links[:count])
+        directory = tmp_path / str(count)
+        state = save_links(directory, links[:count])
 
         assert (checkpoint_link(directory), reload_state(directory)) == (instance, state)
         assert (state.snapshot.value["k"] == "\0") == (count == 3)
@@ -97,7 +108,7 @@ def test_a_change_of_members_or_settings_needs_no_checkpoint(tmp_path: Path) -> 
 
 @pytest.mark.slow
 def test_large_values_are_not_written_a_second_time_at_once(tmp_path: Path) -> None:
-    """A value that is larger than all that a checkpoint waits for must not double its own save."""
+    """A single value above the checkpoint threshold must not double the cost of its save."""
     links = [set_link("k", str(n) * 2**20, sequence=n + 1) for n in range(9)]
 
     state = save_links(tmp_path, links, history_max=5)
@@ -139,7 +150,6 @@ def test_several_links_of_one_event_are_saved_together(tmp_path: Path) -> None:
 
 
 def test_a_short_history_still_keeps_the_links_needed_to_load(tmp_path: Path) -> None:
-    """Only the configured number is shown."""
     state = save_links(
         tmp_path, [set_link("k", str(n), sequence=n + 1) for n in range(90)], history_max=2
     )
@@ -152,7 +162,6 @@ def test_a_short_history_still_keeps_the_links_needed_to_load(tmp_path: Path) ->
 
 @pytest.mark.parametrize("number", [0, 2, 4])
 def test_a_missing_link_is_reported_as_damage(tmp_path: Path, number: int) -> None:
-    """The state cannot be rebuilt, so the server must get it from the others."""
     save_links(tmp_path, [set_link("k", str(n), sequence=n + 1) for n in range(5)])
     with closing(sqlite3.connect(tmp_path / "A.sqlite3")) as database:
         database.execute("DELETE FROM links WHERE number = ?", (number,))
@@ -166,7 +175,6 @@ def test_a_missing_link_is_reported_as_damage(tmp_path: Path, number: int) -> No
 def test_changing_sessions_max_does_not_alter_the_saved_state(
     tmp_path: Path, sessions_max: int
 ) -> None:
-    """The links were applied under the old setting; the next save uses the new one."""
     links = [set_link("k", str(n), client=f"c{n}") for n in range(6)]
     state = save_links(tmp_path, links)
 
@@ -203,8 +211,8 @@ links = (
 
 
 @pytest.fixture
-def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the storage do in a few links what it does in many."""
+def low_thresholds(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lower the thresholds, so that a few links trigger checkpoints and deletions."""
     package = "multipaxos.runtime.storage"
     monkeypatch.setattr(f"{package}.link_rows.CHECKPOINT_BYTES_MIN", 400)
     monkeypatch.setattr(f"{package}.link_rows.LARGE_VALUES_CHECKPOINT_BYTES", 400)
@@ -220,27 +228,28 @@ server_steps = st.tuples(
     st.lists(links, max_size=3),
     st.none() | links,
 )
-"""What a server does next: whether it resolves what it accepted, and more; what it accepts next."""
+"""One step: an event, whether the accepted link is decided, other decided links, the next vote."""
 
 
 @pytest.mark.slow
 @settings(max_examples=50)
-@given(run=st.lists(server_steps, max_size=12))
-@pytest.mark.usefixtures("hasty")
+@given(steps=st.lists(server_steps, max_size=12))
+@pytest.mark.usefixtures("low_thresholds")
 def test_any_sequence_of_events_loads_as_it_was_saved(
     tmp_path_factory: pytest.TempPathFactory,
-    run: list[tuple[str, bool, list[Link], Link | None]],
+    steps: list[tuple[str, bool, list[Link], Link | None]],
 ) -> None:
-    """Sessions that are forgotten, repeated requests, reads, failures, values never decided."""
     directory = tmp_path_factory.mktemp("data")
-    # More keys than updates between two checkpoints: these are looked for by their names.
+    # With more keys than updates between checkpoints, changed keys are looked up by name.
     keys = Map({f"key-{n}": "v" for n in range(40)})
-    state, history = replace(initial_state(), snapshot=Snapshot(value=keys)), list[DecidedLink]()
+    state = replace(initial_state(), snapshot=Snapshot(value=keys))
+    history = list[DecidedLink]()
     disk = sqlite_storage(directory, history_max=1000)
     disk.save(Save(state=state))
-    for event, is_resolved, decided, accepted in run:
+    for event, is_resolved, decided, accepted in steps:
         value = state.acceptor.accepted_value
-        save = save_after(state, *[value] * (is_resolved and value is not None), *decided)
+        resolved = [value] if is_resolved and value is not None else []
+        save = save_after(state, *resolved, *decided)
         if event == "catches up":
             save = Save(state=replace(save.state, instance=save.state.instance + 1))
         if accepted is not None:
@@ -277,14 +286,14 @@ def test_many_small_values_in_one_command_trigger_checkpoints(tmp_path: Path) ->
 
 
 def test_servers_write_checkpoints_at_different_links() -> None:
-    """All learn the same links: if all wrote at one of them, their clients would wait."""
+    """All servers learn the same links, and simultaneous checkpoints would stall all clients."""
     for value in ("v" * 1000, "v" * 100_000):
         due = set()
         for uid in "ABC":
-            state = CheckpointTracker(uid=uid, is_keyed=True)
+            tracker = CheckpointTracker(uid=uid, is_keyed=True)
             count = 0
-            while not state.is_due():
-                state.record_link(set_link("k", value), len(value))
+            while not tracker.is_due():
+                tracker.record_link(set_link("k", value), len(value))
                 count += 1
             due.add(count)
 

@@ -1,4 +1,14 @@
-"""What clients ask and what it means: requests in, actions out, in Redis' words."""
+"""
+How the server interprets Redis requests, and how it formats replies.
+
+``interpret`` turns a request into an action without any I/O: an immediate reply (bytes), a command
+to propose for consensus, a change of the connection's state, or a command that the server answers
+locally. The Register state machine holds one value, so its commands need no key.
+
+``MULTIPAXOS PROPOSE client sequence since command...`` submits a command with a request id, so that
+a retry is safe; *since* is the earliest link that could contain it. ``MULTIPAXOS STALE`` reads the
+local state without consensus.
+"""
 
 import codecs
 from dataclasses import replace
@@ -59,7 +69,6 @@ def action_for(
     client_state: ConnectionState | None = None,
     config: CommandConfig = REGISTER_CONFIG,
 ) -> Action:
-    """Return what a request of these *arguments* asks for."""
     encoded = [
         argument.encode() if isinstance(argument, str) else argument for argument in arguments
     ]
@@ -73,7 +82,6 @@ def reply_to(
     client_state: ConnectionState | None = None,
     config: CommandConfig = REGISTER_CONFIG,
 ) -> bytes:
-    """Return the reply to a request that is answered at once."""
     action = action_for(*arguments, client_state=client_state, config=config)
     assert isinstance(action, bytes), action
     return action
@@ -84,7 +92,6 @@ def state_after(
     client_state: ConnectionState | None = None,
     config: CommandConfig = REGISTER_CONFIG,
 ) -> ConnectionState:
-    """Return the caller that a request leads to."""
     action = action_for(*arguments, client_state=client_state, config=config)
     assert isinstance(action, SetClientState), action
     return action.client_state
@@ -174,12 +181,10 @@ def test_append_is_proposed_with_its_size_limit(name: str) -> None:
 def test_invalid_commands_get_the_errors_of_redis(
     arguments: list[str | bytes], reply: bytes
 ) -> None:
-    """An error has Redis' form, stays one line, and changes nothing."""
     assert reply_to(*arguments) == reply
 
 
 def test_the_port_refuses_invalid_local_commands() -> None:
-    """Each gets its error, and the connection goes on."""
     errors = {
         "MULTIPAXOS HELLO main": "syntax error",
         "MULTIPAXOS BACKUP now": "syntax error",
@@ -195,7 +200,6 @@ def test_the_port_refuses_invalid_local_commands() -> None:
 
 
 def test_a_stale_read_of_all_keys_in_a_transaction_is_incremental() -> None:
-    """Other clients are served in between, as they are outside a transaction."""
     cluster = Cluster(uids="A")
     client = cluster.connect()
     vars(cluster.server).update(stale_read_steps=cluster.server.requests.costly_reads.read_in_steps)
@@ -207,18 +211,18 @@ def test_a_stale_read_of_all_keys_in_a_transaction_is_incremental() -> None:
 
 
 @given(st.lists(st.binary(max_size=30), min_size=1, max_size=5), st.booleans(), st.booleans())
-def test_no_request_raises(request: list[bytes], is_trusted: bool, is_dictionary: bool) -> None:
-    """Each becomes an action or is refused."""
+def test_no_request_raises(
+    request: list[bytes], is_authenticated: bool, is_dictionary: bool
+) -> None:
     config = DICTIONARY_CONFIG if is_dictionary else REGISTER_CONFIG
     interpret(
         request,
-        client_state=ConnectionState() if is_trusted else UNAUTHENTICATED_CLIENT,
+        client_state=ConnectionState() if is_authenticated else UNAUTHENTICATED_CLIENT,
         config=config,
     )
 
 
 def test_the_size_limit_applies_to_each_argument() -> None:
-    """The key does not count against the value, and the error gives the limit."""
     assert isinstance(action_for("SET", "k", "\n" * 100, config=DICTIONARY_CONFIG), Propose)
     assert b"it has 101 bytes, and 100 is the most" in reply_to(
         "SET", "k", "x" * 101, config=DICTIONARY_CONFIG
@@ -226,7 +230,7 @@ def test_the_size_limit_applies_to_each_argument() -> None:
 
 
 @pytest.mark.parametrize(
-    "request_words",
+    "arguments",
     [
         ["AUTH", "ann", "secret"],
         ["MULTIPAXOS", "PROPOSE", "c", "7", "3", "GET"],
@@ -234,12 +238,11 @@ def test_the_size_limit_applies_to_each_argument() -> None:
         ["SET", "x" * 101],
     ],
 )
-def test_a_command_that_cannot_be_queued_aborts_the_transaction(request_words: list[str]) -> None:
-    """The client gets an error at once, and EXEC runs nothing."""
+def test_a_command_that_cannot_be_queued_aborts_the_transaction(arguments: list[str]) -> None:
     after_multi = action_for("MULTI")
     assert isinstance(after_multi, SetClientState)
 
-    after_error = action_for(*request_words, client_state=after_multi.client_state)
+    after_error = action_for(*arguments, client_state=after_multi.client_state)
     assert isinstance(after_error, SetClientState)
     after_exec = action_for("EXEC", client_state=after_error.client_state)
 
@@ -251,7 +254,6 @@ def test_a_command_that_cannot_be_queued_aborts_the_transaction(request_words: l
 
 @pytest.mark.parametrize("name", ["EXEC", "DISCARD"])
 def test_ending_a_transaction_without_multi_is_an_error(name: str) -> None:
-    """As in Redis."""
     assert reply_to(name) == f"-ERR {name} without MULTI\r\n".encode()
 
 
@@ -262,7 +264,7 @@ def test_an_http_request_closes_the_connection(name: str) -> None:
 
 
 class Stopwatch(StateMachine):
-    """A machine of somebody's own, written for the first release."""
+    """A user's state machine with command names that the server also defines."""
 
     kind = "stopwatch"
     forms: ClassVar = {name: CommandForm(usage=name) for name in ("TIME", "WATCH", "TRANSACTION")}
@@ -278,7 +280,6 @@ class Stopwatch(StateMachine):
 
 @pytest.mark.parametrize("name", Stopwatch.forms)
 def test_new_server_commands_do_not_shadow_those_of_a_machine(name: str) -> None:
-    """A state machine keeps a command that it already had under that name."""
     config = CommandConfig(machine=Stopwatch(), value_bytes_max=100)
     machine = PipelinedMachine(GuardedMachine(Stopwatch()))
 
@@ -311,36 +312,29 @@ def test_new_server_commands_do_not_shadow_those_of_a_machine(name: str) -> None
 def test_connection_commands_are_answered_at_once(
     arguments: list[str | bytes], reply: bytes
 ) -> None:
-    """The replies are the same as Redis's."""
     assert reply_to(*arguments) == reply
 
 
 def test_commands_of_the_state_machine_are_proposed() -> None:
-    """In any spelling; the result has its form in the protocol that the client speaks."""
     without_id = action_for("set", "v")
     in_resp3 = action_for("GET", client_state=RESP3_CLIENT)
     with_id = action_for("MULTIPAXOS", "propose", "c", "3", "8", "get")
 
     assert isinstance(without_id, Propose)
-    assert (without_id.request_id, without_id.command, without_id.earliest_link) == (
-        None,
-        ("SET", "v"),
-        None,
-    )
+    assert without_id.request_id is None
+    assert without_id.command == ("SET", "v")
+    assert without_id.earliest_link is None
     assert without_id.encoding == resp.Encoding(2)
     assert isinstance(in_resp3, Propose)
     assert in_resp3.encoding == resp.Encoding(3)
     assert isinstance(with_id, Propose)
-    assert (with_id.request_id, with_id.command, with_id.earliest_link) == (
-        RequestID("c", 3),
-        ("GET",),
-        8,
-    )
-    assert with_id.encoding is None, "it is told of the link, too"
+    assert with_id.request_id == RequestID("c", 3)
+    assert with_id.command == ("GET",)
+    assert with_id.earliest_link == 8
+    assert with_id.encoding is None, "the reply has its own format, which includes the link"
 
 
 def test_commands_that_need_the_server_become_actions() -> None:
-    """The connection performs them."""
     assert action_for("QUIT") == Quit(reply=b"+OK\r\n")
     assert action_for("ROLE") == LocalCommand("ROLE", ())
     assert action_for("INFO", "Server", "stats") == LocalCommand("INFO", ("Server", "stats"))
@@ -363,7 +357,7 @@ def test_commands_that_need_the_server_become_actions() -> None:
     ],
 )
 def test_command_info_knows_subcommands(name: str, is_known: bool) -> None:
-    """As in Redis, a bar joins a subcommand to its command. ``migrate --check`` asks this."""
+    """``multipaxos migrate --check`` relies on these replies."""
     reader = hiredis.Reader()
 
     reader.feed(reply_to("COMMAND", "INFO", name, config=DICTIONARY_CONFIG))
@@ -373,7 +367,6 @@ def test_command_info_knows_subcommands(name: str, is_known: bool) -> None:
 
 
 def test_command_lists_the_commands() -> None:
-    """COMMAND has Redis' table: arity, flags, and where the keys are."""
     reader = hiredis.Reader()
     reader.feed(
         reply_to("COMMAND", "INFO", "mset", "get", "ping", "client", config=DICTIONARY_CONFIG)
@@ -397,7 +390,7 @@ def test_command_lists_the_commands() -> None:
 
 
 @pytest.mark.parametrize(
-    "name, outline",
+    "name, expected",
     [
         ("get", [2, 1, 1, 1]),
         ("append", [3, 1, 1, 1]),
@@ -415,23 +408,22 @@ def test_command_lists_the_commands() -> None:
     ],
 )
 def test_command_info_has_the_arity_and_key_positions_of_redis(
-    name: str, outline: list[object]
+    name: str, expected: list[object]
 ) -> None:
-    """Although servers add some arguments, and a register's commands may lack their key."""
+    """Arguments that the server injects, and a register's optional key, must not show here."""
     reader = hiredis.Reader()
     reader.feed(reply_to("COMMAND", "INFO", name))
 
     ((reported_name, arity, flags, first, last, step, *_),) = reader.gets()
 
     movable = [flag for flag in flags if flag == b"movablekeys"]
-    assert [reported_name.decode(), arity, first, last, step, *movable] == [name, *outline]
+    assert [reported_name.decode(), arity, first, last, step, *movable] == [name, *expected]
 
 
-# -- the caller -----------------------------------------------------------------------------------
+# -- connection state ------------------------------------------------------------------------------
 
 
 def test_client_names_are_kept_until_reset() -> None:
-    """SETNAME and SETINFO are kept for GETNAME and INFO; RESET forgets them."""
     client_state = state_after("CLIENT", "SETNAME", "ann")
     client_state = state_after(
         "CLIENT", "SETINFO", "LIB-NAME", "redis-py", client_state=client_state
@@ -469,13 +461,11 @@ def test_client_names_are_kept_until_reset() -> None:
     ],
 )
 def test_invalid_connection_settings_are_refused(arguments: list[str], reply: bytes) -> None:
-    """A name must have no spaces, and the protocol version must exist."""
     assert reply_to(*arguments) == reply
 
 
 @pytest.mark.parametrize("version", [2, 3])
 def test_hello_describes_the_server(version: int) -> None:
-    """It is a map in RESP3 and a flat list in RESP2."""
     client_state = state_after("HELLO", str(version), "SETNAME", "ann")
     reader = hiredis.Reader(encoding="utf-8")
     reader.feed(hello_reply(client_state, Role(link=3)))
@@ -495,7 +485,6 @@ def test_hello_describes_the_server(version: int) -> None:
 
 
 def test_hello_without_a_version_keeps_the_protocol() -> None:
-    """The connection is unchanged."""
     assert state_after("HELLO", client_state=RESP3_CLIENT) == RESP3_CLIENT
 
 
@@ -515,13 +504,11 @@ def test_hello_without_a_version_keeps_the_protocol() -> None:
     ],
 )
 def test_commands_are_refused_before_authentication(arguments: list[str], reply: bytes) -> None:
-    """A client can only authenticate or quit."""
     assert reply_to(*arguments, client_state=UNAUTHENTICATED_CLIENT).startswith(reply)
     assert action_for("QUIT", client_state=UNAUTHENTICATED_CLIENT) == Quit(reply=b"+OK\r\n")
 
 
 def test_a_password_is_not_shown() -> None:
-    """Not even where its action is printed."""
     assert "sésame" not in repr(action_for("AUTH", "sésame", client_state=UNAUTHENTICATED_CLIENT))
 
 
@@ -529,7 +516,7 @@ def test_a_password_is_not_shown() -> None:
 
 
 @pytest.mark.parametrize(
-    "told, older, newer",
+    "result, resp2, resp3",
     [
         (True, b"+OK\r\n", b"+OK\r\n"),
         (False, b"$-1\r\n", b"_\r\n"),
@@ -541,15 +528,13 @@ def test_a_password_is_not_shown() -> None:
     ],
 )
 def test_results_are_encoded_in_both_protocols(
-    told: Result, older: bytes, newer: bytes | None
+    result: Result, resp2: bytes, resp3: bytes | None
 ) -> None:
-    """Success, failure, nil, a number, a string, an error, or a list of them."""
-    assert resp.Encoding(2).result(told) == older
-    assert resp.Encoding(3).result(told) == (newer or older.replace(b"$-1", b"_"))
+    assert resp.Encoding(2).result(result) == resp2
+    assert resp.Encoding(3).result(result) == (resp3 or resp2.replace(b"$-1", b"_"))
 
 
 def test_info_has_the_sections_that_were_asked_for() -> None:
-    """In Redis' form: a title, and a field a line."""
     info: Info = {"Server": {"redis_version": "7.2.0", "tcp_port": 1}, "Stats": {"x": 2}}
 
     assert format_info(info, frozenset({"stats"})) == "# Stats\r\nx:2\r\n"
@@ -562,7 +547,6 @@ def test_info_has_the_sections_that_were_asked_for() -> None:
 
 
 def test_role_names_the_master() -> None:
-    """A server that forwards requests reports the master's address and its own link."""
     master = Address(host="b.example.org", port=7002)
 
     assert role_reply(Role(link=5)) == b"*3\r\n$6\r\nmaster\r\n:5\r\n*0\r\n"
@@ -574,7 +558,6 @@ def test_role_names_the_master() -> None:
 
 
 def test_the_total_size_of_a_command_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each argument may be as large as a value, but all must fit in one message."""
     monkeypatch.setattr("multipaxos.front_end.commands.command_table.COMMAND_BYTES_MAX", 150)
 
     fits = decode_arguments([b"x" * 70, b"y" * 70], DICTIONARY_CONFIG)
@@ -588,7 +571,6 @@ def test_the_total_size_of_a_command_is_bounded(monkeypatch: pytest.MonkeyPatch)
     st.lists(st.sampled_from([b"\\", b"u", b"dc", b"\\udc", b"\xff", b"\xc3", b"\xa9", b"\xed"]))
 )
 def test_an_argument_is_shown_with_its_invalid_bytes_escaped(parts: list[bytes]) -> None:
-    """Text that only looks like an escape stays as it is."""
     argument = b"".join(parts[:30])
 
     assert decode_truncated(argument) == argument.decode(errors="backslashreplace")
@@ -613,5 +595,4 @@ def test_binary_arguments_do_not_call_an_error_handler_per_byte(name: str) -> No
 
 
 def test_the_last_of_many_names_in_hello_wins() -> None:
-    """As in Redis, an option may be repeated."""
     assert state_after("HELLO", "3", *["SETNAME", "ann"] * 8000, "SETNAME", "bob").name == "bob"

@@ -1,4 +1,17 @@
-"""The client port: bytes in, commands to the protocol, replies out, in order and within bounds."""
+"""
+The server's Redis port: order of replies, disconnects, timeouts, limits, backups and watches.
+
+A ManualServer holds each request as pending until the test calls ``answer`` with its outcome.
+``request`` encodes a command in RESP, and ``transport.take`` returns the bytes written since its
+last call. The default state machine of these tests is a single register, so GET and SET need no
+key. ``served`` lists what was reported to the metrics. A ManualReplica is a protocol object
+that the test drives by hand.
+
+``MULTIPAXOS PROPOSE client sequence since command...`` submits a command with a request id, so that
+a retry is safe; *since* is the earliest link that could contain it. A request is withdrawn when the
+server stops trying to propose it. ``MULTIPAXOS RECOVER`` forces a new cluster from one surviving
+server.
+"""
 
 import json
 
@@ -42,7 +55,6 @@ CHOSEN_OK = Chosen(link=5, result=True)
 
 
 def test_set_and_get_are_answered_once_they_are_chosen() -> None:
-    """SET is answered OK and GET the value, once the protocol has chosen them."""
     service = ManualServer()
     connection, transport = service.connect()
 
@@ -59,24 +71,26 @@ def test_set_and_get_are_answered_once_they_are_chosen() -> None:
 
 
 @pytest.mark.parametrize("count", [1, 2 * resp.CHUNK_ITEMS_MAX])
-@pytest.mark.parametrize("is_packed", [False, True])
-def test_json_has_base64_values_only_for_a_client_that_asks(count: int, *, is_packed: bool) -> None:
-    """Older client libraries know only the escapes."""
+@pytest.mark.parametrize("wants_base64", [False, True])
+def test_json_has_base64_values_only_for_a_client_that_asks(
+    count: int, *, wants_base64: bool
+) -> None:
+    """Older client libraries can decode binary values only from escape characters."""
     service = ManualServer()
     connection, transport = service.connect()
-    connection.dataReceived(request("MULTIPAXOS", "PACKED") * is_packed)
+    connection.dataReceived(request("MULTIPAXOS", "PACKED") if wants_base64 else b"")
 
     connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "1", "0", "GET"))
     service.answer(Chosen(link=5, result=(value_from_bytes(b"\xff"),) * count))
     for _ in range(count):
         service.clock.advance(0)
 
-    encoded = '"\\u0000mpx64:/w=="' if is_packed else '"\U0010ffff"'
+    encoded = '"\\u0000mpx64:/w=="' if wants_base64 else '"\U0010ffff"'
     assert transport.take().endswith(f"[{','.join([encoded] * count)}]\r\n".encode())
 
 
 @pytest.mark.parametrize(
-    "outcome, code, words",
+    "outcome, code, template",
     [
         (
             STATE_EXCEEDS_MEMORY,
@@ -97,24 +111,24 @@ def test_json_has_base64_values_only_for_a_client_that_asks(count: int, *, is_pa
         ),
     ],
 )
-@pytest.mark.parametrize("asks", [False, True])
+@pytest.mark.parametrize("wants_codes", [False, True])
 def test_errors_have_codes_only_for_a_client_that_asks(
-    outcome: Outcome, code: str, words: str, *, asks: bool
+    outcome: Outcome, code: str, template: str, *, wants_codes: bool
 ) -> None:
-    """Older client libraries decide on retries by exactly these words."""
+    """Older client libraries decide whether to retry by matching these exact messages."""
     service = ManualServer()
     connection, transport = service.connect()
-    connection.dataReceived(request("MULTIPAXOS", "CODES") * asks)
+    connection.dataReceived(request("MULTIPAXOS", "CODES") if wants_codes else b"")
     transport.take()
 
     connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "1", "0", "GET"))
     service.answer(outcome)
 
-    assert transport.take().decode() == f"-{words.format(f':{code}' * asks)}\r\n"
+    suffix = f":{code}" if wants_codes else ""
+    assert transport.take().decode() == f"-{template.format(suffix)}\r\n"
 
 
 def test_hello_to_the_right_server_is_answered() -> None:
-    """HELLO tells the link in progress, and what follows is served."""
     service = ManualServer()
     connection, transport = service.connect()
 
@@ -126,7 +140,6 @@ def test_hello_to_the_right_server_is_answered() -> None:
 
 @pytest.mark.parametrize("cluster, uid", [("other", "A"), ("main", "B"), ("MAIN", "A")])
 def test_hello_to_the_wrong_server_closes_the_connection(cluster: str, uid: str) -> None:
-    """The server identifies itself and runs nothing."""
     service = ManualServer()
     connection, transport = service.connect()
 
@@ -139,7 +152,6 @@ def test_hello_to_the_wrong_server_closes_the_connection(cluster: str, uid: str)
 
 
 def test_requests_of_a_connection_run_one_at_a_time() -> None:
-    """The next one starts when the previous one is answered."""
     service = ManualServer()
     connection, transport = service.connect()
 
@@ -159,7 +171,6 @@ def test_requests_of_a_connection_run_one_at_a_time() -> None:
 
 @pytest.mark.slow
 def test_immediate_answers_do_not_recurse_in_a_long_pipeline() -> None:
-    """A server that answers at once serves thousands of waiting requests without recursion."""
     service = ManualServer()
     service.immediate_outcome = Chosen(link=5, result=None)
     connection, transport = service.connect()
@@ -180,7 +191,6 @@ def test_immediate_answers_do_not_recurse_in_a_long_pipeline() -> None:
     ],
 )
 def test_a_request_with_an_id_gets_its_link_and_result(outcome: Outcome, reply: bytes) -> None:
-    """Or the reason why there is none."""
     service = ManualServer()
     connection, transport = service.connect()
 
@@ -193,7 +203,6 @@ def test_a_request_with_an_id_gets_its_link_and_result(outcome: Outcome, reply: 
 
 
 def test_two_connections_may_wait_for_one_request() -> None:
-    """A client that retries through a second connection gets its answer there too."""
     service = ManualServer()
     first, first_transport = service.connect()
     second, second_transport = service.connect()
@@ -207,7 +216,6 @@ def test_two_connections_may_wait_for_one_request() -> None:
 
 
 def test_the_answer_for_a_disconnected_client_is_dropped() -> None:
-    """The request continues without its client."""
     service = ManualServer()
     connection, transport = service.connect()
     connection.dataReceived(request("SET", "v"))
@@ -238,7 +246,6 @@ def test_a_half_closed_connection_gets_all_its_replies() -> None:
 
 
 def test_a_half_closed_connection_without_a_request_is_closed() -> None:
-    """The same holds for a watcher."""
     service = ManualServer()
     idle, idle_transport = service.connect()
     watching, watching_transport = service.connect()
@@ -252,7 +259,6 @@ def test_a_half_closed_connection_without_a_request_is_closed() -> None:
 
 
 def test_unread_replies_survive_a_half_close() -> None:
-    """A client that has sent all may take its time to read."""
     service = ManualServer()
     connection, transport = service.connect()
     connection.pauseProducing()
@@ -266,16 +272,16 @@ def test_unread_replies_survive_a_half_close() -> None:
     assert transport.closed == "after writing"
 
 
-@pytest.mark.parametrize("ends", ["the stream", "the connection"])
-def test_a_request_is_withdrawn_when_its_client_gives_up(ends: str) -> None:
-    """Otherwise every retry would run in addition to it."""
+@pytest.mark.parametrize("ending", ["the stream", "the connection"])
+def test_a_request_is_withdrawn_when_its_client_gives_up(ending: str) -> None:
+    """Otherwise the abandoned request would run in addition to each retry."""
     service = ManualServer()
     connection, transport = service.connect()
     connection.dataReceived(request("SET", "v"))
     ((request_id, _),) = service.pending
     service.clock.advance(client_connection.HALF_CLOSE_ABORT_SECONDS)
 
-    if ends == "the stream":
+    if ending == "the stream":
         connection.readConnectionLost()
         assert transport.closed == "at once"
     connection.connectionLost()
@@ -284,7 +290,7 @@ def test_a_request_is_withdrawn_when_its_client_gives_up(ends: str) -> None:
 
 
 def test_a_request_with_an_id_outlives_its_connection() -> None:
-    """Its client may ask for its outcome through another one."""
+    """The client may ask for the outcome on another connection."""
     service = ManualServer()
     connection, _ = service.connect()
     connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "SET", "v"))
@@ -298,7 +304,6 @@ CLUSTERDOWN_REPLY = b"-CLUSTERDOWN not done: too few servers answer to decide an
 
 
 def test_without_a_majority_a_request_is_refused_at_once() -> None:
-    """It gets the error that Redis clients know. Commands that need no quorum still work."""
     service = ManualServer()
     service.lose_majority()
     connection, transport = service.connect()
@@ -316,7 +321,9 @@ def test_without_a_majority_a_request_is_refused_at_once() -> None:
 def test_losing_the_majority_ends_waiting_requests() -> None:
     """A write gets UNKNOWN, because it may still be chosen; a read is refused."""
     service = ManualServer()
-    (writer, writes), (reader, reads), (proposer, proposals) = (service.connect() for _ in range(3))
+    writer, writes = service.connect()
+    reader, reads = service.connect()
+    proposer, proposals = service.connect()
     writer.dataReceived(request("SET", "a") + request("GET"))
     reader.dataReceived(request("GET"))
     proposer.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET"))
@@ -328,12 +335,11 @@ def test_losing_the_majority_ends_waiting_requests() -> None:
     reason = b"too few servers answer to decide anything"
     assert writes.take() == b"-UNKNOWN %b\r\n" % reason * 2
     assert reads.take() == CLUSTERDOWN_REPLY
-    assert proposals.take() == b"", "it can ask again, and may wait"
+    assert proposals.take() == b"", "a request with an id can be retried, so it keeps waiting"
     assert sorted(service.withdrawn) == sorted(request_ids[:2])
 
 
 def test_a_requests_latency_and_outcome_are_recorded() -> None:
-    """The metrics learn what a client asked, how it ended, and how long that took."""
     service = ManualServer()
     connection, _ = service.connect()
 
@@ -345,29 +351,27 @@ def test_a_requests_latency_and_outcome_are_recorded() -> None:
     assert service.served == [([("GET",)], Chosen, 2)]
 
 
-@pytest.mark.parametrize("ends", ["the client leaves", "the server stops", "it takes too long"])
-def test_a_call_whose_connection_ends_is_counted_once_as_unknown(ends: str) -> None:
-    """The metrics count it at once, and not again when the outcome arrives."""
+@pytest.mark.parametrize("ending", ["the client leaves", "the server stops", "it takes too long"])
+def test_a_call_whose_connection_ends_is_counted_once_as_unknown(ending: str) -> None:
     service = ManualServer()
     connection, _ = service.connect()
     connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET"))
 
-    match ends:
+    match ending:
         case "the server stops":
             service.port.close()
         case "it takes too long":
             service.clock.advance(client_connection.ANSWER_SECONDS_MAX)
-    unknown = [kind for _, kind, _ in service.served]
+    counted_before = [kind for _, kind, _ in service.served]
     connection.connectionLost()
     service.answer(CHOSEN_VALUE)
 
-    returned = [kind for _, kind, _ in service.served]
-    assert returned == [Unknown]
-    assert unknown == (returned if ends != "the client leaves" else [])
+    counted_after = [kind for _, kind, _ in service.served]
+    assert counted_after == [Unknown]
+    assert counted_before == (counted_after if ending != "the client leaves" else [])
 
 
 def test_status_and_history_are_answered_locally(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A damaged history gives an error."""
 
     def fail(_count: int) -> None:
         raise StorageError("the history is damaged")
@@ -388,7 +392,6 @@ def test_status_and_history_are_answered_locally(monkeypatch: pytest.MonkeyPatch
 def test_members_are_listed_locally_and_changed_through_the_chain(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Only CHECK asks the other servers; a change is an ordinary request."""
     service = ManualServer()
     monkeypatch.setattr(service.server, "members", lambda *, probes_peers: f"[{probes_peers}]")
     connection, transport = service.connect()
@@ -402,15 +405,16 @@ def test_members_are_listed_locally_and_changed_through_the_chain(
 
 
 def test_recover_requires_the_name_of_the_current_chain() -> None:
-    """The reply is the new chain's name, or a refusal with the reason."""
     cluster = Cluster()
-    client, old = cluster.connect(), cluster.server.replica.chain_id
+    client = cluster.connect()
+    old = cluster.server.replica.chain_id
     cluster.stop("BC")
 
     refusal = client.ask("MULTIPAXOS", "RECOVER", "other")
     assert refusal == f"-REFUSED server A keeps chain {old}, not other"
     assert client.ask("MULTIPAXOS", "RECOVER", old, "CODES").startswith("-REFUSED:BUSY ")
-    client.ask("MULTIPAXOS", "CODES")  # As clients up to release 0.8 do, which read the words.
+    # Clients up to release 0.8 enable error codes, but still match this refusal by its text.
+    client.ask("MULTIPAXOS", "CODES")
     refusal = client.ask("MULTIPAXOS", "RECOVER", old)
     assert refusal.startswith("-REFUSED it asks the other members first")
     while (reply := client.ask("MULTIPAXOS", "RECOVER", old)).startswith("-REFUSED"):
@@ -420,7 +424,6 @@ def test_recover_requires_the_name_of_the_current_chain() -> None:
 
 
 def test_quit_ends_the_connection() -> None:
-    """QUIT is answered, and nothing after it is served."""
     service = ManualServer()
     connection, transport = service.connect()
 
@@ -431,7 +434,6 @@ def test_quit_ends_the_connection() -> None:
 
 
 def test_a_protocol_error_is_reported_and_closes_the_connection() -> None:
-    """Requests before the error are served; those after it are not read."""
     service = ManualServer()
     connection, transport = service.connect()
 
@@ -455,7 +457,6 @@ def test_a_protocol_error_is_reported_and_closes_the_connection() -> None:
 def test_an_oversized_request_is_refused_without_closing_the_connection(
     arguments: list[str], excess: str
 ) -> None:
-    """A client whose value is too large is told so, and can go on with a smaller one."""
     service = ManualServer(value_bytes_max=2 * 2**20)
     connection, transport = service.connect()
 
@@ -470,7 +471,6 @@ def test_an_oversized_request_is_refused_without_closing_the_connection(
 
 
 def test_a_connection_beyond_the_limit_is_refused_with_an_error() -> None:
-    """Beyond the limit a client is turned away; when another leaves there is room again."""
     service = ManualServer(connections_max=1)
     first, _ = service.connect()
     rejected = service.port.buildProtocol(None)
@@ -485,9 +485,9 @@ def test_a_connection_beyond_the_limit_is_refused_with_an_error() -> None:
 
 
 def test_an_idle_client_stays_connected_unless_it_has_unread_replies() -> None:
-    """As in Redis, for however long. One that does not read its replies may not."""
     service = ManualServer()
-    (_, idle), (connection, not_reading) = service.connect(), service.connect()
+    _, idle = service.connect()
+    connection, not_reading = service.connect()
     connection.pauseProducing()
 
     service.clock.pump([client_connection.IDLE_SECONDS_MAX] * 3)
@@ -496,7 +496,6 @@ def test_an_idle_client_stays_connected_unless_it_has_unread_replies() -> None:
 
 
 def test_an_unfinished_request_times_out() -> None:
-    """A client that is waiting for an answer gets more time."""
     service = ManualServer()
     idle_connection, idle = service.connect()
     idle_connection.dataReceived(b"*1\r\n")
@@ -506,7 +505,7 @@ def test_an_unfinished_request_times_out() -> None:
     service.clock.advance(client_connection.IDLE_SECONDS_MAX)
     assert idle.closed == "at once"
     assert waiting.closed is None
-    # What it sends meanwhile makes nobody's answer come sooner.
+    # Further input does not extend the deadline for the answer.
     waiting_connection.dataReceived(request("PING"))
     left_seconds = client_connection.ANSWER_SECONDS_MAX - client_connection.IDLE_SECONDS_MAX
     service.clock.advance(left_seconds - 1)
@@ -516,7 +515,6 @@ def test_an_unfinished_request_times_out() -> None:
 
 
 def test_the_idle_timeout_restarts_after_an_answer() -> None:
-    """The answer timeout likewise restarts with each request."""
     service = ManualServer()
     connection, transport = service.connect()
 
@@ -534,7 +532,7 @@ def test_the_idle_timeout_restarts_after_an_answer() -> None:
 
 
 def test_client_that_does_not_read_is_not_served() -> None:
-    """It is still read: redis-py sends a whole pipeline before it reads the first reply."""
+    """Reading must continue: redis-py sends a whole pipeline before it reads the first reply."""
     service = ManualServer()
     connection, transport = service.connect()
 
@@ -547,7 +545,6 @@ def test_client_that_does_not_read_is_not_served() -> None:
 
 
 def test_client_that_only_sends_is_evicted() -> None:
-    """Its requests count towards the memory of all clients."""
     service = ManualServer()
     connection, transport = service.connect()
     connection.port.memory_budget.bytes_max = 100_000
@@ -574,7 +571,6 @@ def test_reading_pauses_when_too_much_input_is_buffered() -> None:
 
 
 def test_any_request_resets_the_idle_timeout() -> None:
-    """A client that asks now and then stays; one that stalls in a request does not."""
     service = ManualServer()
     connection, transport = service.connect()
 
@@ -582,7 +578,7 @@ def test_any_request_resets_the_idle_timeout() -> None:
         service.clock.advance(client_connection.IDLE_SECONDS_MAX - 1)
         connection.dataReceived(request("PING"))
     assert transport.is_open()
-    # Only a request's first bytes count, or it could hold its place for ever.
+    # Only a request's first bytes reset the timeout, or a slow sender could stay forever.
     for part in (b"*1\r\n", b"$4\r\n"):
         service.clock.advance(client_connection.IDLE_SECONDS_MAX - 1)
         connection.dataReceived(part)
@@ -595,9 +591,9 @@ def test_any_request_resets_the_idle_timeout() -> None:
 
 
 def test_a_graceful_close_answers_pending_requests() -> None:
-    """Then it closes; idle connections close at once."""
     service = ManualServer()
-    (requester, waiting), (_, idle) = service.connect(), service.connect()
+    requester, waiting = service.connect()
+    _, idle = service.connect()
     requester.dataReceived(request("SET", "x") + request("PING"))
 
     service.port.close_gracefully()
@@ -610,7 +606,6 @@ def test_a_graceful_close_answers_pending_requests() -> None:
 
 
 def test_closing_the_port_closes_all_connections() -> None:
-    """A waiting client does not learn its outcome."""
     service = ManualServer()
     _, first = service.connect()
     _, second = service.connect()
@@ -620,11 +615,10 @@ def test_closing_the_port_closes_all_connections() -> None:
     assert (first.closed, second.closed) == ("at once", "at once")
 
 
-# -- as Redis --------------------------------------------------------------------------------------
+# -- Redis compatibility ---------------------------------------------------------------------------
 
 
 def test_a_client_is_served_only_after_authentication() -> None:
-    """Nothing reaches the protocol before that, even from the same packet."""
     service = ManualServer(password="sesame")
     connection, transport = service.connect()
 
@@ -654,7 +648,6 @@ def test_a_large_request_before_authentication_is_not_read() -> None:
 
 
 def test_the_password_is_not_recorded() -> None:
-    """Requests are recorded, but authentication is not."""
     service = ManualServer(password="sesame")
     connection, _ = service.connect()
 
@@ -667,7 +660,6 @@ def test_the_password_is_not_recorded() -> None:
 
 
 def test_a_connection_may_change_its_protocol() -> None:
-    """HELLO is answered in the protocol that it asks for, and all that follows."""
     service = ManualServer()
     connection, transport = service.connect()
 
@@ -682,7 +674,6 @@ def test_a_connection_may_change_its_protocol() -> None:
 
 
 def test_connections_have_ids_and_addresses() -> None:
-    """A client can say which connection it is."""
     service = ManualServer()
     service.connect()
     connection, transport = service.connect()
@@ -693,7 +684,7 @@ def test_connections_have_ids_and_addresses() -> None:
 
 
 def test_client_list_shows_each_clients_last_command_and_idle_time() -> None:
-    """Also after a long rest. A name that is no command cannot forge a field."""
+    """An unknown command name must not be able to forge a field."""
     service = ManualServer()
     (idle, _), (malformed, _), (requester, transport) = (service.connect() for _ in range(3))
     service.clock.advance(5)
@@ -709,7 +700,6 @@ def test_client_list_shows_each_clients_last_command_and_idle_time() -> None:
 
 
 def test_role_and_info_come_from_the_server(monkeypatch: pytest.MonkeyPatch) -> None:
-    """ROLE names the master; INFO counts the clients and what they asked."""
     service = ManualServer(connections_max=2)
     role = Role(link=6, master=Address(host="127.0.0.1", port=7002), master_has_lease=True)
     monkeypatch.setattr(service.server, "role", lambda: role)
@@ -735,7 +725,6 @@ def test_role_and_info_come_from_the_server(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_inline_commands_are_served() -> None:
-    """A person with a plain terminal is a client, too."""
     service = ManualServer()
     connection, transport = service.connect()
 
@@ -746,7 +735,6 @@ def test_inline_commands_are_served() -> None:
 
 
 def test_stale_reads_are_answered_locally() -> None:
-    """The reply has this server's value and its link."""
     cluster = Cluster()
     client = cluster.connect()
     client.ask("SET", "v")
@@ -759,7 +747,6 @@ def test_stale_reads_are_answered_locally() -> None:
 
 
 def test_a_backup_is_a_snapshot_at_one_link() -> None:
-    """It includes everything acknowledged before it, and nothing decided later."""
     service = ManualServer()
     replica = ManualReplica(
         state=stored_state(snapshot=Snapshot(value=Map({"a": "1"}))), machine=Dictionary()
@@ -785,7 +772,6 @@ def test_a_backup_is_a_snapshot_at_one_link() -> None:
 
 
 def test_a_stale_backup_needs_no_majority_and_is_marked() -> None:
-    """A server without a state has nothing to copy."""
     service = ManualServer()
     connection, transport = service.connect()
 
@@ -800,7 +786,7 @@ def test_a_stale_backup_needs_no_majority_and_is_marked() -> None:
 
 
 def test_open_backups_are_limited_and_abandoned_ones_are_released() -> None:
-    """Each holds a state in memory."""
+    """Each open backup keeps a snapshot in memory."""
     service = ManualServer()
     service.server.replica = ManualReplica().replica
     connections = [service.connect() for _ in range(BACKUPS_MAX + 1)]
@@ -824,7 +810,6 @@ def test_open_backups_are_limited_and_abandoned_ones_are_released() -> None:
 
 
 def write_to(key: str) -> Update:
-    """Make an update that sets *key*."""
     return Update(request_id=RequestID(f"c-{key}", 1), command=("SET", key, "1"), since=1)
 
 
@@ -832,14 +817,13 @@ def write_to(key: str) -> Update:
 
 
 @pytest.mark.parametrize("items", [("text",), ("é", 7, None), (("a", "b"),)], ids=str)
-@pytest.mark.parametrize("is_named", [False, True])
-def test_long_list_is_encoded_in_chunks(items: tuple[Result, ...], *, is_named: bool) -> None:
-    """Others are served in between; the reply is what it would be in one go."""
+@pytest.mark.parametrize("has_request_id", [False, True])
+def test_long_list_is_encoded_in_chunks(items: tuple[Result, ...], *, has_request_id: bool) -> None:
     service = ManualServer()
     connection, transport = service.connect()
     result = items * resp.CHUNK_ITEMS_MAX * 2
-    command = ("MULTIPAXOS", "PROPOSE", "client", "1", "0", "GET") if is_named else ("GET",)
-    expected = resp.link_and_result(5, result) if is_named else resp.Encoding().result(result)
+    command = ("MULTIPAXOS", "PROPOSE", "client", "1", "0", "GET") if has_request_id else ("GET",)
+    expected = resp.link_and_result(5, result) if has_request_id else resp.Encoding().result(result)
 
     connection.dataReceived(request(*command) + request("PING"))
     service.answer(Chosen(link=5, result=result))
@@ -848,7 +832,6 @@ def test_long_list_is_encoded_in_chunks(items: tuple[Result, ...], *, is_named: 
 
 
 def test_list_is_not_encoded_for_a_client_that_is_gone() -> None:
-    """It may have given up because the list is so long."""
     service = ManualServer()
     connection, transport = service.connect()
     connection.dataReceived(request("GET"))
@@ -866,7 +849,6 @@ def test_list_is_not_encoded_for_a_client_that_is_gone() -> None:
 
 
 def test_watchers_are_notified_later_and_get_batched_changes() -> None:
-    """Thousands may watch one key; one that is behind gets several changes at once."""
     service = ManualServer()
     watchers = [service.connect() for _ in range(6)]
     for connection, transport in watchers:
@@ -888,7 +870,7 @@ def test_watchers_are_notified_later_and_get_batched_changes() -> None:
 
 
 def test_an_out_of_memory_error_reaches_a_proxy_without_its_code() -> None:
-    """Proxies up to release 0.8 cannot decode it. A pipeline is divided with or without it."""
+    """Proxies up to release 0.8 cannot decode the code, so splitting must work without it."""
     answer = Answer.from_outcome(1, STATE_EXCEEDS_MEMORY)
 
     assert answer.code is None

@@ -1,4 +1,9 @@
-"""The real clock: never early by its own time, whatever the reactor believes."""
+"""
+Timers on the boot-time clock, which is monotonic and keeps counting during a system suspend.
+
+Leases depend on these timers, so they must never fire early, even if the wall clock of Twisted's
+reactor jumps.
+"""
 
 import subprocess
 import sys
@@ -13,7 +18,7 @@ from multipaxos.system.clock import boot_seconds, choose_clock
 
 
 class TwoClocks:
-    """A reactor whose time and the machine's time are set apart by hand."""
+    """A BootTimeClock whose reactor time and boot time the test advances independently."""
 
     def __init__(self) -> None:
         self.reactor = Clock()
@@ -22,25 +27,22 @@ class TwoClocks:
         self.fired: list[float] = []
 
     def fire(self, _key: str) -> None:
-        """Note when an action runs."""
         self.fired.append(self.clock.seconds())
 
     def advance(self, *, reactor: float, boot: float) -> None:
-        """Let both times pass."""
         self.boot_seconds += boot
         self.reactor.advance(reactor)
 
 
 def test_boot_time_passes_and_is_not_the_wall_clock() -> None:
-    """It never goes back, and has nothing to do with the date."""
-    first, second = boot_seconds(), boot_seconds()
+    first = boot_seconds()
+    second = boot_seconds()
 
     assert first <= second
     assert abs(second - time.time()) > 1e6
 
 
 def test_boot_time_counts_suspension_where_the_system_can() -> None:
-    """On Linux the source is CLOCK_BOOTTIME, which is never behind the monotonic clock."""
     if not hasattr(time, "CLOCK_BOOTTIME"):
         pytest.skip("this system has no clock that counts suspension")
 
@@ -60,7 +62,6 @@ def test_the_lease_clock_counts_suspended_time(
 
 
 def test_an_action_runs_once_when_it_is_due() -> None:
-    """Neither before nor twice."""
     clocks = TwoClocks()
     clocks.clock.call_at(1002.0, clocks.fire, "lease")
 
@@ -74,7 +75,6 @@ def test_an_action_runs_once_when_it_is_due() -> None:
 
 
 def test_a_reactor_that_wakes_too_early_does_not_shorten_a_lease() -> None:
-    """The wall clock may jump ahead by an hour: the action waits for the machine's own time."""
     clocks = TwoClocks()
     clocks.clock.call_at(1002.0, clocks.fire, "lease")
 
@@ -86,7 +86,6 @@ def test_a_reactor_that_wakes_too_early_does_not_shorten_a_lease() -> None:
 
 
 def test_after_a_suspension_the_action_runs_at_once() -> None:
-    """No more delay is added after the machine slept through the deadline."""
     clocks = TwoClocks()
     clocks.clock.call_at(1002.0, clocks.fire, "lease")
 
@@ -97,7 +96,6 @@ def test_after_a_suspension_the_action_runs_at_once() -> None:
 
 @pytest.mark.parametrize("delay_seconds", [0.0, -1.0])
 def test_an_action_that_is_due_runs_in_the_next_loop_iteration(delay_seconds: float) -> None:
-    """Never inside the call itself, and never refused."""
     clocks = TwoClocks()
     clocks.clock.call_at(1000.0 + delay_seconds, clocks.fire, "lease")
     assert clocks.fired == []
@@ -108,7 +106,6 @@ def test_an_action_that_is_due_runs_in_the_next_loop_iteration(delay_seconds: fl
 
 
 def test_a_cancelled_action_never_runs() -> None:
-    """Also not after the reactor woke us too early; and cancelling again does nothing."""
     clocks = TwoClocks()
     clocks.clock.call_at(1002.0, clocks.fire, "lease")
     clocks.advance(reactor=2.0, boot=1.0)
@@ -133,7 +130,6 @@ def test_cancelling_a_finished_action_does_nothing() -> None:
 
 
 def test_an_action_may_cancel_itself_and_set_another() -> None:
-    """As a timer does that starts anew when it fires."""
     clocks = TwoClocks()
 
     def restart_timer(_key: str) -> None:
@@ -149,7 +145,7 @@ def test_an_action_may_cancel_itself_and_set_another() -> None:
 
 
 def test_a_call_replaces_the_earlier_one_for_its_key() -> None:
-    """Even one that is due in the same turn: a timer that was restarted must not fire early."""
+    """A restarted timer must not fire early, even if it was due in the same loop iteration."""
     clocks = TwoClocks()
     clocks.clock.call_at(1002.0, clocks.fire, "lease")
     clocks.clock.call_at(
@@ -194,9 +190,9 @@ def test_the_clock_cannot_be_switched_after_a_call_is_scheduled() -> None:
 
 
 def test_the_reactor_of_an_embedding_program_keeps_its_clock() -> None:
-    """An embedded server uses its own clock."""
     reactor = SelectReactor()
-    original_seconds, call = reactor.seconds, reactor.callLater(1, print)
+    original_seconds = reactor.seconds
+    call = reactor.callLater(1, print)
 
     BootTimeClock(reactor)
 
@@ -205,7 +201,6 @@ def test_the_reactor_of_an_embedding_program_keeps_its_clock() -> None:
 
 
 def test_a_system_without_boot_time_uses_the_monotonic_clock() -> None:
-    """As macOS and the BSDs do."""
     code = (
         "import time\n"
         "if hasattr(time, 'CLOCK_BOOTTIME'): del time.CLOCK_BOOTTIME\n"

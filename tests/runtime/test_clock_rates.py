@@ -1,4 +1,9 @@
-"""How a server finds out that clocks do not run equally fast."""
+"""
+Detection of clock drift between servers, which would make leases unsafe.
+
+``ask_around`` probes all peers. Each replies with IAmAt, a position report that includes a clock
+reading. MonitoredServer is a server with health checks, in virtual time.
+"""
 
 import pytest
 from tests.runtime.monitored_server import MonitoredServer
@@ -13,11 +18,9 @@ class ClockObserver:
     """An observer that lets server A compare its clock with those of the others."""
 
     def __init__(self) -> None:
-        """Begin without a clock."""
         self.rates: ClockRates | None = None
 
     def delivered(self, envelope: Envelope) -> None:
-        """Take what A is told."""
         message = envelope.message
         if self.rates is not None and envelope.receiver == "A" and isinstance(message, IAmAt):
             assert message.clock is not None
@@ -25,7 +28,7 @@ class ClockObserver:
 
 
 def test_servers_find_out_which_clock_runs_too_fast() -> None:
-    """From the messages that they send each other, though some are lost, late or told twice."""
+    """The cluster starts bootstrapped, on a network that loses, delays and duplicates messages."""
     observer = ClockObserver()
     cluster = SimulatedCluster(
         "ABC", founded=True, rates={"A": 0.995, "B": 1.03}, weather=ROUGH, observers=[observer]

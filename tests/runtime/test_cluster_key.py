@@ -1,4 +1,9 @@
-"""The file with a cluster's keys: as people copy and save it, and what is wrong with others."""
+"""
+Parsing the file of shared keys that encrypt the messages between servers.
+
+The newest key is last. A first line of ``unsealed``, which is read as None, also allows unencrypted
+messages.
+"""
 
 import codecs
 from pathlib import Path
@@ -8,11 +13,11 @@ import pytest
 from multipaxos.configuration.cluster_key import ClusterKey, format_key_file, make_key, read_keys
 from multipaxos.configuration.config import ConfigError
 
-OLD_KEY, NEW_KEY = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
+OLD_KEY = ClusterKey(b"o" * 32)
+NEW_KEY = ClusterKey(b"n" * 32)
 
 
 def write_key_file(directory: Path, content: bytes, mode: int = 0o600) -> Path:
-    """Save a file of keys."""
     path = directory / "cluster.key"
     path.write_bytes(content)
     path.chmod(mode)
@@ -23,7 +28,6 @@ def write_key_file(directory: Path, content: bytes, mode: int = 0o600) -> Path:
     "keys", [(NEW_KEY,), (OLD_KEY, NEW_KEY), (None, NEW_KEY), (None, OLD_KEY, NEW_KEY)]
 )
 def test_keys_survive_the_round_trip(tmp_path: Path, keys: tuple[ClusterKey | None, ...]) -> None:
-    """The newest key is last."""
     assert read_keys(write_key_file(tmp_path, format_key_file(keys).encode())) == keys
 
 
@@ -43,12 +47,11 @@ def test_keys_survive_the_round_trip(tmp_path: Path, keys: tuple[ClusterKey | No
 def test_a_key_file_is_read_in_any_common_text_format(
     tmp_path: Path, content: bytes, mode: int
 ) -> None:
-    """Line endings, byte order marks, encodings and comments may vary."""
     assert read_keys(write_key_file(tmp_path, content, mode)) == (NEW_KEY,)
 
 
 @pytest.mark.parametrize(
-    "content, sentence",
+    "content, expected_error",
     [
         (b"", "holds no key: make one with 'multipaxos keygen'"),
         (b"unsealed\n", "holds no key"),
@@ -63,12 +66,11 @@ def test_a_key_file_is_read_in_any_common_text_format(
     ],
 )
 def test_an_invalid_key_file_gets_a_clear_error(
-    tmp_path: Path, content: bytes, sentence: str
+    tmp_path: Path, content: bytes, expected_error: str
 ) -> None:
-    """It names the file and reveals none of its content."""
     path = write_key_file(tmp_path, content)
 
-    with pytest.raises(ConfigError, match=sentence) as caught:
+    with pytest.raises(ConfigError, match=expected_error) as caught:
         read_keys(path)
 
     assert str(caught.value).startswith("cluster_key_file: ")
@@ -76,7 +78,6 @@ def test_an_invalid_key_file_gets_a_clear_error(
 
 
 def test_a_key_that_everybody_can_read_is_refused(tmp_path: Path) -> None:
-    """So is one that is not there."""
     with pytest.raises(ConfigError, match=r"every user of this machine can access .*chmod o= "):
         read_keys(write_key_file(tmp_path, format_key_file([NEW_KEY]).encode(), 0o644))
     with pytest.raises(ConfigError, match=r"cluster_key_file: cannot read .*: No such file"):
@@ -84,8 +85,8 @@ def test_a_key_that_everybody_can_read_is_refused(tmp_path: Path) -> None:
 
 
 def test_keys_are_secret_and_differ() -> None:
-    """Where a key is printed by mistake, only its name is seen."""
-    first, second = make_key(), make_key()
+    first = make_key()
+    second = make_key()
 
     assert first != second
     assert first.fingerprint != second.fingerprint

@@ -1,4 +1,8 @@
-"""A server takes up changes of the cluster's keys while it runs."""
+"""
+A running server reloads the shared keys that encrypt the messages between servers.
+
+A key of None (the line ``unsealed`` in the key file) allows unencrypted messages.
+"""
 
 from pathlib import Path
 
@@ -10,7 +14,8 @@ from multipaxos.configuration.config import ConfigError, load_config
 from multipaxos.runtime.node.cluster_key_reloader import ClusterKeyReloader
 from multipaxos.runtime.peers.encryption import PeerEncryption
 
-OLD_KEY, NEW_KEY = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
+OLD_KEY = ClusterKey(b"o" * 32)
+NEW_KEY = ClusterKey(b"n" * 32)
 CONFIG_WITHOUT_KEY = """
 cluster = "main"
 [servers.A]
@@ -21,10 +26,9 @@ CONFIG_WITH_KEY = f'cluster_key_file = "cluster.key"{CONFIG_WITHOUT_KEY}'
 
 
 class ReloaderHarness:
-    """A server's keys, in *directory*, and what it says of them."""
+    """A running reloader with its files in *directory*, and the messages that it has logged."""
 
     def __init__(self, directory: Path, config: str, keys: ClusterKeys = ()) -> None:
-        """Start the server with a configuration, and with a file of *keys* if there are any."""
         self.config = directory / "cluster.toml"
         self.config.write_text(config)
         self.file = directory / "cluster.key"
@@ -39,19 +43,17 @@ class ReloaderHarness:
         self.reloader.start()
 
     def write_key_file(self, text: str) -> None:
-        """Write the file of keys."""
         self.file.write_text(text)
         self.file.chmod(0o600)
 
     def poll(self, times: int = 1) -> ClusterKeys:
-        """Let the server look for changes; return the keys that it has then."""
+        """Advance the clock by *times* poll intervals, and return the keys in use."""
         for _ in range(times):
             self.clock.advance(ClusterKeyReloader.poll_seconds)
         return self.encryption.keys
 
 
 def test_a_changed_key_file_is_reloaded(tmp_path: Path) -> None:
-    """Within a second. An unchanged file logs nothing."""
     server = ReloaderHarness(tmp_path, CONFIG_WITH_KEY, (OLD_KEY,))
     assert server.poll() == (OLD_KEY,)
     assert server.logged == []
@@ -66,7 +68,7 @@ def test_a_changed_key_file_is_reloaded(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("content", ["", "unsealed", format_key_file((NEW_KEY,))[:-30]])
 def test_a_file_that_cannot_be_used_changes_nothing(tmp_path: Path, content: str) -> None:
-    """It is reported once, and not while the file is still being copied."""
+    """The first failed poll logs nothing, because the file may still be being copied."""
     server = ReloaderHarness(tmp_path, CONFIG_WITH_KEY, (OLD_KEY,))
 
     server.write_key_file(content)
@@ -100,7 +102,6 @@ def test_a_running_server_gets_its_first_key(tmp_path: Path) -> None:
 
 
 def test_other_configuration_changes_wait_for_a_restart(tmp_path: Path) -> None:
-    """A key stays in use when its setting is removed; an invalid file is reported."""
     server = ReloaderHarness(tmp_path, CONFIG_WITH_KEY, (NEW_KEY,))
     server.config.write_text(CONFIG_WITHOUT_KEY)
     assert server.poll(3) == (NEW_KEY,)
@@ -113,13 +114,12 @@ def test_other_configuration_changes_wait_for_a_restart(tmp_path: Path) -> None:
 
 
 def test_a_server_does_not_start_without_its_key_file(tmp_path: Path) -> None:
-    """It would send unencrypted messages, or be ignored."""
+    """Without the key, the server would send unencrypted messages, or be ignored by its peers."""
     with pytest.raises(ConfigError, match="cluster_key_file: cannot read"):
         ReloaderHarness(tmp_path, CONFIG_WITH_KEY)
 
 
 def test_a_stopped_reloader_leaves_no_timer(tmp_path: Path) -> None:
-    """Nothing is left on the reactor."""
     server = ReloaderHarness(tmp_path, CONFIG_WITH_KEY, (OLD_KEY,))
 
     server.reloader.stop()

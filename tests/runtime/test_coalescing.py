@@ -1,4 +1,9 @@
-"""Coalesced requests: what clients ask in one turn goes through the chain as one."""
+"""
+Coalescing: commands that clients send in one event loop iteration are proposed as one request.
+
+That request is a PIPELINE command (READS if all are reads), in which each command is preceded by
+its length. The back end is the part of the server that submits requests for consensus.
+"""
 
 from types import SimpleNamespace
 from typing import Any
@@ -15,14 +20,14 @@ TWO_COMMANDS: dict[int, Command] = {1: ("SET", "a", "1"), 2: ("INCR", "b")}
 
 
 class CoalescerHarness:
-    """A coalescer, and a back end that keeps what it gets."""
+    """A coalescer with a fake back end that records its requests. Callers are numbered from 1."""
 
     def __init__(self, *commands: Command) -> None:
-        """Submit *commands*, whose callers are their places."""
         self.pending: dict[RequestID, tuple[Command, Any]] = {}
         self.withdrawn: list[RequestID] = []
         self.outcomes: list[tuple[dict[int, Command], Outcome]] = []
-        self.clock, self.pending_max = Clock(), 99
+        self.clock = Clock()
+        self.pending_max = 99
         requests: Any = SimpleNamespace(
             submit=lambda request_id, command, on_outcome, **_: self.pending.update(
                 {request_id: (command, on_outcome)}
@@ -41,30 +46,27 @@ class CoalescerHarness:
         self.submit(*commands)
 
     def submit(self, *commands: Command) -> None:
-        """Submit more *commands*."""
         self.coalescer.add(dict(enumerate(commands, 1)))
         self.coalescer.flush()
 
     def requests(self) -> list[Command]:
-        """Return the requests that have no answer."""
         return [command for command, _ in self.pending.values()]
 
     def answer(self, outcome: Outcome) -> RequestID:
-        """Answer the oldest request, and return its id."""
         request_id = next(iter(self.pending))
-        self.pending.pop(request_id)[1](outcome)
+        _, on_outcome = self.pending.pop(request_id)
+        on_outcome(outcome)
         self.clock.advance(0)
         return request_id
 
 
 def coalesce(*commands: Command) -> list[Command]:
-    """Return the requests that *commands* are joined into."""
     return CoalescerHarness(*commands).requests()
 
 
 def test_coalesced_clients_share_a_request_id_and_its_outcome() -> None:
-    """The id is used again, with the next number, once its request has an outcome."""
-    harness, outcome = CoalescerHarness(*TWO_COMMANDS.values()), Chosen(link=5, result=(True, 8))
+    harness = CoalescerHarness(*TWO_COMMANDS.values())
+    outcome = Chosen(link=5, result=(True, 8))
     assert harness.requests() == [("PIPELINE", "3", "SET", "a", "1", "2", "INCR", "b")]
 
     request_id = harness.answer(outcome)
@@ -75,7 +77,6 @@ def test_coalesced_clients_share_a_request_id_and_its_outcome() -> None:
 
 
 def test_the_commands_of_a_rejected_request_are_retried_separately() -> None:
-    """No client hears of that."""
     harness = CoalescerHarness(*TWO_COMMANDS.values())
 
     harness.answer(Refused(reason="too costly"))
@@ -84,7 +85,6 @@ def test_the_commands_of_a_rejected_request_are_retried_separately() -> None:
 
 
 def test_each_client_gets_its_own_result() -> None:
-    """If the results were too long to remember, each is told that."""
     assert split_results(Chosen(link=5, result=(True, 8)), 2) == (True, 8)
     assert split_results(Chosen(link=5, result=("a",)), 1) == (("a",),)
     assert split_results(Chosen(link=5, result="too long"), 2) == ("too long", "too long")
@@ -98,7 +98,6 @@ def test_reads_and_writes_are_coalesced_separately() -> None:
 
 
 def test_coalesced_requests_have_a_size_limit() -> None:
-    """A long value goes alone."""
     writes = coalesce(
         ("SET", "a", "x" * PIPELINE_CHARACTERS_MAX), ("SET", "b", "1"), ("SET", "c", "2")
     )
@@ -109,18 +108,16 @@ def test_coalesced_requests_have_a_size_limit() -> None:
 
 
 def test_a_coalesced_request_is_withdrawn_when_all_callers_give_up() -> None:
-    """While one of them still waits, it goes on."""
     harness = CoalescerHarness(*TWO_COMMANDS.values())
 
-    assert (harness.coalescer.remove_caller(1), harness.withdrawn) == (TWO_COMMANDS[1], [])
-    assert (harness.coalescer.remove_caller(2), harness.withdrawn) == (
-        TWO_COMMANDS[2],
-        [*harness.pending],
-    )
+    assert harness.coalescer.remove_caller(1) == TWO_COMMANDS[1]
+    assert harness.withdrawn == []
+    assert harness.coalescer.remove_caller(2) == TWO_COMMANDS[2]
+    assert harness.withdrawn == [*harness.pending]
 
 
 def test_a_caller_that_has_given_up_gets_no_outcome() -> None:
-    """It may be waiting for its next command by then."""
+    """The caller may already be waiting for the outcome of its next command."""
     harness = CoalescerHarness(*TWO_COMMANDS.values())
     harness.coalescer.remove_caller(1)
 
@@ -130,7 +127,6 @@ def test_a_caller_that_has_given_up_gets_no_outcome() -> None:
 
 
 def test_commands_wait_while_the_back_end_is_not_ready() -> None:
-    """The oldest go first."""
     harness = CoalescerHarness()
     harness.pending_max = 1
     harness.submit(("LPOP", "a"), ("LPOP", "b"))

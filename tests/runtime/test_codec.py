@@ -1,4 +1,14 @@
-"""The wire format: exact in both directions, readable, and deaf to garbage."""
+"""
+The JSON encoding of peer messages and durable state: exact format, round trips and invalid input.
+
+Some names in the format: a Founding is a chain's first link, and lists the initial members
+(founders). A birth is a server's incarnation id, and ``asked_in`` echoes the birth of the probing
+server. WhereAreYou is a probe, and IAmAt is its reply. A bid identifies one attempt to become
+master. An update is a client request, and its ``since`` is the earliest link that could contain it.
+The charter holds the members and replicated settings.
+
+Tests marked ``uncounted`` run without coverage measurement.
+"""
 
 import json
 from collections.abc import Iterator
@@ -50,21 +60,20 @@ from multipaxos.chain.messages import (
 )
 from multipaxos.composition import MESSAGES
 from multipaxos.runtime import codec
-from multipaxos.runtime.codec import MalformedDatagramError
-from multipaxos.runtime.codec import conversions as parts
+from multipaxos.runtime.codec import MalformedDatagramError, conversions
 from multipaxos.runtime.codec.envelopes import Encoder, decode_envelope
 from multipaxos.speed.parts import FetchPart, SnapshotPart
 
 
 def set_update(value: str) -> Update:
-    """Return an update that sets *value*."""
     return Update(request_id=RequestID("c1", 7), command=("SET", value), since=3)
 
 
 HELLO_LINK = Updates(updates=(set_update("hello"),))
 FOUNDING = Founding(chain_id="9c61f0", machine_kind="register", founders=(("A", "4f1c"),))
 MASTER_LINK = NewMaster(uid="A", lease_seconds=2.0, bid="77aa")
-PROPOSAL_2A, PROPOSAL_3C = ProposalID(2, "A"), ProposalID(3, "C")
+PROPOSAL_2A = ProposalID(2, "A")
+PROPOSAL_3C = ProposalID(3, "C")
 ENVELOPE_JSON = '"cluster":"main","chain":"9c61f0","link":5,"from":"A","to":"B"'
 HELLO_JSON = (
     '{"kind":"updates","updates":[{"client":"c1","sequence":7,"since":3,"do":["SET","hello"]}]}'
@@ -76,7 +85,6 @@ MASTER_JSON = '{"kind":"master","uid":"A","lease":2.0,"bid":"77aa"}'
 
 
 def in_envelope(message: Any) -> Envelope:
-    """Return an envelope from A to B with *message*."""
     return Envelope(
         cluster="main", chain_id="9c61f0", instance=5, sender="A", receiver="B", message=message
     )
@@ -192,7 +200,6 @@ WIRE_EXAMPLES = [
 
 @pytest.mark.parametrize("message, type_, fields", WIRE_EXAMPLES)
 def test_every_message_has_the_documented_form(message: Any, type_: str, fields: str) -> None:
-    """One flat object: the type, the envelope, then the message's own fields."""
     tail = f",{fields}" if fields else ""
     text = f'{{"type":"{type_}",{ENVELOPE_JSON}{tail}}}'
 
@@ -203,7 +210,7 @@ def test_every_message_has_the_documented_form(message: Any, type_: str, fields:
 
 
 def test_every_type_of_message_is_tested() -> None:
-    """A strategy's own message needs no entry in either: it is generated from its fields."""
+    """Messages of protocol extensions need no example: their encoding follows from their fields."""
     tags = set(map(snake_name, MESSAGES.values()))
 
     assert {type_ for _, type_, _ in WIRE_EXAMPLES} >= set(map(snake_name, SHARED_MESSAGES))
@@ -214,7 +221,6 @@ def test_every_type_of_message_is_tested() -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("type_", generators.messages)
 def test_envelopes_survive_the_round_trip(type_: str) -> None:
-    """Nothing is lost, rounded or reordered on the way."""
 
     @settings(max_examples=40)
     @given(generators.envelopes(type_))
@@ -225,8 +231,9 @@ def test_envelopes_survive_the_round_trip(type_: str) -> None:
 
 
 def test_a_message_that_is_encoded_again_gets_its_new_envelope() -> None:
-    """The encoder keeps the last message, but not to whom it went."""
-    message, encoder = Sync(votes_from=0), Encoder()
+    """The encoder caches the last message, but must not cache its receiver."""
+    message = Sync(votes_from=0)
+    encoder = Encoder()
     sent = [
         Envelope(
             cluster="c",
@@ -245,7 +252,6 @@ def test_a_message_that_is_encoded_again_gets_its_new_envelope() -> None:
 @pytest.mark.uncounted
 @given(generators.links)
 def test_links_survive_the_round_trip(link: Link) -> None:
-    """The history keeps links exactly."""
     assert codec.decode_link(codec.encode_link(link)) == link
 
 
@@ -254,7 +260,6 @@ def test_links_survive_the_round_trip(link: Link) -> None:
 @settings(max_examples=50)
 @given(generators.durable_states)
 def test_durable_state_survives_the_round_trip(state: DurableState) -> None:
-    """A restarted server knows what it knew, the order of its sessions included."""
     whole = codec.decode_state(codec.encode_state(state))
     snapshot = codec.decode_snapshot(codec.encode_snapshot(state.snapshot))
     parts = codec.decode_votes(codec.encode_votes(state), snapshot)
@@ -268,7 +273,7 @@ def test_durable_state_survives_the_round_trip(state: DurableState) -> None:
 
 
 def decode_or_refuse(datagram: bytes) -> None:
-    """Decode; what decodes must encode to the same message; every error but one is a failure."""
+    """Check that *datagram* either survives a round trip or raises MalformedDatagramError."""
     try:
         envelope = codec.decode_envelope(datagram)
     except MalformedDatagramError as error:
@@ -278,7 +283,6 @@ def decode_or_refuse(datagram: bytes) -> None:
 
 
 def check_error_message(error: MalformedDatagramError) -> None:
-    """Check that the text of *error* can be printed anywhere, whatever the datagram was."""
     assert str(error).isprintable()
     assert str(error).isascii()
     assert 0 < len(str(error)) <= 200
@@ -286,7 +290,6 @@ def check_error_message(error: MalformedDatagramError) -> None:
 
 @given(st.binary(max_size=300))
 def test_random_bytes_raise_only_the_malformed_error(datagram: bytes) -> None:
-    """Nothing that arrives can stop a server."""
     decode_or_refuse(datagram)
 
 
@@ -301,15 +304,14 @@ json_values = st.recursive(
 @settings(max_examples=50)
 @given(json_values)
 def test_random_json_raises_only_the_malformed_error(value: Any) -> None:
-    """Being JSON is not enough."""
     decode_or_refuse(json.dumps(value).encode())
 
 
 def json_paths(value: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, ...]]:
-    """Yield the way to every part of a JSON document."""
     yield path
     if isinstance(value, dict | list):
-        for key, part in value.items() if isinstance(value, dict) else enumerate(value):
+        children = value.items() if isinstance(value, dict) else enumerate(value)
+        for key, part in children:
             yield from json_paths(part, (*path, key))
 
 
@@ -319,7 +321,6 @@ def json_paths(value: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, ..
 def test_a_datagram_with_a_replaced_field_raises_only_the_malformed_error(
     envelope: Envelope, value: Any, data: st.DataObject
 ) -> None:
-    """Every field is checked: no other type in its place comes through to the protocol."""
     document = json.loads(codec.encode_envelope(envelope))
     *parent_keys, last = data.draw(st.sampled_from(list(json_paths(document))[1:]))
     part = document
@@ -336,7 +337,6 @@ def test_a_datagram_with_a_replaced_field_raises_only_the_malformed_error(
 def test_a_datagram_with_changed_bytes_raises_only_the_malformed_error(
     envelope: Envelope, data: st.DataObject
 ) -> None:
-    """A flipped, lost or added byte gives another message or MalformedDatagramError."""
     datagram = bytearray(codec.encode_envelope(envelope))
     offset = data.draw(st.integers(0, len(datagram) - 1))
     length = data.draw(st.integers(0, 3))
@@ -352,19 +352,16 @@ VALID_FIELDS = json.loads(
 
 
 def with_fields(**fields: Any) -> bytes:
-    """Return a good datagram with some fields replaced."""
     return json.dumps(VALID_FIELDS | fields).encode()
 
 
 def answer_datagram(result: object) -> bytes:
-    """Return the answer to a read, with this *result*."""
     head = {name: VALID_FIELDS[name] for name in ("cluster", "chain", "link", "from", "to")}
     body = {"client": "c1", "sequence": 7, "at": 3, "result": result}
     return json.dumps({"type": "answered", **head, **body}).encode()
 
 
 def catch_up_datagram(value: object) -> bytes:
-    """Return a catch-up with this *value*."""
     head = {name: VALID_FIELDS[name] for name in ("cluster", "chain", "link", "from", "to")}
     founding = {"kind": "founding", "chain": "c", "machine": "register", "founders": []}
     snapshot = {"value": value, "sessions": [], "forgotten_before": 0, "master": None}
@@ -374,13 +371,12 @@ def catch_up_datagram(value: object) -> bytes:
 
 
 def with_update(**fields: Any) -> bytes:
-    """Return a good datagram with some fields of its update replaced."""
     update = {"client": "c1", "sequence": 7, "since": 3, "do": ["SET", "hello"]} | fields
     return with_fields(value={"kind": "updates", "updates": [update]})
 
 
 def with_raw_json(text: str, value: bytes) -> bytes:
-    """Return a good datagram with *value*, as it stands, in the place of the JSON *text*."""
+    """Return a valid datagram in which the raw bytes *value* replace *text*."""
     datagram = codec.encode_envelope(in_envelope(Accept(proposal_id=PROPOSAL_2A, value=HELLO_LINK)))
     assert text.encode() in datagram
     return datagram.replace(text.encode(), value)
@@ -479,7 +475,6 @@ GARBAGE = {
 
 @pytest.mark.parametrize("name", GARBAGE)
 def test_garbage_raises_the_malformed_error(name: str) -> None:
-    """Wrong types, ranges, characters, depth: one documented error, one short text."""
     with pytest.raises(MalformedDatagramError) as caught:
         codec.decode_envelope(GARBAGE[name])
 
@@ -498,7 +493,6 @@ def test_the_base_datagram_of_these_tests_is_valid() -> None:
 
 @pytest.mark.parametrize("value", ["", "\0\x1b[31m\n", "ÄÖ€😀\u2028", '"\\/', "\ufffe\U0010ffff"])
 def test_any_string_can_be_a_value(value: str) -> None:
-    """Empty, control characters, all of Unicode: what is set is what is read."""
     link = Updates(updates=(set_update(value),))
 
     assert codec.decode_link(codec.encode_link(link)) == link
@@ -509,7 +503,6 @@ def test_any_string_can_be_a_value(value: str) -> None:
     [{"command": ()}, {"command": ("SET", 7)}, {"command": ("SET", "\ud800")}, {"since": -1}],
 )
 def test_a_link_that_could_not_be_read_is_not_written(change: dict[str, Any]) -> None:
-    """Each of its updates is checked."""
     long = set_update("x" * 1000)
     link = Updates(updates=(long, set_update("y")))
     assert codec.decode_link(codec.encode_link(link)) == link
@@ -520,7 +513,6 @@ def test_a_link_that_could_not_be_read_is_not_written(change: dict[str, Any]) ->
 
 @pytest.mark.parametrize("value", ["\ud800", "a\udfffb", "\udc00\ud800"])
 def test_lone_surrogates_cannot_be_sent(value: str) -> None:
-    """UTF-8 cannot encode them, so measuring, sending and saving raise the same error."""
     update = set_update(value)
     state = DurableState(birth="b", snapshot=Snapshot(value=value))
 
@@ -551,7 +543,6 @@ def test_lone_surrogates_cannot_be_sent(value: str) -> None:
     ],
 )
 def test_an_invalid_envelope_is_not_encoded(envelope: Envelope) -> None:
-    """A server sends nothing that its peers would have to refuse."""
     with pytest.raises(MalformedDatagramError):
         codec.encode_envelope(envelope)
 
@@ -571,7 +562,7 @@ def test_an_invalid_envelope_is_not_encoded(envelope: Envelope) -> None:
     ],
 )
 def test_an_impossible_state_is_refused(old: bytes, new: bytes) -> None:
-    """Decoding refuses it, so this works even with assertions disabled."""
+    """The decoder must check this itself, because assertions may be disabled."""
     state = DurableState(
         birth="4f1c",
         acceptor=AcceptorState(
@@ -587,7 +578,7 @@ def test_an_impossible_state_is_refused(old: bytes, new: bytes) -> None:
 
 
 def test_a_probe_reply_from_an_older_release_has_no_protocol_version() -> None:
-    """It echoes the question's birth field, which this version's answers never do."""
+    """An older release echoes the probe's birth field, including our own version suffix."""
     probe = in_envelope(WhereAreYou(birth="4f1c", release=1))
     answer = in_envelope(
         IAmAt(
@@ -618,13 +609,12 @@ def test_a_probe_reply_from_an_older_release_has_no_protocol_version() -> None:
     ],
 )
 def test_names_are_validated_by_one_rule(is_valid: Any, good: Any, bad: Any) -> None:
-    """The same rule holds in the configuration, at the client's port and on the wire."""
     assert all(is_valid(name) for name in good)
     assert not any(is_valid(name) for name in bad)
 
 
 def test_a_link_is_encoded_once_until_a_large_one_displaces_it() -> None:
-    """It goes to each peer and to the disk. But texts of many megabytes must not pile up."""
+    """A link is sent to each peer and saved, but large encodings must not pile up in the cache."""
     short = Updates(updates=(set_update("x"),))
     text = codec.encode_link(short)
     assert codec.encode_link(short) is text
@@ -635,12 +625,12 @@ def test_a_link_is_encoded_once_until_a_large_one_displaces_it() -> None:
 
 
 def test_a_large_link_is_decoded_once() -> None:
-    """It may arrive from each peer."""
-    written = parts.encode_link(Updates(updates=(set_update("x" * 1_000_000),))).replace(
-        b"xx", b"yy"
-    )
+    """The same link may arrive from each peer."""
+    link = Updates(updates=(set_update("x" * 1_000_000),))
+    encoded = conversions.encode_link(link).replace(b"xx", b"yy")
 
-    first, second = (parts.link_from_raw(msgspec.Raw(written)) for _ in range(2))
+    first = conversions.link_from_raw(msgspec.Raw(encoded))
+    second = conversions.link_from_raw(msgspec.Raw(encoded))
 
     assert first is second
     assert first == Updates(updates=(set_update("y" * 1_000_000),))

@@ -1,4 +1,9 @@
-"""The configuration: what it holds, and a sentence that names the key for each mistake."""
+"""
+Loading and validating the cluster's TOML configuration; each error must name the invalid key.
+
+The built-in configuration is the default for a local cluster without a file. A uid is a server's
+name.
+"""
 
 from dataclasses import fields
 from pathlib import Path
@@ -14,14 +19,12 @@ CLUSTER_LINE = 'cluster = "main"\n'
 
 
 def write_config(directory: Path, text: str | bytes) -> Path:
-    """Write a configuration and return its path."""
     path = directory / "cluster.toml"
     path.write_bytes(text.encode() if isinstance(text, str) else text)
     return path
 
 
 def test_the_built_in_cluster_is_a_b_c_on_loopback() -> None:
-    """Three terminals, no file: servers at 7101 to 7103, clients at 7001 to 7003."""
     config = built_in_config()
 
     assert config.cluster == "main"
@@ -35,7 +38,6 @@ def test_the_built_in_cluster_is_a_b_c_on_loopback() -> None:
 
 
 def test_the_built_in_cluster_has_up_to_nine_servers() -> None:
-    """A to I."""
     assert list(built_in_config(9).servers) == list("ABCDEFGHI")
     assert list(built_in_config(1, peer_port=9000).servers) == ["A"]
     assert built_in_config(9, peer_port=9000).server("I").peer.port == 9008
@@ -43,13 +45,11 @@ def test_the_built_in_cluster_has_up_to_nine_servers() -> None:
 
 @pytest.mark.parametrize("servers", [-1, 0, 10])
 def test_the_built_in_cluster_has_one_to_nine_servers(servers: int) -> None:
-    """No cluster has none, and no more than nine are allowed."""
     with pytest.raises(ConfigError, match=f"1 to 9 servers, not {servers}"):
         built_in_config(servers)
 
 
 def test_the_built_in_settings_pass_the_checks_of_a_file(tmp_path: Path) -> None:
-    """A file that spells out the defaults gives the defaults."""
     lines = [f"{field.name} = {field.default}" for field in fields(Settings)]
     path = write_config(tmp_path, "\n".join([CLUSTER_LINE, SERVER_A, "[settings]", *lines]))
 
@@ -57,7 +57,6 @@ def test_the_built_in_settings_pass_the_checks_of_a_file(tmp_path: Path) -> None
 
 
 def test_a_file_with_every_option_is_loaded(tmp_path: Path) -> None:
-    """Names, several machines, IPv6, settings, history."""
     path = write_config(
         tmp_path,
         """
@@ -95,7 +94,6 @@ def test_a_file_with_every_option_is_loaded(tmp_path: Path) -> None:
 
 
 def test_the_error_for_an_unknown_server_lists_the_known_ones() -> None:
-    """The user mistyped the name of the server to start."""
     with pytest.raises(ConfigError, match=r"has no server 'X', only A, B, C"):
         built_in_config().membership("X")
 
@@ -274,7 +272,6 @@ INVALID_CONFIGS = {
 
 @pytest.mark.parametrize("name", INVALID_CONFIGS)
 def test_each_configuration_error_names_the_key(tmp_path: Path, name: str) -> None:
-    """The user sees which file, which key, and what to write instead."""
     text, message = INVALID_CONFIGS[name]
     path = write_config(tmp_path, text)
 
@@ -289,7 +286,6 @@ def test_each_configuration_error_names_the_key(tmp_path: Path, name: str) -> No
     "name", [field.name for field in fields(Settings) if "seconds" in field.name]
 )
 def test_every_duration_is_positive_and_finite(tmp_path: Path, name: str, number: str) -> None:
-    """Zero, negative, NaN, infinite and absurdly long times are refused, each by its name."""
     path = write_config(tmp_path, f"{CLUSTER_LINE}{SERVER_A}[settings]\n{name} = {number}\n")
 
     with pytest.raises(ConfigError, match=f"settings.{name} must be above 0 and at most 3600"):
@@ -307,14 +303,13 @@ def test_an_integer_of_a_thousand_digits_is_refused(tmp_path: Path) -> None:
 
 
 def test_the_clock_rate_error_may_be_zero(tmp_path: Path) -> None:
-    """A rate error of zero is a valid assumption in an experiment."""
     path = write_config(tmp_path, f"{CLUSTER_LINE}{SERVER_A}[settings]\nclock_rate_error = 0\n")
 
     assert load_config(path).settings.held_lease_seconds == Settings().lease_seconds
 
 
 @pytest.mark.parametrize(
-    "address, sentence",
+    "address, expected_error",
     [
         ("", '"host:port"'),
         ("localhost", '"host:port"'),
@@ -350,9 +345,8 @@ def test_the_clock_rate_error_may_be_zero(tmp_path: Path) -> None:
 )
 @pytest.mark.parametrize("key", ["peer", "client", "metrics"])
 def test_an_invalid_address_gets_a_clear_error(
-    tmp_path: Path, key: str, address: str, sentence: str
+    tmp_path: Path, key: str, address: str, expected_error: str
 ) -> None:
-    """Ports, hosts and addresses are checked when the file is read, not when a packet is lost."""
     addresses = {"peer": "h:1", "client": "h:2", key: address.replace("\n", "\\n")}
     lines = [f'{name} = "{value}"\n' for name, value in addresses.items()]
     path = write_config(tmp_path, f"{CLUSTER_LINE}[servers.A]\n{''.join(lines)}")
@@ -360,11 +354,10 @@ def test_an_invalid_address_gets_a_clear_error(
     with pytest.raises(ConfigError, match=rf"servers\.A\.{key} ") as caught:
         load_config(path)
 
-    assert sentence in str(caught.value)
+    assert expected_error in str(caught.value)
 
 
 def test_a_missing_file_gets_a_clear_error(tmp_path: Path) -> None:
-    """It includes the system's reason."""
     with pytest.raises(ConfigError, match=r"cannot read .*none\.toml: No such file"):
         load_config(tmp_path / "none.toml")
 
@@ -376,7 +369,6 @@ def test_a_directory_gets_a_clear_error(tmp_path: Path) -> None:
 
 
 def test_a_file_that_is_not_utf8_gets_a_clear_error(tmp_path: Path) -> None:
-    """TOML is UTF-8."""
     with pytest.raises(ConfigError, match="is not UTF-8"):
         load_config(write_config(tmp_path, b"cluster = '\xff'"))
 
@@ -385,7 +377,6 @@ def test_a_file_that_is_not_utf8_gets_a_clear_error(tmp_path: Path) -> None:
 
 
 def write_password(directory: Path, content: bytes, *, mode: int = 0o600) -> Path:
-    """Write a file that holds a password, and a configuration that names it."""
     (directory / "password").write_bytes(content)
     (directory / "password").chmod(mode)
     return write_config(directory, f'{CLUSTER_LINE}client_password_file = "password"\n{SERVER_A}')
@@ -401,7 +392,6 @@ def write_password(directory: Path, content: bytes, *, mode: int = 0o600) -> Pat
 )
 @pytest.mark.parametrize("mode", [0o400, 0o600, 0o640])
 def test_the_password_is_read_from_its_own_file(tmp_path: Path, content: bytes, mode: int) -> None:
-    """Surrounding whitespace is stripped, and the password is never shown."""
     config = load_config(write_password(tmp_path, content, mode=mode))
 
     assert config.client_password == "sesame"
@@ -411,14 +401,13 @@ def test_the_password_is_read_from_its_own_file(tmp_path: Path, content: bytes, 
 
 @pytest.mark.parametrize("content", ["ouvre-toi, sésame", "x" * 512, "a\rb"])
 def test_a_password_may_contain_any_character_but_a_newline(tmp_path: Path, content: str) -> None:
-    """Inner spaces are part of it."""
     config = load_config(write_password(tmp_path, content.encode()))
 
     assert config.client_password == content
 
 
 @pytest.mark.parametrize(
-    "content, sentence",
+    "content, expected_error",
     [
         (b"", "password is empty"),
         (b"\n", "password is empty"),
@@ -429,12 +418,11 @@ def test_a_password_may_contain_any_character_but_a_newline(tmp_path: Path, cont
     ],
 )
 def test_an_invalid_password_file_gets_a_clear_error(
-    tmp_path: Path, content: bytes, sentence: str
+    tmp_path: Path, content: bytes, expected_error: str
 ) -> None:
-    """It names the key and the file, and reveals none of the content."""
     path = write_password(tmp_path, content)
 
-    with pytest.raises(ConfigError, match=sentence) as caught:
+    with pytest.raises(ConfigError, match=expected_error) as caught:
         load_config(path)
 
     assert str(caught.value).startswith(f"in {path}: client_password_file: ")
@@ -443,7 +431,6 @@ def test_an_invalid_password_file_gets_a_clear_error(
 
 @pytest.mark.parametrize("mode", [0o604, 0o602, 0o644, 0o777])
 def test_a_password_that_everybody_can_read_is_refused(tmp_path: Path, mode: int) -> None:
-    """What all users of the machine know protects nothing."""
     path = write_password(tmp_path, b"sesame", mode=mode)
 
     with pytest.raises(ConfigError, match=r"every user of this machine can access .*chmod o= "):

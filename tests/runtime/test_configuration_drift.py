@@ -1,4 +1,9 @@
-"""A server says where its configuration differs from the chain, whose word counts."""
+"""
+Start-up warnings about differences between the configuration file and the replicated state.
+
+The charter (the members and the replicated settings, called rules) is stored in the chain, and
+takes precedence over the file. A member's birth is its incarnation id.
+"""
 
 from dataclasses import replace
 
@@ -11,19 +16,17 @@ from multipaxos.runtime.operations.startup_warnings import configuration_drift
 
 
 def drift_warnings(config: Config, charter: Charter | None) -> list[str]:
-    """Return the sentences."""
     return list(configuration_drift(config, charter))
 
 
 def test_a_matching_configuration_gives_no_warning() -> None:
-    """Neither does a chain without a charter."""
     config = built_in_config(3, settings=Settings(sessions_max=CLUSTER_CONFIG.rules.sessions_max))
 
     assert drift_warnings(config, CLUSTER_CONFIG) == drift_warnings(config, None) == []
 
 
 def test_a_shorter_list_of_servers_is_noticed() -> None:
-    """It would have been enough to erase what a majority had acknowledged."""
+    """A server that trusted the shorter list could erase writes that a majority acknowledged."""
     config = built_in_config(1, settings=Settings(sessions_max=CLUSTER_CONFIG.rules.sessions_max))
 
     members, addresses = drift_warnings(config, CLUSTER_CONFIG)
@@ -33,18 +36,11 @@ def test_a_shorter_list_of_servers_is_noticed() -> None:
 
 
 def test_a_member_that_the_chain_knows_the_address_of_need_not_be_listed() -> None:
-    """It was added while the cluster ran."""
     config = built_in_config(3, settings=Settings(sessions_max=CLUSTER_CONFIG.rules.sessions_max))
     added = Member(uid="D", birth="d", peer="10.0.0.4:7101", client="10.0.0.4:7001")
+    charter = replace(CLUSTER_CONFIG, members=(*CLUSTER_CONFIG.members, added))
 
-    assert (
-        len(
-            drift_warnings(
-                config, replace(CLUSTER_CONFIG, members=(*CLUSTER_CONFIG.members, added))
-            )
-        )
-        == 1
-    )
+    assert len(drift_warnings(config, charter)) == 1
 
 
 def test_a_different_sessions_max_is_noticed() -> None:

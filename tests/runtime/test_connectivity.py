@@ -1,4 +1,11 @@
-"""A server is in touch while a majority answers it, and it advances."""
+"""
+The connectivity monitor, which decides whether a server is cut off from its cluster.
+
+A server is healthy while a quorum answers its probes and it is not stalled behind its peers. IAmAt
+is the reply to a probe, and Sync is an unsolicited position report. ``instance`` is the sender's
+current link, a birth is an incarnation id, and the charter holds the members and replicated
+settings (rules). A ``founded`` simulated cluster starts already bootstrapped.
+"""
 
 import logging
 from collections.abc import Callable
@@ -30,10 +37,9 @@ PROBE_REPLY = IAmAt(
 
 
 class MonitorHarness:
-    """The *contact* of a *replica*, its clock, and the peers that it has *asked*."""
+    """A monitor, by default for server A of three, with a manual clock and recorded probes."""
 
     def __init__(self, replica: BaseReplicatedValue | None = None) -> None:
-        """By default, watch server A of three."""
         self.now = 10.0
         self.replica = replica or make_replica()
         self.probed: list[str] = []
@@ -49,7 +55,7 @@ class MonitorHarness:
         )
 
     def receive_from(self, uid: str, message: Any = None, **envelope: Any) -> None:
-        """Let *uid* send *message*, by default an answer."""
+        """Deliver *message* from *uid*, by default a probe reply."""
         self.now += 1e-6
         answer = replace(PROBE_REPLY, birth=uid.lower(), asked_at=self.now)
         outgoing = self.replica.envelope_to(uid, message or answer)
@@ -58,7 +64,7 @@ class MonitorHarness:
     def poll(
         self, times: int = TIMEOUT_POLLS, answering: str = "", **message_options: Any
     ) -> list[Any]:
-        """Look so often, each a second after the peers in *answering* did; return the verdicts."""
+        """Poll once a second while the peers in *answering* reply; return each cut-off reason."""
         reasons = []
         for _ in range(times):
             for uid in answering:
@@ -72,7 +78,6 @@ class MonitorHarness:
 def test_a_peer_is_probed_three_times_before_it_is_declared_unresponsive(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Each is logged once when it goes, and once when it returns. One answer ends the trouble."""
     caplog.set_level(logging.INFO, "multipaxos")
     harness = MonitorHarness()
     harness.poll(1, "BC")
@@ -89,14 +94,14 @@ def test_a_peer_is_probed_three_times_before_it_is_declared_unresponsive(
     ]
 
 
-@pytest.mark.parametrize("how", [{"message": Sync(votes_from=0)}, {"chain_id": "another"}])
-def test_only_probe_replies_from_the_same_chain_count(how: dict[str, Any]) -> None:
-    """A peer that talks may not hear us."""
-    assert MonitorHarness().poll(answering="BC", **how)[-1] == NO_MAJORITY
+@pytest.mark.parametrize("overrides", [{"message": Sync(votes_from=0)}, {"chain_id": "another"}])
+def test_only_probe_replies_from_the_same_chain_count(overrides: dict[str, Any]) -> None:
+    """A peer that can send to this server may still be unable to receive from it."""
+    assert MonitorHarness().poll(answering="BC", **overrides)[-1] == NO_MAJORITY
 
 
 def test_a_reply_is_timestamped_with_the_send_time_of_its_probe() -> None:
-    """A replayed one would keep waiters at a server that is cut off, even if it was never seen."""
+    """Otherwise a replayed reply would keep clients waiting at a server that is cut off."""
     harness = MonitorHarness()
     harness.poll(2 * TIMEOUT_POLLS)
 
@@ -108,7 +113,6 @@ def test_a_reply_is_timestamped_with_the_send_time_of_its_probe() -> None:
 
 
 def test_a_peer_with_another_incarnation_does_not_count_toward_the_quorum() -> None:
-    """After a change of members, there is time for the new ones to answer."""
     harness = MonitorHarness()
 
     def set_members(**incarnations: str) -> None:
@@ -124,13 +128,11 @@ def test_a_peer_with_another_incarnation_does_not_count_toward_the_quorum() -> N
 
 
 def test_a_server_stalled_behind_its_peers_is_cut_off() -> None:
-    """One that merely lags is not, nor is one whose peer was a link ahead when it died."""
+    """Steady lag is not a stall, and neither is the last position of a peer that has died."""
     replica = ManualReplica(state=stored_state())
-    stuck, lagging, with_dead_peer = (
-        MonitorHarness(),
-        MonitorHarness(replica.replica),
-        MonitorHarness(),
-    )
+    stuck = MonitorHarness()
+    lagging = MonitorHarness(replica.replica)
+    with_dead_peer = MonitorHarness()
     with_dead_peer.receive_from("B", instance=900)
 
     assert stuck.poll(answering="BC", instance=900)[-2:] == [None, STALLED]
@@ -141,7 +143,6 @@ def test_a_server_stalled_behind_its_peers_is_cut_off() -> None:
 
 
 def test_a_server_stalled_behind_asks_the_furthest_peer_for_a_catch_up() -> None:
-    """One that is level with its peers asks nobody."""
     harness = MonitorHarness()
     harness.poll(answering="BC")
     assert harness.catch_up_requests == []
@@ -153,7 +154,6 @@ def test_a_server_stalled_behind_asks_the_furthest_peer_for_a_catch_up() -> None
 
 
 def test_a_pause_does_not_count_as_unanswered_time() -> None:
-    """After a long sleep, the server first asks its peers again."""
     paused = MonitorHarness()
     paused.poll(answering="B")
     paused.now += 1000.0
@@ -162,7 +162,6 @@ def test_a_pause_does_not_count_as_unanswered_time() -> None:
 
 
 def test_a_single_server_is_its_own_majority() -> None:
-    """It needs nobody."""
     harness = MonitorHarness(make_replica(servers="A"))
 
     assert harness.monitor.why_unhealthy() is None
@@ -170,7 +169,6 @@ def test_a_single_server_is_its_own_majority() -> None:
 
 
 def test_a_server_with_flexible_quorums_needs_a_quorum_for_each_phase() -> None:
-    """Where four must promise, three in touch with each other can begin no round."""
     flexible = with_quorums(compose(WITHOUT_MASTER), promise_size=4, accept_size=2)
     harness = MonitorHarness(make_replica(servers="ABCDE", replica_class=flexible))
 
@@ -183,11 +181,10 @@ def test_a_server_with_flexible_quorums_needs_a_quorum_for_each_phase() -> None:
 
 
 class MonitoredDriver(Driver):
-    """A simulated server whose health is watched, as a real one's with a port for that."""
+    """Runs a simulated server with a connectivity monitor, as a real server has."""
 
     @override
     def start(self) -> None:
-        """Start, and look for a majority from now on."""
         self.monitor = ConnectivityMonitor(
             self.replica,
             self.clock.seconds,
@@ -200,18 +197,15 @@ class MonitoredDriver(Driver):
 
     @override
     def receive(self, *envelopes: Envelope) -> None:
-        """Note who has answered."""
         for envelope in envelopes:
             self.monitor.record_reply(envelope)
         super().receive(*envelopes)
 
     def schedule_poll(self) -> None:
-        """Look again after the time that a real server waits."""
         deadline = self.clock.seconds() + self.replica.settings.retransmit_seconds
         self.clock.call_at(deadline, MonitoredDriver.poll, self)
 
     def poll(self) -> None:
-        """Look, for as long as the server runs."""
         if not self.halted:
             self.monitor.poll()
             self.schedule_poll()
@@ -220,7 +214,6 @@ class MonitoredDriver(Driver):
 def monitored_cluster(
     servers: str = "ABC", *, master: bool = False, loss: float = 0.0
 ) -> SimulatedCluster:
-    """Return a cluster that runs, whose servers' health is watched."""
     cluster = SimulatedCluster(
         tuple(servers),
         strategies=WITH_MASTER if master else WITHOUT_MASTER,
@@ -240,7 +233,6 @@ def not_ready_reason(cluster: SimulatedCluster, uid: str) -> str | None:
 
 
 def is_ready(cluster: SimulatedCluster, uid: str) -> bool:
-    """Tell whether *uid* says that it is."""
     return not_ready_reason(cluster, uid) is None
 
 
@@ -250,7 +242,6 @@ def is_ready(cluster: SimulatedCluster, uid: str) -> bool:
 def test_a_server_that_is_cut_off_reports_not_ready_within_seconds(
     servers: str, master: bool
 ) -> None:
-    """Even without requests. It is ready again as soon as a peer answers."""
     cluster = monitored_cluster(servers, master=master)
     cluster.run_for(20.0)
     assert all(is_ready(cluster, uid) for uid in servers)
@@ -270,7 +261,6 @@ def test_a_server_that_is_cut_off_reports_not_ready_within_seconds(
 
 @pytest.mark.slow
 def test_an_idle_cluster_is_ready_all_the_time() -> None:
-    """Silence is no sign of trouble, and neither is a lost datagram here and there."""
     cluster = monitored_cluster(loss=0.02)
     cluster.run_for(3.0)
 
@@ -280,7 +270,6 @@ def test_an_idle_cluster_is_ready_all_the_time() -> None:
 
 
 def test_a_server_that_starts_alone_is_not_ready() -> None:
-    """No peer has answered yet."""
     cluster = monitored_cluster()
     cluster.run_for(5.0)
     cluster.crash("B")
@@ -296,7 +285,7 @@ def test_a_server_that_starts_alone_is_not_ready() -> None:
 
 
 def test_a_follower_that_reaches_only_the_master_is_ready() -> None:
-    """The master's renewals show that it has a majority, and hears this follower."""
+    """The master's lease renewals prove that it has a majority, and can hear this follower."""
     cluster = monitored_cluster("ABCDE", master=True)
     cluster.run_for(10.0)
     follower, *others = (uid for uid in "ABCDE" if cluster.servers[uid].replica.lease is None)

@@ -1,4 +1,10 @@
-"""Reads of all keys: confirmed by a short one, and done in this server's own state."""
+"""
+Costly reads, such as KEYS and SCAN, run in time slices on the receiving server's own state.
+
+To stay linearizable, the server first submits a cheap read (the read barrier), and waits until it
+has learned the link at which that read was answered. The charter holds the members and replicated
+settings (rules). A ManualReplica is a protocol object that the test drives by hand.
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -29,10 +35,9 @@ READ = request()
 
 
 class ReadHarness:
-    """A server at link 1 whose state has the key *a*; the test plays the protocol."""
+    """A server at link 1 whose state has the key "a". The test answers its read barriers."""
 
     def __init__(self) -> None:
-        """Begin without a read."""
         charter = replace(CLUSTER_CONFIG, rules=replace(REPLICATED_SETTINGS, machine_version=2))
         state = stored_state(snapshot=Snapshot(value=Map({"a": "1"}), charter=charter))
         self.clock = Clock()
@@ -51,30 +56,24 @@ class ReadHarness:
     def submit(
         self, request_id: RequestID, command: Command, on_outcome: Callable[[Outcome], None]
     ) -> None:
-        """Keep who waits."""
         assert command == READ_BARRIER
         self.pending_barriers[request_id] = on_outcome
 
     def remove_callback(self, request_id: RequestID, on_outcome: Callable[[Outcome], None]) -> None:
-        """Forget who waits."""
         assert self.pending_barriers.pop(request_id) is on_outcome
 
     def withdraw(self, request_id: RequestID) -> None:
-        """Keep the name."""
         self.withdrawn.append(request_id)
 
     def begin_read(self, *command: str) -> None:
-        """Have a client ask for *command*."""
         assert self.reads.must_run_locally(command)
         self.cancel = self.reads.begin(command, self.outcomes.append, is_quick=False)
 
     def answer_barrier(self, outcome: Outcome) -> None:
-        """Answer the short read."""
         _, on_outcome = self.pending_barriers.popitem()
         on_outcome(outcome)
 
     def learn(self, *command: str) -> None:
-        """Learn a link with *command*, as every server does."""
         update = Update(
             request_id=request(self.replica.replica.instance, "w"), command=command, since=1
         )
@@ -83,7 +82,6 @@ class ReadHarness:
             self.log.record(changes)
 
     def run_loop(self, seconds: float = 0.0) -> None:
-        """Let the reactor turn some times, after *seconds*."""
         self.clock.pump([seconds, 0, 0, 0])
 
 
@@ -102,7 +100,7 @@ def test_a_read_waits_for_its_read_barrier() -> None:
 
 
 def test_a_server_that_is_behind_reads_when_it_has_learned_the_barriers_link() -> None:
-    """It must find whatever another client has already been told."""
+    """The read must see every write that has been acknowledged to another client."""
     harness = ReadHarness()
     harness.begin_read("KEYS", "*")
     harness.answer_barrier(Chosen(link=2, result=3))
@@ -117,7 +115,6 @@ def test_a_server_that_is_behind_reads_when_it_has_learned_the_barriers_link() -
 
 
 def test_a_read_fails_if_its_barrier_is_refused() -> None:
-    """The client is told why."""
     harness = ReadHarness()
     harness.begin_read("KEYS", "*")
 
@@ -128,7 +125,6 @@ def test_a_read_fails_if_its_barrier_is_refused() -> None:
 
 
 def test_a_read_can_be_cancelled_at_any_stage() -> None:
-    """Nothing of it remains."""
     for barrier_link in (None, 0, 1):
         harness = ReadHarness()
         harness.begin_read("KEYS", "*")
@@ -144,7 +140,6 @@ def test_a_read_can_be_cancelled_at_any_stage() -> None:
 
 
 def test_a_scan_finds_what_links_add_in_between() -> None:
-    """The key order is kept current, and released when no scan needs it."""
     harness = ReadHarness()
 
     def scan() -> object:
@@ -175,7 +170,7 @@ def test_a_scan_finds_what_links_add_in_between() -> None:
 
 
 def test_a_scan_order_cache_with_too_many_keys_is_rebuilt() -> None:
-    """It holds every key that has existed since it was built."""
+    """The cache holds every key that has existed since it was built."""
     harness = ReadHarness()
     harness.begin_read("SCAN", "0")
     harness.answer_barrier(Chosen(link=0, result=1))

@@ -1,4 +1,4 @@
-"""Counting the commands of a long transaction must not hold up the server."""
+"""Counting a long transaction's commands, for INFO and for metrics, must take linear time."""
 
 from typing import Any
 from unittest.mock import Mock
@@ -23,20 +23,17 @@ class CountingName(str):
     comparisons = 0
 
     def __eq__(self, other: object) -> bool:
-        """Compare as a string does."""
         CountingName.comparisons += 1
         return super().__eq__(other)
 
 
 def count_for_info(commands: Any) -> None:
-    """Count *commands* as INFO commandstats shows them."""
     statistics = Statistics(Mock(), Clock())
     statistics.add_calls(commands, 0.001)
     assert {counts.calls for counts in statistics.commands.values()} == {REPEATS}
 
 
 def count_for_metrics(commands: Any) -> None:
-    """Count *commands* as the metrics show them."""
     Metrics(Dictionary()).record_requests(commands, Chosen, 0.001)
 
 

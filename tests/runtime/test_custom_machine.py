@@ -1,4 +1,14 @@
-"""A user's own state machine stays quick with many keys, and safe through a deployment."""
+"""
+User-defined state machines: their cost with many keys, rolling upgrades, and simulation.
+
+A machine declares its commands in ``forms``, and reports changed keys to watchers in ``changes``. A
+new version names its predecessor in ``earlier``, and converts the state in ``upgraded``. A version
+switch activates it by changing the charter (the members and the replicated settings, called rules).
+The guard is a wrapper that validates what a machine returns.
+
+``Cluster`` runs complete servers, named by single letters, in virtual time. Tests marked
+``uncounted`` run without coverage measurement.
+"""
 
 from dataclasses import replace
 from enum import StrEnum
@@ -29,7 +39,8 @@ LARGE_STATE = Map({str(number): None if number == 7 else 1 for number in range(5
 class Seats(StateMachine):
     """Keeps a price for each seat."""
 
-    kind, is_keyed = "seats", True
+    kind = "seats"
+    is_keyed = True
     forms: ClassVar = {"BOOK": BOOK, "SHOW": SHOW}
 
     @override
@@ -56,7 +67,8 @@ class WithGifts(Seats):
 class InCents(Seats):
     """Can convert only whole prices, and forgets to return an empty state."""
 
-    version, earlier = 2, Seats
+    version = 2
+    earlier = Seats
 
     @override
     def upgraded(self, state: Any) -> Any:
@@ -72,7 +84,7 @@ class FixedConversion(InCents):
 
 
 class RefusingPrices(Seats):
-    """Refuses the prices that the simulator makes up."""
+    """Refuses the prices that the simulator generates."""
 
     @override
     def refusal(self, command: Any) -> str | None:
@@ -80,7 +92,7 @@ class RefusingPrices(Seats):
 
 
 class Failing(Seats):
-    """Finds those prices wrong only when it applies them."""
+    """Fails every booking, but only when it is applied."""
 
     @override
     def apply(self, state: Any, command: Any) -> Any:
@@ -108,7 +120,7 @@ class WritingInRead(Seats):
 
 
 class Declining(Seats):
-    """Says that it has not booked, without an error."""
+    """Returns False for every command, without an error."""
 
     @override
     def apply(self, state: Any, command: Any) -> Any:
@@ -124,7 +136,7 @@ class WritingOtherKey(Seats):
 
 
 class WithoutChanges(Seats):
-    """Tells its watchers only the whole state."""
+    """Does not report which keys a command has changed."""
 
     changes = StateMachine.changes
 
@@ -135,7 +147,6 @@ class Deployment(Cluster):
     machine: type = Seats
 
     def deploy(self, machine: type, uids: str) -> None:
-        """Restart *uids* with *machine*."""
         self.machine = machine
         self.stop(uids)
         self.start(uids)
@@ -143,13 +154,12 @@ class Deployment(Cluster):
     def switch_version(self, *before: tuple[str, ...]) -> Any:
         """Ask for version 2 in one batch with the commands *before*; return the result."""
         self.run_until_serving()
-        server, outcomes = self.servers[self.master or "A"], []
-        for index, command in enumerate(
-            (*before, version_command(server.replica.snapshot.charter, 2))
-        ):
-            server.requests.submit(
-                RequestID(f"c{index}", server.instance), command, outcomes.append
-            )
+        server = self.servers[self.master or "A"]
+        outcomes = []
+        switch = version_command(server.replica.snapshot.charter, 2)
+        for index, command in enumerate((*before, switch)):
+            request_id = RequestID(f"c{index}", server.instance)
+            server.requests.submit(request_id, command, outcomes.append)
         self.run_until(lambda: len(outcomes) > len(before))
         return outcomes[-1].result
 
@@ -159,8 +169,9 @@ class Deployment(Cluster):
 
 
 def test_a_command_visits_only_what_it_changes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The size is right all the same."""
-    machine, sized, visits = find_machine(f"{__name__}:Seats"), quota.measure_state(LARGE_STATE), []
+    machine = find_machine(f"{__name__}:Seats")
+    sized = quota.measure_state(LARGE_STATE)
+    visits = []
     for module, name in ((guard, "is_encodable"), (guard, "is_same"), (quota, "_size_of_entry")):
         real = getattr(module, name)
         monkeypatch.setattr(module, name, lambda *a, real=real: (visits.append(a), real(*a))[1])
@@ -174,18 +185,21 @@ def test_a_command_visits_only_what_it_changes(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_the_quick_checks_agree_with_a_scan_of_the_whole_state() -> None:
-    """So logged commands keep their results."""
-    rng, machine, cyclic_list = Random(1), Seats(), list[Any]()
+    """Otherwise a replay of logged commands could give different results."""
+    rng = Random(1)
+    machine = Seats()
+    cyclic_list = list[Any]()
     cyclic_list.append(cyclic_list)
     keys = ["a", "7", "8", "b", 8, None, StrEnum("Key", {"NINE": "9"}).NINE, "\ud800"]
     values = [1, 1, True, 1.0, None, "7", cyclic_list, (Map(a=[]),), Map(a=1), 2**63]
     for _ in range(600):
-        before = after = Map(
-            {str(n): LARGE_STATE[str(n)] for n in range(rng.choice([0, 10, 17, 99]))}
-        )
+        key_count = rng.choice([0, 10, 17, 99])
+        before = after = Map({str(n): LARGE_STATE[str(n)] for n in range(key_count)})
         for key in rng.sample(keys, rng.randint(1, 2)):
-            after = after.delete(key) if key in after else after
-            after = after.set(key, rng.choice(values)) if rng.random() < 0.7 else after
+            if key in after:
+                after = after.delete(key)
+            if rng.random() < 0.7:
+                after = after.set(key, rng.choice(values))
         machine.apply = lambda *_, after=after: (after, 1)
 
         _, result = guard.GuardedMachine(machine).apply(before, ("BOOK", "a", "1"))
@@ -198,7 +212,6 @@ def test_the_quick_checks_agree_with_a_scan_of_the_whole_state() -> None:
 
 @pytest.mark.parametrize("command", ["GIVE 2A 0", "BOOK 2A 0 aisle"])
 def test_an_added_command_is_refused_until_all_members_have_it(command: str) -> None:
-    """That holds from a server's first moment, and the other commands work meanwhile."""
     cluster = Deployment()
     for uid in "AB":
         cluster.deploy(WithGifts, uid)
@@ -213,7 +226,6 @@ def test_an_added_command_is_refused_until_all_members_have_it(command: str) -> 
 
 
 def test_a_member_that_is_down_does_not_block_a_new_command() -> None:
-    """Nobody knows that it lacks one."""
     cluster = Deployment()
     cluster.stop("C")
 
@@ -226,7 +238,7 @@ def test_a_member_that_is_down_does_not_block_a_new_command() -> None:
 def test_a_version_switch_whose_conversion_fails_is_refused(
     tmp_path: Any, *, has_master: bool
 ) -> None:
-    """The bad value arrives with the switch. A replay with mended code refuses it still."""
+    """The invalid price is in the switch's batch. A replay with fixed code must refuse it too."""
     cluster = Deployment(tmp_path, has_master=has_master)
     cluster.deploy(InCents, "ABC")
 
@@ -239,7 +251,7 @@ def test_a_version_switch_whose_conversion_fails_is_refused(
 
 
 def test_a_version_switch_is_refused_while_a_member_lacks_the_version() -> None:
-    """That member would stop, and as the master it could not try the conversion."""
+    """The member would halt, and as the master it could not test the conversion."""
     cluster = Deployment()
     cluster.deploy(InCents, "AB")
     cluster.run(5)
@@ -248,10 +260,10 @@ def test_a_version_switch_is_refused_while_a_member_lacks_the_version() -> None:
 
 
 def test_an_initial_member_that_lacks_the_version_halts() -> None:
-    """It joins once it has the others' code."""
     cluster = Deployment(starts=False)
     cluster.start("C")
-    cluster.machine, cluster.may_halt = FixedConversion, True
+    cluster.machine = FixedConversion
+    cluster.may_halt = True
     cluster.start("AB")
 
     cluster.run_until(lambda: "C" in cluster.halted)
@@ -262,13 +274,14 @@ def test_an_initial_member_that_lacks_the_version_halts() -> None:
 
 
 def test_a_member_that_has_missed_a_version_switch_halts() -> None:
-    """The others have restarted since, so they can only send their state."""
+    """The other servers have restarted since the switch, so they can only send a snapshot."""
     cluster = Deployment()
     cluster.stop("C")
     cluster.deploy(FixedConversion, "AB")
     assert cluster.switch_version() is True
     cluster.deploy(FixedConversion, "AB")
-    cluster.machine, cluster.may_halt = Seats, True
+    cluster.machine = Seats
+    cluster.may_halt = True
 
     cluster.start("C")
     cluster.run_until(lambda: "C" in cluster.halted)
@@ -287,7 +300,6 @@ def test_a_conversion_that_returns_nothing_is_refused() -> None:
 
 
 def test_a_server_warns_once_of_a_read_that_changes_the_state() -> None:
-    """It answers as before."""
     cluster = Cluster(uids="A", options={"state": f"{__name__}:WritingInRead"})
 
     assert [cluster.ask("SHOW a"), cluster.ask("SHOW b")] == [1, 1]
@@ -295,7 +307,7 @@ def test_a_server_warns_once_of_a_read_that_changes_the_state() -> None:
 
 
 def test_a_key_cannot_be_watched_without_a_changes_method() -> None:
-    """The watch would stay silent for ever."""
+    """The watch would never report a change."""
     cluster = Cluster(uids="A", options={"state": f"{__name__}:WithoutChanges"})
 
     assert "no method `changes`" in str(cluster.ask("MULTIPAXOS WATCH 0 0 1A"))
@@ -304,7 +316,7 @@ def test_a_key_cannot_be_watched_without_a_changes_method() -> None:
 @pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize(
-    "words, fails, said",
+    "arguments, fails, expected",
     [
         ("RefusingPrices", False, "Not tested: BOOK. It was never sent"),
         ("RefusingPrices --runs 2 --jobs 1", False, "Not tested: BOOK"),
@@ -318,17 +330,16 @@ def test_a_key_cannot_be_watched_without_a_changes_method() -> None:
     ],
 )
 def test_the_simulator_reports_what_it_has_not_tested(
-    words: str, said: str, monkeypatch: pytest.MonkeyPatch, *, fails: bool
+    arguments: str, expected: str, monkeypatch: pytest.MonkeyPatch, *, fails: bool
 ) -> None:
-    """Examples close the gap, and a read that changes the state fails."""
-    # Each of those processes would import this file, and with it the whole server.
+    # Skip the determinism check: its subprocesses would import this file, and the whole server.
     monkeypatch.setattr("multipaxos.instruments.cli.simulate_run.first_difference", lambda *_: None)
 
     result = CliRunner().invoke(
-        simulate, f"--seed 1 --seconds 3 --state-machine {__name__}:{words}"
+        simulate, f"--seed 1 --seconds 3 --state-machine {__name__}:{arguments}"
     )
 
     printed = " ".join(f"{result.output} {result.exception}".split())
-    assert said in printed
+    assert expected in printed
     assert (result.exit_code != 0) == fails
-    assert ("Not tested" in printed) == ("Not tested" in said or words == "WritingOtherKey")
+    assert ("Not tested" in printed) == ("Not tested" in expected or arguments == "WritingOtherKey")

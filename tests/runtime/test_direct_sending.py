@@ -1,4 +1,4 @@
-"""Replies are sent at once where the network takes them, and never in another order."""
+"""``send`` writes directly to the socket when Twisted's buffer is empty, and preserves order."""
 
 from collections import deque
 from typing import Any
@@ -12,32 +12,32 @@ from multipaxos.loop.reactor import send
 
 
 class FakeReactor:
-    """Keeps who waits until it may write."""
+    """Records the transports that wait for their socket to become writable."""
 
     def __init__(self) -> None:
-        """Begin with nobody."""
         self.writers: set[object] = set()
 
     # ruff: disable[N802]
     def addWriter(self, writer: object) -> None:
-        """Let *writer* wait."""
         self.writers.add(writer)
 
     def removeWriter(self, writer: object) -> None:
-        """Let it wait no more."""
         self.writers.discard(writer)
 
     def removeReader(self, reader: object) -> None:
-        """Read no more."""
+        """Do nothing, because these tests never read."""
 
     # ruff: enable[N802]
 
 
 class FakeTransport(FileDescriptor):
-    """Twisted's own transport, on a network that takes as many bytes at a time as it is told."""
+    """
+    A Twisted transport on a scripted socket.
+
+    Each of *write_results* is the byte count or the error of one write. Later writes take all data.
+    """
 
     def __init__(self, *write_results: Any) -> None:
-        """Take so many bytes, or fail so, one time after the other; then all."""
         self.loop = FakeReactor()
         super().__init__(self.loop)  # type: ignore[arg-type]
         self.connected = True
@@ -53,12 +53,10 @@ class FakeTransport(FileDescriptor):
         return taken
 
     def on_writable(self) -> Any:
-        """Let the reactor find that it may write; return what that gives."""
         return self.doWrite()  # type: ignore[no-untyped-call]
 
 
 def test_data_is_sent_at_once_if_the_socket_takes_it() -> None:
-    """The reactor has nothing to wait for."""
     transport = FakeTransport()
 
     send(transport, b"one")  # type: ignore[arg-type]
@@ -70,7 +68,6 @@ def test_data_is_sent_at_once_if_the_socket_takes_it() -> None:
 
 @pytest.mark.parametrize("taken", [0, 1, 5])
 def test_data_that_the_socket_does_not_take_is_left_to_the_reactor(taken: int) -> None:
-    """Only the unsent part is buffered."""
     transport = FakeTransport(taken)
 
     send(transport, b"123456")  # type: ignore[arg-type]
@@ -84,7 +81,6 @@ def test_data_that_the_socket_does_not_take_is_left_to_the_reactor(taken: int) -
 
 @pytest.mark.parametrize("before", ["not sent yet", "sent in part"])
 def test_new_data_never_overtakes_buffered_data(before: str) -> None:
-    """Direct sending resumes once the buffer is empty."""
     transport = FakeTransport(2, 2, 1)
 
     send(transport, b"first ")  # type: ignore[arg-type]
@@ -102,7 +98,6 @@ def test_new_data_never_overtakes_buffered_data(before: str) -> None:
 
 
 def test_an_error_is_left_to_the_reactor() -> None:
-    """It meets the error itself, and closes the connection as it does with every other."""
     transport = FakeTransport(CONNECTION_LOST, CONNECTION_LOST)
 
     send(transport, b"one")  # type: ignore[arg-type]
@@ -113,7 +108,6 @@ def test_an_error_is_left_to_the_reactor() -> None:
 
 
 def test_nothing_is_sent_on_a_connection_that_is_lost() -> None:
-    """Twisted drops it without a word; its socket is gone."""
     transport = FakeTransport()
     transport.connected = False
 
@@ -124,7 +118,6 @@ def test_nothing_is_sent_on_a_connection_that_is_lost() -> None:
 
 
 def test_a_connection_is_closed_after_its_last_reply() -> None:
-    """Also where the network has not taken all of it yet."""
     transport = FakeTransport(1)
 
     send(transport, b"bye")  # type: ignore[arg-type]
@@ -136,16 +129,15 @@ def test_a_connection_is_closed_after_its_last_reply() -> None:
 
 
 def test_a_producer_is_paused_when_much_is_buffered() -> None:
-    """Data that is sent at once does not count."""
 
     class Producer:
         paused = 0
 
         def pauseProducing(self) -> None:  # noqa: N802 - Twisted's name
-            """Count."""
             self.paused += 1
 
-    transport, producer = FakeTransport(1 << 20, 10), Producer()
+    transport = FakeTransport(1 << 20, 10)
+    producer = Producer()
     transport.registerProducer(producer, True)  # type: ignore[arg-type]
 
     send(transport, b"x" * (1 << 20))  # type: ignore[arg-type]

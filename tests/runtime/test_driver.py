@@ -1,4 +1,13 @@
-"""The driver: it performs the effects of each event in the one right order."""
+"""
+The driver, which performs the I/O for the sans-I/O protocol object (the replica).
+
+Each event leaves its effects in an outbox, and the driver performs them in a fixed order: save,
+send, set timers, answer clients. A replica may let some effects overtake (precede) the save.
+
+The tests change ``votes_from``, a durable field, to force a save, and use Sync as an arbitrary
+message. A master alternates between two lease timers, which are printed as the left and right
+"hourglass". A birth is an incarnation id. In the log, "tell" means that a client gets its answer.
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -43,9 +52,9 @@ PREPARE = Envelope(
 
 class ScriptedReplica(SpeedHooks):
     """
-    A protocol object that does what a test tells it: *script* runs at the next event.
+    A replica that records its events, and runs *script* once, at the next event.
 
-    State: *handled_events*, the events so far; and *may_overtake*, true if its effects may precede the save.
+    If *may_overtake* is true, its answers and Sync messages may precede the save.
     """
 
     handled_events: list[str]
@@ -53,9 +62,9 @@ class ScriptedReplica(SpeedHooks):
     may_overtake = False
 
     def run_script(self, event: str) -> None:
-        """Take note of *event*, and run the script once."""
         self.handled_events.append(event)
-        script, self.script = self.script, lambda: None
+        script = self.script
+        self.script = lambda: None
         script()
 
     @override
@@ -97,16 +106,14 @@ class ScriptedReplica(SpeedHooks):
 
 class DriverHarness:
     """
-    A driver on ports that write down what is asked of them, in virtual time.
+    A driver in virtual time, for which this object is the storage, messenger and observer.
 
-    State: *log*, what happened in which order; *disk_is_full*; and *save_seconds*, how long the
-    disk takes.
+    *log* records the driver's calls in order. Each save takes *save_seconds*.
     """
 
     saves = 0
 
     def __init__(self) -> None:
-        """Set the stage with a server at link 1."""
         self.log: list[str] = []
         self.disk_is_full = False
         self.save_seconds = 0.0
@@ -135,17 +142,14 @@ class DriverHarness:
         )
 
     def on_next_event(self, script: Callable[[], None]) -> None:
-        """Have the protocol object run *script* at its next event."""
         self.replica.script = script
 
     # The storage.
 
     def load(self) -> DurableState | None:
-        """Return nothing."""
         return None
 
     def save(self, save: Save) -> None:
-        """Take the time it takes."""
         assert save.state is not None
         self.time.now += self.save_seconds
         if self.disk_is_full:
@@ -153,64 +157,52 @@ class DriverHarness:
         self.log.append("save")
 
     def check(self) -> None:
-        """Find nothing wrong."""
+        """Do nothing, because this storage is never damaged."""
 
     def history(self, count: int) -> list[DecidedLink]:
-        """Return nothing."""
         return [][:count]
 
     def close(self) -> None:
-        """Write it down."""
         self.log.append("close")
 
     # The messenger.
 
     def send(self, envelope: Envelope) -> None:
-        """Write it down."""
         self.log.append(f"send to {envelope.receiver}")
 
     # The observer.
 
     def delivered(self, envelope: Envelope) -> None:
-        """Write it down."""
         self.log.append(f"delivered from {envelope.sender}")
 
     def sent(self, envelope: Envelope) -> None:
-        """Write it down."""
         self.log.append(f"sent to {envelope.receiver}")
 
     def saved(self, outbox: Outbox) -> None:
-        """Write it down."""
         assert outbox.save is not None
         self.log.append("saved")
 
     def happened(self, event: Event) -> None:
-        """Write it down."""
         self.log.append(f"happened {event.text}")
 
     def timer_set(self, timer: Timer, seconds: float) -> None:
-        """Write it down."""
         self.log.append(f"timer {timer} {seconds}")
 
     def timer_cancelled(self, timer: Timer) -> None:
-        """Write it down."""
         self.log.append(f"cancelled {timer}")
 
     def timer_fired(self, timer: Timer) -> None:
-        """Write it down."""
         self.log.append(f"fired {timer}")
 
     def answered(self, answer: Answer) -> None:
-        """Write it down."""
         self.log.append(f"answered {answer.request_id}")
 
     def halted(self, reason: str) -> None:
-        """Write it down."""
         self.log.append(f"halted: {reason}")
 
 
 def request_all_effects(harness: DriverHarness) -> None:
-    """Ask for one effect of each kind, in another order than the right one."""
+    """Request one effect of each kind, deliberately in the wrong order."""
     harness.replica.answer(REQUEST_ID, Chosen(link=1, result=None))
     harness.replica.set_timer(Timer.SYNC, 10.0)
     harness.replica.send("B", Sync(votes_from=0))
@@ -222,7 +214,6 @@ def request_all_effects(harness: DriverHarness) -> None:
 
 
 def test_effects_happen_in_a_fixed_order() -> None:
-    """Save, then send, then timers, then answers."""
     harness = DriverHarness()
     harness.on_next_event(lambda: request_all_effects(harness))
 
@@ -241,7 +232,7 @@ def test_effects_happen_in_a_fixed_order() -> None:
 
 
 def test_watchers_are_notified_before_clients_are_answered() -> None:
-    """The heir of a lock goes before the client that released it."""
+    """A lock's next waiter should be woken before the releasing client gets its reply."""
     harness = DriverHarness()
 
     def decide() -> None:
@@ -255,7 +246,7 @@ def test_watchers_are_notified_before_clients_are_answered() -> None:
 
 
 def test_a_batch_of_messages_needs_only_one_save() -> None:
-    """Each is answered, behind one save: a slow disk would fall behind with one for each."""
+    """With one save per message, a slow disk would fall behind."""
     harness = DriverHarness()
     harness.on_next_event(lambda: request_all_effects(harness))
 
@@ -267,7 +258,7 @@ def test_a_batch_of_messages_needs_only_one_save() -> None:
 
 
 def test_when_saving_fails_nothing_is_sent_and_the_server_stops() -> None:
-    """What is in memory is ahead of the disk: nobody may ever see it."""
+    """The state in memory is ahead of the disk, so it must never become visible."""
     harness = DriverHarness()
     harness.disk_is_full = True
     harness.on_next_event(lambda: request_all_effects(harness))
@@ -279,7 +270,6 @@ def test_when_saving_fails_nothing_is_sent_and_the_server_stops() -> None:
 
 
 def test_messages_and_answers_may_overtake_the_save() -> None:
-    """All other effects follow the save."""
     harness = DriverHarness()
     harness.replica.may_overtake = True
 
@@ -305,7 +295,6 @@ def test_messages_and_answers_may_overtake_the_save() -> None:
 
 
 def test_a_failed_save_halts_the_server_after_the_effects_that_overtook_it() -> None:
-    """These effects remain true without the save; nothing else leaves."""
     harness = DriverHarness()
     harness.replica.may_overtake = True
     harness.disk_is_full = True
@@ -331,7 +320,7 @@ def test_stopping_during_an_answer_before_the_save_skips_the_save() -> None:
 
 
 def test_no_event_may_begin_while_another_awaits_its_save() -> None:
-    """It would be saved first, then overwritten by the older state."""
+    """The second event's state would be saved first, and then overwritten by the older state."""
     harness = DriverHarness()
     harness.replica.may_overtake = True
     harness.driver.host = replace(
@@ -347,7 +336,6 @@ def test_no_event_may_begin_while_another_awaits_its_save() -> None:
 
 
 def test_every_event_reaches_the_protocol() -> None:
-    """Start, requests, messages; a message's arrival is seen before its effects."""
     harness = DriverHarness()
     harness.driver.start()
     harness.driver.submit(REQUEST_ID, ("GET",))
@@ -363,7 +351,6 @@ def test_every_event_reaches_the_protocol() -> None:
 
 
 def test_a_halt_comes_after_the_other_effects_of_its_event() -> None:
-    """The refusal that explains it leaves first."""
     harness = DriverHarness()
 
     def script() -> None:
@@ -379,7 +366,6 @@ def test_a_halt_comes_after_the_other_effects_of_its_event() -> None:
 
 @pytest.mark.parametrize("by_itself", [True, False])
 def test_a_stopped_server_ignores_all_events(by_itself: bool) -> None:
-    """No timer fires, no message is taken, no client is heard."""
     harness = DriverHarness()
     harness.on_next_event(lambda: harness.replica.set_timer(Timer.SYNC, 10.0))
     harness.driver.start()
@@ -388,7 +374,8 @@ def test_a_stopped_server_ignores_all_events(by_itself: bool) -> None:
         harness.driver.receive(PREPARE)
     else:
         harness.driver.stop()
-    events, log = list(harness.replica.handled_events), list(harness.log)
+    events = list(harness.replica.handled_events)
+    log = list(harness.log)
 
     harness.time.run_until(100.0)
     harness.driver.start()
@@ -404,7 +391,6 @@ def test_a_stopped_server_ignores_all_events(by_itself: bool) -> None:
 
 
 def test_a_timer_fires_at_its_time() -> None:
-    """Not before; once; and then it does not run any more."""
     harness = DriverHarness()
     harness.on_next_event(lambda: harness.replica.set_timer(Timer.SYNC, 10.0))
     harness.driver.start()
@@ -420,7 +406,6 @@ def test_a_timer_fires_at_its_time() -> None:
 
 
 def test_a_timer_that_is_set_again_fires_once_at_its_new_time() -> None:
-    """Setting one that runs starts it anew."""
     harness = DriverHarness()
     harness.on_next_event(lambda: harness.replica.set_timer(Timer.SYNC, 10.0))
     harness.driver.start()
@@ -437,7 +422,6 @@ def test_a_timer_that_is_set_again_fires_once_at_its_new_time() -> None:
 
 
 def test_a_cancelled_timer_does_not_fire() -> None:
-    """Nor does it run, from then on; one that does not run can be cancelled too."""
     harness = DriverHarness()
     harness.on_next_event(lambda: harness.replica.set_timer(Timer.SYNC, 10.0))
     harness.driver.start()
@@ -453,7 +437,7 @@ def test_a_cancelled_timer_does_not_fire() -> None:
 
 
 def test_timers_count_from_the_beginning_of_the_event() -> None:
-    """A slow disk makes no lease begin later than the proposal that won it left."""
+    """A slow save must not make a lease start later than the proposal that won it was sent."""
     harness = DriverHarness()
     harness.save_seconds = 4.0
     harness.on_next_event(lambda: request_all_effects(harness))
@@ -468,7 +452,6 @@ def test_timers_count_from_the_beginning_of_the_event() -> None:
 
 
 def test_a_timer_that_expired_during_a_slow_save_fires_at_once() -> None:
-    """Not in the past, and not a moment later than it must."""
     harness = DriverHarness()
     harness.save_seconds = 40.0
     harness.on_next_event(lambda: request_all_effects(harness))
@@ -484,7 +467,6 @@ def test_a_timer_that_expired_during_a_slow_save_fires_at_once() -> None:
 
 
 def test_a_read_is_released_while_its_lease_is_valid() -> None:
-    """The clock is checked after the value was read."""
     harness = DriverHarness()
     harness.on_next_event(lambda: harness.replica.set_timer(LEASE, 2.0))
     harness.driver.start()
@@ -517,7 +499,6 @@ def test_a_read_past_the_end_of_its_lease_expires_the_lease_and_is_retried() -> 
 
 
 def test_a_read_whose_lease_ended_before_is_retried() -> None:
-    """Its lease timer has already stopped."""
     harness = DriverHarness()
     harness.on_next_event(lambda: harness.replica.read_locally(READ))
 
@@ -527,7 +508,6 @@ def test_a_read_whose_lease_ended_before_is_retried() -> None:
 
 
 def test_another_lease_timer_does_not_validate_a_read() -> None:
-    """Only the one that ran when the value was read counts."""
     harness = DriverHarness()
     harness.on_next_event(lambda: harness.replica.set_timer(OTHER_LEASE, 2.0))
     harness.driver.start()
@@ -540,7 +520,6 @@ def test_another_lease_timer_does_not_validate_a_read() -> None:
 
 
 def test_a_read_is_retried_if_the_lease_ends_during_the_save() -> None:
-    """The lease ends while the disk is busy: the read is not answered."""
     harness = DriverHarness()
     harness.on_next_event(lambda: harness.replica.set_timer(LEASE, 2.0))
     harness.driver.start()
@@ -558,7 +537,6 @@ def test_a_read_is_retried_if_the_lease_ends_during_the_save() -> None:
 
 
 def test_an_exception_in_an_event_halts_the_server() -> None:
-    """None of the event's effects happen, and no further event runs."""
     harness = DriverHarness()
     harness.on_next_event(lambda: harness.replica.set_timer(Timer.SYNC, 1.0))
     harness.driver.start()
@@ -587,8 +565,10 @@ def test_an_exception_in_an_event_halts_the_server() -> None:
 def test_a_large_link_is_saved_in_the_background_unless_a_decision_needs_the_save(
     was_chosen: bool, learned: tuple[int, ...], is_in_background: bool
 ) -> None:
-    """Clients could otherwise read a link that a crash takes back, with our vote on it."""
-    harness, number, background_jobs = DriverHarness(), ProposalID(1, "B"), []
+    """Otherwise clients could read a link that a crash would erase, along with our vote for it."""
+    harness = DriverHarness()
+    number = ProposalID(1, "B")
+    background_jobs = []
     harness.driver.worker = SimpleNamespace(begin=lambda *work: background_jobs.append(work))
     command = LargeRequest(("PIPELINE", "1", "GET"))
     link = Updates(updates=(Update(request_id=REQUEST_ID, command=command, since=1),))
@@ -603,7 +583,5 @@ def test_a_large_link_is_saved_in_the_background_unless_a_decision_needs_the_sav
 
     harness.driver.finish_slow_link(lambda _: None, None)
 
-    assert (bool(background_jobs), "save" in harness.log) == (
-        is_in_background,
-        not is_in_background,
-    )
+    assert bool(background_jobs) == is_in_background
+    assert ("save" in harness.log) == (not is_in_background)

@@ -1,4 +1,12 @@
-"""Early votes are part of the durable state, in every kind of storage."""
+"""
+Early votes are durable in every storage format.
+
+A master may propose a link before the previous link is decided. A follower's acceptance of such a
+proposal is an early vote, and names the preceding proposal by its tag (a unique id).
+
+A birth is an incarnation id, the founding is the chain's first link, and the charter holds the
+members and replicated settings (rules).
+"""
 
 from contextlib import closing
 from dataclasses import replace
@@ -19,12 +27,10 @@ WITH_QUOTA = replace(CLUSTER_CONFIG, rules=replace(REPLICATED_SETTINGS, quota_mi
 
 
 def make_link(number: int) -> Updates:
-    """Return the master's proposal for link *number*."""
     return replace(link_of(write(f"value {number}", number)), tag=f"tag-{number}")
 
 
 def early_vote(number: int) -> EarlyVote:
-    """Return the early vote for that proposal."""
     after = f"tag-{number - 1}"
     return EarlyVote(
         link=number, after=after, proposal_id=ProposalID(1, "B"), value=make_link(number)
@@ -32,7 +38,7 @@ def early_vote(number: int) -> EarlyVote:
 
 
 def follower_saves() -> list[Save]:
-    """Return the saves of a follower that votes early, learns two links, and begins a new life."""
+    """Return a follower's saves as it votes early, learns two links, and changes incarnation."""
     first = stored_state(snapshot=Snapshot(charter=WITH_QUOTA), acceptor=early_vote(1).acceptance)
     states = [
         replace(first, early_votes=tuple(map(early_vote, range(2, end)))) for end in (2, 3, 5)
@@ -60,7 +66,6 @@ def follower_saves() -> list[Save]:
 
 
 def open_storage(kind: type[FileStorage], directory: Path) -> closing[FileStorage]:
-    """Return the storage of server A."""
     machine = Register()
     return closing(
         kind(directory, cluster="c", uid="A", machine=machine, sessions_max=9, history_max=9)
@@ -70,7 +75,6 @@ def open_storage(kind: type[FileStorage], directory: Path) -> closing[FileStorag
 @pytest.mark.parametrize("count", [3, 4, 5])
 @pytest.mark.parametrize("kind", [LogStorage, SqliteStorage, JsonStorage])
 def test_early_votes_survive_restarts(kind: type[FileStorage], count: int, tmp_path: Path) -> None:
-    """They last until their link is reached or the life ends, in the newest format."""
     saves_to_write = follower_saves()[:count]
     with open_storage(kind, tmp_path) as storage:
         for save in saves_to_write:
@@ -86,7 +90,6 @@ def test_early_votes_survive_restarts(kind: type[FileStorage], count: int, tmp_p
 def test_a_storage_format_conversion_keeps_early_votes(
     kind: type[FileStorage], tmp_path: Path
 ) -> None:
-    """The log takes them over with the rest."""
     saves_to_write = follower_saves()[:4]
     with open_storage(kind, tmp_path) as storage:
         for save in saves_to_write:

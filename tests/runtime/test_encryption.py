@@ -1,4 +1,12 @@
-"""Seals: who has no key of the cluster can neither write nor read a message between servers."""
+"""
+Authenticated encryption of the messages between servers, and rotation of the shared keys.
+
+Log messages call an encrypted message "sealed". A key of None allows unencrypted messages.
+
+MessengerHarness is server A's peer transport on fake sockets. ``from_a`` and ``to_a`` build
+messages from A to B and from B to A, and ``last_attempt`` is A's latest attempt to connect.
+``catch_up`` builds a snapshot message of a given size.
+"""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -18,23 +26,21 @@ from multipaxos.runtime.peers.encryption import ENCRYPTION_OVERHEAD_BYTES, PeerE
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX
 from multipaxos.runtime.peers.receiving import DropReason, MessageDroppedError
 
-OLD_KEY, NEW_KEY = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
+OLD_KEY = ClusterKey(b"o" * 32)
+NEW_KEY = ClusterKey(b"n" * 32)
 
 
 def encrypted_by_b(*keys: ClusterKey, cluster: str = "main", receiver: str = "A") -> bytes:
-    """Return a message from B to A, with a seal for *receiver* in *cluster*."""
     return PeerEncryption(cluster, "B", keys).encrypt(encode_envelope(to_a()), receiver)[0]
 
 
 def deliver_to_a(message: bytes, *keys: ClusterKey | None) -> MessengerHarness:
-    """Return server A with *keys*, where *message* has arrived."""
     server = MessengerHarness(keys=keys)
     server.messenger.receive([(message, B_ADDRESS)])
     return server
 
 
 def test_an_encrypted_message_is_delivered_and_nobody_else_can_read_it() -> None:
-    """The receiver has the key; on the way nothing of the text can be seen."""
     message = encrypted_by_b(NEW_KEY)
 
     server = deliver_to_a(message, NEW_KEY)
@@ -46,12 +52,11 @@ def test_an_encrypted_message_is_delivered_and_nobody_else_can_read_it() -> None
 
 
 def test_equal_messages_have_different_ciphertexts() -> None:
-    """Each seal has a nonce of its own."""
     assert encrypted_by_b(NEW_KEY) != encrypted_by_b(NEW_KEY)
 
 
 @pytest.mark.parametrize(
-    "message, refusal, sentence",
+    "message, drop_reason, expected_error",
     [
         (encode_envelope(to_a()), DropReason.UNENCRYPTED, "without a seal"),
         (b"", DropReason.UNENCRYPTED, "without a seal"),
@@ -79,22 +84,20 @@ def test_equal_messages_have_different_ciphertexts() -> None:
     ids=lambda value: "message" if isinstance(value, bytes) else None,  # Nonces are random.
 )
 def test_a_message_that_fails_decryption_is_refused_before_decoding(
-    message: bytes, refusal: DropReason, sentence: str, monkeypatch: pytest.MonkeyPatch
+    message: bytes, drop_reason: DropReason, expected_error: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is only counted and logged."""
     monkeypatch.setattr("multipaxos.runtime.peers.messenger.decode_envelope", None)
 
     server = deliver_to_a(message, NEW_KEY)
 
     ((reason, address),) = server.dropped
-    assert server.messenger.refused == {refusal: 1}
-    assert sentence in reason
+    assert server.messenger.refused == {drop_reason: 1}
+    assert expected_error in reason
     assert address == "127.0.0.1:7102"
 
 
 @given(st.data())
 def test_a_change_of_any_bit_fails_authentication(data: Any) -> None:
-    """Wherever it is."""
     message = bytearray(encrypted_by_b(NEW_KEY))
     offset = data.draw(st.integers(0, len(message) - 1))
     message[offset] ^= 1 << data.draw(st.integers(0, 7))
@@ -104,30 +107,26 @@ def test_a_change_of_any_bit_fails_authentication(data: Any) -> None:
 
 
 def test_a_server_without_a_key_reports_an_unknown_key() -> None:
-    """It was started without the cluster's key file."""
     server = deliver_to_a(encrypted_by_b(NEW_KEY), *NO_KEY)
 
     assert server.messenger.refused == {DropReason.UNKNOWN_KEY: 1}
 
 
 def test_successful_decryption_does_not_skip_the_sender_check() -> None:
-    """The sender's address is still checked."""
     plaintext = encode_envelope(replace(to_a(), sender="C"))
 
-    server = deliver_to_a(
-        PeerEncryption("main", "B", (NEW_KEY,)).encrypt(plaintext, "A")[0], NEW_KEY
-    )
+    message = PeerEncryption("main", "B", (NEW_KEY,)).encrypt(plaintext, "A")[0]
+
+    server = deliver_to_a(message, NEW_KEY)
 
     assert server.messenger.refused == {DropReason.WRONG_ADDRESS: 1}
 
 
 def decrypt_at_b(message: bytes, keys: ClusterKeys = (NEW_KEY,)) -> bytes:
-    """Return the text of *message*, as B reads it."""
     return PeerEncryption("main", "B", keys).decrypt(message)[0]
 
 
 def test_the_datagram_size_limit_includes_the_encryption_overhead() -> None:
-    """A longer message goes over TCP."""
     server = MessengerHarness(keys=(NEW_KEY,))
     payload_bytes = (
         DATAGRAM_BYTES_MAX - ENCRYPTION_OVERHEAD_BYTES - len(encode_envelope(catch_up(0)))
@@ -147,7 +146,6 @@ def test_the_datagram_size_limit_includes_the_encryption_overhead() -> None:
 
 
 def test_streams_are_encrypted_message_by_message() -> None:
-    """Short ones that leave together, a long one that leaves in pieces; and none goes twice."""
     server = MessengerHarness(tcp_only=True, keys=(NEW_KEY,))
     sent = [from_a(instance=link) for link in (1, 2, 3)]
     for envelope in (*sent, sent[0]):
@@ -164,7 +162,6 @@ def test_streams_are_encrypted_message_by_message() -> None:
 
 
 def test_an_encrypted_frame_arrives() -> None:
-    """As a sealed datagram does."""
     server = MessengerHarness(keys=(NEW_KEY,))
     connection = server.port.connect()
     assert connection is not None
@@ -176,7 +173,7 @@ def test_an_encrypted_frame_arrives() -> None:
 
 
 def test_a_library_without_the_cipher_gets_a_clear_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Some distributions build it with an older OpenSSL."""
+    """Some distributions build ``cryptography`` with an older OpenSSL."""
 
     def raise_unsupported(_: bytes) -> None:
         raise UnsupportedAlgorithm("no such cipher")
@@ -194,13 +191,13 @@ ROTATION_STEPS: tuple[ClusterKeys, ...] = ((OLD_KEY,), (OLD_KEY, NEW_KEY), (NEW_
 
 
 class EncryptingPair:
-    """Servers A and B, each with keys, which seal what they send each other."""
+    """Servers A and B, which encrypt their messages to each other."""
 
     def __init__(self, keys: ClusterKeys) -> None:
         self.encryptions = {uid: PeerEncryption("main", uid, keys) for uid in "AB"}
 
     def send(self, sender: str) -> int:
-        """Send a message to the other one; return how often it arrives."""
+        """Send a message to the other server, and return how many copies it can decrypt."""
         (receiver,) = self.encryptions.keys() - {sender}
         arrived = 0
         for message in self.encryptions[sender].encrypt(b"{}", receiver):
@@ -212,7 +209,6 @@ class EncryptingPair:
         return arrived
 
     def pass_a_second(self) -> None:
-        """Let each send something."""
         for uid, encryption in self.encryptions.items():
             encryption.start_period()
             self.send(uid)
@@ -241,13 +237,11 @@ def test_rolling_key_rotation_loses_no_message(
             assert [pair.send(sender) for sender in "ABABAB"] == [1] * 6
 
     encrypted = pair.encryptions["A"].encrypt(b"{}", "B")
-    assert [
-        PeerEncryption("main", "B", steps[-1][-1:]).decrypt(message)[0] for message in encrypted
-    ] == [b"{}"]
+    newest_key = steps[-1][-1]
+    assert [decrypt_at_b(message, (newest_key,)) for message in encrypted] == [b"{}"]
 
 
 def test_a_key_rotation_can_be_rolled_back() -> None:
-    """Peers return to the old key within two seconds."""
     pair = EncryptingPair((OLD_KEY, NEW_KEY))
     pair.pass_a_second()
     pair.pass_a_second()
@@ -263,7 +257,7 @@ def test_a_key_rotation_can_be_rolled_back() -> None:
 
 
 def test_large_messages_are_not_copied_to_try_a_key() -> None:
-    """They would take the network's and the processor's time twice."""
+    """A second copy would double the network and CPU cost."""
     encryption = PeerEncryption("main", "A", (OLD_KEY, NEW_KEY))
 
     assert len(encryption.encrypt(bytes(MEBIBYTE), "B")) == 1
@@ -272,19 +266,16 @@ def test_large_messages_are_not_copied_to_try_a_key() -> None:
 
 
 def test_copies_for_both_keys_travel_over_either_transport() -> None:
-    """With both keys, until the receiver has used the newer one."""
     for tcp_only in (False, True):
         server = MessengerHarness(tcp_only=tcp_only, keys=(OLD_KEY, NEW_KEY))
         server.messenger.send(from_a())
-        sent = (
-            read_frames(server.last_attempt.succeed().drain())
-            if tcp_only
-            else [datagram for datagram, _ in server.reactor.sent_datagrams]
-        )
+        if tcp_only:
+            sent = read_frames(server.last_attempt.succeed().drain())
+        else:
+            sent = [datagram for datagram, _ in server.reactor.sent_datagrams]
         server.messenger.receive([(encrypted_by_b(NEW_KEY), B_ADDRESS)])
 
-        assert [decrypt_at_b(message, (OLD_KEY, NEW_KEY)) for message in sent] == [
-            encode_envelope(from_a())
-        ] * 2
+        plaintexts = [decrypt_at_b(message, (OLD_KEY, NEW_KEY)) for message in sent]
+        assert plaintexts == [encode_envelope(from_a())] * 2
         assert len(server.messenger.encryption.encrypt(b"{}", "B")) == 1
         assert server.received == [to_a()]

@@ -1,4 +1,8 @@
-"""The network's faults on purpose: what is lost, what is late, and what no line can do."""
+"""
+Network fault injection in a real server: partitions, message loss and delay.
+
+The parent process sets the faults by writing one JSON object per line to the server's stdin.
+"""
 
 import json
 import os
@@ -30,7 +34,6 @@ SERVERS = ("A", "B", "C")
 
 
 def envelope(number: int, receiver: str = "B") -> Envelope:
-    """Return a message of A, told apart by its *number*."""
     return Envelope(
         cluster="main",
         chain_id="chain",
@@ -42,10 +45,9 @@ def envelope(number: int, receiver: str = "B") -> Envelope:
 
 
 class FakeNetwork:
-    """A messenger under the layer, a clock that a test moves, and what was lost."""
+    """A FaultyMessenger, with a record of the messages that it passes on, delays and drops."""
 
     def __init__(self) -> None:
-        """Begin with nothing sent."""
         self.arrived: list[Envelope] = []
         self.delayed: list[tuple[float, Callable[[], None]]] = []
         self.lost: list[tuple[Envelope, str]] = []
@@ -57,13 +59,12 @@ class FakeNetwork:
         )
 
     def send(self, envelope: Envelope) -> None:
-        """Carry *envelope*."""
         self.arrived.append(envelope)
 
 
 def test_without_faults_all_messages_pass_at_once() -> None:
-    """A new fault layer changes nothing."""
-    network, sent = FakeNetwork(), [envelope(number) for number in range(2, 9)]
+    network = FakeNetwork()
+    sent = [envelope(number) for number in range(2, 9)]
 
     for message in sent:
         network.messenger.send(message)
@@ -74,7 +75,6 @@ def test_without_faults_all_messages_pass_at_once() -> None:
 
 
 def test_a_blocked_pair_is_cut_off_one_way() -> None:
-    """The other receiver still gets what it is sent."""
     network = FakeNetwork()
     network.messenger.faults = NetworkFaults(blocked=frozenset({("A", "B"), ("C", "A")}))
 
@@ -86,7 +86,6 @@ def test_a_blocked_pair_is_cut_off_one_way() -> None:
 
 
 def test_messages_are_lost_at_the_given_rate() -> None:
-    """The injected random generator decides which."""
     network = FakeNetwork()
     network.messenger.faults = NetworkFaults(loss=0.3)
 
@@ -99,7 +98,6 @@ def test_messages_are_lost_at_the_given_rate() -> None:
 
 
 def test_messages_are_delayed_by_the_given_time() -> None:
-    """They arrive when the clock says so."""
     network = FakeNetwork()
     network.messenger.faults = NetworkFaults(delay_seconds=0.25)
 
@@ -113,7 +111,6 @@ def test_messages_are_delayed_by_the_given_time() -> None:
 
 
 def test_faults_survive_the_json_round_trip() -> None:
-    """An empty object means no faults."""
     faults = NetworkFaults(blocked=frozenset({("A", "C")}), loss=0.5, delay_seconds=2.0)
 
     assert parse_faults(json.dumps(faults.to_dict()), SERVERS) == faults
@@ -121,7 +118,7 @@ def test_faults_survive_the_json_round_trip() -> None:
 
 
 @pytest.mark.parametrize(
-    "line, sentence",
+    "line, expected_error",
     [
         ("lose all", "each line must be a JSON object"),
         ("[" * 100_000, "each line must be a JSON object"),
@@ -139,23 +136,21 @@ def test_faults_survive_the_json_round_trip() -> None:
         ('{"delay_seconds": 1e9}', "delay_seconds must be a number from 0 to 60"),
     ],
 )
-def test_an_invalid_line_gets_a_clear_error(line: str, sentence: str) -> None:
-    """It says what is wrong, and changes nothing."""
+def test_an_invalid_line_gets_a_clear_error(line: str, expected_error: str) -> None:
     with pytest.raises(FaultLineError) as error:
         parse_faults(line, SERVERS)
 
-    assert sentence in str(error.value)
+    assert expected_error in str(error.value)
 
 
 @given(st.text(st.characters(exclude_categories=["Cs"]), max_size=200))
 def test_parsing_raises_only_the_fault_line_error(line: str) -> None:
-    """No input may stop the server."""
     with suppress(FaultLineError):
         parse_faults(line, SERVERS)
 
 
 def feed_stdin(*chunks: bytes) -> list[object]:
-    """Return the faults and complaints that come of an input of *pieces*, up to its end."""
+    """Write *chunks* to stdin, close it, and return the parsed faults and error messages."""
     events: SimpleQueue[object] = SimpleQueue()
     reactor: Any = SimpleNamespace(callFromThread=lambda call: call())
     read_fd, write_fd = os.pipe()
@@ -173,7 +168,6 @@ def feed_stdin(*chunks: bytes) -> list[object]:
 
 
 def test_each_input_line_replaces_the_faults() -> None:
-    """Lines may arrive in pieces; an invalid one is reported and skipped."""
     assert feed_stdin(b'{"loss"', b": 0.5}\nnonsense\n{}", b"\n") == [
         NetworkFaults(loss=0.5),
         "the faults were not changed: each line must be a JSON object",
@@ -182,7 +176,6 @@ def test_each_input_line_replaces_the_faults() -> None:
 
 
 def test_an_overlong_line_is_dropped() -> None:
-    """It cannot fill the memory, and the next one counts."""
     assert feed_stdin(b" " * (3 * LINE_BYTES_MAX), b"{}\n{}\n") == [
         f"the faults were not changed: a line may have at most {LINE_BYTES_MAX} bytes",
         NetworkFaults(),
@@ -190,5 +183,5 @@ def test_an_overlong_line_is_dropped() -> None:
 
 
 def test_the_end_of_input_is_reported() -> None:
-    """It means that the parent process has exited."""
+    """The end of stdin means that the parent process has exited."""
     assert feed_stdin(b"{}") == []

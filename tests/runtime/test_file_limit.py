@@ -1,4 +1,4 @@
-"""The limit of open files: raised where it may be, and obeyed where it may not."""
+"""A server raises its open-file limit to fit its clients, or else accepts fewer connections."""
 
 from resource import RLIM_INFINITY
 
@@ -10,21 +10,18 @@ KERNEL_FILES_MAX = 3000
 
 
 class FakeRlimits:
-    """An operating system, which lets nobody have more than HIGHEST files, whatever it says."""
+    """Fake limits that cannot be raised above KERNEL_FILES_MAX, whatever the hard limit."""
 
     def __init__(self, soft: int, hard: int, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Take the place of the real one, with these limits."""
         self.limits = (soft, hard)
         monkeypatch.setattr("resource.getrlimit", self.getrlimit)
         monkeypatch.setattr("resource.setrlimit", self.setrlimit)
 
     def getrlimit(self, resource: int) -> tuple[int, int]:
-        """Return the limits."""
         del resource
         return self.limits
 
     def setrlimit(self, resource: int, limits: tuple[int, int]) -> None:
-        """Change the limits, or fail."""
         del resource
         if limits[0] > KERNEL_FILES_MAX:
             raise ValueError("not allowed to raise maximum limit")
@@ -46,7 +43,6 @@ class FakeRlimits:
 def test_the_file_limit_is_raised_as_far_as_allowed(
     soft: int, hard: int, connections: int, after: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A thousand clients where that is possible, else as many as there can be."""
     system = FakeRlimits(soft, hard, monkeypatch)
 
     assert allowed_connections(1000) == connections

@@ -1,4 +1,12 @@
-"""The first server of the built-in cluster founds it for all three, if they share a directory."""
+"""
+Bootstrapping the default local cluster, whose three servers share a directory.
+
+Normally all servers must be running to create a cluster. Here the first server creates it alone,
+and leaves a single-use bootstrap file (``*.first``) for each of the others.
+
+``Cluster`` runs complete servers, named by single letters, in virtual time. A birth is an
+incarnation id, and a ``memoryless`` replica has no state.
+"""
 
 from itertools import product
 from pathlib import Path
@@ -13,19 +21,16 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
-    """Return a cluster of which nothing runs yet, neither here nor elsewhere."""
     monkeypatch.setattr(first_start, "_is_any_running", lambda _: False)
     return Cluster(tmp_path, starts=False, options={"shares_directory": True})
 
 
 def delete_files(cluster: Cluster, pattern: str) -> None:
-    """Delete these files."""
     for path in cluster.directory.glob(pattern):
         path.unlink()
 
 
 def test_any_two_servers_decide_and_the_third_votes_at_once(cluster: Cluster) -> None:
-    """It needs nobody to admit it."""
     cluster.start("CA")
     cluster.run_until_serving()
     cluster.ask("SET key value")
@@ -56,9 +61,15 @@ def test_a_server_that_loses_its_state_does_not_vote_as_before(cluster: Cluster)
 
 
 def first_unsafe_history(cluster: Cluster, *, keeps_bootstrap_files: bool) -> str | None:
-    """Try each order of four steps; "A" starts server A once, and "a" deletes its state."""
+    """
+    Return the first four-step history that reuses an incarnation or creates two chains.
+
+    The step "A" starts and stops server A, and "a" deletes its state.
+    """
     for steps in product("ABCabc", repeat=3):
-        history, incarnations, chains = "A" + "".join(steps), [], {}
+        history = "A" + "".join(steps)
+        incarnations = []
+        chains = {}
         delete_files(cluster, "*")
         for step in history:
             uid = step.upper()
@@ -75,8 +86,9 @@ def first_unsafe_history(cluster: Cluster, *, keeps_bootstrap_files: bool) -> st
                     incarnations.append(replica.durable.birth)
                     chains[uid] = replica.chain_id
                 cluster.stop(uid)
-                for path, content in bootstrap_files.items() if keeps_bootstrap_files else ():
-                    path.write_bytes(content)
+                if keeps_bootstrap_files:
+                    for path, content in bootstrap_files.items():
+                        path.write_bytes(content)
             if len(set(incarnations)) < len(incarnations) or len(set(chains.values())) > 1:
                 return history
     return None
@@ -85,17 +97,17 @@ def first_unsafe_history(cluster: Cluster, *, keeps_bootstrap_files: bool) -> st
 def test_no_order_of_starts_and_disk_losses_reuses_an_incarnation_or_creates_two_chains(
     cluster: Cluster,
 ) -> None:
-    """A server that began the same life twice would have forgotten its votes."""
+    """A server that started the same incarnation twice would have forgotten its votes."""
     assert first_unsafe_history(cluster, keeps_bootstrap_files=False) is None
 
 
 def test_a_reused_bootstrap_file_lets_a_server_forget_its_votes(cluster: Cluster) -> None:
-    """The search above finds this bug."""
+    """The search in ``first_unsafe_history`` must be able to find a bug."""
     assert first_unsafe_history(cluster, keeps_bootstrap_files=True) == "ABbB"
 
 
 def test_deleting_all_states_begins_a_new_cluster(cluster: Cluster) -> None:
-    """The unused ticket of C does not bring the old cluster back."""
+    """C's unused bootstrap file must not bring the old cluster back."""
     cluster.start("A")
     old_chain_id = cluster.server.replica.chain_id
     cluster.stop("A")
@@ -107,17 +119,17 @@ def test_deleting_all_states_begins_a_new_cluster(cluster: Cluster) -> None:
     assert cluster.servers["C"].replica.chain_id not in ("", old_chain_id)
 
 
-@pytest.mark.parametrize("obstacle", ["own directories", "a server runs", "a backup", "a state"])
+@pytest.mark.parametrize("condition", ["own directories", "a server runs", "a backup", "a state"])
 def test_bootstrapping_needs_all_servers_unless_they_share_an_unused_directory(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, obstacle: str
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, condition: str
 ) -> None:
     """The missing server may know of a cluster."""
-    if obstacle == "own directories":
+    if condition == "own directories":
         cluster = Cluster(cluster.directory, starts=False)
-    elif obstacle == "a server runs":
+    elif condition == "a server runs":
         monkeypatch.setattr(first_start, "_is_any_running", lambda _: True)
     else:
-        (cluster.directory / ("C.backup" if obstacle == "a backup" else "C.json")).touch()
+        (cluster.directory / ("C.backup" if condition == "a backup" else "C.json")).touch()
 
     cluster.start("AB")
     cluster.run(10)

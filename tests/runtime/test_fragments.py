@@ -1,4 +1,11 @@
-"""A message that a datagram would carry only in fragments needs neither fragments nor TCP."""
+"""
+Peer messages that exceed the MTU but fit a UDP datagram need only one working transport.
+
+They go over TCP while the peer acknowledges them, and otherwise as fragmented datagrams.
+
+MessengerHarness is server A's peer transport on fake sockets. ``from_a`` and ``to_a`` build
+messages from A to B and from B to A, and ``last_attempt`` is A's latest attempt to connect.
+"""
 
 import socket
 
@@ -17,7 +24,6 @@ IPV6_AND_UDP_HEADER_BYTES = 48
 
 
 def open_connection(server, answer=ACK_BYTE):
-    """Return the connection that a first message opens."""
     server.messenger.send(from_a(accept_message(2000)))
     connection = server.last_attempt.succeed()
     assert len(read_frames(connection.drain())) == 1
@@ -28,7 +34,6 @@ def open_connection(server, answer=ACK_BYTE):
 
 @pytest.mark.parametrize("keys", [NO_KEY, (NEW_KEY,)])
 def test_while_tcp_works_every_datagram_fits_the_smallest_mtu(keys):
-    """Each message is sent once."""
     server = MessengerHarness(keys=keys)
     server.receive(to_a())
     connection = open_connection(server)

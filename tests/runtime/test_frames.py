@@ -1,4 +1,4 @@
-"""Messages in a stream: whole again, however it was cut, and never longer than a limit."""
+"""Length-prefixed framing of the messages that servers exchange over TCP."""
 
 import struct
 
@@ -19,7 +19,6 @@ from multipaxos.runtime.peers.frames import (
 def test_messages_survive_any_split_of_the_stream(
     messages: list[bytes], data: st.DataObject
 ) -> None:
-    """A stream has no message boundaries."""
     stream = b"".join(length_prefix(message) + message for message in messages)
     reader = FrameReader()
     read = []
@@ -35,13 +34,11 @@ def test_messages_survive_any_split_of_the_stream(
 
 
 def test_the_header_is_the_length_in_four_bytes() -> None:
-    """It is big-endian."""
     assert length_prefix(b"x" * 258) == b"\x00\x00\x01\x02"
 
 
 @pytest.mark.parametrize("length", [FRAME_BYTES_MAX + 1, 2**32 - 1])
 def test_a_frame_that_is_too_long_is_refused_when_it_is_announced(length: int) -> None:
-    """The server never buffers a frame that it would refuse."""
     reader = FrameReader()
 
     reader.feed(struct.pack("!I", length)[:3])
@@ -56,7 +53,6 @@ def test_a_frame_that_is_too_long_is_refused_when_it_is_announced(length: int) -
 
 @pytest.mark.slow
 def test_the_longest_message_is_read() -> None:
-    """It has 64 MiB, and reading it must not stall the server."""
     message = bytes(FRAME_BYTES_MAX)
     reader = FrameReader()
 

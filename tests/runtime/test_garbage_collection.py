@@ -1,4 +1,9 @@
-"""Garbage collection never scans a large state at once, unless garbage piles up."""
+"""
+Scheduling Python's garbage collector so that a large state causes no long pauses.
+
+With many keys, only the young generations are collected, unless memory grows faster than the number
+of keys. A slow link is a link whose commands take long to apply.
+"""
 
 import gc
 import sys
@@ -20,14 +25,16 @@ from multipaxos.loop.garbage_collection import (
     free_gradually,
 )
 
-YOUNG_GENERATIONS, ALL_GENERATIONS = 1, 2
+YOUNG_GENERATIONS = 1
+ALL_GENERATIONS = 2
 
 
 class FakeProcess:
-    """A process with a collector. It notes the collections, and leaves the real collector alone."""
+    """Runs a GcScheduler against a fake ``gc`` module, and records the collections."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.keys, self.allocated_blocks = LARGE_STATE_KEYS, 3 * LARGE_STATE_KEYS
+        self.keys = LARGE_STATE_KEYS
+        self.allocated_blocks = 3 * LARGE_STATE_KEYS
         self.is_applying_slow_link = False
         self.collected: list[int] = []
         self.thresholds: list[tuple[int, ...]] = []
@@ -41,7 +48,7 @@ class FakeProcess:
         GcScheduler(self.clock, lambda: self.keys, lambda: self.is_applying_slow_link).start()
 
     def run(self) -> list[int]:
-        """Run for two reviews; return the generations that were collected."""
+        """Run for two memory checks, and return the generations that were collected."""
         self.collected.clear()
         self.clock.pump(
             [YOUNG_INTERVAL_SECONDS] * round(2 * MEMORY_CHECK_SECONDS / YOUNG_INTERVAL_SECONDS)
@@ -51,20 +58,20 @@ class FakeProcess:
 
 @pytest.fixture
 def process(monkeypatch: pytest.MonkeyPatch) -> FakeProcess:
-    """Return a process whose state is large."""
     return FakeProcess(monkeypatch)
 
 
 def test_a_growing_state_is_scanned_incrementally(process: FakeProcess) -> None:
     """More memory for more keys is no sign of garbage."""
-    process.keys, process.allocated_blocks = 20 * process.keys, 20 * process.allocated_blocks
+    process.keys = 20 * process.keys
+    process.allocated_blocks = 20 * process.allocated_blocks
 
     assert process.run() == [YOUNG_GENERATIONS] * 100
     assert process.thresholds[-1] == THRESHOLDS_WHILE_LARGE
 
 
 def test_old_garbage_is_collected_before_it_outgrows_the_state(process: FakeProcess) -> None:
-    """Once only: if the memory turns out to be in use, that becomes the new measure."""
+    """If the memory turns out to be in use, it becomes the new baseline."""
     process.allocated_blocks = 5 * process.keys
     assert ALL_GENERATIONS not in process.run()
 
@@ -75,22 +82,22 @@ def test_old_garbage_is_collected_before_it_outgrows_the_state(process: FakeProc
 
 
 def test_deleting_keys_causes_no_full_collection(process: FakeProcess) -> None:
-    """What a server keeps beside them then counts for more."""
-    process.keys, process.allocated_blocks = 10 * LARGE_STATE_KEYS, 30 * LARGE_STATE_KEYS
+    """With fewer keys, the server's fixed overhead raises the memory per key."""
+    process.keys = 10 * LARGE_STATE_KEYS
+    process.allocated_blocks = 30 * LARGE_STATE_KEYS
     process.run()
 
-    process.keys, process.allocated_blocks = LARGE_STATE_KEYS, 10 * LARGE_STATE_KEYS
+    process.keys = LARGE_STATE_KEYS
+    process.allocated_blocks = 10 * LARGE_STATE_KEYS
 
     assert ALL_GENERATIONS not in process.run()
 
 
 def test_memory_allocated_by_a_slow_link_is_scanned_incrementally(process: FakeProcess) -> None:
-    """Its keys are not in the state yet, so their memory is no sign of garbage."""
-    process.keys, process.allocated_blocks, process.is_applying_slow_link = (
-        0,
-        100 * LARGE_STATE_KEYS,
-        True,
-    )
+    """The link's keys are not in the state yet, so their memory is no sign of garbage."""
+    process.keys = 0
+    process.allocated_blocks = 100 * LARGE_STATE_KEYS
+    process.is_applying_slow_link = True
 
     assert set(process.run()) == {YOUNG_GENERATIONS}
 
@@ -100,7 +107,7 @@ def test_memory_allocated_by_a_slow_link_is_scanned_incrementally(process: FakeP
 
 
 def test_a_collection_does_not_add_to_another_pause(process: FakeProcess) -> None:
-    """It waits only once, or a server that is always late would never collect."""
+    """A collection is deferred only once, or a server that is always late would never collect."""
     process.collected.clear()
 
     process.clock.advance(2 * YOUNG_INTERVAL_SECONDS)
@@ -111,7 +118,6 @@ def test_a_collection_does_not_add_to_another_pause(process: FakeProcess) -> Non
 
 
 def test_a_small_state_uses_the_default_collector(process: FakeProcess) -> None:
-    """That includes its full collections, until the state grows again."""
     process.keys = 0
     assert process.run() == []
     assert process.thresholds[-1] == THRESHOLDS
@@ -122,8 +128,8 @@ def test_a_small_state_uses_the_default_collector(process: FakeProcess) -> None:
 
 
 def test_a_dropped_state_is_freed_in_small_steps() -> None:
-    """Each turn of the reactor frees a few of its entries, until none is left."""
-    clock, value = Clock(), object()
+    clock = Clock()
+    value = object()
     free_gradually(clock, Map(dict.fromkeys(map(str, range(20_000)), value)))
     reference_counts = [sys.getrefcount(value)]
 

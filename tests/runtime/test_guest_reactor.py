@@ -1,4 +1,4 @@
-"""The reactor of an embedded server, in a host whose time is virtual."""
+"""The guest reactor, which runs an embedded server on an application's event loop (the host)."""
 
 from collections.abc import Callable
 from typing import Any
@@ -10,7 +10,7 @@ from multipaxos.embedding.guest_reactor import GuestReactor, HostLoop
 
 
 class GuestHarness:
-    """A guest reactor, its host, and how many faults it has reported."""
+    """A guest reactor on a host in virtual time, with a record of the reported exceptions."""
 
     def __init__(self) -> None:
         self.host: Any = MemoryReactorClock()  # type: ignore[no-untyped-call]
@@ -27,12 +27,10 @@ class BrokenSocket:
     """A socket whose code has a bug."""
 
     def doRead(self) -> None:  # noqa: N802 - Twisted's name
-        """Fail."""
         raise ZeroDivisionError
 
 
 def test_timers_run_when_they_are_due_even_if_they_were_rescheduled() -> None:
-    """The host is woken for the first timer, whenever that was set."""
     guest = GuestHarness()
     ran: list[tuple[str, float]] = []
     calls = {
@@ -51,14 +49,15 @@ def test_timers_run_when_they_are_due_even_if_they_were_rescheduled() -> None:
     assert not guest.host.getDelayedCalls()
 
 
-@pytest.mark.parametrize("way", ["timer", "thread", "socket"])
-def test_an_exception_in_any_call_of_the_server_is_reported(way: str) -> None:
-    """A dedicated process halts for it, so an embedded server must."""
-    guest, broken = GuestHarness(), BrokenSocket()
+@pytest.mark.parametrize("source", ["timer", "thread", "socket"])
+def test_an_exception_in_any_call_of_the_server_is_reported(source: str) -> None:
+    """A standalone server halts on an unexpected exception, so an embedded server must too."""
+    guest = GuestHarness()
+    broken = BrokenSocket()
 
-    if way == "timer":
+    if source == "timer":
         guest.reactor.callLater(1, broken.doRead)
-    elif way == "thread":
+    elif source == "thread":
         guest.reactor.callFromThread(broken.doRead)
     else:
         guest.reactor.addReader(broken)

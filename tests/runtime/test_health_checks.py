@@ -1,4 +1,9 @@
-"""What a server notices of its own health."""
+"""
+A server's health checks: replication lag, counts of recent events, and disk space.
+
+MonitoredServer is a server in virtual time, whose ``samples`` method returns its metrics. A Sync
+message reports the sender's current link (``instance``).
+"""
 
 from collections import Counter
 from pathlib import Path
@@ -10,14 +15,12 @@ from multipaxos.runtime.node.health import WINDOW_SECONDS, RecentCounts, disk_sp
 
 
 def bootstrap(server: MonitoredServer) -> MonitoredServer:
-    """Let *server* found its chain."""
     server.driver.start()
     assert server.replica.instance == 1
     return server
 
 
 def sync_at_link(server: MonitoredServer, link: int, *, chain: str | None = None) -> Envelope:
-    """Return a message of a server that is at *link*."""
     return Envelope(
         cluster=server.cluster,
         chain_id=server.replica.chain_id if chain is None else chain,
@@ -29,7 +32,6 @@ def sync_at_link(server: MonitoredServer, link: int, *, chain: str | None = None
 
 
 def test_a_server_that_does_not_reach_a_link_is_behind() -> None:
-    """The lag counts from when the others first had that link."""
     server = bootstrap(MonitoredServer())
     server.health.poll()
     server.reactor.advance(100)
@@ -47,7 +49,7 @@ def test_a_server_that_does_not_reach_a_link_is_behind() -> None:
 
 
 def test_a_server_that_is_always_a_little_late_is_not_behind() -> None:
-    """On a busy chain it never has the newest link, but soon those of a moment ago."""
+    """Under load a follower never has the newest link, but it soon reaches each earlier one."""
     server = bootstrap(MonitoredServer())
     for link in range(10, 70):
         server.health.record_position(sync_at_link(server, link))
@@ -60,7 +62,6 @@ def test_a_server_that_is_always_a_little_late_is_not_behind() -> None:
 
 
 def test_links_of_another_chain_do_not_count_as_lag() -> None:
-    """Not even those of the chain that this one succeeds."""
     server = bootstrap(MonitoredServer())
     server.health.record_position(sync_at_link(server, 900, chain="another"))
     server.health.poll()
@@ -71,7 +72,6 @@ def test_links_of_another_chain_do_not_count_as_lag() -> None:
 
 
 def test_counts_are_reported_for_one_window() -> None:
-    """Then it is forgotten."""
     server = MonitoredServer()
     counts = Counter(slow=5)
     recent = RecentCounts(counts, server.reactor.seconds)

@@ -1,4 +1,4 @@
-"""The HTTP port: what it shows, what it refuses, and that nothing that arrives there raises."""
+"""The HTTP port for metrics and health checks: its pages, its limits, and invalid requests."""
 
 import re
 from collections.abc import Iterator
@@ -15,51 +15,45 @@ from multipaxos.runtime.monitoring.http_port import CONNECTIONS_MAX, IDLE_SECOND
 
 
 class FakeMonitor:
-    """A server that is as the test says."""
+    """A source of metrics and health whose results the test sets."""
 
     title = "server A of cluster main"
 
     def __init__(self) -> None:
-        """Begin well."""
         self.accept_headers: list[str] = []
         self.unhealthy_reason: str | None = None
         self.not_ready_reason: str | None = None
         self.is_broken = False
 
     def render(self, accept: str) -> tuple[bytes, str]:
-        """Return a metric."""
         if self.is_broken:
             raise RuntimeError("a bug")
         self.accept_headers.append(accept)
         return b"metric 1\n", "text/plain; version=0.0.4; charset=utf-8"
 
     def why_not_healthy(self) -> str | None:
-        """Say what the test wants."""
         return self.unhealthy_reason
 
     def why_not_ready(self) -> str | None:
-        """Say what the test wants."""
         return self.not_ready_reason
 
 
 class HttpHarness(HttpClient):
-    """A port of which a test opens connections."""
+    """An HTTP port with a fake monitor, and an in-memory client for it."""
 
     def __init__(self) -> None:
-        """Begin without connections."""
         self.monitor = FakeMonitor()
         self.clock = Clock()
         super().__init__(HttpPort(cast("Any", self.monitor), reactor=self.clock))
 
     def request(self, path: str, *, method: str = "GET", headers: str = "") -> ParsedResponse:
-        """Return the reply for *path*."""
         request = f"{method} {path} HTTP/1.1\r\nHost: h\r\n{headers}\r\n"
         return ParsedResponse(self.send(request.encode("latin-1")).value())
 
 
 @pytest.fixture(autouse=True)
 def log() -> Iterator[list[LogEvent]]:
-    """Let no test leave anything critical in Twisted's log: a server would stop at it."""
+    """Fail a test that logs a critical event to Twisted, which would stop a real server."""
     with nothing_critical_logged() as events:
         yield events
 
@@ -68,7 +62,6 @@ def log() -> Iterator[list[LogEvent]]:
 
 
 def test_the_index_names_the_server_and_lists_the_pages() -> None:
-    """A visitor with a browser can find the rest from there."""
     reply = HttpHarness().request("/")
 
     assert reply.status == 200
@@ -77,7 +70,6 @@ def test_the_index_names_the_server_and_lists_the_pages() -> None:
 
 
 def test_the_metrics_come_with_their_own_content_type() -> None:
-    """The Accept header selects the format; repeated headers are combined."""
     harness = HttpHarness()
 
     reply = harness.request("/metrics", headers="Accept: text/plain\r\nAccept: x/\xff;q=0.1\r\n")
@@ -88,7 +80,6 @@ def test_the_metrics_come_with_their_own_content_type() -> None:
 
 
 def test_health_is_ok_until_the_server_halts() -> None:
-    """Then it says why."""
     harness = HttpHarness()
     healthy = harness.request("/healthz")
     harness.monitor.unhealthy_reason = "the disk is full"
@@ -100,7 +91,6 @@ def test_health_is_ok_until_the_server_halts() -> None:
 
 
 def test_readiness_says_what_the_server_waits_for() -> None:
-    """A load balancer looks at the status, a person at the sentence."""
     harness = HttpHarness()
     ready = harness.request("/readyz?verbose")
     harness.monitor.not_ready_reason = "it waits for word of B, C"
@@ -113,7 +103,6 @@ def test_readiness_says_what_the_server_waits_for() -> None:
 
 @pytest.mark.parametrize("path", ["/", "/metrics", "/healthz", "/readyz", "/other"])
 def test_head_gives_the_headers_alone(path: str) -> None:
-    """All of them, with the length of what GET would give."""
     harness = HttpHarness()
     get_reply = harness.request(path)
 
@@ -131,7 +120,6 @@ def test_head_gives_the_headers_alone(path: str) -> None:
     ["/favicon.ico", "/metrics/", "/metrics/x", "//metrics", "/../etc/passwd", "/%00"],
 )
 def test_an_unknown_path_is_not_found(path: str) -> None:
-    """The reply lists the pages, and does not echo the request."""
     reply = HttpHarness().request(path)
 
     assert reply.status == 404
@@ -141,7 +129,6 @@ def test_an_unknown_path_is_not_found(path: str) -> None:
 
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "OPTIONS", "TRACE", "get", "X"])
 def test_only_get_and_head_are_served(method: str) -> None:
-    """The port changes nothing, so that there is nothing to send to it."""
     reply = HttpHarness().request("/metrics", method=method)
 
     assert reply.status == 405
@@ -150,7 +137,6 @@ def test_only_get_and_head_are_served(method: str) -> None:
 
 @pytest.mark.parametrize("path", ["/", "/metrics", "/other"])
 def test_every_reply_has_the_security_headers(path: str) -> None:
-    """No sniffing, frames, scripts or caching, and no server version."""
     headers = HttpHarness().request(path).headers
 
     assert headers["X-Content-Type-Options"] == "nosniff"
@@ -160,7 +146,6 @@ def test_every_reply_has_the_security_headers(path: str) -> None:
 
 
 def test_an_exception_in_a_page_gives_status_500() -> None:
-    """A server must not end because its metrics cannot be shown."""
     harness = HttpHarness()
     harness.monitor.is_broken = True
 
@@ -175,7 +160,6 @@ def test_an_exception_in_a_page_gives_status_500() -> None:
 
 
 def test_requests_on_one_connection_are_answered_in_their_order() -> None:
-    """Also those that come before the answer to the one before, in pieces of any size."""
     harness = HttpHarness()
     connection, transport = harness.connect()
     requests = b"GET /healthz HTTP/1.1\r\n\r\nGET /x HTTP/1.1\r\n\r\nGET /metrics HTTP/1.1\r\n\r\n"
@@ -188,7 +172,7 @@ def test_requests_on_one_connection_are_answered_in_their_order() -> None:
 
 
 @pytest.mark.parametrize(
-    "announced",
+    "headers_and_body",
     [
         b"Content-Length: 3\r\n\r\nabc",
         b"Content-Length: 100000000000\r\nExpect: 100-continue\r\n\r\n",
@@ -197,9 +181,8 @@ def test_requests_on_one_connection_are_answered_in_their_order() -> None:
     ids=["three bytes", "a hundred gigabytes", "chunks"],
 )
 @pytest.mark.parametrize("method", [b"GET", b"POST"])
-def test_a_request_with_a_body_is_refused_unread(method: bytes, announced: bytes) -> None:
-    """Nobody is asked to go on, nothing is kept, and the connection ends."""
-    transport = HttpHarness().send(method + b" /metrics HTTP/1.1\r\n" + announced)
+def test_a_request_with_a_body_is_refused_unread(method: bytes, headers_and_body: bytes) -> None:
+    transport = HttpHarness().send(method + b" /metrics HTTP/1.1\r\n" + headers_and_body)
 
     assert transport.value().startswith(b"HTTP/1.1 413 ")
     assert transport.value().endswith(b"\r\n\r\nA request here has no body.\n")
@@ -212,7 +195,6 @@ def test_an_empty_body_is_accepted() -> None:
 
 
 def test_an_idle_connection_ends() -> None:
-    """Half a request is idle, too, when nothing more comes."""
     harness = HttpHarness()
     connection, transport = harness.connect()
     connection.dataReceived(b"GET /healthz HTTP/1.1\r\n")
@@ -225,7 +207,6 @@ def test_an_idle_connection_ends() -> None:
 
 
 def test_connections_are_limited() -> None:
-    """One more is closed at once; there is room again when another has gone."""
     harness = HttpHarness()
     connection, *_ = [harness.connect()[0] for _ in range(CONNECTIONS_MAX)]
 
@@ -236,7 +217,6 @@ def test_connections_are_limited() -> None:
 
 
 def test_closing_the_port_closes_its_connections() -> None:
-    """And leaves nothing for the reactor to do."""
     harness = HttpHarness()
     harness.port.doStart()  # type: ignore[no-untyped-call]
     transports = [harness.send(b"GET /healthz HTTP/1.1\r\n\r\n") for _ in range(3)]
@@ -285,7 +265,7 @@ GARBAGE = {
 
 @pytest.mark.parametrize("name", GARBAGE)
 def test_garbage_raises_nothing(name: str) -> None:
-    """What would raise in the reactor would stop the whole server; others are served on."""
+    """An exception in the reactor would stop the whole server."""
     harness = HttpHarness()
 
     harness.send(GARBAGE[name])
@@ -307,7 +287,6 @@ REQUEST_FRAGMENTS = st.sampled_from(
     chunks=st.lists(st.lists(REQUEST_FRAGMENTS | st.binary(max_size=20), max_size=12), max_size=4)
 )
 def test_arbitrary_bytes_raise_nothing(chunks: list[list[bytes]]) -> None:
-    """They may be random, or made of request fragments."""
     connection, transport = HttpHarness().connect()
 
     for chunk in chunks:

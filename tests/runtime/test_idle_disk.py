@@ -1,4 +1,4 @@
-"""A server at rest saves once a minute, to find out whether its disk still works."""
+"""An idle server saves its state once a minute, to detect a failed disk."""
 
 from pathlib import Path
 
@@ -8,13 +8,13 @@ from multipaxos.runtime.node.node import DISK_PROBE_SECONDS
 
 
 def test_a_server_probes_its_disk_a_minute_after_its_last_save(tmp_path: Path) -> None:
-    """A write in between begins the minute anew."""
     cluster = Cluster(tmp_path, has_master=False, seed=1)
     storage = cluster.servers["A"].storage
     cluster.run(DISK_PROBE_SECONDS / 2)
     cluster.ask("SET k v")
     cluster.run()
-    saves, counts = storage.saves, []
+    saves = storage.saves
+    counts = []
 
     for seconds in (DISK_PROBE_SECONDS - 5, 10, DISK_PROBE_SECONDS - 10, 10):
         cluster.run(seconds)

@@ -1,4 +1,9 @@
-"""What a server says as JSON: the same words as for people, and whole objects whatever is said."""
+"""
+The server's JSON log format: one valid object per line, with the same text as the console.
+
+The trace is the stream of protocol events. A ``founded`` simulated cluster starts already
+bootstrapped, and the event "resolved" means that a link was decided.
+"""
 
 import io
 import json
@@ -23,23 +28,22 @@ SPECIAL_CHARACTERS = 'quote " backslash \\ newline \n escape \x1b[31m null \0 an
 
 
 def parse_lines(stream: io.StringIO) -> list[dict[str, Any]]:
-    """Return the objects on *stream*, one a line."""
     return [json.loads(line) for line in stream.getvalue().splitlines()]
 
 
 def make_json_lines(stream: io.StringIO) -> JsonLines:
-    """Return the log of server A on *stream*."""
     return JsonLines(stream, server="A", level="error")
 
 
 def test_json_events_have_the_same_text_as_the_console() -> None:
-    """Each line of the console is there, with the fields of the trace."""
     cluster = SimulatedCluster("ABC", founded=True)
     cluster.start()
     cluster.submit("A", ("SET", SPECIAL_CHARACTERS.replace("\ud800", "")))
     cluster.run_for(5.0)
-    console_output, json_output = io.StringIO(), io.StringIO()
-    console, log = ConsoleSink(console_output), JsonConsole(make_json_lines(json_output))
+    console_output = io.StringIO()
+    json_output = io.StringIO()
+    console = ConsoleSink(console_output)
+    log = JsonConsole(make_json_lines(json_output))
 
     for event in cluster.trace.events:
         console.write(event)
@@ -60,19 +64,15 @@ def test_json_events_have_the_same_text_as_the_console() -> None:
 
 
 def test_trace_fields_never_overwrite_the_common_fields() -> None:
-    """Filtering by level or server finds every line."""
     for kind, fields in KINDS.items():
         names = {name.strip("?"): None for name in fields}
         entry = json.loads(format_json_line("A", "info", kind, "words", names))
 
-        assert (entry["server"], entry["level"], entry["event"], entry["text"]) == (
-            *("A", "info", kind),
-            "words",
-        )
+        common_fields = (entry["server"], entry["level"], entry["event"], entry["text"])
+        assert common_fields == ("A", "info", kind, "words")
 
 
 def test_any_text_stays_one_json_object() -> None:
-    """Even with control characters, quotes and lone surrogates."""
     stream = io.StringIO()
     log = JsonConsole(make_json_lines(stream))
 
@@ -88,8 +88,8 @@ def test_any_text_stays_one_json_object() -> None:
 
 
 def test_printed_output_becomes_json_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A message in pieces or a traceback is one object, and a flush holds nothing back."""
-    out, err = io.StringIO(), io.StringIO()
+    out = io.StringIO()
+    err = io.StringIO()
     monkeypatch.setattr(sys, "stdout", out)
     monkeypatch.setattr(sys, "stderr", err)
     switch_output_to_json("A")
@@ -104,7 +104,6 @@ def test_printed_output_becomes_json_too(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_the_notice_about_dropped_lines_is_json() -> None:
-    """With a slow reader, the newest lines stay whole and the others are counted."""
     reader, writer = os.pipe()
     output = LogOutput(
         writer,

@@ -1,4 +1,4 @@
-"""A host that vanishes loses its connection within a minute; one that only pauses keeps it."""
+"""TCP keepalive: a dead host loses its connection within a minute, but a paused client does not."""
 
 import socket
 import struct
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads Linux' st
 
 
 class AcceptedSocket(socket.socket):
-    """A real socket, whose system may tell of *retransmissions*, *probes* and long silence."""
+    """A real socket that can fake TCP_INFO: retransmissions, probes, and seconds since an ACK."""
 
     fake_tcp_info: tuple[int, int, int] | None = None
 
@@ -33,13 +33,14 @@ class AcceptedSocket(socket.socket):
         if self.fake_tcp_info is None:
             return real_value
         retransmissions, probes, seconds = self.fake_tcp_info
-        counts, silence = bytes([retransmissions, probes]), struct.pack("I", 1000 * seconds)
+        counts = bytes([retransmissions, probes])
+        silence = struct.pack("I", 1000 * seconds)
         return real_value[:2] + counts + real_value[4:56] + silence
 
 
 @pytest.fixture
-def watched() -> Iterator[tuple[AcceptedSocket, Clock]]:
-    """Yield the server's end of a watched connection, and the clock."""
+def monitored_socket() -> Iterator[tuple[AcceptedSocket, Clock]]:
+    """Yield the server's end of a connection that Keepalive monitors, and the clock."""
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,
         socket.create_connection(listener.getsockname()),
@@ -54,10 +55,9 @@ def watched() -> Iterator[tuple[AcceptedSocket, Clock]]:
 
 
 def test_the_system_gives_up_on_an_unresponsive_host_within_a_minute(
-    watched: tuple[AcceptedSocket, Clock],
+    monitored_socket: tuple[AcceptedSocket, Clock],
 ) -> None:
-    """Nothing is left to watch once the connection is closed."""
-    accepted, clock = watched
+    accepted, clock = monitored_socket
     options = socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT
     idle, interval, count = (accepted.getsockopt(socket.IPPROTO_TCP, option) for option in options)
 
@@ -69,20 +69,20 @@ def test_the_system_gives_up_on_an_unresponsive_host_within_a_minute(
 
 
 def test_a_client_that_does_not_read_gets_frequent_window_probes(
-    watched: tuple[AcceptedSocket, Clock],
+    monitored_socket: tuple[AcceptedSocket, Clock],
 ) -> None:
-    """Otherwise the probes back off to two minutes, and its host could vanish for six."""
+    """Otherwise probes back off to two minutes, and a dead host goes unnoticed for six minutes."""
     try:
-        milliseconds = watched[0].getsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS)
+        milliseconds = monitored_socket[0].getsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS)
     except OSError:
         pytest.skip("needs Linux 6.15")
 
     assert PROBES * milliseconds < 1000 * UNACKNOWLEDGED_SECONDS
 
 
-def test_a_connection_stays_if_tcp_info_is_truncated(watched, monkeypatch):
+def test_a_connection_stays_if_tcp_info_is_truncated(monitored_socket, monkeypatch):
     """QEMU returns only the first four bytes of a socket's state."""
-    accepted, clock = watched
+    accepted, clock = monitored_socket
     monkeypatch.setattr(AcceptedSocket, "getsockopt", lambda *_: bytes(4))
 
     clock.advance(POLL_SECONDS)
@@ -92,7 +92,7 @@ def test_a_connection_stays_if_tcp_info_is_truncated(watched, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "trouble, is_ended",
+    "tcp_info, should_close",
     [
         (None, False),
         ((8, 0, 50), True),
@@ -103,18 +103,20 @@ def test_a_connection_stays_if_tcp_info_is_truncated(watched, monkeypatch):
     ids=["well", "unacknowledged", "probed in vain", "a short outage", "not reading"],
 )
 def test_a_host_that_acknowledges_nothing_loses_its_connection(
-    watched: tuple[AcceptedSocket, Clock], trouble: tuple[int, int, int] | None, is_ended: bool
+    monitored_socket: tuple[AcceptedSocket, Clock],
+    tcp_info: tuple[int, int, int] | None,
+    should_close: bool,
 ) -> None:
-    """A client that does not read may be probed only every two minutes, and answers."""
-    accepted, clock = watched
+    """A live client that does not read may be probed only every two minutes, and must stay."""
+    accepted, clock = monitored_socket
     clock.advance(POLL_SECONDS)
-    accepted.fake_tcp_info = trouble
+    accepted.fake_tcp_info = tcp_info
 
     clock.pump([POLL_SECONDS] * 2)
 
     try:
-        has_ended = accepted.recv(1, socket.MSG_DONTWAIT) == b""
+        is_closed = accepted.recv(1, socket.MSG_DONTWAIT) == b""
     except BlockingIOError:
-        has_ended = False
-    assert has_ended == is_ended
-    assert ["from 127.0.0.1:" in text for text in vars(clock)["logged"]] == [True] * is_ended
+        is_closed = False
+    assert is_closed == should_close
+    assert ["from 127.0.0.1:" in text for text in vars(clock)["logged"]] == [True] * should_close

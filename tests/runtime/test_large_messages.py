@@ -1,4 +1,14 @@
-"""A long message makes servers wait, instead of repeating it or electing another master."""
+"""
+Large peer messages must not cause retransmissions or elections.
+
+Servers announce them, encode and decode them in the background, and extend their timeouts
+meanwhile. Among the drop reasons, "unsealed" means unencrypted, "broken seal" failed decryption,
+"wrong speaker" a forged sender, and "displaced" a lack of buffer space. WhereAreYou is a probe with
+the sender's incarnation id (birth) and protocol version (release).
+
+MessengerHarness is server A's peer transport on fake sockets. ``from_a`` and ``to_a`` build
+messages from A to B and from B to A, and ``last_attempt`` is A's latest attempt to connect.
+"""
 
 import sys
 from dataclasses import replace
@@ -44,7 +54,6 @@ def fired_at(timer: Timer, *, busy_until: float) -> int:
 
 @pytest.mark.parametrize("timer", sorted(FAILURE_DETECTION_TIMERS))
 def test_a_failure_detection_timer_waits_for_busy_peers(timer: Timer) -> None:
-    """But not for ever."""
     assert fired_at(timer, busy_until=0) == 1
     assert fired_at(timer, busy_until=9) == 9
     assert fired_at(timer, busy_until=1000) == 1 + TIMER_DELAY_SECONDS_MAX
@@ -52,19 +61,17 @@ def test_a_failure_detection_timer_waits_for_busy_peers(timer: Timer) -> None:
 
 @pytest.mark.parametrize("timer", [Timer.LEASE_LEFT, Timer.LEASE_RIGHT, Timer.RENEWAL])
 def test_a_masters_own_lease_is_never_extended(timer: Timer) -> None:
-    """The others may stop respecting it on time."""
+    """The followers may consider the lease expired on time. LEFT and RIGHT are its two timers."""
     assert fired_at(timer, busy_until=9) == 1
 
 
 def server_and_tracker() -> tuple[MessengerHarness, LargeMessages]:
-    """Return a server, and what it knows of long messages."""
     server = MessengerHarness()
     return server, server.messenger.large_messages
 
 
 @pytest.mark.parametrize("size, seconds", [(LARGE_MESSAGE_BYTES // 2, 0), (BYTES_PER_SECOND, 1)])
 def test_the_sender_extends_its_timeouts_by_the_message_size(size: int, seconds: float) -> None:
-    """A value of the default limit changes nothing."""
     server, large_messages = server_and_tracker()
 
     server.messenger.send(from_a(accept_message(size)))
@@ -77,7 +84,7 @@ def test_the_sender_extends_its_timeouts_by_the_message_size(size: int, seconds:
 def test_the_receiver_extends_its_timeouts_while_a_peers_bytes_arrive(
     host: str, seconds: float
 ) -> None:
-    """So it waits on a slow network too, but not for a peer that froze, or for a stranger."""
+    """The receiver must wait for a slow network, but not for a frozen peer or an unknown host."""
     server, large_messages = server_and_tracker()
     frame = framed(encode_envelope(to_a(accept_message(BYTES_PER_SECOND, proposer="B"))))
     connection = server.port.connect(host)
@@ -98,12 +105,9 @@ def test_many_short_arguments_cost_more_than_their_bytes() -> None:
 
 
 def test_a_large_message_is_encoded_in_the_background() -> None:
-    """Short messages pass it, and the save of its event is known to be long."""
-    server, saves, envelope = (
-        MessengerHarness(),
-        list[None](),
-        from_a(accept_message(LARGE_MESSAGE_BYTES)),
-    )
+    server = MessengerHarness()
+    saves = list[None]()
+    envelope = from_a(accept_message(LARGE_MESSAGE_BYTES))
     server.messenger.on_large_message = lambda: saves.append(None)
     copy = replace(envelope, receiver="C")
 
@@ -118,12 +122,11 @@ def test_a_large_message_is_encoded_in_the_background() -> None:
 
 
 def test_a_large_message_is_decoded_in_the_background() -> None:
-    """Its copies share one link in memory. A server that stops drops them."""
-    server, envelope = MessengerHarness(), to_a(accept_message(LARGE_MESSAGE_BYTES, proposer="B"))
+    server = MessengerHarness()
+    envelope = to_a(accept_message(LARGE_MESSAGE_BYTES, proposer="B"))
     frame = framed(encode_envelope(envelope))
-    encode_envelope(
-        to_a(accept_message(2 * LARGE_MESSAGE_BYTES))
-    )  # The cache now holds only this link.
+    # Evict the first link from the codec's cache.
+    encode_envelope(to_a(accept_message(2 * LARGE_MESSAGE_BYTES)))
 
     incoming_connection(server).receive(frame * 2)
     assert not server.received
@@ -140,8 +143,8 @@ def test_a_large_message_is_decoded_in_the_background() -> None:
 def test_a_large_message_is_announced_only_to_peers_that_support_announcements(
     release: int, notices: int
 ) -> None:
-    """A retransmission meanwhile adds nothing."""
-    server, envelope = MessengerHarness(), from_a(accept_message(LARGE_MESSAGE_BYTES))
+    server = MessengerHarness()
+    envelope = from_a(accept_message(LARGE_MESSAGE_BYTES))
     probe = encode_envelope(to_a(WhereAreYou(birth="b", release=release)))
     server.messenger.receive([(probe, B_ADDRESS)])
 
@@ -153,8 +156,9 @@ def test_a_large_message_is_announced_only_to_peers_that_support_announcements(
 
 
 def test_announcements_repeat_until_the_message_is_sent() -> None:
-    """To encode and seal it for eight peers takes longer than any one of them lasts."""
-    clock, sent = Clock(), list[object]()
+    """Encoding and encrypting for eight peers takes longer than one announcement is valid."""
+    clock = Clock()
+    sent = list[object]()
     announcer = LargeMessageAnnouncer(clock, sent.append)
 
     announcer.add(from_a())
@@ -166,7 +170,7 @@ def test_announcements_repeat_until_the_message_is_sent() -> None:
 
 
 def test_an_announcement_makes_a_server_wait_briefly() -> None:
-    """So a master that crashes while it encodes is soon replaced. The protocol sees nothing."""
+    """A master that crashes while it encodes must be replaced soon."""
     server, large_messages = server_and_tracker()
 
     server.messenger.receive([(encode_envelope(to_a(LongMessageComing())), B_ADDRESS)])
@@ -175,13 +179,12 @@ def test_an_announcement_makes_a_server_wait_briefly() -> None:
 
 
 def test_a_large_message_is_encrypted_and_checked_like_any_other() -> None:
-    """Nothing is delivered without a seal, with a broken one, or in another server's name."""
-    server, encryption = MessengerHarness(keys=(NEW_KEY,)), PeerEncryption("main", "B", (NEW_KEY,))
-    envelope, reply = (
-        to_a(accept_message(LARGE_MESSAGE_BYTES, proposer="B")),
-        from_a(accept_message(LARGE_MESSAGE_BYTES)),
-    )
-    text, forged = encode_envelope(envelope), encode_envelope(to_a(reply.message))
+    server = MessengerHarness(keys=(NEW_KEY,))
+    encryption = PeerEncryption("main", "B", (NEW_KEY,))
+    envelope = to_a(accept_message(LARGE_MESSAGE_BYTES, proposer="B"))
+    reply = from_a(accept_message(LARGE_MESSAGE_BYTES))
+    text = encode_envelope(envelope)
+    forged = encode_envelope(to_a(reply.message))
     good, *bad = (encryption.encrypt(item, "A")[0] for item in (text, text[:-1], forged))
 
     incoming_connection(server).receive(b"".join(map(framed, (text, good[:-1], *bad, good))))
@@ -190,20 +193,18 @@ def test_a_large_message_is_encrypted_and_checked_like_any_other() -> None:
 
     assert server.received == [envelope]
     assert [*server.messenger.refused] == ["unsealed", "broken seal", "malformed", "wrong speaker"]
-    assert (
-        decode_envelope(encryption.decrypt(server.last_attempt.succeed().drain()[4:])[0]) == reply
-    )
+    ciphertext = server.last_attempt.succeed().drain()[4:]  # Skip the length prefix.
+    plaintext, _ = encryption.decrypt(ciphertext)
+    assert decode_envelope(plaintext) == reply
 
 
 def test_the_large_messages_that_wait_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They may arrive faster than they are decoded."""
+    """Large messages may arrive faster than they are decoded."""
     monkeypatch.setattr(
         "multipaxos.runtime.peers.large_messages.PENDING_BYTES_MAX", 2 * LARGE_MESSAGE_BYTES
     )
-    server, frame = (
-        MessengerHarness(),
-        framed(encode_envelope(to_a(accept_message(LARGE_MESSAGE_BYTES, proposer="B")))),
-    )
+    server = MessengerHarness()
+    frame = framed(encode_envelope(to_a(accept_message(LARGE_MESSAGE_BYTES, proposer="B"))))
 
     for _ in range(2):
         incoming_connection(server).receive(frame * 2)
@@ -213,8 +214,9 @@ def test_the_large_messages_that_wait_are_bounded(monkeypatch: pytest.MonkeyPatc
 
 
 def test_a_server_short_of_memory_drops_a_large_request_but_no_link() -> None:
-    """The request is forwarded again, whereas the link may be what makes room."""
-    server, link = MessengerHarness(), accept_message(LARGE_MESSAGE_BYTES, proposer="B")
+    """The request will be forwarded again, whereas the link may free memory."""
+    server = MessengerHarness()
+    link = accept_message(LARGE_MESSAGE_BYTES, proposer="B")
     server.messenger.accepts_large_request = lambda _: False
 
     for message in (Forward(updates=link.value.updates), link):
@@ -225,8 +227,9 @@ def test_a_server_short_of_memory_drops_a_large_request_but_no_link() -> None:
 
 
 def test_a_large_message_that_is_refused_is_freed_at_once() -> None:
-    """Its error forms no cycle, which would keep it until the next full collection."""
-    server, message = MessengerHarness(), b"x" * (LARGE_MESSAGE_BYTES + 1)
+    """A reference cycle through the error would keep the message until a full collection."""
+    server = MessengerHarness()
+    message = b"x" * (LARGE_MESSAGE_BYTES + 1)
     references = sys.getrefcount(message)
 
     server.messenger.receive([(message, B_ADDRESS)], via_tcp=True)

@@ -1,4 +1,4 @@
-"""The reactor of a server's process, which stays with its sockets while it has no other work."""
+"""LeanReactor, a faster epoll reactor that keeps polling its sockets until other work is due."""
 
 import subprocess
 import sys
@@ -38,7 +38,7 @@ reactor.run()
     ],
 )
 def test_work_scheduled_by_a_reader_does_not_wait_for_the_next_timer(act: str) -> None:
-    """Nor does the end of the loop. Otherwise the program would run for an hour."""
+    """If the reactor overlooked the new work, the program would run for an hour."""
     program = [sys.executable, "-c", PROGRAM.format(act=act)]
 
     assert subprocess.run(program, check=False, timeout=120).returncode == 0
@@ -48,7 +48,7 @@ def test_work_scheduled_by_a_reader_does_not_wait_for_the_next_timer(act: str) -
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has this reactor")
 @pytest.mark.parametrize("missing, name", [("()", "LeanReactor"), ("('_gone',)", "EPollReactor")])
 def test_twisteds_own_reactor_runs_if_a_private_name_is_missing(missing: str, name: str) -> None:
-    """A later release of Twisted may rename any of them."""
+    """A later release of Twisted may rename the private attributes that LeanReactor uses."""
     change = f"from multipaxos.loop import lean_reactor; lean_reactor.PRIVATE_NAMES += {missing}"
     program = change + PROGRAM.format(act="print(type(reactor).__name__); reactor.stop()")
 

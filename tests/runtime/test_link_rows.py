@@ -1,4 +1,13 @@
-"""The SQLite storage writes a link once: when its value is accepted, or else when it is decided."""
+"""
+The SQLite storage writes a link's row once: when it is accepted, or else when it is decided.
+
+A Save is one atomic write of the durable state; ``save_after`` builds the Save that follows some
+decided links, and ``set_link`` builds a link with one SET. In a state, ``instance`` is the number
+of the first undecided link, and ``votes_from`` is the first link on which the server may vote. The
+history is the list of recently decided links. The table ``life`` describes the server's
+incarnation, and Nothing is a no-op link. A NewMaster link grants or renews a lease, and its ``bid``
+is a unique id.
+"""
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -23,18 +32,16 @@ from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage import SqliteStorage
 from multipaxos.runtime.storage.link_rows import row_checksum
 
-SET_1, SET_2, SET_3 = (
-    set_link("k", "1"),
-    set_link("k", "2", sequence=2),
-    set_link("k", "3", sequence=3),
-)
+SET_1 = set_link("k", "1")
+SET_2 = set_link("k", "2", sequence=2)
+SET_3 = set_link("k", "3", sequence=3)
 
 
 @contextmanager
 def record_link_writes(disk: SqliteStorage) -> Iterator[list[str]]:
-    """Yield the statements with which links are written meanwhile."""
+    """Yield a list that, after the block, holds the SQL statements that wrote links."""
     statements: list[str] = []
-    database = disk._database  # noqa: SLF001 - what it executes is not to be seen elsewhere
+    database = disk._database  # noqa: SLF001 - the only way to see the statements
     assert database is not None
     all_statements: list[str] = []
     database.set_trace_callback(all_statements.append)
@@ -44,7 +51,7 @@ def record_link_writes(disk: SqliteStorage) -> Iterator[list[str]]:
 
 
 def test_a_value_that_is_decided_as_it_was_accepted_is_written_once(tmp_path: Path) -> None:
-    """Also if the decision came in another message: it is the text that counts."""
+    """The decision may arrive as a different object, so the encoded values are compared."""
     with closing(sqlite_storage(tmp_path)) as disk:
         disk.save(Save(state=initial_state()))
         with record_link_writes(disk) as statements:
@@ -58,7 +65,6 @@ def test_a_value_that_is_decided_as_it_was_accepted_is_written_once(tmp_path: Pa
 
 
 def test_a_value_that_is_accepted_again_is_not_written_again(tmp_path: Path) -> None:
-    """A retransmitted request under a higher number brings the same value."""
     with closing(sqlite_storage(tmp_path)) as disk:
         disk.save(Save(state=initial_state()))
         with record_link_writes(disk) as statements:
@@ -71,7 +77,6 @@ def test_a_value_that_is_accepted_again_is_not_written_again(tmp_path: Path) -> 
 
 
 def test_a_decided_value_replaces_an_accepted_one(tmp_path: Path) -> None:
-    """A minority may have accepted another."""
     with closing(sqlite_storage(tmp_path)) as disk:
         disk.save(with_accepted(Save(state=initial_state()), SET_1))
         disk.save(save_after(initial_state(), SET_2))
@@ -82,7 +87,6 @@ def test_a_decided_value_replaces_an_accepted_one(tmp_path: Path) -> None:
 
 
 def test_a_later_acceptance_replaces_an_earlier_one(tmp_path: Path) -> None:
-    """Under a higher number."""
     save = with_accepted(Save(state=initial_state()), SET_2, number=3)
     with closing(sqlite_storage(tmp_path)) as disk:
         disk.save(with_accepted(Save(state=initial_state()), SET_1, number=2))
@@ -93,7 +97,6 @@ def test_a_later_acceptance_replaces_an_earlier_one(tmp_path: Path) -> None:
 
 
 def test_an_accepted_value_is_not_in_the_history(tmp_path: Path) -> None:
-    """It is not known to be chosen, before or after a restart."""
     save = with_accepted(save_after(initial_state(), SET_1), SET_2)
     with closing(sqlite_storage(tmp_path)) as disk:
         disk.save(save)
@@ -118,7 +121,6 @@ def test_a_catch_up_discards_an_accepted_value(tmp_path: Path) -> None:
 
 
 def test_a_save_may_be_several_links_ahead(tmp_path: Path) -> None:
-    """What was resolved since the last one comes with the next acceptance."""
     before = with_accepted(Save(state=initial_state()), SET_1)
     save = with_accepted(save_after(initial_state(), SET_1, Nothing(), SET_2), SET_3)
     with closing(sqlite_storage(tmp_path)) as disk:
@@ -149,7 +151,7 @@ def test_a_stale_accepted_value_is_reported_as_damage(tmp_path: Path) -> None:
 
 
 def test_a_stale_incarnation_row_is_reported_as_damage(tmp_path: Path) -> None:
-    """It says from which link on this server may vote."""
+    """The row records the first link on which the server may vote."""
     with closing(sqlite_storage(tmp_path)) as disk:
         disk.save(Save(state=initial_state()))
     query_rows(tmp_path, "CREATE TABLE earlier AS SELECT * FROM life")
@@ -164,7 +166,6 @@ def test_a_stale_incarnation_row_is_reported_as_damage(tmp_path: Path) -> None:
 
 
 def test_an_acceptance_above_the_promise_is_damage(tmp_path: Path) -> None:
-    """Even with a valid checksum: no acceptor can reach that state."""
     with closing(sqlite_storage(tmp_path)) as disk:
         disk.save(with_accepted(Save(state=initial_state()), SET_1, number=2))
     (incarnation_checksum,) = query_rows(tmp_path, "SELECT checksum FROM life")
@@ -180,7 +181,6 @@ def test_an_acceptance_above_the_promise_is_damage(tmp_path: Path) -> None:
 
 
 def test_old_links_are_deleted_in_batches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The file grows with the history that is kept, not with time."""
     monkeypatch.setattr("multipaxos.runtime.storage.link_rows.CHECKPOINT_BYTES_MIN", 1000)
     state = initial_state()
     with closing(sqlite_storage(tmp_path, history_max=5)) as disk:
@@ -195,20 +195,19 @@ def test_old_links_are_deleted_in_batches(tmp_path: Path, monkeypatch: pytest.Mo
 
 
 def test_lease_renewals_are_deleted_early(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They go once no state needs them; the values between them stay, across restarts."""
     monkeypatch.setattr("multipaxos.runtime.storage.link_rows.CHECKPOINT_BYTES_MIN", 1000)
-    state, history = initial_state(), list[DecidedLink]()
+    state = initial_state()
+    history = list[DecidedLink]()
     for process_run in range(4):
         with closing(sqlite_storage(tmp_path, history_max=20)) as disk:
             disk.load()
             for number in range(100):
                 lease = NewMaster(uid="A", lease_seconds=2.0, bid=f"{process_run}.{number}")
-                link = (
-                    set_link("k", str(process_run), sequence=process_run + 1)
-                    if number == 50
-                    else lease
-                )
-                save = save_after(state, link)
+                if number == 50:
+                    write = set_link("k", str(process_run), sequence=process_run + 1)
+                    save = save_after(state, write)
+                else:
+                    save = save_after(state, lease)
                 disk.save(save)
                 state = save.state
             history = disk.history(99)
@@ -222,7 +221,7 @@ def test_lease_renewals_are_deleted_early(tmp_path: Path, monkeypatch: pytest.Mo
 
 
 def test_a_history_of_large_links_is_short(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ten thousand links of a megabyte would fill a disk; also after a restart."""
+    """Ten thousand links of a megabyte each would fill a disk."""
     package = "multipaxos.runtime.storage"
     monkeypatch.setattr(f"{package}.link_rows.CHECKPOINT_BYTES_MIN", 10_000)
     monkeypatch.setattr(f"{package}.link_rows.HISTORY_BYTES_MAX", 100_000)
@@ -242,7 +241,6 @@ def test_a_history_of_large_links_is_short(tmp_path: Path, monkeypatch: pytest.M
 
 @pytest.mark.slow
 def test_the_write_ahead_log_is_bounded(tmp_path: Path) -> None:
-    """SQLite checkpoints it regularly, and truncates it after a large save."""
     log = tmp_path / "A.sqlite3-wal"
     state = initial_state()
     with closing(sqlite_storage(tmp_path)) as disk:
@@ -265,7 +263,7 @@ def test_the_write_ahead_log_is_bounded(tmp_path: Path) -> None:
 
 
 def test_an_invalid_command_in_a_link_is_saved_without_error(tmp_path: Path) -> None:
-    """Another version may have proposed it: it changes nothing, and stops nothing."""
+    """Another release may have proposed the command."""
     links = [
         command_link("FLUSH", sequence=1),
         command_link("DEL", sequence=2),

@@ -1,4 +1,4 @@
-"""The output of a server, as one who reads late finds it."""
+"""Log output never blocks the server: if the reader is slow, the oldest lines are dropped."""
 
 import os
 import re
@@ -9,12 +9,12 @@ import pytest
 from multipaxos.runtime.operations.log_output import LogOutput
 
 LINE_COUNT = 40_000
-"""More than a pipe and the output take together."""
+"""More lines than the pipe and the output buffer hold together."""
 
 
 @pytest.fixture
 def pipe() -> Iterator[tuple[int, int]]:
-    """Yield its two ends; the second is closed by the test."""
+    """Yield the read and write ends of a pipe. The test must close the write end."""
     reader, writer = os.pipe()
     yield reader, writer
     os.close(reader)
@@ -23,7 +23,6 @@ def pipe() -> Iterator[tuple[int, int]]:
 def test_the_oldest_lines_are_dropped_and_counted_while_nobody_reads(
     pipe: tuple[int, int],
 ) -> None:
-    """A reader that returns gets the newest lines, and a note about those dropped."""
     reader, writer = pipe
     output = LogOutput(writer, buffered_bytes_max=4096)
     for number in range(LINE_COUNT):
@@ -48,7 +47,6 @@ def test_the_oldest_lines_are_dropped_and_counted_while_nobody_reads(
 
 
 def test_a_closed_pipe_does_not_block_the_writer() -> None:
-    """The error is reported once, and unwritten lines are dropped at exit."""
     reader, writer = os.pipe()
     os.close(reader)
     errors: list[OSError] = []

@@ -1,4 +1,15 @@
-"""The log: torn, shortened and changed at every byte, and interrupted at every step."""
+"""
+The append-only log storage: corruption at every byte, crashes at every step, and conversions.
+
+The file holds a checkpoint, then a checksummed record for each save, then preallocated zeros. The
+lock file records the number of saves, so that a rollback ("an old copy") is detected. The history
+is the list of recently decided links.
+
+A Save is one atomic write of the durable state; ``save_after`` builds the Save that follows some
+decided links, and ``set_link`` builds a link with one SET. In a state, ``instance`` is the number
+of the first undecided link, and ``votes_from`` is the first link on which the server may vote. The
+charter holds the members and replicated settings (rules), and a birth is an incarnation id.
+"""
 
 import errno
 import os
@@ -46,7 +57,6 @@ LOG_PATH = STATE_DIRECTORY / "A.state"
 def open_storage(
     location: SimulatedFileSystem | Path, kind: type[FileStorage] = LogStorage, **changes: Any
 ) -> closing[FileStorage]:
-    """Return the storage of a dictionary, on simulated files or in a real directory."""
     arguments: dict[str, Any] = {
         "cluster": "main",
         "uid": "A",
@@ -60,13 +70,11 @@ def open_storage(
 
 
 def load_state(location: SimulatedFileSystem | Path, **changes: Any) -> DurableState | None:
-    """Return what the next process finds."""
     with open_storage(location, **changes) as storage:
         return storage.load()
 
 
 def files_with_log(text: bytes, *, lock: bytes = b"") -> SimulatedFileSystem:
-    """Return files with *text* as the log."""
     files = SimulatedFileSystem()
     files.create(LOG_PATH).write(0, text)
     files.create(STATE_DIRECTORY / "A.lock").write(0, lock)
@@ -79,18 +87,18 @@ def typical_saves(number: int, value: str = "value") -> Iterator[Save]:
     yield save
     for sequence in range(1, number):
         accepted = save.state.acceptor.accepted_value
-        save = save_after(save.state, *[accepted] * (accepted is not None))
+        decided = [] if accepted is None else [accepted]
+        save = save_after(save.state, *decided)
         save = with_accepted(save, set_link(f"key-{sequence % 7}", value, sequence=sequence))
         yield save
 
 
 def record_kinds(text: bytes) -> list[bytes]:
-    """Return the kinds of the records in a log."""
     return [kind for kind, _ in read_records(BytesIO(text))]
 
 
 class SampleLog:
-    """A log of four saves: its *text* without the zeros, each save's state, and where each ends."""
+    """A log of four saves: its content without trailing zeros, and each save's state and end."""
 
     def __init__(self) -> None:
         files = SimulatedFileSystem()
@@ -111,7 +119,7 @@ class SampleLog:
 @pytest.mark.slow
 @pytest.mark.parametrize("zeros", [0, 2000], ids=["at the end of the file", "before zeros"])
 def test_a_log_truncated_at_any_byte_gives_its_complete_saves_or_is_refused(zeros: int) -> None:
-    """A cut checkpoint is damage. A cut save is a torn write, unless the lock file knows better."""
+    """A truncated save counts as a torn write, unless the lock file shows that it was complete."""
     log = SampleLog()
 
     for size in range(len(log.content)):
@@ -135,8 +143,12 @@ def test_an_incomplete_last_save_is_ignored() -> None:
     log = SampleLog()
     start, end = log.end_offsets[-2:]
 
-    for at in range(start, end):
-        for lost in (range(start, at + 1), range(at, at + 1), range(at, min(at + 32, end))):
+    for offset in range(start, end):
+        for lost in (
+            range(start, offset + 1),
+            range(offset, offset + 1),
+            range(offset, min(offset + 32, end)),
+        ):
             text = log.content[: lost.start] + bytes(len(lost)) + log.content[lost.stop :]
 
             assert load_state(files_with_log(text + bytes(100))) == log.states[-2]
@@ -145,11 +157,13 @@ def test_an_incomplete_last_save_is_ignored() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("flipped", [0x01, 0x10, 0x80])
 def test_a_log_changed_at_any_byte_is_refused(flipped: int) -> None:
-    """Even in the last save, and without the lock file: a torn write leaves zeros, not errors."""
+    """A torn write leaves zeros, so a flipped bit is damage even in the last save."""
     log = SampleLog()
 
-    for at, byte in enumerate(log.content):
-        text = log.content[:at] + bytes([byte ^ flipped]) + log.content[at + 1 :] + bytes(100)
+    for offset, byte in enumerate(log.content):
+        text = (
+            log.content[:offset] + bytes([byte ^ flipped]) + log.content[offset + 1 :] + bytes(100)
+        )
         files = files_with_log(text)
 
         with pytest.raises(StorageError, match="is damaged"):
@@ -158,20 +172,21 @@ def test_a_log_changed_at_any_byte_is_refused(flipped: int) -> None:
 
 
 def test_zeros_before_the_last_save_are_damage() -> None:
-    """The save after them shows that theirs was complete."""
+    """A later save proves that the zeroed save had been complete."""
     log = SampleLog()
 
-    for at in range(log.end_offsets[-2]):
+    for offset in range(log.end_offsets[-2]):
         with pytest.raises(StorageError, match="is damaged"):
-            load_state(files_with_log(log.content[:at] + b"\0" + log.content[at + 1 :]))
+            load_state(files_with_log(log.content[:offset] + b"\0" + log.content[offset + 1 :]))
 
 
 def test_a_record_is_valid_only_at_its_position() -> None:
-    """None can be left out, repeated or swapped."""
     lines = SampleLog().content.splitlines(keepends=True)
 
-    for at in range(len(lines) - 1):
-        before, (record, next_record), rest = lines[:at], lines[at : at + 2], lines[at + 2 :]
+    for offset in range(len(lines) - 1):
+        before = lines[:offset]
+        record, next_record = lines[offset : offset + 2]
+        rest = lines[offset + 2 :]
         for middle in ([next_record], [record, record, next_record], [next_record, record]):
             with pytest.raises(StorageError, match="is damaged"):
                 load_state(files_with_log(b"".join(before + middle + rest)))
@@ -191,15 +206,16 @@ INVALID_EDITS: dict[str, Edit] = {
 }
 
 
-@pytest.mark.parametrize("sentence", INVALID_EDITS)
-def test_records_with_right_checksums_are_still_checked(sentence: str) -> None:
-    """No content crashes the reader."""
+@pytest.mark.parametrize("expected_error", INVALID_EDITS)
+def test_records_with_right_checksums_are_still_checked(expected_error: str) -> None:
     files = SimulatedFileSystem()
     writer = RecordWriter(files.create(LOG_PATH))
-    for kind, text in INVALID_EDITS[sentence](list(read_records(BytesIO(SampleLog().content)))):
+    for kind, text in INVALID_EDITS[expected_error](
+        list(read_records(BytesIO(SampleLog().content)))
+    ):
         writer.append(kind, text)
 
-    with pytest.raises(StorageError, match=f"is damaged: .*{sentence}"):
+    with pytest.raises(StorageError, match=f"is damaged: .*{expected_error}"):
         load_state(files)
 
 
@@ -207,7 +223,7 @@ def test_records_with_right_checksums_are_still_checked(sentence: str) -> None:
 
 
 def fail_at_operation(files: SimulatedFileSystem, step: int, error: BaseException) -> None:
-    """Let the *step*-th operation from now on raise *error*; a dead process does no later one."""
+    """Make the *step*-th operation from now raise *error*. After a crash, all operations fail."""
     due = files.operation_count + step
 
     def before_step() -> None:
@@ -227,10 +243,11 @@ def fail_at_operation(files: SimulatedFileSystem, step: int, error: BaseExceptio
 def test_a_crash_at_any_step_leaves_the_old_state_or_the_new_one(
     error: BaseException, restarts_first: bool
 ) -> None:
-    """Through two checkpoints. What a restarted process has seen survives a later power cut."""
+    """A state that a restarted process has loaded must also survive a later power cut."""
     saves = list(typical_saves(24))
     for step in count(1):
-        files, saved_count = SimulatedFileSystem(), 0
+        files = SimulatedFileSystem()
+        saved_count = 0
         fail_at_operation(files, step, error)
         with (
             suppress(SimulatedCrash, StorageError),
@@ -245,7 +262,8 @@ def test_a_crash_at_any_step_leaves_the_old_state_or_the_new_one(
         files.release_locks()
         possible = [None, *(save.state for save in saves)][saved_count : saved_count + 2]
         if restarts_first:
-            possible = [loaded_state] if (loaded_state := load_state(files)) in possible else []
+            loaded_state = load_state(files)
+            possible = [loaded_state] if loaded_state in possible else []
 
         files.lose_power(step * 0.618 % 1)
 
@@ -254,7 +272,7 @@ def test_a_crash_at_any_step_leaves_the_old_state_or_the_new_one(
 
 
 def test_a_power_cut_at_any_step_of_a_start_loses_nothing() -> None:
-    """A start writes a new file, which replaces the old one only when it is complete."""
+    """Loading writes a new file, which replaces the old file only when it is complete."""
     saves = list(typical_saves(4))
     for step in range(1, 12):
         files = SimulatedFileSystem()
@@ -273,7 +291,6 @@ def test_a_power_cut_at_any_step_of_a_start_loses_nothing() -> None:
 
 
 def test_a_start_without_disk_space_reports_how_much_it_needs() -> None:
-    """It leaves nothing behind that would take more."""
     log = SampleLog()
     files = files_with_log(log.content)
     fail_at_operation(files, 3, OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
@@ -287,7 +304,9 @@ def test_a_start_without_disk_space_reports_how_much_it_needs() -> None:
 
 def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The system may write fewer bytes than requested."""
-    monkeypatch.setattr(os, "pwrite", lambda file, data, at: os.pwritev(file, [data[:50]], at))
+    monkeypatch.setattr(
+        os, "pwrite", lambda file, data, offset: os.pwritev(file, [data[:50]], offset)
+    )
     *_, last = saves = list(typical_saves(3))
 
     with open_storage(tmp_path) as storage:
@@ -302,17 +321,19 @@ def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.slow
 @settings(max_examples=50)
-@given(run=st.lists(server_steps, max_size=25))
+@given(steps=st.lists(server_steps, max_size=25))
 def test_any_sequence_of_events_loads_as_it_was_saved(
-    run: list[tuple[str, bool, list[Link], Link | None]],
+    steps: list[tuple[str, bool, list[Link], Link | None]],
 ) -> None:
-    """After every save, whichever step the next checkpoint has reached."""
-    files, state, history = SimulatedFileSystem(), initial_state(), list[DecidedLink]()
+    files = SimulatedFileSystem()
+    state = initial_state()
+    history = list[DecidedLink]()
     with open_storage(files, FrequentCheckpointLog) as storage:
         storage.save(Save(state=state))
-        for event, is_resolved, decided, accepted in run:
+        for event, is_resolved, decided, accepted in steps:
             value = state.acceptor.accepted_value
-            save = save_after(state, *[value] * (is_resolved and value is not None), *decided)
+            resolved = [value] if is_resolved and value is not None else []
+            save = save_after(state, *resolved, *decided)
             if event == "catches up" and not is_resolved:
                 save = Save(state=replace(save.state, instance=save.state.instance + 1))
             if event == "starts again":
@@ -329,8 +350,8 @@ def test_any_sequence_of_events_loads_as_it_was_saved(
 
 
 def test_a_value_that_is_accepted_and_then_decided_is_written_once() -> None:
-    """Also when it is accepted again, under a higher number."""
-    files, link = SimulatedFileSystem(), set_link("key", "precious")
+    files = SimulatedFileSystem()
+    link = set_link("key", "precious")
     with open_storage(files) as storage:
         storage.save(start := Save(state=initial_state()))
 
@@ -342,8 +363,8 @@ def test_a_value_that_is_accepted_and_then_decided_is_written_once() -> None:
 
 
 def test_the_file_does_not_grow_without_bound() -> None:
-    """Checkpoints replace old saves."""
-    files, sizes = SimulatedFileSystem(), []
+    files = SimulatedFileSystem()
+    sizes = []
     with open_storage(files, FrequentCheckpointLog, history_max=4) as storage:
         for save in typical_saves(400):
             storage.save(save)
@@ -353,18 +374,18 @@ def test_the_file_does_not_grow_without_bound() -> None:
 
 
 def test_no_save_writes_much_of_a_large_state(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its checkpoint is spread over many saves, and begins only when they are half its size."""
+    """A checkpoint starts when the saves reach half its size, and is spread over many saves."""
     monkeypatch.setattr("multipaxos.runtime.storage.blocks.BLOCK_BYTES", 200)
     entries = Map({f"key-{number}": "value" for number in range(1000)})
-    files, state = SimulatedFileSystem(), replace(initial_state(), snapshot=Snapshot(value=entries))
-    steps_taken, is_writing = [], []
+    files = SimulatedFileSystem()
+    state = replace(initial_state(), snapshot=Snapshot(value=entries))
+    steps_taken = []
+    is_writing = []
     with open_storage(files, FrequentCheckpointLog, history_max=4) as storage:
         storage.save(Save(state=state))
         for sequence in range(1, 200):
-            save, before = (
-                save_after(state, set_link("key", "value", sequence=sequence)),
-                files.operation_count,
-            )
+            save = save_after(state, set_link("key", "value", sequence=sequence))
+            before = files.operation_count
             storage.save(save)
             state = save.state
             steps_taken.append(files.operation_count - before)
@@ -379,7 +400,7 @@ def test_no_save_writes_much_of_a_large_state(monkeypatch: pytest.MonkeyPatch) -
 def test_a_new_version_of_a_users_machine_leaves_no_links_to_replay(
     *, is_built_in: bool, saves: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A later program may lack the old one. Otherwise, to write the whole state is only a stall."""
+    """The user may delete the old version's code. Built-in machines need no such checkpoint."""
     monkeypatch.setattr(MACHINE, "is_built_in", is_built_in)
     files = SimulatedFileSystem()
     rules = Rules(sessions_max=3, machine_version=1)
@@ -399,9 +420,10 @@ def test_a_new_version_of_a_users_machine_leaves_no_links_to_replay(
 
 
 def test_a_checkpoint_of_flushed_keys_is_abandoned(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It would keep the old entries until its end, and then free them all in one step."""
+    """The checkpoint would keep the old entries alive, and then free them all in one step."""
     monkeypatch.setattr(LogStorage, "_is_checkpoint_due", lambda *_: True)
-    files, entries = SimulatedFileSystem(), Map({str(n): "v" * 99 for n in range(11_000)})
+    files = SimulatedFileSystem()
+    entries = Map({str(n): "v" * 99 for n in range(11_000)})
     save = Save(state=replace(initial_state(), snapshot=Snapshot(value=entries)))
     with open_storage(files) as storage:
         storage.save(save)
@@ -421,7 +443,7 @@ def test_a_checkpoint_of_flushed_keys_is_abandoned(monkeypatch: pytest.MonkeyPat
 def test_a_small_link_that_was_slow_to_apply_makes_a_checkpoint_due(
     seconds: float, is_due: bool
 ) -> None:
-    """A restart would otherwise replay thousands of them."""
+    """Otherwise a restart might replay thousands of slow links."""
     with open_storage(SimulatedFileSystem()) as storage:
         storage.save(save := Save(state=initial_state()))
         storage.save(save := save_after(save.state, INITIAL_CONFIG_LINK))
@@ -434,24 +456,23 @@ def test_a_small_link_that_was_slow_to_apply_makes_a_checkpoint_due(
 
 def test_changing_sessions_max_does_not_alter_the_saved_state() -> None:
     """Links are replayed with the number of sessions that applied them."""
-    files, state = SimulatedFileSystem(), initial_state()
+    files = SimulatedFileSystem()
+    state = initial_state()
     with open_storage(files) as storage:
         storage.save(Save(state=state))
-        storage.save(
-            save := save_after(state, *(set_link("k", "v", client=client) for client in "abcde"))
-        )
+        save = save_after(state, *(set_link("k", "v", client=client) for client in "abcde"))
+        storage.save(save)
 
     assert load_state(files, sessions_max=1) == load_state(files, sessions_max=9) == save.state
 
 
 def test_the_links_of_another_machine_are_not_replayed() -> None:
-    """The error names the machine, not a failure in its links."""
     with pytest.raises(StorageError, match="holds the state machine dictionary, not register"):
         load_state(files_with_log(SampleLog().content), machine=Register())
 
 
 def test_a_long_history_takes_several_records() -> None:
-    """So a step of a checkpoint can be short."""
+    """Small records keep each step of a checkpoint short."""
     files = SimulatedFileSystem()
     with open_storage(files) as storage:
         for save in typical_saves(8, "x" * 40_000):
@@ -466,7 +487,6 @@ def test_a_long_history_takes_several_records() -> None:
 
 
 def test_a_history_of_large_links_is_short(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It keeps the newest link, however large."""
     for bytes_max, expected_numbers in ((3500, [6, 7, 8]), (10, [8])):
         monkeypatch.setattr("multipaxos.runtime.storage.log_storage.HISTORY_BYTES_MAX", bytes_max)
         with open_storage(SimulatedFileSystem()) as storage:
@@ -480,7 +500,6 @@ def test_a_history_of_large_links_is_short(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def save_five_states(location: SimulatedFileSystem | Path, kind: type[FileStorage]) -> DurableState:
-    """Save five states in a storage of this *kind*; return the last."""
     with open_storage(location, kind) as storage:
         for save in typical_saves(5):
             storage.save(save)
@@ -491,11 +510,11 @@ def save_five_states(location: SimulatedFileSystem | Path, kind: type[FileStorag
 def test_another_format_is_converted_with_its_history(
     tmp_path: Path, kind: type[FileStorage]
 ) -> None:
-    """The old file is renamed. Without an option, a server uses the format that it finds."""
     assert detect_storage_kind(tmp_path, "A") == "log"
     state = save_five_states(tmp_path, kind)
     with open_storage(tmp_path, kind) as old:
-        history, name = old.history(100), old.path.name
+        history = old.history(100)
+        name = old.path.name
     assert detect_storage_kind(tmp_path, "A") == kind.kind
 
     assert load_state(tmp_path) == state
@@ -508,7 +527,6 @@ def test_another_format_is_converted_with_its_history(
 
 
 def test_a_power_cut_at_any_step_of_a_conversion_loses_nothing() -> None:
-    """The next start converts again."""
     is_done = False
     for step in range(1, 22):
         files = SimulatedFileSystem()
@@ -516,7 +534,8 @@ def test_a_power_cut_at_any_step_of_a_conversion_loses_nothing() -> None:
         fail_at_operation(files, step, SimulatedCrash())
         with suppress(SimulatedCrash):
             load_state(files)
-        is_done, files.before_operation = files.exists(STATE_DIRECTORY / "A.json.old"), lambda: None
+        is_done = files.exists(STATE_DIRECTORY / "A.json.old")
+        files.before_operation = lambda: None
         files.release_locks()
 
         files.lose_power(step * 0.618 % 1)
@@ -527,7 +546,6 @@ def test_a_power_cut_at_any_step_of_a_conversion_loses_nothing() -> None:
 
 
 def test_the_file_from_before_a_conversion_does_not_replace_the_log(tmp_path: Path) -> None:
-    """Neither beside it, nor in its place."""
     state = save_five_states(tmp_path, SqliteStorage)
     with open_storage(tmp_path) as storage:
         storage.save(Save(state=replace(state, votes_from=1)))
@@ -542,7 +560,6 @@ def test_the_file_from_before_a_conversion_does_not_replace_the_log(tmp_path: Pa
 
 
 def test_a_state_that_is_refused_is_not_converted(tmp_path: Path) -> None:
-    """It stays as it is."""
     state = save_five_states(tmp_path, SqliteStorage)
 
     with pytest.raises(StorageError, match="of cluster main, not of A of other"):
@@ -553,7 +570,7 @@ def test_a_state_that_is_refused_is_not_converted(tmp_path: Path) -> None:
 
 
 def test_a_large_record_is_the_same_when_written_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A checkpoint may hold a link of 72 MiB, of which each save writes only a piece."""
+    """A checkpoint may hold a link of 72 MiB, of which each save writes only a chunk."""
     monkeypatch.setattr("multipaxos.runtime.storage.records.LARGE_MESSAGE_BYTES", 10)
     files = SimulatedFileSystem()
     writer = RecordWriter(files.create(LOG_PATH))

@@ -1,4 +1,9 @@
-"""What servers and commands say when too many voters have lost their state."""
+"""
+What servers log and ``multipaxos status`` advises when a majority has lost its disks.
+
+``Cluster`` runs complete servers, named by single letters, in virtual time. ``restart(uid, None)``
+restarts a server with an empty disk.
+"""
 
 import json
 
@@ -11,15 +16,13 @@ from multipaxos.cli.recover import choose_survivor
 
 def status_advice(cluster: Cluster) -> str:
     """Return what ``multipaxos status`` advises."""
-    return lost_majority_advice(
-        {u: json.loads(server.status()) for u, server in cluster.servers.items()}
-    )
+    statuses = {uid: json.loads(server.status()) for uid, server in cluster.servers.items()}
+    return lost_majority_advice(statuses)
 
 
 def test_all_servers_report_that_a_majority_has_lost_its_state(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """A recovery then continues with the voter that has kept its state."""
     cluster = Cluster()
 
     for uid in "AB":
@@ -30,17 +33,15 @@ def test_all_servers_report_that_a_majority_has_lost_its_state(
         assert f"server {uid}: does not take part: A, B lost their state" in caplog.text
     assert "waiting cannot help" in status_advice(cluster)
     assert "'multipaxos recover'" in status_advice(cluster)
-    assert (
-        choose_survivor({u: json.loads(server.status()) for u, server in cluster.servers.items()})
-        == "C"
-    )
+    statuses = {uid: json.loads(server.status()) for uid, server in cluster.servers.items()}
+    assert choose_survivor(statuses) == "C"
 
 
 @pytest.mark.slow
 def test_no_permanent_quorum_loss_is_reported_while_a_voter_with_state_is_down(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Not even a server that returns to find that three others have had new lives."""
+    """Server E must not be misled when it returns and finds three peers with new incarnations."""
     cluster = Cluster(uids="ABCDE")
     cluster.stop("E")
     for uid in "ABC":

@@ -1,4 +1,11 @@
-"""What a server counts and measures, held against what happened."""
+"""
+The server's Prometheus metrics, compared with what actually happened.
+
+MonitoredServer is a server in virtual time; ``samples`` returns its metrics, keyed as ``name{label
+values}``. Its driver performs the protocol's I/O, and notifies observers such as the metrics and
+the trace (the record of protocol events). In a takeover, a server completes another server's
+stalled proposal. WhereAreYou is a probe. A master holds a lease, and its followers respect it.
+"""
 
 import subprocess
 import sys
@@ -40,11 +47,10 @@ COUNTER_BY_EVENT = {
     "takeover": "takeovers_total",
     "forwarded": "requests_forwarded_total",
 }
-"""The kinds of the trace's events, and what counts them."""
+"""The counter for each kind of trace event."""
 
 
 def counter_for(event: TraceEvent) -> str | None:
-    """Return the name of what must count *event*; None if nothing does."""
     fields: Any = event.fields
     match event.kind:
         case "sent":
@@ -58,13 +64,12 @@ def counter_for(event: TraceEvent) -> str | None:
 
 
 def has_accepted(cluster: SimulatedCluster, uid: str) -> bool:
-    """Tell whether *uid* has accepted anything."""
     return any((e.server, e.kind) == (uid, "accepted") for e in cluster.trace.events)
 
 
 @pytest.mark.slow
 def test_the_counters_agree_with_the_trace() -> None:
-    """Every message, refusal and event of runs with all faults; each kind of them occurs."""
+    """The level "cruel" injects many faults. A ``founded`` cluster starts bootstrapped."""
     metrics = Metrics(Register())
     traced: Counter[str] = Counter()
     for seed in range(8):
@@ -90,11 +95,12 @@ def test_the_counters_agree_with_the_trace() -> None:
     }
 
     assert counted == traced
-    assert {
+    expected_names = {
         *COUNTER_BY_EVENT.values(),
         "messages_refused_total{lease}",
         "messages_sent_total{Forward}",
-    } <= (traced.keys())
+    }
+    assert expected_names <= traced.keys()
 
 
 def test_unused_counters_are_shown_as_zero() -> None:
@@ -141,7 +147,6 @@ def test_a_request_is_counted_by_its_outcome_and_measured_if_it_was_chosen(
 
 
 def test_reads_are_measured_apart_from_writes() -> None:
-    """A master answers them without a round."""
     server = MonitoredServer()
     for name, seconds in (("GET", 0.001), ("CAS", 0.5)):
         record_outcome = server.port.track_request(ConnectionState(), (name,))
@@ -155,7 +160,7 @@ def test_reads_are_measured_apart_from_writes() -> None:
 
 
 def test_a_request_repeated_while_pending_is_measured_each_time() -> None:
-    """A client that has lost its connection asks the same on another one."""
+    """A client that has lost its connection repeats the request on a new connection."""
     server = MonitoredServer()
     first = server.port.track_request(ConnectionState(), ("GET",))
     server.reactor.advance(1)
@@ -171,7 +176,6 @@ def test_a_request_repeated_while_pending_is_measured_each_time() -> None:
 
 
 def test_each_request_of_a_pipeline_is_counted_and_their_time_is_measured_once() -> None:
-    """They came together and are answered together; one that writes makes it a write."""
     server = MonitoredServer()
     mixed = pack([("SET", "x"), ("GET",), ("SET", "y")], reads=False)
     reads = pack([("GET",), ("GET",)], reads=True)
@@ -208,7 +212,6 @@ def test_unknown_commands_share_one_label() -> None:
 
 
 def test_the_time_of_a_save_is_measured() -> None:
-    """From the call to the return, in seconds of the server's clock."""
     server = MonitoredServer()
     server.disk.before_next_save = server.stall
 
@@ -225,7 +228,6 @@ def test_the_time_of_a_save_is_measured() -> None:
 
 
 def test_the_metrics_show_readiness_and_the_current_link() -> None:
-    """The one server of its cluster has founded the chain, and is ready."""
     server = MonitoredServer()
     before = server.samples()
     server.driver.start()
@@ -240,7 +242,6 @@ def test_the_metrics_show_readiness_and_the_current_link() -> None:
 
 
 def test_the_metrics_show_the_queue_and_unresponsive_peers() -> None:
-    """Nobody answers, and the socket is closed."""
     server = MonitoredServer(3)
     server.peer_silence_seconds = {"B": 2.5, "C": None}
     server.driver.start()
@@ -258,7 +259,6 @@ def test_the_metrics_show_the_queue_and_unresponsive_peers() -> None:
 
 
 def test_a_master_shows_how_long_its_lease_runs() -> None:
-    """And none once it has run out, though its timer has not fired yet."""
     server = MonitoredServer(master=True)
     server.driver.start()
     server.reactor.advance(Settings().election_seconds_max)
@@ -274,7 +274,6 @@ def test_a_master_shows_how_long_its_lease_runs() -> None:
 
 
 def test_open_client_connections_are_counted() -> None:
-    """The port itself knows them."""
     server = MonitoredServer()
     connection: Any = server.port.buildProtocol(None)
     server.port.connections[connection] = None
@@ -288,7 +287,6 @@ def test_open_client_connections_are_counted() -> None:
 
 
 def test_wrong_passwords_are_shown() -> None:
-    """As the logins have counted them."""
     server = MonitoredServer()
 
     server.logins.wrong_password_count = 3
@@ -297,7 +295,6 @@ def test_wrong_passwords_are_shown() -> None:
 
 
 def test_a_server_is_healthy_until_its_driver_halts() -> None:
-    """Then it says why, and is not ready either."""
     server = MonitoredServer()
     server.driver.start()
     reason_before = server.monitor.why_not_healthy()
@@ -315,7 +312,6 @@ def test_a_server_is_healthy_until_its_driver_halts() -> None:
 
 
 def test_a_server_that_was_stopped_is_unhealthy() -> None:
-    """There is no failure to report."""
     server = MonitoredServer()
     server.driver.start()
 
@@ -328,7 +324,6 @@ def test_a_server_that_was_stopped_is_unhealthy() -> None:
 
 
 def test_openmetrics_is_served_on_request() -> None:
-    """Prometheus asks for it."""
     server = MonitoredServer()
     server.driver.start()
 
@@ -342,7 +337,6 @@ def test_openmetrics_is_served_on_request() -> None:
 
 @pytest.mark.parametrize("accept", ["", "*/*", "text/html", "text/plain; version=new", "\xff;;=,;"])
 def test_plain_text_is_the_default_format(accept: str) -> None:
-    """It is also served for an invalid Accept header."""
     text, content_type = MonitoredServer().monitor.render(accept)
 
     assert content_type.startswith("text/plain; version=")
@@ -350,7 +344,6 @@ def test_plain_text_is_the_default_format(accept: str) -> None:
 
 
 def test_an_invalid_openmetrics_version_is_tolerated() -> None:
-    """The library chooses the format."""
     text, _ = MonitoredServer().monitor.render("application/openmetrics-text; version=new")
 
     assert text.startswith(b"# HELP multipaxos_")
@@ -358,7 +351,8 @@ def test_an_invalid_openmetrics_version_is_tolerated() -> None:
 
 def test_every_server_of_a_process_has_its_own_metrics() -> None:
     """The process-wide registry is left to the embedding program."""
-    first, other = MonitoredServer(), MonitoredServer()
+    first = MonitoredServer()
+    other = MonitoredServer()
     first.driver.start()
 
     assert first.samples()["links_resolved_total"] == 1
@@ -371,7 +365,6 @@ METRICS_ADDRESS = Address(host="127.0.0.1", port=9101)
 
 
 def server_with_metrics(tmp_path: Path, *sinks: Sink) -> Any:
-    """Return a real server with metrics at HTTP, on a reactor without sockets."""
     options = ServerOptions(
         config=built_in_config(1), uid="A", directory=tmp_path / "state", metrics=METRICS_ADDRESS
     )
@@ -382,8 +375,8 @@ def server_with_metrics(tmp_path: Path, *sinks: Sink) -> Any:
 def test_metrics_are_served_at_their_address_until_the_server_stops(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Besides its clients' port, it opens only this one."""
-    server, listening = server_with_metrics(tmp_path), set[int]()
+    server = server_with_metrics(tmp_path)
+    listening = set[int]()
 
     def listen(port: int, *_: object, **__: object) -> object:
         listening.add(port)
@@ -401,18 +394,17 @@ def test_metrics_are_served_at_their_address_until_the_server_stops(
 
 
 def test_trace_and_metrics_both_observe_every_event(tmp_path: Path) -> None:
-    """An event that only the trace wants goes straight there."""
     server = server_with_metrics(tmp_path, TraceList())
     server.stop()
 
-    observer, trace = server.driver.observer, server.observer
+    observer = server.driver.observer
+    trace = server.observer
 
     assert observer.timer_set == trace.timer_set
     assert observer.happened not in (trace.happened, server.metrics.happened)
 
 
 def test_without_a_metrics_address_no_observer_is_added(tmp_path: Path) -> None:
-    """Disabled metrics cost nothing."""
     options = ServerOptions(config=built_in_config(1), uid="A", directory=tmp_path / "state")
     reactor = MemoryReactorClock()  # type: ignore[no-untyped-call]
 
@@ -425,7 +417,6 @@ def test_without_a_metrics_address_no_observer_is_added(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_server_imports_only_what_it_needs() -> None:
-    """Neither metrics nor TLS, which Twisted would import; nor does the command line wait."""
     heavy = ("prometheus_client", "twisted.web", "OpenSSL")
     program = (
         "import sys, multipaxos.runtime.process, multipaxos.cli.server;"

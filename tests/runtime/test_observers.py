@@ -1,4 +1,4 @@
-"""Several observers of one driver."""
+"""``Observers`` passes each protocol event to every observer that has a method for it."""
 
 from typing import Any
 
@@ -6,23 +6,20 @@ from multipaxos.runtime.monitoring.observers import Observers
 
 
 class TimerFiredObserver:
-    """Writes down what it is told, together with its own name."""
+    """Logs each fired timer under its own name."""
 
     def __init__(self, name: str, log: list[str]) -> None:
-        """Write to *log*."""
         self.name = name
         self.log = log
 
     def timer_fired(self, timer: object) -> None:
-        """Write it down."""
         self.log.append(f"{self.name} fired {timer}")
 
 
 class TimerObserver(TimerFiredObserver):
-    """Listens to timers that are set, too."""
+    """Also logs each timer that is set."""
 
     def timer_set(self, timer: object, seconds: object) -> None:
-        """Write it down."""
         self.log.append(f"{self.name} set {timer} {seconds}")
 
 
@@ -38,7 +35,6 @@ def test_observers_are_called_in_order() -> None:
 
 
 def test_an_event_without_an_observer_is_ignored() -> None:
-    """An observer has the methods that it needs."""
     log: list[str] = []
     observers: Any = Observers(TimerFiredObserver("only", log))
 
@@ -50,7 +46,6 @@ def test_an_event_without_an_observer_is_ignored() -> None:
 
 
 def test_one_listener_is_called_directly() -> None:
-    """A single listener costs no extra call."""
     listener = TimerObserver("one", [])
     observers: Any = Observers(TimerFiredObserver("other", []), listener)
 

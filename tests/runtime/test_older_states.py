@@ -1,4 +1,10 @@
-"""States that an older version wrote are opened whole; see tests/live/states/make.sh."""
+"""
+State files written by older releases still load without loss.
+
+tests/live/states/make.sh creates the archives, which are named for the commit that wrote them. The
+first release stored no charter (members and replicated settings, called rules). The founding is the
+chain's first link, and a birth is an incarnation id.
+"""
 
 import tarfile
 from contextlib import closing
@@ -24,7 +30,6 @@ ARCHIVE_DIRECTORY = Path(__file__).parent.parent / "live" / "states"
 
 
 def unpack(name: str, directory: Path) -> None:
-    """Unpack the states of three servers."""
     with tarfile.open(ARCHIVE_DIRECTORY / f"{name}.tar.xz") as states:
         # Python has the filter since 3.11.4; Debian 12 ships 3.11.2.
         states.extraction_filter = getattr(tarfile, "data_filter", None)
@@ -33,22 +38,20 @@ def unpack(name: str, directory: Path) -> None:
 
 @pytest.fixture(params=["sqlite-master", "json-plain"])
 def directory(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """Return a directory with states of the first release."""
     unpack(f"d8cd3fa-{request.param}", tmp_path)
     return tmp_path
 
 
 def open_log(directory: Path, uid: str, machine: StateMachine) -> LogStorage:
-    """Return the log of the server *uid*."""
     return LogStorage(
         directory, cluster="old", uid=uid, machine=machine, sessions_max=1024, history_max=100
     )
 
 
 def open_storage(directory: Path, uid: str) -> SqliteStorage | JsonStorage:
-    """Return the storage that a server *uid* would open."""
     is_sqlite = (directory / f"{uid}.sqlite3").exists()
-    return (SqliteStorage if is_sqlite else JsonStorage)(
+    storage_class = SqliteStorage if is_sqlite else JsonStorage
+    return storage_class(
         directory,
         cluster="old",
         uid=uid,
@@ -59,7 +62,6 @@ def open_storage(directory: Path, uid: str) -> SqliteStorage | JsonStorage:
 
 
 def load_state(directory: Path, uid: str) -> DurableState:
-    """Return what is on the disk of *uid*."""
     storage = open_storage(directory, uid)
     state = storage.load()
     storage.close()
@@ -68,7 +70,7 @@ def load_state(directory: Path, uid: str) -> DurableState:
 
 
 def test_old_states_keep_their_values_and_votes(directory: Path) -> None:
-    """Nothing is known of members; one server had lost its memory."""
+    """Server C had lost its disk, so it may vote only from a later link on (``votes_from``)."""
     states = {uid: load_state(directory, uid) for uid in "ABC"}
 
     for state in states.values():
@@ -87,7 +89,6 @@ def test_old_states_keep_their_values_and_votes(directory: Path) -> None:
 
 
 def test_old_states_are_converted_to_a_log_without_loss(directory: Path) -> None:
-    """With votes and history."""
     for uid in "ABC":
         with closing(open_storage(directory, uid)) as old:
             expected = old.load(), old.history(100)
@@ -99,7 +100,6 @@ def test_old_states_are_converted_to_a_log_without_loss(directory: Path) -> None
 
 
 def test_logs_of_the_oldest_format_can_be_opened(tmp_path: Path) -> None:
-    """With their checkpoint, the saves after it, and their history."""
     unpack("8e4dbd4-log-master", tmp_path)
 
     for uid in "AB":
@@ -120,9 +120,10 @@ def test_logs_of_the_oldest_format_can_be_opened(tmp_path: Path) -> None:
 def test_old_collections_and_databases_open(
     file: str, commit: str, database: int, tmp_path: Path
 ) -> None:
-    """With their pages, and the changes since the checkpoint; see make_collections.py."""
+    """tests/live/states/make_collections.py wrote the data that this test expects."""
     unpack(f"{commit}-collections", tmp_path)
-    machine, names = find_machine("dictionary"), [f"n{number}" for number in range(600)]
+    machine = find_machine("dictionary")
+    names = [f"n{number}" for number in range(600)]
     others = [name for name in names if name != "n7"]
     if file == "old.backup":
         with open_backup(tmp_path / file) as reader:
@@ -149,7 +150,6 @@ def test_old_collections_and_databases_open(
 
 
 def test_an_old_cluster_continues_and_learns_its_members(directory: Path) -> None:
-    """Its clients notice nothing."""
     states = {uid: load_state(directory, uid) for uid in "ABC"}
     is_keyed = (directory / "A.sqlite3").exists()
     read: Command = ("GET", "last") if is_keyed else ("GET",)
@@ -157,7 +157,7 @@ def test_an_old_cluster_continues_and_learns_its_members(directory: Path) -> Non
         strategies=WITH_MASTER if is_keyed else WITHOUT_MASTER,
         machine=find_machine("dictionary" if is_keyed else "register"),
         disks=lambda uid: SimulatedDisk(states[uid]),
-        tolerant=True,  # It has seen none of the links that are there.
+        tolerant=True,  # The checker has not seen how the existing links were decided.
     )
     cluster.start()
     cluster.run_for(15.0)
@@ -170,7 +170,7 @@ def test_an_old_cluster_continues_and_learns_its_members(directory: Path) -> Non
 
 
 def test_a_file_keeps_its_format_until_the_chain_knows_its_members(directory: Path) -> None:
-    """Up to then the earlier version of the program can go on with it."""
+    """Until the format changes, a downgrade to the older release remains possible."""
     old = open_storage(directory, "A")
     state = old.load()
     assert state is not None

@@ -1,4 +1,9 @@
-"""What a server logs for its operator."""
+"""
+The operator log: one line for each change of membership, settings, readiness or alarms.
+
+The charter holds the members and the replicated settings (rules). A birth is an incarnation id,
+which changes when a server loses its disk. ``promise_size`` is the size of the phase 1 quorum.
+"""
 
 import logging
 from dataclasses import replace
@@ -15,7 +20,7 @@ from multipaxos.runtime.node.operator_log import SLOW_SAVE_LOG_INTERVAL_SECONDS,
 
 
 class LoggingServer:
-    """Server A of three, whose log has already told of its start."""
+    """Server A of three, which has already logged its start."""
 
     def __init__(self, caplog: pytest.LogCaptureFixture) -> None:
         caplog.set_level(logging.INFO, "multipaxos")
@@ -38,7 +43,7 @@ class LoggingServer:
         return lines
 
     def reconfigure(self, *members: Member, **rules: Any) -> list[str]:
-        """Change the charter at link 7; return the news."""
+        """Change the members or settings at link 7, and return the new log lines."""
         old = self.replica.snapshot.charter
         assert old is not None
         new_settings = replace(old.rules, **rules)
@@ -50,14 +55,12 @@ class LoggingServer:
 
 @pytest.fixture
 def server(caplog: pytest.LogCaptureFixture) -> LoggingServer:
-    """Return a server that has just started."""
     return LoggingServer(caplog)
 
 
 def test_startup_logs_release_chain_members_and_settings_but_no_value(
     server: LoggingServer,
 ) -> None:
-    """After that, the log is silent as long as nothing changes."""
     server.log.report_chain()
 
     beginnings = [" ".join(line.split()[:2]) for line in server.startup_lines]
@@ -67,7 +70,6 @@ def test_startup_logs_release_chain_members_and_settings_but_no_value(
 
 
 def test_each_change_of_members_and_settings_is_one_line(server: LoggingServer) -> None:
-    """A member that has lost its disk and is admitted again is a change too."""
     a, b, c = CLUSTER_CONFIG.members
     d = Member(uid="D", birth="d")
 
@@ -86,7 +88,6 @@ def test_each_change_of_members_and_settings_is_one_line(server: LoggingServer) 
 
 
 def test_readiness_is_logged_when_its_reason_changes(server: LoggingServer) -> None:
-    """A changing link number is no news."""
     for reason in ("it is at link 1", "it is at link 2", None, None, "it is alone"):
         server.log.report_readiness(reason)
 
@@ -98,7 +99,7 @@ def test_readiness_is_logged_when_its_reason_changes(server: LoggingServer) -> N
 
 
 def test_alarms_are_logged_when_they_begin_and_end(server: LoggingServer) -> None:
-    """Their text cannot forge a line."""
+    """A newline in an alarm must not forge a log line."""
     for alarms in ({"Full": "has 2\nGB"}, {"Full": "has 1 GB"}, {}):
         server.log.report_alarms(alarms)
 
@@ -106,7 +107,6 @@ def test_alarms_are_logged_when_they_begin_and_end(server: LoggingServer) -> Non
 
 
 def test_a_slow_disk_does_not_flood_the_log(server: LoggingServer) -> None:
-    """The saves that got no line are counted in the next."""
     for _ in range(3):
         server.log.report_slow_save(0.7)
     server.clock.advance(SLOW_SAVE_LOG_INTERVAL_SECONDS)
@@ -119,7 +119,7 @@ def test_a_slow_disk_does_not_flood_the_log(server: LoggingServer) -> None:
 
 
 def test_a_peer_that_goes_back_to_an_older_release_is_logged(server: LoggingServer) -> None:
-    """That release writes no log, so only its peers can tell."""
+    """The older release writes no operator log, so only its peers can report the downgrade."""
     for protocol in (RELEASE, 4, 4, RELEASE):
         server.log.report_peer_release("B", protocol)
 

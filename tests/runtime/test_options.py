@@ -1,4 +1,10 @@
-"""What a server is started with."""
+"""
+A server's start-up options: listen addresses, disabled strategies, and ``hold_version``.
+
+A strategy is an optional part of the protocol: "sync" lets a lagging server catch up, and "replay"
+sends it the missing links instead of a snapshot. ``hold_version`` prevents the automatic switch to
+a new state machine version, so that a downgrade remains possible.
+"""
 
 from dataclasses import replace
 from pathlib import Path
@@ -11,20 +17,19 @@ from multipaxos.runtime.ports import NotStartedError
 
 
 def strategies_without(*without: str) -> tuple[str, ...]:
-    """Return the strategies of a server that leaves some out."""
     options = ServerOptions(config=built_in_config(), uid="A", directory=Path(), without=without)
     return options.strategies
 
 
 @pytest.mark.parametrize(
-    "key, variable, holds",
+    "configured, variable, holds",
     [(False, "", False), (True, "", True), (False, "1", True), (True, "False", False)],
 )
 def test_the_environment_overrides_hold_version_in_the_configuration(
-    monkeypatch: pytest.MonkeyPatch, key: bool, variable: str, holds: bool
+    monkeypatch: pytest.MonkeyPatch, configured: bool, variable: str, holds: bool
 ) -> None:
-    """An earlier release ignores the variable. A typing error must not end the hold in silence."""
-    config = replace(built_in_config(), hold_version=key)
+    """An older release ignores the variable. A typo must not silently allow the switch."""
+    config = replace(built_in_config(), hold_version=configured)
     options = ServerOptions(config=config, uid="A", directory=Path())
 
     monkeypatch.setenv("MULTIPAXOS_HOLD_VERSION", variable)
@@ -36,17 +41,15 @@ def test_the_environment_overrides_hold_version_in_the_configuration(
 
 
 def test_a_strategy_is_disabled() -> None:
-    """To see what it is for."""
     assert "replay" not in strategies_without("replay")
 
 
 def test_a_real_server_keeps_sync_even_if_it_is_disabled() -> None:
-    """The option is accepted, but the others depend on this server's vote."""
+    """The option is ignored, because the other servers depend on this server's vote."""
     assert strategies_without("sync", "replay") == strategies_without("replay")
 
 
 def test_listen_changes_the_host_but_not_the_ports() -> None:
-    """It applies to the configured ports, not to one given on the command line."""
     metrics = Address(host="127.0.0.1", port=9101)
     options = ServerOptions(
         config=built_in_config(), uid="B", directory=Path(), listen="::", metrics=metrics
@@ -58,7 +61,6 @@ def test_listen_changes_the_host_but_not_the_ports() -> None:
 
 
 def listen_options(listen: str, host: str) -> ServerOptions:
-    """Return the options of server A of a cluster whose peers are at *host*."""
     config = built_in_config()
     servers = {
         uid: replace(server, peer=replace(server.peer, host=host))
@@ -79,6 +81,6 @@ def test_the_wildcard_address_matches_the_ip_version_of_the_peers(
 
 @pytest.mark.parametrize("listen, host", [("::1", "127.0.0.1"), ("127.0.0.1", "::1")])
 def test_a_listen_address_of_the_wrong_ip_version_is_refused(listen: str, host: str) -> None:
-    """The server would say that it is ready, and never hear from anybody."""
+    """Otherwise the server would report that it is ready, but never receive a message."""
     with pytest.raises(NotStartedError, match="but the servers use IPv"):
         _ = listen_options(listen, host).peer_address

@@ -1,4 +1,13 @@
-"""Messages that are too long for a datagram: by TCP, within bounds, lost rather than kept."""
+"""
+The TCP transport for peer messages that are too large for a UDP datagram.
+
+Queues and connections are bounded. Excess messages are dropped, because the protocol retransmits. A
+connection counts as working once it has lasted PROOF_SECONDS.
+
+MessengerHarness is server A's peer transport on fake sockets. ``from_a`` and ``to_a`` build
+messages from A to B and from B to A, and ``last_attempt`` is A's latest attempt to connect. A
+catch-up carries a snapshot and the chain's first link (the Founding) to a lagging peer.
+"""
 
 import errno
 import os
@@ -33,20 +42,17 @@ MEBIBYTE = 2**20
 
 
 def catch_up(size: int, instance: int = 1) -> Envelope:
-    """Return a catch-up from A to B of about *size* bytes."""
     message = CatchUp(founding=FOUNDING, snapshot=Snapshot(value="x" * size))
     return from_a(message, instance=instance)
 
 
 def accept_message(size: int, sequence: int = 1, proposer: str = "A") -> Accept:
-    """Return a request to accept about *size* bytes."""
     request_id = RequestID("c", sequence)
     update = Update(request_id=request_id, command=("SET", "x" * size), since=1)
     return Accept(proposal_id=ProposalID(2, proposer), value=Updates(updates=(update,)))
 
 
 def read_frames(stream: bytes) -> list[bytes]:
-    """Return the messages in *stream*."""
     reader = FrameReader()
     reader.feed(stream)
     messages = []
@@ -56,12 +62,10 @@ def read_frames(stream: bytes) -> list[bytes]:
 
 
 def framed(message: bytes) -> bytes:
-    """Return *message* as a frame."""
     return length_prefix(message) + message
 
 
 def incoming_connection(server: MessengerHarness) -> FakeConnection:
-    """Return a connection from another server to *server*."""
     connection = server.port.connect()
     assert connection is not None
     return connection
@@ -71,7 +75,6 @@ def incoming_connection(server: MessengerHarness) -> FakeConnection:
 
 
 def test_the_size_decides_between_udp_and_tcp() -> None:
-    """What fits a datagram may be one; the next larger message is only a frame over TCP."""
     server = MessengerHarness()
     payload_bytes = DATAGRAM_BYTES_MAX - len(encode_envelope(catch_up(0)))
 
@@ -95,7 +98,6 @@ def test_connections_are_made_from_the_configured_address() -> None:
 
 
 def test_a_connection_is_reused() -> None:
-    """The next message goes at once."""
     server = MessengerHarness()
     server.messenger.send(from_a(accept_message(MEBIBYTE, 1)))
     connection = server.last_attempt.succeed()
@@ -109,7 +111,7 @@ def test_a_connection_is_reused() -> None:
 
 
 def test_each_peer_has_a_connection_of_its_own() -> None:
-    """One that does not read holds up no other."""
+    """A peer that does not read must not delay messages to the other peers."""
     server = MessengerHarness()
 
     for uid in "BC":
@@ -119,7 +121,6 @@ def test_each_peer_has_a_connection_of_its_own() -> None:
 
 
 def test_an_idle_connection_is_closed() -> None:
-    """Nothing is logged, and the next message opens a new one."""
     server = MessengerHarness()
     server.messenger.send(catch_up(MEBIBYTE))
     connection = server.last_attempt.succeed()
@@ -145,14 +146,13 @@ def test_a_failed_connection_drops_its_queue_but_not_later_messages() -> None:
     server.messenger.send(from_a(accept_message(MEBIBYTE, 3)))
     sent = read_frames(server.last_attempt.succeed().drain())
 
-    refusal = ("cannot reach B: Connection was refused by other side.", "127.0.0.1:7102")
-    assert server.dropped == [refusal, refusal]
+    drop_reason = ("cannot reach B: Connection was refused by other side.", "127.0.0.1:7102")
+    assert server.dropped == [drop_reason, drop_reason]
     assert server.messenger.refused == {DropReason.UNREACHABLE: 2}
     assert sent == [encode_envelope(from_a(accept_message(MEBIBYTE, 3)))]
 
 
 def test_queued_messages_move_to_a_new_connection_after_a_break() -> None:
-    """Only the message that was under way is lost: part of it had left."""
     server = MessengerHarness()
     server.messenger.send(from_a(accept_message(MEBIBYTE, 1)))
     server.messenger.send(from_a(accept_message(MEBIBYTE, 2)))
@@ -170,7 +170,6 @@ def test_queued_messages_move_to_a_new_connection_after_a_break() -> None:
 
 
 def test_losing_an_idle_connection_is_not_reported() -> None:
-    """A peer may have been started anew."""
     server = MessengerHarness()
     server.messenger.send(catch_up(MEBIBYTE))
     connection = server.last_attempt.succeed()
@@ -208,7 +207,6 @@ def test_a_connection_to_a_peers_old_address_is_dropped(*, is_open: bool) -> Non
 
 
 def test_queued_messages_keep_their_order() -> None:
-    """An Accept and the proposer's own Accepted leave in one outbox; both arrive."""
     server = MessengerHarness()
     envelopes = [from_a(accept_message(MEBIBYTE, sequence)) for sequence in range(5)]
 
@@ -219,7 +217,7 @@ def test_queued_messages_keep_their_order() -> None:
 
 
 def test_a_newer_catch_up_replaces_one_that_waits() -> None:
-    """It holds all that the older one did; a slow line must not fill up with old states."""
+    """The newer snapshot supersedes the older, which would only waste bandwidth."""
     server = MessengerHarness()
     server.messenger.send(catch_up(MEBIBYTE, 1))
     connection = server.last_attempt.succeed()
@@ -229,18 +227,15 @@ def test_a_newer_catch_up_replaces_one_that_waits() -> None:
 
     sent = read_frames(connection.drain())
 
-    in_flight, newest, other = (
-        catch_up(MEBIBYTE, 1),
-        catch_up(MEBIBYTE, 4),
-        accept_message(MEBIBYTE),
-    )
+    in_flight = catch_up(MEBIBYTE, 1)
+    newest = catch_up(MEBIBYTE, 4)
+    other = accept_message(MEBIBYTE)
     assert sent == [*map(encode_envelope, (in_flight, newest, from_a(other)))]
     assert server.dropped == []
 
 
 @pytest.mark.slow
 def test_the_queue_for_a_peer_that_does_not_read_is_bounded() -> None:
-    """The oldest messages are dropped, and the transport holds one small piece."""
     server = MessengerHarness()
     server.messenger.send(from_a(accept_message(MEBIBYTE, 0)))
     connection = server.last_attempt.succeed()
@@ -262,7 +257,6 @@ def test_the_queue_for_a_peer_that_does_not_read_is_bounded() -> None:
 
 
 def test_a_stalled_connection_is_dropped() -> None:
-    """A slow connection is kept; a hung one is opened again."""
     server = MessengerHarness()
     server.messenger.send(from_a(accept_message(MEBIBYTE, 1)))
     connection = server.last_attempt.succeed()
@@ -303,7 +297,6 @@ def test_connections_set_nodelay_and_a_user_timeout() -> None:
 def test_a_message_longer_than_any_frame_is_dropped_and_counted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It is reported and not sent. A state can grow this large."""
     monkeypatch.setattr("multipaxos.runtime.peers.messenger.MESSAGE_BYTES_MAX", MEBIBYTE)
     server = MessengerHarness()
 
@@ -316,7 +309,6 @@ def test_a_message_longer_than_any_frame_is_dropped_and_counted(
 
 
 def test_after_closing_nothing_is_sent() -> None:
-    """Attempts end, connections close, no timer is left, and nothing raises."""
     server = MessengerHarness()
     for uid in "BC":
         server.messenger.send(replace(catch_up(MEBIBYTE), receiver=uid))
@@ -340,7 +332,6 @@ def test_after_closing_nothing_is_sent() -> None:
 
 
 def test_each_frame_is_delivered_as_a_message() -> None:
-    """Several may come over one connection, cut anywhere."""
     server = MessengerHarness()
     envelopes = [to_a(accept_message(MEBIBYTE, sequence, "B")) for sequence in range(3)]
 
@@ -353,7 +344,7 @@ def test_each_frame_is_delivered_as_a_message() -> None:
 
 
 @pytest.mark.parametrize(
-    "envelope, refusal",
+    "envelope, drop_reason",
     [
         (to_a(cluster="test"), DropReason.OTHER_CLUSTER),
         (to_a(receiver="C"), DropReason.OTHER_RECEIVER),
@@ -362,7 +353,9 @@ def test_each_frame_is_delivered_as_a_message() -> None:
         (to_a(accept_message(1)), DropReason.SENDER_MISMATCH),
     ],
 )
-def test_frames_pass_the_same_checks_as_datagrams(envelope: Envelope, refusal: DropReason) -> None:
+def test_frames_pass_the_same_checks_as_datagrams(
+    envelope: Envelope, drop_reason: DropReason
+) -> None:
     """The connection stays open, because the next message may be valid."""
     server = MessengerHarness()
     connection = incoming_connection(server)
@@ -370,13 +363,12 @@ def test_frames_pass_the_same_checks_as_datagrams(envelope: Envelope, refusal: D
     connection.receive(framed(encode_envelope(envelope)))
     connection.receive(framed(encode_envelope(to_a())))
 
-    assert server.messenger.refused == {refusal: 1}
+    assert server.messenger.refused == {drop_reason: 1}
     assert server.dropped[0][1] == "127.0.0.1:40000"
     assert server.received == [to_a()]
 
 
 def server_with_remote_peers() -> MessengerHarness:
-    """Return server A of a cluster whose servers have hosts of their own."""
     config = built_in_config()
     servers = {
         uid: replace(server, peer=Address(host=f"127.0.0.{number}", port=7101))
@@ -400,7 +392,7 @@ def test_a_message_must_come_from_its_senders_host() -> None:
 
 
 def test_an_unknown_host_may_send_only_short_frames() -> None:
-    """It may be a new member, whose questions are short."""
+    """The host may be a new member, whose probes are short."""
     server = server_with_remote_peers()
     connection = server.port.connect("127.0.0.9")
     assert connection is not None
@@ -412,7 +404,6 @@ def test_an_unknown_host_may_send_only_short_frames() -> None:
 
 
 def test_connections_from_unknown_hosts_are_limited() -> None:
-    """They leave room for the peers."""
     server = server_with_remote_peers()
     for _ in range(UNKNOWN_HOST_CONNECTIONS_MAX):
         assert server.port.connect("127.0.0.9") is not None
@@ -430,7 +421,6 @@ def test_connections_from_unknown_hosts_are_limited() -> None:
 
 
 def test_garbage_in_a_frame_is_dropped_and_counted() -> None:
-    """The frame's end is known: the next one is read."""
     server = MessengerHarness()
 
     incoming_connection(server).receive(
@@ -442,7 +432,6 @@ def test_garbage_in_a_frame_is_dropped_and_counted() -> None:
 
 
 def test_a_frame_that_is_too_long_ends_the_connection() -> None:
-    """Nothing behind it can be read; what came before it was taken."""
     server = MessengerHarness()
     connection = incoming_connection(server)
 
@@ -458,7 +447,6 @@ def test_a_frame_that_is_too_long_ends_the_connection() -> None:
 
 
 def test_incoming_connections_are_limited() -> None:
-    """Each may hold a part of a message; when one ends, there is room again."""
     server = MessengerHarness()
     connections = [incoming_connection(server) for _ in range(stream_port.CONNECTIONS_MAX)]
 
@@ -471,7 +459,6 @@ def test_incoming_connections_are_limited() -> None:
 
 
 def test_a_silent_connection_is_closed() -> None:
-    """Its peer may have vanished. A connection that still delivers bytes stays open."""
     server = MessengerHarness()
     connection = incoming_connection(server)
     for _ in range(3):
@@ -489,7 +476,7 @@ def test_a_silent_connection_is_closed() -> None:
 
 
 def test_frames_that_arrive_together_are_delivered_as_a_batch() -> None:
-    """A server that was busy saves once for all of it. The rest of a message may still come."""
+    """A server that was busy then needs only one save for all the messages."""
     server = MessengerHarness()
     batch_sizes: list[int] = []
     server.messenger.on_envelopes = lambda *batch: batch_sizes.append(len(batch))
@@ -503,12 +490,10 @@ def test_frames_that_arrive_together_are_delivered_as_a_batch() -> None:
 
 
 def test_the_tcp_port_listens_at_the_peer_address() -> None:
-    """The same host and number as for datagrams."""
     assert MessengerHarness().port.address == ("127.0.0.1", 7101)
 
 
 def test_a_tcp_port_in_use_gets_a_clear_error() -> None:
-    """It names the transport, and the UDP port is released."""
     reactor = FakeReactor()
     cause = OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
     reactor.tcp_error = CannotListenError("127.0.0.1", 7101, cause)  # type: ignore[no-untyped-call]

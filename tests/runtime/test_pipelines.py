@@ -1,4 +1,18 @@
-"""Pipelines at the client port: what was sent together goes through the chain as one."""
+"""
+Pipelining: commands that arrive together on one connection are proposed as one request.
+
+That request is a PIPELINE command (READS if all are reads), in which each command is preceded by
+its length. In a transaction, UNWRITTEN checks that watched keys have not changed since a given
+link.
+
+A ManualServer holds each request as pending until the test calls ``answer`` with its outcome.
+``request`` encodes a command in RESP, and ``transport.take`` returns the bytes written since its
+last call. The default state machine of these tests is a single register, so GET and SET need no
+key.
+
+``MULTIPAXOS PROPOSE client sequence since command...`` submits a command with a request id, so that
+a retry is safe; *since* is the earliest link that could contain it.
+"""
 
 import pytest
 from harness.virtual.clients import request
@@ -13,7 +27,9 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts.sizes import RESULT_TOO_LARGE
 
-SET_A, SET_B, GET = request("SET", "a"), request("SET", "b"), request("GET")
+SET_A = request("SET", "a")
+SET_B = request("SET", "b")
+GET = request("GET")
 GET_WITH_ID = request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "GET")
 
 
@@ -22,56 +38,54 @@ def chosen(*results: object) -> Chosen:
     return Chosen(link=5, result=results)  # type: ignore[arg-type]
 
 
-def pending_commands(service: ManualServer) -> list[Command]:
+def pending_commands(server: ManualServer) -> list[Command]:
     """Return the commands of the one request that waits for its answer."""
-    (command,) = service.pending_commands()
+    (command,) = server.pending_commands()
     return list(pipelines.commands_of(command))
 
 
 def test_requests_that_arrive_together_form_one_pipeline() -> None:
-    """Their replies come in their order, each as if its request had come alone."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    server = ManualServer()
+    connection, transport = server.connect()
 
     connection.dataReceived(SET_A + GET + request("CAS", "x", "y"))
-    assert service.pending_commands() == [
+    assert server.pending_commands() == [
         ("PIPELINE", "2", "SET", "a", "1", "GET", "3", "CAS", "x", "y")
     ]
     assert transport.take() == b""
-    service.answer(chosen(True, "a", False))
+    server.answer(chosen(True, "a", False))
 
     assert transport.take() == b"+OK\r\n$1\r\na\r\n$-1\r\n"
 
 
 def test_a_request_that_arrives_alone_is_proposed_alone() -> None:
-    """What comes while it is in the protocol is gathered for the next turn."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    server = ManualServer()
+    connection, transport = server.connect()
 
     connection.dataReceived(SET_A)
     connection.dataReceived(SET_B)
     connection.dataReceived(GET)
-    ((first, command),) = service.pending
+    ((first, command),) = server.pending
     assert command == ("SET", "a")
-    service.answer(chosen())
-    ((second, command),) = service.pending
+    server.answer(chosen())
+    ((second, command),) = server.pending
     assert command == ("PIPELINE", "2", "SET", "b", "1", "GET")
     assert (second.client, second.sequence) == (first.client, first.sequence + 1)
     transport.take()
-    service.answer(chosen(True, "b"))
+    server.answer(chosen(True, "b"))
 
     assert transport.take() == b"+OK\r\n$1\r\nb\r\n"
 
 
 def test_a_pipeline_of_reads_counts_as_a_read() -> None:
-    """A master may then answer them alone; with one write among them it may not."""
-    service = ManualServer()
-    connection, _ = service.connect()
+    """The master can answer a read locally, without a round of consensus."""
+    server = ManualServer()
+    connection, _ = server.connect()
     connection.dataReceived(GET * 3)
-    reads = service.pending_commands()[0]
-    service.answer(chosen("a", "a", "a"))
+    reads = server.pending_commands()[0]
+    server.answer(chosen("a", "a", "a"))
     connection.dataReceived(GET + SET_A)
-    mixed = service.pending_commands()[0]
+    mixed = server.pending_commands()[0]
 
     machine = PipelinedMachine(Register())
     assert (reads, machine.is_read(reads)) == (("READS", *("1", "GET") * 3), True)
@@ -92,16 +106,15 @@ def test_a_pipeline_of_reads_counts_as_a_read() -> None:
     ],
 )
 def test_a_local_command_splits_a_pipeline(between: bytes, reply: bytes | None) -> None:
-    """Its reply comes between those of the two parts."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    server = ManualServer()
+    connection, transport = server.connect()
 
     connection.dataReceived(SET_A + GET + between + SET_B + GET)
-    assert pending_commands(service) == [("SET", "a"), ("GET",)]
-    service.answer(chosen(True, "a"))
+    assert pending_commands(server) == [("SET", "a"), ("GET",)]
+    server.answer(chosen(True, "a"))
     replies = transport.take()
-    assert pending_commands(service) == [("SET", "b"), ("GET",)]
-    service.answer(chosen(True, "b"))
+    assert pending_commands(server) == [("SET", "b"), ("GET",)]
+    server.answer(chosen(True, "b"))
 
     assert replies.startswith(b"+OK\r\n$1\r\na\r\n")
     if reply is not None:
@@ -110,36 +123,34 @@ def test_a_local_command_splits_a_pipeline(between: bytes, reply: bytes | None) 
 
 
 def test_requests_after_hello_are_answered_in_the_new_protocol() -> None:
-    """Earlier requests keep the protocol in which they were sent."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    server = ManualServer()
+    connection, transport = server.connect()
 
     connection.dataReceived(GET + GET + request("HELLO", "3") + GET + GET)
-    service.answer(chosen(None, None))
+    server.answer(chosen(None, None))
     assert transport.take().startswith(b"$-1\r\n$-1\r\n%7\r\n")
-    service.answer(chosen(None, None))
+    server.answer(chosen(None, None))
 
     assert transport.take() == b"_\r\n_\r\n"
 
 
 def test_a_transaction_goes_through_the_chain_alone() -> None:
-    """The requests around it are not part of it."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    server = ManualServer()
+    connection, transport = server.connect()
 
     connection.dataReceived(SET_A + GET + request("MULTI") + SET_B + SET_B + request("EXEC") + GET)
-    assert pending_commands(service) == [("SET", "a"), ("GET",)]
-    service.answer(chosen(True, "a"))
+    assert pending_commands(server) == [("SET", "a"), ("GET",)]
+    server.answer(chosen(True, "a"))
     assert transport.take() == b"+OK\r\n$1\r\na\r\n"
-    assert pending_commands(service) == [("SET", "b"), ("SET", "b")]
-    service.answer(chosen(True, True))
+    assert pending_commands(server) == [("SET", "b"), ("SET", "b")]
+    server.answer(chosen(True, True))
 
     assert transport.take() == b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n"
-    assert service.pending_commands() == [("GET",)]
+    assert server.pending_commands() == [("GET",)]
 
 
 @pytest.mark.parametrize(
-    "words",
+    "arguments",
     [
         ("SUBSCRIBE", "+switch-master"),
         ("AUTH", "ann", "secret"),
@@ -151,19 +162,18 @@ def test_a_transaction_goes_through_the_chain_alone() -> None:
     ],
 )
 def test_connection_commands_are_refused_in_a_transaction(
-    words: tuple[str, ...],
+    arguments: tuple[str, ...],
 ) -> None:
-    """EXEC then runs nothing."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    server = ManualServer()
+    connection, transport = server.connect()
 
-    connection.dataReceived(request("MULTI") + request(*words) + SET_A + request("EXEC") + GET)
+    connection.dataReceived(request("MULTI") + request(*arguments) + SET_A + request("EXEC") + GET)
 
     opened, refused, queued, aborted, *_ = transport.take().split(b"\r\n")
     assert (opened, queued) == (b"+OK", b"+QUEUED")
     assert refused == b"-ERR this is not allowed in a transaction"
     assert aborted.startswith(b"-EXECABORT")
-    assert service.pending_commands() == [("GET",)]
+    assert server.pending_commands() == [("GET",)]
 
 
 @pytest.mark.parametrize(
@@ -175,31 +185,29 @@ def test_connection_commands_are_refused_in_a_transaction(
     ],
 )
 def test_watch_and_exec_report_their_failures(outcome: Outcome, reply: bytes) -> None:
-    """A WATCH that has failed can be sent again."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    server = ManualServer()
+    connection, transport = server.connect()
 
     connection.dataReceived(request("WATCH", "k"))
-    service.answer(outcome)
+    server.answer(outcome)
     assert transport.take() == reply
 
     connection.dataReceived(request("WATCH", "k") + request("MULTI") + SET_A + request("EXEC"))
-    service.answer(Chosen(link=5, result=0))
-    assert service.pending_commands()[0][:5] == ("TRANSACTION", "3", "UNWRITTEN", "6", "k")
-    service.answer(outcome)
+    server.answer(Chosen(link=5, result=0))
+    assert server.pending_commands()[0][:5] == ("TRANSACTION", "3", "UNWRITTEN", "6", "k")
+    server.answer(outcome)
     assert transport.take().endswith(reply)
 
 
 def test_a_pipeline_begins_only_after_authentication() -> None:
-    """Earlier requests are refused one by one."""
-    service = ManualServer(password="sesame")
-    connection, transport = service.connect()
+    server = ManualServer(password="sesame")
+    connection, transport = server.connect()
 
     connection.dataReceived(SET_A + SET_A + request("AUTH", "sesame") + SET_B + GET)
 
     refused = b"-NOAUTH Authentication required.\r\n"
     assert transport.take() == 2 * refused + b"+OK\r\n"
-    assert pending_commands(service) == [("SET", "b"), ("GET",)]
+    assert pending_commands(server) == [("SET", "b"), ("GET",)]
 
 
 @pytest.mark.parametrize(
@@ -210,46 +218,44 @@ def test_a_pipeline_begins_only_after_authentication() -> None:
     ],
 )
 def test_quit_and_garbage_wait_for_earlier_requests(last: bytes, reply: bytes) -> None:
-    """The pipeline is answered first; nothing after them is served."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    server = ManualServer()
+    connection, transport = server.connect()
 
     connection.dataReceived(SET_A + GET + last + SET_B)
     assert transport.is_open()
-    service.answer(chosen(True, "a"))
+    server.answer(chosen(True, "a"))
 
     assert transport.take() == b"+OK\r\n$1\r\na\r\n" + reply
     assert transport.closed == "after writing"
-    assert service.pending == []
+    assert server.pending == []
 
 
 def test_requests_with_an_id_are_served_one_by_one() -> None:
-    """Each has its own place in the chain, under its own name: so a client can ask again."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    """Each request must keep its own id, so that the client can retry it."""
+    server = ManualServer()
+    connection, transport = server.connect()
 
     connection.dataReceived(SET_A + SET_A + GET_WITH_ID + GET_WITH_ID + SET_B + GET)
     submitted = []
     for outcome in (chosen(True, True), Chosen(link=6, result="a"), Chosen(link=6, result="a")):
-        submitted += [command for _, command in service.pending]
-        service.answer(outcome)
-    submitted += service.pending_commands()
+        submitted += [command for _, command in server.pending]
+        server.answer(outcome)
+    submitted += server.pending_commands()
 
     assert [command[0] for command in submitted] == ["PIPELINE", "GET", "GET", "PIPELINE"]
     assert transport.take() == 2 * b"+OK\r\n" + 2 * b'*2\r\n:6\r\n$3\r\n"a"\r\n'
 
 
 def test_a_pipeline_has_a_command_limit() -> None:
-    """The rest goes into the next ones; none is lost, and none comes out of turn."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    server = ManualServer()
+    connection, transport = server.connect()
     sent = [("SET", str(number)) for number in range(2 * PIPELINE_COMMANDS_MAX + 3)]
 
     connection.dataReceived(b"".join(request(*command) for command in sent))
     parts = []
-    while service.pending:
-        parts.append(pending_commands(service))
-        service.answer(chosen(*[True] * len(parts[-1])))
+    while server.pending:
+        parts.append(pending_commands(server))
+        server.answer(chosen(*[True] * len(parts[-1])))
 
     assert [len(part) for part in parts] == [PIPELINE_COMMANDS_MAX, PIPELINE_COMMANDS_MAX, 3]
     assert [command for part in parts for command in part] == sent
@@ -257,16 +263,15 @@ def test_a_pipeline_has_a_command_limit() -> None:
 
 
 def test_a_pipeline_has_a_size_limit() -> None:
-    """It is proposed as soon as it reaches the limit."""
-    service = ManualServer(value_bytes_max=10 * PIPELINE_CHARACTERS_MAX)
-    connection, _ = service.connect()
+    server = ManualServer(value_bytes_max=10 * PIPELINE_CHARACTERS_MAX)
+    connection, _ = server.connect()
     half, whole = (request("SET", "x" * (PIPELINE_CHARACTERS_MAX // n)) for n in (2, 1))
 
     connection.dataReceived(whole + half + half + half + half)
     counts = []
-    while service.pending:
-        counts.append(len(pending_commands(service)))
-        service.answer(chosen(*[True] * counts[-1]))
+    while server.pending:
+        counts.append(len(pending_commands(server)))
+        server.answer(chosen(*[True] * counts[-1]))
 
     assert counts == [1, 2, 2]
 
@@ -283,49 +288,46 @@ def test_a_failure_of_the_pipeline_is_reported_for_each_request(
     outcome: Outcome, reply: bytes
 ) -> None:
     """A client counts on one reply to each request."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    server = ManualServer()
+    connection, transport = server.connect()
 
     connection.dataReceived(SET_A + GET + SET_B + request("PING"))
-    service.answer(outcome)
+    server.answer(outcome)
 
     assert transport.take() == 3 * reply + b"+PONG\r\n"
 
 
 def test_a_failing_command_does_not_affect_the_others() -> None:
-    """As if each had come alone."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    server = ManualServer()
+    connection, transport = server.connect()
 
     connection.dataReceived(SET_A + GET + SET_B)
-    service.answer(chosen(True, Failure("ERR no"), True))
+    server.answer(chosen(True, Failure("ERR no"), True))
 
     assert transport.take() == b"+OK\r\n-ERR no\r\n+OK\r\n"
 
 
 def test_a_disconnect_drops_the_requests_not_yet_proposed() -> None:
-    """The proposed pipeline continues, and is counted as unknown."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    server = ManualServer()
+    connection, transport = server.connect()
     connection.dataReceived(SET_A + GET + GET_WITH_ID + SET_B)
 
     connection.connectionLost()
-    service.answer(chosen(True, "a"))
+    server.answer(chosen(True, "a"))
 
     assert transport.take() == b""
-    assert service.pending == []
-    assert not service.port.connections
-    assert not service.leftover_calls()
-    assert service.served == [([("SET", "a"), ("GET",)], Unknown, 0)]
+    assert server.pending == []
+    assert not server.port.connections
+    assert not server.leftover_calls()
+    assert server.served == [([("SET", "a"), ("GET",)], Unknown, 0)]
 
 
 def test_info_counts_each_request_of_a_pipeline() -> None:
-    """INFO tells how many requests there were, not how many links they took."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    server = ManualServer()
+    connection, transport = server.connect()
 
     connection.dataReceived(SET_A + GET + SET_B + request("PING"))
-    service.answer(chosen(True, "a", True))
+    server.answer(chosen(True, "a", True))
     transport.take()
     connection.dataReceived(request("INFO", "stats"))
 
@@ -334,26 +336,25 @@ def test_info_counts_each_request_of_a_pipeline() -> None:
 
 @pytest.mark.parametrize("name", ["PIPELINE", "READS", "pipeline"])
 def test_clients_cannot_send_internal_pipeline_commands(name: str) -> None:
-    """They get the error for an unknown command."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    server = ManualServer()
+    connection, transport = server.connect()
 
     connection.dataReceived(request(name, "1", "GET"))
     connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "1", "0", name, "1", "GET"))
     connection.dataReceived(request("MULTIPAXOS", "STALE", name, "1", "GET"))
 
     assert transport.take().count(b"-ERR unknown command") == 3
-    assert service.pending == []
+    assert server.pending == []
 
 
 def test_a_pipelined_transaction_is_answered_in_one_write() -> None:
-    """Each reply of its own would wake the client."""
-    service = ManualServer()
-    connection, transport = service.connect()
+    """Each separate write would wake the client."""
+    server = ManualServer()
+    connection, transport = server.connect()
 
     connection.dataReceived(request("MULTI") + SET_A + GET + request("EXEC"))
     assert transport.take() == b""
-    service.answer(chosen(True, "a"))
+    server.answer(chosen(True, "a"))
 
     assert transport.take() == b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n$1\r\na\r\n"
 
@@ -369,7 +370,7 @@ def test_a_pipelined_transaction_is_answered_in_one_write() -> None:
     ],
 )
 def test_no_reply_waits_for_an_exec_that_has_not_come(rest: bytes, reply: bytes) -> None:
-    """The client may be waiting for it."""
+    """The client may wait for the replies before it sends EXEC."""
     connection, transport = ManualServer().connect()
 
     connection.dataReceived(request("MULTI") + SET_A + rest)
