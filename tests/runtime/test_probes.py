@@ -1,4 +1,10 @@
-"""Answers count only in the start that asked, though a life's name survives on the disk."""
+"""
+Tests the nonces that match a peer's reply (IAmAt) to a server's probe (WhereAreYou).
+
+The prober appends a nonce to ``birth``, its incarnation id, which survives restarts. The reply
+echoes both in ``asked_in``. ``MessengerHarness`` is server A's peer transport on fake sockets;
+``from_a`` and ``to_a`` put a message into an envelope from A to B, or from B to A.
+"""
 
 from dataclasses import replace
 from typing import Any
@@ -14,7 +20,7 @@ from multipaxos.runtime.peers.receiving import DropReason
 
 
 def probe_reply(probe_id: str) -> IAmAt:
-    """Return what B says to A."""
+    """Return the reply of a peer that has state (is not ``newborn``) and link 0 (``founding``)."""
     founding = Founding(chain_id="9c61", machine_kind="register", founders=())
     return IAmAt(
         asked_in=probe_id,
@@ -28,7 +34,7 @@ def probe_reply(probe_id: str) -> IAmAt:
 
 
 def send_probe(server: MessengerHarness, sent_at: float = 0.0) -> WhereAreYou:
-    """Let *server*, which is A, ask B; return the question as it travels."""
+    """Send a probe from A to B, and return the probe as it was transmitted."""
     server.messenger.send(from_a(WhereAreYou(birth="4f1c", release=1, asked_at=sent_at)))
     message = decode_envelope(server.reactor.sent_datagrams[-1][0]).message
     assert isinstance(message, WhereAreYou)
@@ -36,8 +42,9 @@ def send_probe(server: MessengerHarness, sent_at: float = 0.0) -> WhereAreYou:
 
 
 def test_a_reply_to_an_earlier_process_run_is_refused() -> None:
-    """Somebody may have recorded it before an old copy of the disk was put back."""
-    earlier_run, current_run = MessengerHarness(), MessengerHarness()
+    """An attacker may have recorded the reply before the disk was rolled back."""
+    earlier_run = MessengerHarness()
+    current_run = MessengerHarness()
     recorded = to_a(probe_reply(send_probe(earlier_run).birth))
     current = to_a(probe_reply(send_probe(current_run).birth))
 
@@ -52,7 +59,7 @@ def test_a_reply_to_an_earlier_process_run_is_refused() -> None:
 
 
 def test_a_reply_gets_the_time_of_its_probe(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The time does not travel: an older release refuses new fields, but echoes the birth."""
+    """The time is not transmitted, because older releases refuse new fields."""
     monkeypatch.setattr(probes, "PROBES_MAX", 2)
     server = MessengerHarness()
     sent = [send_probe(server, sent_at) for sent_at in (1.0, 2.0, 3.0)]
@@ -67,7 +74,6 @@ def test_a_reply_gets_the_time_of_its_probe(monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.mark.parametrize("birth", ["07be", "07be.1a2b3c4d"], ids=["older version", "this version"])
 def test_a_reply_echoes_the_nonce_of_the_probe(birth: str) -> None:
-    """The protocol never sees the mark. A question without one gets an answer without one."""
     server = MessengerHarness()
 
     server.receive(to_a(WhereAreYou(birth=birth, release=1)))

@@ -1,4 +1,4 @@
-"""A server that only its own machine can reach says so, with the address and the cause."""
+"""Tests the start-up warning of a server that has remote peers but a loopback address."""
 
 import socket
 
@@ -11,7 +11,6 @@ from multipaxos.runtime.peers.resolver import SocketAddress
 
 @pytest.fixture(autouse=True)
 def on_debian(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Look names up as Debian would."""
     monkeypatch.setattr(
         "multipaxos.runtime.operations.startup_warnings.look_up_listen_address", debian_lookup
     )
@@ -33,7 +32,7 @@ def cluster_on(*hosts: str) -> Config:
 
 
 def debian_lookup(address: Address) -> tuple[int, SocketAddress]:
-    """Look up as the machine "one" does, whose own name is in its /etc/hosts."""
+    """Resolve *address* as on the Debian host "one", whose /etc/hosts maps "one" to loopback."""
     numeric = {"one": "127.0.1.1", "two": "10.0.0.2", "localhost": "127.0.0.1"}
     return socket.AF_INET, (numeric.get(address.host, address.host), address.port)
 
@@ -48,7 +47,6 @@ def test_a_host_name_that_resolves_to_loopback_gives_a_warning() -> None:
 
 
 def test_a_loopback_address_among_remote_ones_gives_a_warning() -> None:
-    """Somebody edited the example for B, and not for A."""
     warning = why_unreachable(cluster_on("127.0.0.1", "10.0.0.2"), "A")
 
     assert warning is not None
@@ -67,5 +65,4 @@ def test_a_loopback_address_among_remote_ones_gives_a_warning() -> None:
     ],
 )
 def test_reachable_addresses_give_no_warning(hosts: tuple[str, ...]) -> None:
-    """All on one machine, or each where the others find it."""
     assert why_unreachable(cluster_on(*hosts), "A") is None

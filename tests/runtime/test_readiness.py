@@ -1,4 +1,10 @@
-"""Readiness, in sentences."""
+"""
+Tests the reasons that a server gives for not being ready to serve.
+
+``why_not_ready`` takes the replica, a connectivity problem or None, and each peer's chain id and
+link number. In a saved state, ``birth`` is the server's incarnation id, ``founding`` is link 0,
+which lists the initial members, and ``instance`` is the link in progress.
+"""
 
 from collections.abc import Sequence
 from random import Random
@@ -33,26 +39,22 @@ def make_replica(
 
 
 def test_a_voting_member_connected_to_all_peers_is_ready() -> None:
-    """It can decide with the others."""
     assert why_not_ready(make_replica(), None, {}) is None
 
 
 def test_a_server_without_state_names_the_peers_that_have_not_replied() -> None:
-    """It votes on nothing yet."""
     reason = why_not_ready(make_replica(None), "too few", {})
 
     assert reason == "it has no memory yet, and is waiting for B, C"
 
 
 def test_a_server_without_state_that_waits_for_nobody_gives_a_general_reason() -> None:
-    """Alone, it founds a chain as soon as it starts."""
     reason = why_not_ready(make_replica(None, servers=("A",)), None, {})
 
     assert reason == "it has no memory yet, and is waiting for the others"
 
 
 def test_an_initial_member_waits_for_link_0() -> None:
-    """Before that there is no chain."""
     promised = AcceptorState(promised_id=ProposalID(2, "B"))
     reason = why_not_ready(make_replica(DurableState(birth="b", acceptor=promised)), None, {})
 
@@ -60,7 +62,6 @@ def test_an_initial_member_waits_for_link_0() -> None:
 
 
 def test_a_server_that_may_not_vote_yet_names_its_first_voting_link() -> None:
-    """Until then a majority must do without it."""
     not_voting_yet = DurableState(birth="b", founding=FOUNDING, instance=5, votes_from=7)
 
     reason = why_not_ready(make_replica(not_voting_yet), None, {})
@@ -71,7 +72,7 @@ def test_a_server_that_may_not_vote_yet_names_its_first_voting_link() -> None:
 
 
 def test_a_server_that_was_down_waits_until_it_has_caught_up() -> None:
-    """A rolling restart must not stop the next server before that."""
+    """A rolling restart must not stop the next server while this server is behind."""
     behind = why_not_ready(make_replica(), None, {"B": ("chain-1", 5), "C": ("chain-1", 900)})
 
     assert behind == "it is at link 5, and the others were at 900 already"
@@ -79,5 +80,4 @@ def test_a_server_that_was_down_waits_until_it_has_caught_up() -> None:
 
 
 def test_a_server_need_not_reach_a_link_of_another_chain() -> None:
-    """That peer's position is irrelevant here."""
     assert why_not_ready(make_replica(), None, {"C": ("chain-0", 900)}) is None

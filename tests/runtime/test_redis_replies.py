@@ -1,10 +1,11 @@
 """
-The commands reply what Redis does, byte for byte.
+Compares our replies with recorded replies of Redis, byte for byte.
 
-``redis_replies.txt`` has a command a line, and below it what Redis 7.0 replied; a line that begins
-with ``2>`` is another client's. To record it anew, edit the commands, start ``redis-server --port
-7999`` and run ``python -m tests.runtime.test_redis_replies 7999`` in the checkout. The reply to
-``COMMAND GETKEYS GET`` is that of Redis 7.2.
+In ``redis_replies.txt``, each command is followed by a line with the reply of Redis 7.0 (7.2 for
+``COMMAND GETKEYS GET``). A second client sends the commands that begin with ``2>``.
+
+To record the replies again, edit the commands, start ``redis-server --port 7999``, and run ``python
+-m tests.runtime.test_redis_replies 7999`` in the checkout.
 """
 
 import socket
@@ -28,16 +29,11 @@ def _escape(reply: bytes) -> str:
 
 
 def _encode_request(line: str) -> bytes:
-    return encode_resp(
-        *(
-            argument.decode(errors="surrogateescape")
-            for argument in split_quoted(line.encode()) or []
-        )
-    )
+    arguments = split_quoted(line.encode()) or []
+    return encode_resp(*(argument.decode(errors="surrogateescape") for argument in arguments))
 
 
 def test_replies_match_those_of_redis() -> None:
-    """One after the other, on one state."""
     cluster = Cluster(uids="A", has_master=False, options={"state": "dictionary"})
     clients = {is_second: cluster.connect() for is_second in (False, True)}
     lines = REPLIES_PATH.read_text(encoding="ascii").splitlines()
@@ -58,7 +54,8 @@ def _connect(port: int) -> Callable[[bytes], bytes]:
 
     def round_trip(request: bytes) -> bytes:
         connection.sendall(request)
-        reply, reader = b"", hiredis.Reader()
+        reply = b""
+        reader = hiredis.Reader()
         while reader.gets() is False:
             received = connection.recv(65_536)
             reader.feed(received)
@@ -69,19 +66,16 @@ def _connect(port: int) -> Callable[[bytes], bytes]:
 
 
 def _record(port: int) -> None:
-    client = cache(lambda is_second: _connect(port))  # noqa: ARG005 - one for each
+    client = cache(lambda is_second: _connect(port))  # noqa: ARG005 - only the cache key
     client(False)(_encode_request("FLUSHALL"))
     commands = [
         line for line in REPLIES_PATH.read_text(encoding="ascii").splitlines() if line[:1] != " "
     ]
-    replies = [
-        _escape(
-            client(line.startswith(SECOND_CLIENT_PREFIX))(
-                _encode_request(line.removeprefix(SECOND_CLIENT_PREFIX))
-            )
-        )
-        for line in commands
-    ]
+    replies = []
+    for line in commands:
+        round_trip = client(line.startswith(SECOND_CLIENT_PREFIX))
+        request = _encode_request(line.removeprefix(SECOND_CLIENT_PREFIX))
+        replies.append(_escape(round_trip(request)))
     pairs = zip(commands, replies, strict=True)
     REPLIES_PATH.write_text(
         "".join(f"{line}\n    {reply}\n" for line, reply in pairs), encoding="ascii"

@@ -37,7 +37,7 @@ def values_in_garbage():
     ids=["string", "list", "wrong type", "read", "script"],
 )
 def test_a_request_to_a_slow_server_leaves_no_value_as_garbage(command, monkeypatch):
-    """Such a server interrupts a write with an exception, whose traceback refers to the state."""
+    """A slow write is interrupted by an exception, whose traceback refers to the state."""
     monkeypatch.setattr(slow_link_thread, "INLINE_SECONDS_MAX", -1)
     with Cluster() as cluster, no_garbage_collection():
         client = cluster.connect(cluster.followers[0])

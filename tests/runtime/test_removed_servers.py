@@ -1,4 +1,11 @@
-"""Servers that were given up or removed, and return: whole servers with keys, in virtual time."""
+"""
+Tests what happens when a server returns that is no longer a member of its cluster.
+
+Either the server was removed, or a survivor forced a new cluster with a new chain (a recovery). The
+members send the server a signed removal notice, which it stores as a removal record
+(``*.dismissed``). They also notify the addresses that an operator lists in ``cluster.former``. The
+tests run complete servers in virtual time, with traffic encrypted by the cluster key.
+"""
 
 import json
 from contextlib import suppress
@@ -34,14 +41,13 @@ class EncryptedCluster(Cluster):
     may_halt = True
 
     def __init__(self, folder: Path) -> None:
-        """Start A, B and C, and write a value."""
         CliRunner().invoke(main, ["keygen", str(folder / "first.key")])
         super().__init__(folder)
         assert self.ask("SET key before", "A") == "OK"
 
     @override
     def start(self, uids: str, configured_uids: str = "ABC") -> None:
-        """Start the servers *uids* with a configuration that *configured_uids* these."""
+        """Start the servers *uids* with a configuration that lists *configured_uids*."""
         for uid in uids:
             server_directory = self.directory / uid
             if not server_directory.exists():
@@ -57,7 +63,7 @@ class EncryptedCluster(Cluster):
         super().start(uids)
 
     def rotate_key(self, uids: str) -> None:
-        """Take both steps of a change of the key, on the hosts *uids*."""
+        """Perform both steps of a key rotation on the servers *uids*."""
         path = self.directory / uids[0] / "cluster.key"
         for _ in range(2):
             CliRunner().invoke(main, ["keygen", str(path), "--next", "--force"])
@@ -66,7 +72,7 @@ class EncryptedCluster(Cluster):
             self.run(2)
 
     def force_new_cluster(self) -> None:
-        """Give up B and C, and let A go on alone."""
+        """Stop B and C, and make A the only member of a new cluster."""
         self.stop("BC")
         survivor = self.servers["A"]
         chain_id = survivor.replica.chain_id
@@ -76,11 +82,10 @@ class EncryptedCluster(Cluster):
                 survivor.force_new_cluster(chain_id)
 
     def change_members(self, *arguments: str) -> None:
-        """Change the members."""
-        charter = self.servers["A"].replica.snapshot.charter
-        assert charter is not None
+        membership = self.servers["A"].replica.snapshot.charter
+        assert membership is not None
         verb, *rest = arguments
-        command = f"MULTIPAXOS MEMBERS {verb} {charter.since} {' '.join(rest)}"
+        command = f"MULTIPAXOS MEMBERS {verb} {membership.since} {' '.join(rest)}"
         assert not isinstance(self.ask(command, "A"), Exception)
         self.run(3)
 
@@ -103,8 +108,7 @@ class EncryptedCluster(Cluster):
 
 
 @pytest.fixture
-def hosts(tmp_path: Path) -> EncryptedCluster:
-    """Return three servers that serve."""
+def cluster(tmp_path: Path) -> EncryptedCluster:
     return EncryptedCluster(tmp_path)
 
 
@@ -114,142 +118,139 @@ def hosts(tmp_path: Path) -> EncryptedCluster:
 @pytest.mark.slow
 @pytest.mark.parametrize("key_changes", [0, 1, 8])
 def test_after_a_recovery_the_old_majority_stops_before_it_decides_anything(
-    hosts: EncryptedCluster, key_changes: int
+    cluster: EncryptedCluster, key_changes: int
 ) -> None:
-    """Also if the survivor has restarted, no longer lists them, and has another key."""
-    link = hosts.servers["A"].replica.instance
-    hosts.force_new_cluster()
+    link = cluster.servers["A"].replica.instance
+    cluster.force_new_cluster()
     for _ in range(key_changes):
-        hosts.rotate_key("A")
-    hosts.stop("A")
-    hosts.start("A", configured_uids="A")
+        cluster.rotate_key("A")
+    cluster.stop("A")
+    cluster.start("A", configured_uids="A")
 
-    hosts.start("BC")
-    hosts.run(1)
+    cluster.start("BC")
+    cluster.run(1)
 
-    assert hosts.halted.keys() == {"B", "C"}
-    assert "was given up" in hosts.halted["B"]
-    assert hosts.servers["B"].replica.instance <= link
-    assert hosts.ask("GET key", "A") == "before"
+    assert cluster.halted.keys() == {"B", "C"}
+    assert "was given up" in cluster.halted["B"]
+    assert cluster.servers["B"].replica.instance <= link
+    assert cluster.ask("GET key", "A") == "before"
 
 
 def test_old_servers_stay_stopped_until_their_removal_records_are_deleted(
-    hosts: EncryptedCluster,
+    cluster: EncryptedCluster,
 ) -> None:
-    """The survivor is away at their next start. Their state is whole."""
-    hosts.force_new_cluster()
-    hosts.start("BC")
-    hosts.run(1)
-    hosts.stop("ABC")
+    cluster.force_new_cluster()
+    cluster.start("BC")
+    cluster.run(1)
+    cluster.stop("ABC")
 
-    hosts.start("BC")
-    assert str(hosts.ask("MULTIPAXOS STALE GET key", "B")) == NOT_A_MEMBER_ERROR
-    hosts.run(1)
+    cluster.start("BC")
+    assert str(cluster.ask("MULTIPAXOS STALE GET key", "B")) == NOT_A_MEMBER_ERROR
+    cluster.run(1)
 
-    assert hosts.halted.keys() == {"B", "C"}
-    hosts.stop("BC")
-    for path in hosts.directory.glob("*/*.dismissed"):
+    assert cluster.halted.keys() == {"B", "C"}
+    cluster.stop("BC")
+    for path in cluster.directory.glob("*/*.dismissed"):
         path.unlink()
-    hosts.start("BC")
-    assert hosts.ask("GET key", "B") == "before"
+    cluster.start("BC")
+    assert cluster.ask("GET key", "B") == "before"
 
 
-def test_an_old_server_without_its_state_file_can_be_added_again(hosts: EncryptedCluster) -> None:
-    """What it was told concerns only the chain that it had."""
-    hosts.force_new_cluster()
-    hosts.start("B")
-    hosts.run(1)
-    hosts.stop("B")
-    (hosts.directory / "B/B.state").unlink()
+def test_an_old_server_without_its_state_file_can_be_added_again(cluster: EncryptedCluster) -> None:
+    """A removal record applies only to the chain that the server had at the time."""
+    cluster.force_new_cluster()
+    cluster.start("B")
+    cluster.run(1)
+    cluster.stop("B")
+    (cluster.directory / "B/B.state").unlink()
 
-    hosts.start("B", configured_uids="AB")
-    hosts.run(2)
-    assert hosts.servers["B"].phase == "waits to be added"
-    hosts.change_members("ADD", "B", str(SERVERS["B"].peer), str(SERVERS["B"].client))
-    hosts.stop("B")
-    hosts.start("B", configured_uids="AB")
+    cluster.start("B", configured_uids="AB")
+    cluster.run(2)
+    assert cluster.servers["B"].phase == "waits to be added"
+    cluster.change_members("ADD", "B", str(SERVERS["B"].peer), str(SERVERS["B"].client))
+    cluster.stop("B")
+    cluster.start("B", configured_uids="AB")
 
-    assert hosts.ask("GET key", "B") == "before"
+    assert cluster.ask("GET key", "B") == "before"
 
 
-def test_a_damaged_removal_record_prevents_the_start(hosts: EncryptedCluster) -> None:
-    """The server would serve the old chain again."""
-    hosts.stop("B")
-    (hosts.directory / "B/B.dismissed").write_text("{")
+def test_a_damaged_removal_record_prevents_the_start(cluster: EncryptedCluster) -> None:
+    """If the server ignored the record, it would serve the old chain again."""
+    cluster.stop("B")
+    (cluster.directory / "B/B.dismissed").write_text("{")
 
     with pytest.raises(StorageError, match="Start the server without state"):
-        hosts.start("B")
+        cluster.start("B")
 
 
 def test_a_recovered_cluster_notifies_the_former_servers(
-    hosts: EncryptedCluster, caplog: pytest.LogCaptureFixture
+    cluster: EncryptedCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Its only member is new, so they do not know where it is. They log who has called."""
-    hosts.force_new_cluster()
-    hosts.start("D", configured_uids="AD")
-    hosts.change_members("REPLACE", "A", "D", str(SERVERS["D"].peer), str(SERVERS["D"].client))
-    hosts.stop("A")
-    hosts.rotate_key("D")
-    hosts.start("BC")
-    hosts.run(5)
-    assert not hosts.halted
+    """The only member is new, so the former servers do not know its address."""
+    cluster.force_new_cluster()
+    cluster.start("D", configured_uids="AD")
+    cluster.change_members("REPLACE", "A", "D", str(SERVERS["D"].peer), str(SERVERS["D"].client))
+    cluster.stop("A")
+    cluster.rotate_key("D")
+    cluster.start("BC")
+    cluster.run(5)
+    assert not cluster.halted
 
-    (hosts.directory / "D/cluster.former").write_text(
+    (cluster.directory / "D/cluster.former").write_text(
         f"{SERVERS['B'].peer}\n{SERVERS['C'].peer} # C"
     )
-    hosts.run(2)
+    cluster.run(2)
 
-    assert hosts.halted.keys() == {"B", "C"}
-    hosts.stop("B")
-    hosts.start("B")
-    hosts.run(1)
+    assert cluster.halted.keys() == {"B", "C"}
+    cluster.stop("B")
+    cluster.start("B")
+    cluster.run(1)
     assert caplog.text.count(f"server B: stops because {SERVERS['D'].peer} said") == 2
-    assert f"delete {hosts.directory / 'B/B.dismissed'}" in caplog.text
+    assert f"delete {cluster.directory / 'B/B.dismissed'}" in caplog.text
     assert "Clients that have used that chain refuse this one" in caplog.text
 
 
 def test_a_recovery_is_not_logged_as_refused(
-    hosts: EncryptedCluster, caplog: pytest.LogCaptureFixture
+    cluster: EncryptedCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The server refuses it until it has asked the others, and the command asks again."""
-    hosts.stop("BC")
-    recover = f"MULTIPAXOS RECOVER {hosts.server.replica.chain_id}"
-    assert hosts.ask(recover, "A").startswith("-REFUSED it asks the other members first")
-    hosts.run(4)
+    """The first attempt is routinely refused while the server probes the other members."""
+    cluster.stop("BC")
+    recover = f"MULTIPAXOS RECOVER {cluster.server.replica.chain_id}"
+    assert cluster.ask(recover, "A").startswith("-REFUSED it asks the other members first")
+    cluster.run(4)
 
-    assert hosts.ask(recover, "A") == hosts.server.replica.chain_id
+    assert cluster.ask(recover, "A") == cluster.server.replica.chain_id
     assert "refused" not in caplog.text
 
 
-def test_an_old_server_that_does_not_stop_raises_an_alarm(hosts: EncryptedCluster) -> None:
-    """It may run an earlier release. The alarm ends with it."""
-    hosts.force_new_cluster()
-    assert "MultipaxosTwoChains" not in hosts.servers["A"].alarms()
-    hosts.cannot_receive.add("B")
+def test_an_old_server_that_does_not_stop_raises_an_alarm(cluster: EncryptedCluster) -> None:
+    """A server of an earlier release may ignore removal notices."""
+    cluster.force_new_cluster()
+    assert "MultipaxosTwoChains" not in cluster.servers["A"].alarms()
+    cluster.cannot_receive.add("B")
 
-    hosts.start("B")
-    hosts.run(2)
+    cluster.start("B")
+    cluster.run(2)
 
-    alarm = hosts.servers["A"].alarms()["MultipaxosTwoChains"]
-    assert (
-        f"B at 127.0.0.1 keeps {hosts.servers['B'].replica.chain_id}: there are two chains" in alarm
-    )
-    hosts.stop("B")
-    hosts.run(11)
-    assert "MultipaxosTwoChains" not in hosts.servers["A"].alarms()
+    alarm = cluster.servers["A"].alarms()["MultipaxosTwoChains"]
+    old_chain_id = cluster.servers["B"].replica.chain_id
+    assert f"B at 127.0.0.1 keeps {old_chain_id}: there are two chains" in alarm
+    cluster.stop("B")
+    cluster.run(11)
+    assert "MultipaxosTwoChains" not in cluster.servers["A"].alarms()
 
 
 def test_messages_and_removal_notices_under_a_retired_key_are_dropped(
-    hosts: EncryptedCluster,
+    cluster: EncryptedCluster,
 ) -> None:
-    """Whoever has kept it must be able to do nothing."""
-    (old,) = read_keys(hosts.directory / "first.key")
+    (old,) = read_keys(cluster.directory / "first.key")
     assert old is not None
-    hosts.rotate_key("ABC")
-    server, source = hosts.servers["A"], SERVERS["D"].peer.endpoint
+    cluster.rotate_key("ABC")
+    server = cluster.servers["A"]
+    source = SERVERS["D"].peer.endpoint
     chain = server.replica.chain_id
     notice = RemovalNotice(cluster="main", chain="new", succeeds=chain, link=10**15, births=())
-    (retired,) = read_retired(hosts.directory / "A/cluster.key")
+    (retired,) = read_retired(cluster.directory / "A/cluster.key")
     encrypted = [
         PeerEncryption("main", "D", (key,)).encrypt(b"{}", "A")[0]
         for key in (old, ClusterKey(retired))
@@ -259,47 +260,45 @@ def test_messages_and_removal_notices_under_a_retired_key_are_dropped(
     forged = [sign_notice(notice, [retired]), sign_notice(notice, []), *encrypted]
     server.messenger.receive([(message, source) for message in forged])
 
-    assert old.secret.hex() not in (hosts.directory / "A/cluster.key").read_text()
+    assert old.secret.hex() not in (cluster.directory / "A/cluster.key").read_text()
     assert server.messenger.refused[DropReason.UNKNOWN_KEY] == before + len(forged)
     current_secrets = [key.removal_notice_secret for key in server.messenger.encryption.keys if key]
     server.messenger.receive(
         [(sign_notice(msgspec.structs.replace(notice, cluster="other"), current_secrets), source)]
     )
-    assert not hosts.halted
+    assert not cluster.halted
     server.messenger.receive([(sign_notice(notice, current_secrets), source)])
-    hosts.run(1)
-    assert "A" in hosts.halted
+    cluster.run(1)
+    assert "A" in cluster.halted
 
 
 # ---------------------------------------------------------------------------------- removed servers
 
 
 @pytest.mark.parametrize("is_key_changed", [False, True])
-def test_a_removed_server_serves_no_data(hosts: EncryptedCluster, is_key_changed: bool) -> None:
-    """Not even after its next start, when nobody is there to tell it again."""
-    hosts.stop("C")
-    hosts.change_members("REMOVE", "C")
-    hosts.ask("SET key after", "A")
+def test_a_removed_server_serves_no_data(cluster: EncryptedCluster, is_key_changed: bool) -> None:
+    cluster.stop("C")
+    cluster.change_members("REMOVE", "C")
+    cluster.ask("SET key after", "A")
     if is_key_changed:
-        hosts.rotate_key("AB")
-    hosts.start("C")
-    hosts.run(3)
+        cluster.rotate_key("AB")
+    cluster.start("C")
+    cluster.run(3)
 
-    hosts.stop("ABC")
-    hosts.start("C")
+    cluster.stop("ABC")
+    cluster.start("C")
 
     for command in ("STALE GET key", "HISTORY 9", "BACKUP STALE", "WATCH 0 0 key"):
-        assert str(hosts.ask(f"MULTIPAXOS {command}", "C")) == NOT_A_MEMBER_ERROR
-    assert str(hosts.ask("GET key", "C")) == NOT_A_MEMBER_ERROR
-    status = json.loads(hosts.servers["C"].status())
+        assert str(cluster.ask(f"MULTIPAXOS {command}", "C")) == NOT_A_MEMBER_ERROR
+    assert str(cluster.ask("GET key", "C")) == NOT_A_MEMBER_ERROR
+    status = json.loads(cluster.servers["C"].status())
     assert (status["phase"], status["value"]) == ("removed", None)
-    assert b"after" not in (hosts.directory / "C/C.state").read_bytes()
+    assert b"after" not in (cluster.directory / "C/C.state").read_bytes()
 
 
-def test_a_transaction_at_a_removed_server_reads_nothing(hosts: EncryptedCluster) -> None:
-    """A stale read needs no link there either."""
-    hosts.change_members("REMOVE", "C")
-    client = hosts.connect("C")
+def test_a_transaction_at_a_removed_server_reads_nothing(cluster: EncryptedCluster) -> None:
+    cluster.change_members("REMOVE", "C")
+    client = cluster.connect("C")
 
     replies = [client.ask(*line.split()) for line in ("MULTI", "MULTIPAXOS STALE GET key", "EXEC")]
 
@@ -309,22 +308,21 @@ def test_a_transaction_at_a_removed_server_reads_nothing(hosts: EncryptedCluster
 @pytest.mark.slow
 @pytest.mark.parametrize("uid", ["C", "D"])
 def test_a_non_member_shows_in_the_status_and_only_later_as_an_alarm(
-    hosts: EncryptedCluster, uid: str, monkeypatch: pytest.MonkeyPatch
+    cluster: EncryptedCluster, uid: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One that was removed, or is about to be added, is part of a routine change."""
     monkeypatch.setattr(alarms, "NON_MEMBER_SECONDS", 40)
     if uid == "C":
-        hosts.change_members("REMOVE", "C")
+        cluster.change_members("REMOVE", "C")
     else:
-        hosts.start("D", configured_uids="ABCD")
-    member = hosts.servers["A"]
+        cluster.start("D", configured_uids="ABCD")
+    member = cluster.servers["A"]
 
-    hosts.run(30)
+    cluster.run(30)
 
     assert json.loads(member.status())["outsiders"] == [{"uid": uid, "host": "127.0.0.1"}]
     assert member.alarms().keys() <= {"MultipaxosDiskNearlyFull"}
-    hosts.run(15)
+    cluster.run(15)
     assert f"{uid} at 127.0.0.1" in member.alarms()["MultipaxosOutsiderCalls"]
-    hosts.stop(uid)
-    hosts.run(11)
+    cluster.stop(uid)
+    cluster.run(11)
     assert json.loads(member.status())["outsiders"] == []

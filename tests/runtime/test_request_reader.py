@@ -1,4 +1,4 @@
-"""Requests out of bytes: whole ones whatever the packets, Redis' words for what is none."""
+"""Tests the incremental parser for clients' RESP requests: its results, errors and limits."""
 
 import tracemalloc
 from contextlib import suppress
@@ -25,7 +25,7 @@ from multipaxos.front_end.commands.request_reader import (
     split_quoted,
 )
 
-# What a parser could take for the beginning of something, in the midst of a value, too.
+# Bytes that a parser could mistake for a header, even inside a value.
 RESP_FRAGMENTS = st.sampled_from(
     [b"*", b"*1\r\n", b"*99999", b"%100000\r\n", b"$3\r\n", b"\r\n", b"+", b"*2\r\n*9", b"~", b">7"]
 )
@@ -49,7 +49,7 @@ GARBAGE = st.one_of(
 
 
 def split_stream(stream: bytes, sizes: list[int]) -> list[bytes]:
-    """Cut *stream* into pieces of these sizes, and what is left over."""
+    """Split *stream* into chunks of *sizes*, followed by the remainder."""
     chunks = []
     for size in [*sizes, len(stream)]:
         chunks.append(stream[:size])
@@ -58,7 +58,7 @@ def split_stream(stream: bytes, sizes: list[int]) -> list[bytes]:
 
 
 def read_all(reader: RequestReader, *received: bytes) -> list[object]:
-    """Return the requests in what was *received*, and the text of the error that ends them."""
+    """Return the requests in the *received* chunks, followed by the error message, if any."""
     parsed: list[object] = []
     try:
         for chunk in received:
@@ -71,7 +71,7 @@ def read_all(reader: RequestReader, *received: bytes) -> list[object]:
 
 
 def next_request_or_error(reader: RequestReader) -> list[bytes] | str | None:
-    """Return the next request, or what is too large of one that was passed over."""
+    """Return the next request, or an error message if it was skipped as too large."""
     try:
         while (arguments := reader.next_request()) == []:
             pass
@@ -83,12 +83,11 @@ def next_request_or_error(reader: RequestReader) -> list[bytes] | str | None:
 @pytest.mark.slow
 @given(
     requests=st.lists(st.tuples(st.booleans(), ARRAYS, INLINE_COMMANDS), max_size=8),
-    cuts=CHUNK_SIZES,
+    chunk_sizes=CHUNK_SIZES,
 )
 def test_requests_are_read_however_the_stream_is_split(
-    requests: list[tuple[bool, list[bytes], list[bytes]]], cuts: list[int]
+    requests: list[tuple[bool, list[bytes], list[bytes]]], chunk_sizes: list[int]
 ) -> None:
-    """The network may cut the stream anywhere; arrays and typed lines may follow each other."""
     stream = b""
     expected = []
     for is_line, array, line in requests:
@@ -96,7 +95,7 @@ def test_requests_are_read_however_the_stream_is_split(
         expected.append(line if is_line else array)
     reader = RequestReader()
 
-    parsed = read_all(reader, *split_stream(stream, cuts))
+    parsed = read_all(reader, *split_stream(stream, chunk_sizes))
 
     assert parsed == expected
     assert len(reader) == 0
@@ -104,39 +103,45 @@ def test_requests_are_read_however_the_stream_is_split(
 
 @pytest.mark.slow
 @given(
-    runs=st.lists(st.tuples(VALUES, st.integers(1, 400)), min_size=1, max_size=5),
+    repeated_values=st.lists(st.tuples(VALUES, st.integers(1, 400)), min_size=1, max_size=5),
     garbage=GARBAGE,
-    place=st.integers(0, 20_000),
-    cuts=st.lists(st.integers(1, 5000)),
+    offset=st.integers(0, 20_000),
+    chunk_sizes=st.lists(st.integers(1, 5000)),
     bytes_max=st.sampled_from([10, 5000, 9000, ARGUMENT_BYTES_MAX]),
 )
 def test_the_fast_path_for_short_arguments_agrees_with_the_general_parser(
-    runs: list[tuple[bytes, int]], garbage: bytes, place: int, cuts: list[int], bytes_max: int
+    repeated_values: list[tuple[bytes, int]],
+    garbage: bytes,
+    offset: int,
+    chunk_sizes: list[int],
+    bytes_max: int,
 ) -> None:
-    """Splitting gives what walking does: the same request, the same error, or the same limit."""
-    whole = request(*(value for value, count in runs for _ in range(count))) + request(b"PING")
+    whole = request(*(value for value, count in repeated_values for _ in range(count))) + request(
+        b"PING"
+    )
     limits = RequestLimits(
         arguments_max=ARGUMENTS_MAX, argument_bytes_max=bytes_max, request_bytes_max=2 * bytes_max
     )
 
-    for stream in (whole, whole[:place] + garbage + whole[place:]):
-        split = read_all(RequestReader(limits), *split_stream(stream, cuts))
+    for stream in (whole, whole[:offset] + garbage + whole[offset:]):
+        split = read_all(RequestReader(limits), *split_stream(stream, chunk_sizes))
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(request_reader, "_SPLIT_ARGUMENTS_MIN", inf)
-            parsed_by_headers = read_all(RequestReader(limits), *split_stream(stream, cuts))
+            parsed_by_headers = read_all(RequestReader(limits), *split_stream(stream, chunk_sizes))
 
         assert split == parsed_by_headers
 
 
-@given(garbage=GARBAGE, cuts=CHUNK_SIZES)
-@example(garbage=b"*1\r\n$2\r\nabXX*1\r\n$4\r\nPING\r\n", cuts=[18])
-@example(garbage=b"*2\r\n$1\r\nabcPING\r\n+x\r\n", cuts=[3])
-def test_garbage_is_parsed_the_same_however_it_is_split(garbage: bytes, cuts: list[int]) -> None:
-    """Any bytes give requests, a partial request, or an error."""
+@given(garbage=GARBAGE, chunk_sizes=CHUNK_SIZES)
+@example(garbage=b"*1\r\n$2\r\nabXX*1\r\n$4\r\nPING\r\n", chunk_sizes=[18])
+@example(garbage=b"*2\r\n$1\r\nabcPING\r\n+x\r\n", chunk_sizes=[3])
+def test_garbage_is_parsed_the_same_however_it_is_split(
+    garbage: bytes, chunk_sizes: list[int]
+) -> None:
     whole = read_all(RequestReader(), garbage)
-    cut = read_all(RequestReader(), *split_stream(garbage, cuts))
+    chunked = read_all(RequestReader(), *split_stream(garbage, chunk_sizes))
 
-    assert cut == whole
+    assert chunked == whole
     assert all(isinstance(item, str) or item for item in whole)
 
 
@@ -164,7 +169,6 @@ def test_garbage_is_parsed_the_same_however_it_is_split(garbage: bytes, cuts: li
     ],
 )
 def test_malformed_requests_get_the_errors_of_redis(stream: bytes, error: str) -> None:
-    """A wrong header is refused as soon as it is there, before anything is reserved for it."""
     assert read_all(RequestReader(), stream) == [f"Protocol error: {error}"]
 
 
@@ -184,7 +188,6 @@ def test_malformed_requests_get_the_errors_of_redis(stream: bytes, error: str) -
 )
 @pytest.mark.parametrize("size", [1, 7, 4096, 10**6])
 def test_an_announced_length_allocates_no_memory(stream: bytes, size: int) -> None:
-    """Memory is needed for what arrived, not for what was announced."""
     received = split_stream(stream, [size] * min(len(stream) // size, 3000))
     reader = RequestReader()
     start_tracing()
@@ -200,15 +203,13 @@ def test_an_announced_length_allocates_no_memory(stream: bytes, size: int) -> No
 
 @pytest.mark.slow
 def test_the_largest_requests_are_read() -> None:
-    """Many arguments, one large one, and a typed line up to its limit."""
     many = [b"x"] * ARGUMENTS_MAX
     large = [b"SET", b"x" * ARGUMENT_BYTES_MAX]
     reader = RequestReader()
 
-    assert read_all(reader, request(*many), *split_stream(request(*large), [65_536] * 20)) == [
-        many,
-        large,
-    ]
+    parsed = read_all(reader, request(*many), *split_stream(request(*large), [65_536] * 20))
+
+    assert parsed == [many, large]
     assert read_all(reader, b"x" * (LINE_BYTES_MAX - 1) + b"\n") == [[b"x" * (LINE_BYTES_MAX - 1)]]
 
 
@@ -225,12 +226,12 @@ def test_the_largest_requests_are_read() -> None:
 )
 @pytest.mark.parametrize("size", [1, 7, 64, 10**5])
 def test_an_oversized_request_is_skipped(large: bytes, excess: str, size: int) -> None:
-    """The client gets an error, nothing is buffered, and the next request is read."""
     reader = RequestReader(
         RequestLimits(arguments_max=8, argument_bytes_max=100, request_bytes_max=200)
     )
     stream = request("PING") + large + request("GET", "k") + large[:-1]
-    parsed, name = [], large.split()[2].decode().strip("x")
+    parsed = []
+    name = large.split()[2].decode().strip("x")
     for chunk in split_stream(stream, [size] * (len(stream) // size)):
         parsed += read_all(reader, chunk)
         assert len(reader) <= 200
@@ -243,7 +244,6 @@ def test_an_oversized_request_is_skipped(large: bytes, excess: str, size: int) -
 
 
 def test_empty_requests_are_skipped() -> None:
-    """An empty request asks for nothing and gets no reply."""
     reader = RequestReader()
     stream = b"*0\r\n*-1\r\n\r\n  \r\n*-5\r\n" + request("PING") + b"*0\r\n"
 
@@ -260,12 +260,10 @@ def test_empty_requests_are_skipped() -> None:
     ],
 )
 def test_unauthenticated_clients_have_lower_limits(stream: bytes, error: str) -> None:
-    """The errors are the same as Redis's."""
     assert read_all(RequestReader(UNAUTHENTICATED_LIMITS), stream) == [f"Protocol error: {error}"]
 
 
 def test_new_limits_apply_from_the_next_request_on() -> None:
-    """A request after AUTH in the same packet gets the higher limits."""
     reader = RequestReader(UNAUTHENTICATED_LIMITS)
     reader.feed(request("AUTH", "secret") + request(*["x"] * 100))
 
@@ -275,7 +273,7 @@ def test_new_limits_apply_from_the_next_request_on() -> None:
 
 
 @pytest.mark.parametrize(
-    "line, words",
+    "line, arguments",
     [
         (b"SET  key\tvalue \r", [b"SET", b"key", b"value"]),
         (b"SET \"a b\" 'c d'", [b"SET", b"a b", b"c d"]),
@@ -290,23 +288,21 @@ def test_new_limits_apply_from_the_next_request_on() -> None:
     ],
 )
 def test_inline_commands_are_split_into_arguments_as_redis_does(
-    line: bytes, words: list[bytes] | None
+    line: bytes, arguments: list[bytes] | None
 ) -> None:
-    """Quotes of both kinds keep blanks together; one that is left open is an error."""
-    assert split_quoted(line) == words
+    assert split_quoted(line) == arguments
 
 
 @given(st.binary(max_size=40))
 def test_any_line_is_split_or_refused(line: bytes) -> None:
-    """No line raises an exception or takes long."""
-    words = split_quoted(line)
+    arguments = split_quoted(line)
 
-    assert words is None or all(isinstance(word, bytes) for word in words)
+    assert arguments is None or all(isinstance(argument, bytes) for argument in arguments)
 
 
 def test_limits_follow_the_largest_value() -> None:
-    """Larger values allow larger requests; the limits never fall below the defaults."""
-    small, large = request_limits(100, 2**30), request_limits(5 * 2**20, 2**30)
+    small = request_limits(100, 2**30)
+    large = request_limits(5 * 2**20, 2**30)
 
     assert small == DEFAULT_LIMITS
     assert large.argument_bytes_max == 5 * 2**20

@@ -1,4 +1,14 @@
-"""Requests on their way to the protocol: coalesced, or each by itself at a plain server."""
+"""
+Tests how a server passes client requests to Paxos: coalescing, admission and slow commands.
+
+Admission estimates a request's cost (running time) and memory, if necessary in a dry run. Costly
+requests are queued, and slow ones run in a thread. ``Headroom`` takes the memory limit and a
+function that returns the memory in use. The commands of job queues, such as those on RQ's ``rq:``
+keys, may use a reserve beyond the state's size limit.
+
+``SHORTCUTS`` names the protocol's optimizations. A version is that of the state machine; without
+the feature "upgrade" it stays fixed.
+"""
 
 from dataclasses import replace
 from functools import partial
@@ -38,8 +48,9 @@ def start_server(
     machine: str = "dictionary",
     version: int | None = None,
 ) -> tuple[ServerRequests, Clock]:
-    """Return the requests of a cluster of one server, and its clock."""
-    options = {"state": machine, "without": ("upgrade", *[SHORTCUTS] * without_shortcuts)}
+    """Start a cluster of one server, and return its request handler and its clock."""
+    disabled = ("upgrade", SHORTCUTS) if without_shortcuts else ("upgrade",)
+    options = {"state": machine, "without": disabled}
     cluster = Cluster(uids="A", has_master=False, version=version, options=options)
     if state is not None:
         cluster.restart("A", state)
@@ -48,11 +59,12 @@ def start_server(
 
 
 def submit_all(requests: ServerRequests, reactor: Clock, *commands: str) -> list[Outcome]:
-    """Return the outcomes of *commands* that different clients send in one turn."""
+    """Return the outcomes of *commands*, sent by different clients in one event loop iteration."""
     outcomes: dict[int, Outcome] = {}
     port = vars(requests)["port"]
     for number, command in enumerate(commands):
-        on_outcome, arguments = partial(outcomes.__setitem__, number), tuple(command.split())
+        on_outcome = partial(outcomes.__setitem__, number)
+        arguments = tuple(command.split())
         if port.is_coalescing and arguments[0] not in PIPELINE_NAMES:
             port.coalescer.add({on_outcome: arguments})
             port.coalescer.flush_soon()
@@ -62,12 +74,11 @@ def submit_all(requests: ServerRequests, reactor: Clock, *commands: str) -> list
     return [outcomes[number] for number in range(len(commands))]
 
 
-@pytest.mark.parametrize("is_plain, links", [(False, (1, 1, 1)), (True, (1, 2, 3))])
+@pytest.mark.parametrize("without_shortcuts, links", [(False, (1, 1, 1)), (True, (1, 2, 3))])
 def test_only_a_server_without_optimizations_gives_each_request_a_link(
-    is_plain: bool, links: tuple[int, ...]
+    without_shortcuts: bool, links: tuple[int, ...]
 ) -> None:
-    """Requests of one turn share a link otherwise; each client gets its own result either way."""
-    requests, reactor = start_server(without_shortcuts=is_plain)
+    requests, reactor = start_server(without_shortcuts=without_shortcuts)
 
     outcomes = submit_all(requests, reactor, "INCR n", "INCR n", "INCR n")
 
@@ -75,7 +86,6 @@ def test_only_a_server_without_optimizations_gives_each_request_a_link(
 
 
 def test_a_server_that_is_short_of_memory_refuses_only_what_may_grow_the_state() -> None:
-    """Even if other clients' reads and deletions arrive in the same turn."""
     requests, reactor = start_server()
     requests.admission.headroom = Headroom(4000, lambda _: 0)
     assert submit_all(requests, reactor, "SETRANGE k 2000 x") == [STATE_EXCEEDS_MEMORY]
@@ -83,18 +93,13 @@ def test_a_server_that_is_short_of_memory_refuses_only_what_may_grow_the_state()
 
     outcomes = submit_all(requests, reactor, "SET a 1", "STRLEN k", "EXPIRE k 9", "DEL a", "INCR n")
 
-    assert [outcome == STATE_EXCEEDS_MEMORY for outcome in outcomes] == [
-        True,
-        False,
-        False,
-        False,
-        True,
-    ]
+    refused = [outcome == STATE_EXCEEDS_MEMORY for outcome in outcomes]
+    assert refused == [True, False, False, False, True]
     assert STATE_EXCEEDS_MEMORY not in submit_all(requests, reactor, "DEL k", "SET a 1")
 
 
 def test_a_server_that_is_short_of_memory_refuses_nothing_of_a_users_machine() -> None:
-    """It cannot tell which commands would make room."""
+    """The server cannot know which commands of a custom state machine would free memory."""
     requests, reactor = start_server(machine="tests.simulation.machines:Bids")
     requests.admission.headroom = Headroom(0, lambda _: 0)
 
@@ -103,7 +108,6 @@ def test_a_server_that_is_short_of_memory_refuses_nothing_of_a_users_machine() -
 
 
 def test_a_server_that_is_short_of_memory_keeps_a_reserve_for_job_queues() -> None:
-    """As the quota does: a task can be moved, and none is added."""
     requests, reactor = start_server()
     requests.admission.headroom = Headroom(40_000, lambda _: 0)
     submit_all(requests, reactor, "RPUSH queue a b")
@@ -116,7 +120,7 @@ def test_a_server_that_is_short_of_memory_keeps_a_reserve_for_job_queues() -> No
 
 
 def test_job_queues_may_use_half_of_the_memory_unless_the_process_uses_too_much() -> None:
-    """Then they get a last eighth of the state's share, which does not move on with the state."""
+    """If the process uses too much, the reserve is a fixed eighth of the state's size limit."""
     requests, reactor = start_server()
     used_bytes = 0
     submit_all(requests, reactor, f"SET k {'x' * 12_000}")
@@ -135,7 +139,7 @@ def test_job_queues_may_use_half_of_the_memory_unless_the_process_uses_too_much(
 def test_costly_requests_are_queued_and_cheap_ones_overtake_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """So no link holds the results of them all. Each is answered in the end."""
+    """Otherwise one link would hold the results of all costly requests."""
     requests, reactor = start_server(without_shortcuts=True)
     submit_all(requests, reactor, f"SET k {'x' * (IN_FLIGHT_COST_MAX // 16)}")
     propose, proposed = requests.driver.replica.propose_updates, []
@@ -155,7 +159,7 @@ def test_costly_requests_are_queued_and_cheap_ones_overtake_them(
 def test_costly_commands_of_different_clients_are_neither_coalesced_nor_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """However much each costs: a client cannot divide a single command."""
+    """A client cannot split a single command, however costly it is."""
     for name in (
         "running.QUICK_COST_MAX",
         "running.REQUEST_COST_MAX",
@@ -175,7 +179,7 @@ def test_costly_commands_of_different_clients_are_neither_coalesced_nor_refused(
 
 @pytest.mark.parametrize("fields", [1, 3])
 def test_cheap_commands_on_large_elements_are_costly(fields: int) -> None:
-    """Together they would be refused, and with them the commands of other clients."""
+    """If coalesced, these commands would be refused along with those of other clients."""
     requests, reactor = start_server()
     value = "é" * 600_000
     submit_all(requests, reactor, *(f"HSET h {number} {value}" for number in range(fields)))
@@ -183,10 +187,8 @@ def test_cheap_commands_on_large_elements_are_costly(fields: int) -> None:
 
     outcomes = submit_all(requests, reactor, *["HGET h 0"] * 15, "HGET short f")
 
-    assert [outcome.result for outcome in outcomes if isinstance(outcome, Chosen)] == [
-        *[value] * 15,
-        "v",
-    ]
+    results = [outcome.result for outcome in outcomes if isinstance(outcome, Chosen)]
+    assert results == [*[value] * 15, "v"]
 
 
 @pytest.mark.slow
@@ -197,7 +199,7 @@ def test_cheap_commands_on_large_elements_are_costly(fields: int) -> None:
 def test_a_transaction_that_would_stall_the_cluster_is_refused(
     version: int, outcome: Outcome
 ) -> None:
-    """Its commands are short, but each copies a long value. Nothing of it remains."""
+    """The commands are short, but each copies a long value."""
     requests, reactor = start_server(version=version)
     submit_all(requests, reactor, f"SET k {'é' * 2**20}")
     transaction = pack_conditional([], [("INCR", "n"), *[("APPEND", "k", "y")] * 1000])
@@ -209,10 +211,11 @@ def test_a_transaction_that_would_stall_the_cluster_is_refused(
 def test_large_abandoned_requests_do_not_pile_up_in_an_outage(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Their clients have given up. Short requests and retries are still taken."""
+    """A request is abandoned when its client stops waiting. Retries are still accepted."""
     monkeypatch.setattr("multipaxos.runtime.node.admission.ABANDONED_CHARACTERS_MAX", 150_000)
     requests, reactor = start_server()
-    replica, outcomes = requests.driver.replica, list[Outcome]()
+    replica = requests.driver.replica
+    outcomes = list[Outcome]()
     monkeypatch.setattr(replica, "may_propose", lambda: False)
 
     for client, size in zip("abcda", [100_000, 100_000, 100_000, 1, 100_000], strict=True):
@@ -225,7 +228,7 @@ def test_large_abandoned_requests_do_not_pile_up_in_an_outage(
 
 
 def test_a_chain_of_the_second_release_gets_absolute_times_as_durations() -> None:
-    """Its older servers know no other form."""
+    """Servers of that release understand only durations."""
     requests, reactor = start_server(version=2)
 
     submit_all(requests, reactor, "SET k v EXAT 9 NOW 7000")
@@ -236,8 +239,9 @@ def test_a_chain_of_the_second_release_gets_absolute_times_as_durations() -> Non
 
 @pytest.mark.parametrize("bound", ["1", "many"])
 def test_only_the_servers_own_append_limit_is_dropped_for_the_first_release(bound: str) -> None:
-    """Without a client's bound, its APPEND would succeed where it must fail."""
+    """If a client's limit were dropped, its APPEND would succeed where it must fail."""
     state = start_server()[0].driver.replica.durable
+    # A state of the first release has no charter (replicated members and settings).
     snapshot = replace(state.snapshot, charter=None)
     requests, reactor = start_server(
         without_shortcuts=True, state=replace(state, snapshot=snapshot)
@@ -251,13 +255,13 @@ def test_only_the_servers_own_append_limit_is_dropped_for_the_first_release(boun
     assert requests.driver.replica.snapshot.value["k"] == "z"
 
 
-# ---------------------------------------------------------------------------------------- long work
+# ------------------------------------------------------------------------------------ slow commands
 
 COSTLY_UNION = "SUNION" + " s" * 50
 
 
 def start_slow_server(log: ChangeLog | None = None) -> tuple[ServerRequests, Clock]:
-    """Return a server that finds all costly commands slow, and holds the set of UNION."""
+    """Start a server on which all costly commands are slow, and add the set for COSTLY_UNION."""
     stopwatch = partial(next, count(1000))
     requests, reactor = start_server()
     vars(requests.admission).update(_stopwatch=stopwatch)
@@ -270,7 +274,7 @@ def start_slow_server(log: ChangeLog | None = None) -> tuple[ServerRequests, Clo
 
 @pytest.fixture
 def threads(monkeypatch: pytest.MonkeyPatch) -> list[Thread]:
-    """Return a list that gets each thread for long work."""
+    """Return a list that collects the worker threads as they are created."""
     started: list[Thread] = []
 
     def make(**options: Any) -> Thread:
@@ -295,21 +299,20 @@ def threads(monkeypatch: pytest.MonkeyPatch) -> list[Thread]:
 def test_a_slow_command_runs_in_a_thread(
     command: str, result: object, expected: int, threads: list[Thread]
 ) -> None:
-    """The attempt that was abandoned leaves no trace."""
     requests, reactor = start_slow_server()
     requests.admission.headroom = Headroom(2**40, lambda _: 0)
 
     outcomes = submit_all(requests, reactor, command)
 
-    assert ([cast("Chosen", outcome).result for outcome in outcomes], len(threads)) == (
-        [result],
-        expected,
-    )
+    assert [cast("Chosen", outcome).result for outcome in outcomes] == [result]
+    assert len(threads) == expected
 
 
 def test_the_worker_thread_also_computes_the_changes_for_watchers() -> None:
-    """That may take as long again. Of too many, the newest keep their numbers and positions."""
-    log, events, total = ChangeLog(0), list[Any](), CHANGES_MAX + 5
+    """Computing the changes may take as long as applying the link."""
+    log = ChangeLog(0)
+    events = list[Any]()
+    total = CHANGES_MAX + 5
     log.set_wake_callback("watcher", lambda *_: None)
     log.key_listeners = (lambda event, _keys: events.append(event),)
 
@@ -323,7 +326,6 @@ def test_the_worker_thread_also_computes_the_changes_for_watchers() -> None:
 
 @pytest.mark.parametrize("memory, is_refused", [(2**24, False), (2**10, True)])
 def test_a_slow_dry_run_enforces_the_memory_limit_too(memory: int, is_refused: bool) -> None:
-    """It runs to its end in a thread, and then the next costly request has its turn."""
     requests, reactor = start_slow_server()
     requests.admission.headroom = Headroom(memory, lambda _: 0)
 
@@ -335,7 +337,7 @@ def test_a_slow_dry_run_enforces_the_memory_limit_too(memory: int, is_refused: b
 
 
 def test_a_dry_run_may_be_abandoned_while_it_computes_the_quota_reserve() -> None:
-    """That measures each named value, even if the command has not."""
+    """Computing the reserve measures the value of each key, even if the command does not."""
     requests, reactor = start_slow_server()
     submit_all(requests, reactor, f"SET k {'é' * 1000}")
     requests.admission.headroom = Headroom(2**10, lambda _: 0)
@@ -346,9 +348,9 @@ def test_a_dry_run_may_be_abandoned_while_it_computes_the_quota_reserve() -> Non
 
 
 def test_a_costly_read_whose_client_leaves_frees_its_admission_slot(threads: list[Thread]) -> None:
-    """Its retry does not start it again."""
     requests, reactor = start_slow_server()
-    request_id, outcomes = RequestID("gone", 1), list[Outcome]()
+    request_id = RequestID("gone", 1)
+    outcomes = list[Outcome]()
     for _ in range(2):
         requests.submit(request_id, tuple(COSTLY_UNION.split()), outcomes.append)
         requests.flush()
@@ -372,17 +374,18 @@ def test_cancelled_work_ends_its_thread(threads: list[Thread]) -> None:
 
 
 def test_a_slow_link_goes_to_the_worker_thread_if_it_has_watchers(threads: list[Thread]) -> None:
-    """Even if it has ended on the loop, where it would be applied again to find its changes."""
-    requests, reactor = start_slow_server(log := ChangeLog(0))
+    """Otherwise the event loop would apply the link a second time to compute its changes."""
+    log = ChangeLog(0)
+    requests, reactor = start_slow_server(log)
     log.open_watches.add("watcher")
 
-    (outcomes,) = submit_all(requests, reactor, "INCR n")
+    (outcome,) = submit_all(requests, reactor, "INCR n")
 
-    assert (outcomes.result, len(threads)) == (1, 1)
+    assert (outcome.result, len(threads)) == (1, 1)
 
 
 def test_a_queued_request_is_checked_against_the_state_at_its_admission() -> None:
-    """The state was far from its limit when it arrived, and a worker must still get the reserve."""
+    """The state nears its limit while the request waits, and the request must get the reserve."""
     requests, reactor = start_server(without_shortcuts=True)
     submit_all(
         requests, reactor, f"SET k {'x' * (IN_FLIGHT_COST_MAX // 4)}", f"SET rq:a {'x' * 2**19}"

@@ -1,4 +1,17 @@
-"""The alarm for an old copy of a disk: never false, and raised whenever a live peer knows."""
+"""
+Tests how a server detects that its disk was rolled back to an older copy.
+
+Messages carry the sender's save count: its incarnation id (``birth``), its process run, and its
+number of saves. At start-up a server probes its peers (WhereAreYou), whose replies (IAmAt) list the
+counts that they have seen (``stamps``). If a peer knows of a save that the disk lacks, the server
+discards its state and rejoins as a new incarnation.
+
+Strategies are the protocol's mixins, and ``SHORTCUTS`` names those that only optimize. In a
+simulated cluster, ``founded`` skips the bootstrap, ``weather`` sets the network's faults,
+``equipment`` configures single servers, and ``charter`` is the membership. ``put_back`` restores a
+disk image, and ``cut_at_save`` crashes a server at its next save. ``Stage`` drives such a cluster
+by text commands.
+"""
 
 from dataclasses import replace
 from random import Random
@@ -50,7 +63,7 @@ def write(cluster: SimulatedCluster, uid: str = "A") -> None:
 
 
 def roll_back_disk(cluster: SimulatedCluster, uid: str = "B") -> DiskImage:
-    """Let *uid* vote, kill it, and give it its disk from before that."""
+    """Let *uid* vote, crash it, and restore its disk image from before the vote."""
     disk_image = cluster.servers[uid].disk.recent_images[-1]
     write(cluster, uid)
     cluster.crash(uid)
@@ -59,12 +72,11 @@ def roll_back_disk(cluster: SimulatedCluster, uid: str = "B") -> DiskImage:
 
 
 def incarnation_id(cluster: SimulatedCluster, uid: str = "B") -> str:
-    """Return the life on the disk of *uid*."""
     return cluster.servers[uid].disk.recent_images[-1].state.birth
 
 
 class SaveObserver:
-    """Knows, without any count, the newest save of B before a message that has arrived."""
+    """Tracks the newest save of B before a delivered message, independently of the detector."""
 
     cluster: SimulatedCluster
 
@@ -73,15 +85,14 @@ class SaveObserver:
         self._sent: dict[int, tuple[Envelope, int]] = {}
 
     def sent(self, envelope: Envelope) -> None:
-        """Note the saves before a message of B."""
+        """Record how many saves precede a message from B."""
         if envelope.sender == "B":
             self._sent[id(envelope)] = envelope, self.cluster.servers["B"].disk.file_saves
 
     def delivered(self, envelope: Envelope) -> None:
-        """Note that they are known now."""
-        self.saves_known_to_peers = max(
-            self.saves_known_to_peers, self._sent.get(id(envelope), (None, 0))[1]
-        )
+        """Record that the receiver now knows of the saves that precede *envelope*."""
+        _, saves = self._sent.get(id(envelope), (None, 0))
+        self.saves_known_to_peers = max(self.saves_known_to_peers, saves)
 
 
 @pytest.mark.slow
@@ -90,10 +101,10 @@ class SaveObserver:
 def test_a_rollback_is_detected_exactly_if_a_live_peer_knows_of_a_later_save(
     strategies: tuple[str, ...],
 ) -> None:
-    """B dies at any point of a few writes, and gets back any of its last states."""
     verdicts = set()
     for seed in range(25):
-        rng, observer = Random(seed), SaveObserver()
+        rng = Random(seed)
+        observer = SaveObserver()
         cluster = observer.cluster = SimulatedCluster(
             founded=True, seed=seed, strategies=strategies, observers=[observer], traced=False
         )
@@ -111,7 +122,8 @@ def test_a_rollback_is_detected_exactly_if_a_live_peer_knows_of_a_later_save(
         cluster.start("B")
         driver = cluster.servers["B"].driver
         assert driver is not None
-        cluster.invariants.votes.on_violation = lambda _: None  # It may vote, if nobody knows.
+        # If no peer knows of the lost saves, B may vote from its stale state.
+        cluster.invariants.votes.on_violation = lambda _: None
         assert cluster.run_until(lambda: not driver.is_starting, limit_seconds=1)  # noqa: B023
 
         assert (incarnation_id(cluster) != disk_image.state.birth) is is_known
@@ -122,12 +134,13 @@ def test_a_rollback_is_detected_exactly_if_a_live_peer_knows_of_a_later_save(
 @pytest.mark.slow
 @pytest.mark.uncounted
 @FOR_EACH_STRATEGY_SET
-@pytest.mark.parametrize("cut", CrashPoint)
-def test_no_crash_is_mistaken_for_a_rollback(strategies: tuple[str, ...], cut: CrashPoint) -> None:
-    """Neither a torn save does, nor what the peers have heard from the new run."""
+@pytest.mark.parametrize("crash_point", CrashPoint)
+def test_no_crash_is_mistaken_for_a_rollback(
+    strategies: tuple[str, ...], crash_point: CrashPoint
+) -> None:
     cluster = running_cluster(strategies)
     for uid in "ABC":
-        cluster.cut_at_save(uid, cut, power=True)
+        cluster.cut_at_save(uid, crash_point, power=True)
         cluster.submit(uid, ("SET", "x"))
         cluster.run_for(1.5)
         cluster.start(uid)
@@ -142,7 +155,6 @@ def test_no_crash_is_mistaken_for_a_rollback(strategies: tuple[str, ...], cut: C
 def test_a_detected_rollback_sends_nothing_as_the_old_incarnation(
     strategies: tuple[str, ...],
 ) -> None:
-    """Requests wait for the peers' answers. Then it is admitted anew, and its vote counts."""
     cluster = running_cluster(strategies)
     roll_back_disk(cluster)
 
@@ -158,7 +170,7 @@ def test_a_detected_rollback_sends_nothing_as_the_old_incarnation(
 
 
 def test_a_rollback_that_loses_only_an_acceptance_is_detected() -> None:
-    """The copy has the link and the number of the vote that A has heard, but not the vote."""
+    """The backup has the same link and proposal number as the vote that A received."""
     stage = Stage()
     for command in (
         *("propose A x", "deliver A->B Prepare", "backup B"),
@@ -172,7 +184,7 @@ def test_a_rollback_that_loses_only_an_acceptance_is_detected() -> None:
 
 @pytest.mark.parametrize("is_late", [False, True])
 def test_a_rollback_to_before_the_first_vote_is_detected(is_late: bool) -> None:
-    """It is blank, but has the name of a life that has voted since."""
+    """The restored state is blank, but has the id of an incarnation that has voted since."""
     cluster = running_cluster(WITHOUT_MASTER)
     write(cluster)
     cluster.crash("B")
@@ -192,7 +204,6 @@ def test_a_rollback_to_before_the_first_vote_is_detected(is_late: bool) -> None:
 
 
 def test_startup_waits_only_for_an_unresponsive_peer_and_only_briefly() -> None:
-    """A restart succeeds while another server is down."""
     cluster = running_cluster(WITHOUT_MASTER, weather=NONE)
     waits = []
     for down in ("B", "BC"):
@@ -209,15 +220,15 @@ def test_startup_waits_only_for_an_unresponsive_peer_and_only_briefly() -> None:
 
 
 def test_the_members_are_known_before_the_peers_are_probed() -> None:
-    """Only the chain may have their present addresses."""
+    """Only the chain may have the peers' current addresses."""
     configs: list[object] = []
 
-    class Telling(Driver):
+    class ConfigRecordingDriver(Driver):
         def __init__(self, *arguments: Any, **ports: Any) -> None:
             super().__init__(*arguments, **ports)
             self.host = replace(self.host, on_cluster_config=configs.append)
 
-    cluster = running_cluster(WITHOUT_MASTER, driver_class=Telling)
+    cluster = running_cluster(WITHOUT_MASTER, driver_class=ConfigRecordingDriver)
     cluster.crash("A")
     configs.clear()
 
@@ -227,7 +238,6 @@ def test_the_members_are_known_before_the_peers_are_probed() -> None:
 
 
 def test_a_lost_probe_is_repeated_in_time() -> None:
-    """The protocol still waits when the wires are back."""
     cluster = running_cluster(WITHOUT_MASTER)
     roll_back_disk(cluster)
     cluster.partition("B", "AC")
@@ -240,7 +250,7 @@ def test_a_lost_probe_is_repeated_in_time() -> None:
 
 
 def test_a_rollback_detected_late_ends_a_masters_incarnation_and_lease() -> None:
-    """The only witness was cut off at the start. It is asked again once it is heard."""
+    """Only A knows of the later save, and A is unreachable when B starts."""
     cluster = running_cluster(
         WITHOUT_MASTER, equipment={"B": ReplicaSpec(compose(WITH_MASTER), Settings())}
     )
@@ -264,15 +274,17 @@ def test_a_rollback_detected_late_ends_a_masters_incarnation_and_lease() -> None
 
 
 def test_a_peer_remembers_only_the_last_process_runs() -> None:
-    """So its answer stays short."""
     cluster = running_cluster(WITHOUT_MASTER)
     for _ in range(PROCESS_RUNS_MAX + 3):
         cluster.crash("B")
         cluster.start("B")
         cluster.run_for(0.1)
 
-    sent = (e.fields["message"] for e in cluster.trace.events if e.kind == "sent")
-    assert max(len(m["stamps"]) for m in sent if m["type"] == "IAmAt") == PROCESS_RUNS_MAX
+    sent = (event.fields["message"] for event in cluster.trace.events if event.kind == "sent")
+    assert (
+        max(len(message["stamps"]) for message in sent if message["type"] == "IAmAt")
+        == PROCESS_RUNS_MAX
+    )
 
 
 @pytest.mark.parametrize("count", [None, SAVE_COUNT, (*SAVE_COUNT[:2], 2**53 - 1)])
@@ -289,7 +301,7 @@ def test_a_peer_remembers_only_the_last_process_runs() -> None:
 def test_save_counts_survive_the_codec(
     message: Accept | Accepted | IAmAt, decided_by: ProposalID | None, count: SaveCount | None
 ) -> None:
-    """Envelopes are equal whatever their counts, so these are compared apart."""
+    """Equality of envelopes ignores the save count, so the test compares it separately."""
     envelope = replace(to_a(message), save_count=count, decided_by=decided_by)
 
     decoded = envelopes.decode_envelope(envelopes.Encoder().encode(envelope))
@@ -298,7 +310,7 @@ def test_save_counts_survive_the_codec(
 
 
 def test_save_counts_go_only_to_a_peer_that_supports_them() -> None:
-    """An older one would refuse the message. A question has none: the peer may be downgraded."""
+    """An older release would refuse them. Probes have none, as the peer may be downgraded."""
     server = MessengerHarness()
     messages = (
         Prepare(proposal_id=ProposalID(2, "A")),
@@ -320,7 +332,7 @@ def test_save_counts_go_only_to_a_peer_that_supports_them() -> None:
 
 
 class LegacyStrategy(BaseReplicatedValue):
-    """Was written for a release that had the strategy ``vouching``."""
+    """A user's strategy that depends on ``vouching``, a strategy of earlier releases."""
 
     strategy = Strategy(needs=("vouching",), inside="vouching")
 
@@ -330,7 +342,6 @@ class LegacyStrategy(BaseReplicatedValue):
 
 
 def test_the_removed_strategy_vouching_is_still_accepted() -> None:
-    """In options, in a strategy's declaration, and in scripts. It has no effect."""
     assert "vouching" not in STRATEGIES
     assert strategy_names(master=True, without=["vouching"]) == WITH_MASTER
     assert strategy_names(master=True, extra=["vouching"]) == WITH_MASTER

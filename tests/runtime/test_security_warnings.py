@@ -1,4 +1,4 @@
-"""A server that strangers can reach says at each start what they can do, and what stops them."""
+"""Tests the start-up warning of a server that is reachable over the network but not secured."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -29,7 +29,6 @@ def options(
 
 
 def test_an_unsecured_server_warns() -> None:
-    """In one line, which names the remedies."""
     assert security_warning(options()) == (
         "anybody in its network can pose as another server and read and change everything: set "
         "cluster_key_file and client_password_file in the configuration"
@@ -37,7 +36,7 @@ def test_an_unsecured_server_warns() -> None:
 
 
 @pytest.mark.parametrize(
-    "more, remedy",
+    "config_fields, remedy",
     [
         ({"client_password": "x"}, "cluster_key_file and [tls]"),
         ({"client_password": "x", "tls": TLS}, "cluster_key_file"),
@@ -46,16 +45,16 @@ def test_an_unsecured_server_warns() -> None:
         ({"cluster_key_file": Path("key")}, "client_password_file"),
     ],
 )
-def test_the_warning_names_only_the_missing_settings(more: dict[str, object], remedy: str) -> None:
-    """That includes TLS for a password that would travel in clear text."""
-    warning = security_warning(options(**more))  # type: ignore[arg-type]
+def test_the_warning_names_only_the_missing_settings(
+    config_fields: dict[str, object], remedy: str
+) -> None:
+    warning = security_warning(options(**config_fields))  # type: ignore[arg-type]
 
     assert warning is not None
     assert warning.endswith(f": set {remedy} in the configuration")
 
 
 def test_a_secured_server_does_not_warn() -> None:
-    """Nor does one that nobody else can reach, unless it is told to listen elsewhere."""
     key = Path("key")
 
     assert security_warning(options(cluster_key_file=key, client_password="x", tls=TLS)) is None

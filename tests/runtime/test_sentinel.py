@@ -1,4 +1,4 @@
-"""What clients that know Redis Sentinel are told."""
+"""Tests the SENTINEL commands, with which clients of Redis Sentinel find the master."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -18,19 +18,17 @@ CLIENT = ConnectionState(local_address="10.0.0.1:7001")
 
 
 class FakeServer:
-    """Server A of a cluster whose master the test names."""
+    """Server A, which follows *master*, or is the master itself if that is None."""
 
     cluster = "main"
     is_cut_off = False
     connectivity = SimpleNamespace(unresponsive_peers=set)
 
     def __init__(self, master: Address | None = None, *, master_has_lease: bool = True) -> None:
-        """Follow *master*, None: be it."""
         self.master = master
         self.master_has_lease = master_has_lease
 
     def role(self) -> Role:
-        """Return the part that A plays."""
         return Role(
             link=7,
             master=self.master,
@@ -39,12 +37,11 @@ class FakeServer:
         )
 
     def client_addresses(self) -> dict[str, Address]:
-        """Return where all servers are."""
         return {"A": A, "B": B, "C": C}
 
 
 def ask_sentinel(*arguments: str, source: Any, client_state: ConnectionState = CLIENT) -> Any:
-    """Return what a client reads that asks *words*."""
+    """Return the parsed reply of the server *source* to SENTINEL with *arguments*."""
     action = action_for("SENTINEL", *arguments)
     assert isinstance(action, LocalCommand)
     reader = hiredis.Reader(encoding="utf-8")
@@ -61,14 +58,14 @@ def ask_sentinel(*arguments: str, source: Any, client_state: ConnectionState = C
     ],
 )
 def test_the_master_is_the_server_that_takes_writes(source: FakeServer, address: Address) -> None:
-    """While there is no master, this server names itself."""
+    """While there is no master, a server names itself."""
     reply = ask_sentinel("get-master-addr-by-name", "main", source=source)
 
     assert reply == [address.host, str(address.port)]
 
 
 def test_a_server_that_is_cut_off_names_no_master() -> None:
-    """Otherwise, clients that ask it first would never find the master of the majority."""
+    """Otherwise, clients that ask this server first would never find the majority's master."""
     source = FakeServer()
     source.is_cut_off = True
 
@@ -81,15 +78,12 @@ def test_a_server_that_is_cut_off_names_no_master() -> None:
 
 
 def test_an_unknown_service_name_has_no_master() -> None:
-    """The service has the cluster's name."""
     assert ask_sentinel("get-master-addr-by-name", "mymaster", source=FakeServer()) is None
-    assert str(ask_sentinel("MASTER", "mymaster", source=FakeServer())).startswith(
-        "ERR No such master"
-    )
+    error = ask_sentinel("MASTER", "mymaster", source=FakeServer())
+    assert str(error).startswith("ERR No such master")
 
 
 def test_all_servers_are_listed() -> None:
-    """As masters, replicas and sentinels, in both versions of the protocol."""
     resp3_client = CLIENT._replace(encoding=Encoding(3))
     (master,) = ask_sentinel("MASTERS", source=FakeServer(B), client_state=resp3_client)
 

@@ -1,4 +1,4 @@
-"""What systemd, or whoever else starts a server as a service, is told of it."""
+"""Tests a server's notifications to systemd (sd_notify): readiness, status and watchdog."""
 
 import socket
 import sys
@@ -22,10 +22,9 @@ PID = 7
 
 
 class ManagedServer:
-    """A server that can be as the test wants it, its loop, and the socket of its manager."""
+    """A fake server that is starting up, with its event loop and systemd's end of the socket."""
 
     def __init__(self, address: str, **environment: str) -> None:
-        """Begin, while the server reads its state."""
         self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self.socket.bind(address.replace("@", "\0"))
         self.socket.setblocking(False)
@@ -45,7 +44,7 @@ class ManagedServer:
         )
 
     def take_notifications(self) -> list[str]:
-        """Return what the manager was told since the last time."""
+        """Return the lines that were sent to systemd since the last call."""
         lines: list[str] = []
         while True:
             try:
@@ -54,13 +53,12 @@ class ManagedServer:
                 return lines
 
     def advance_second(self) -> None:
-        """Let the loop turn once."""
         self.loop.advance(1.0)
 
 
 @pytest.fixture(params=["a path", "an abstract name"])
 def managed(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ManagedServer]:
-    """Return a server whose manager listens at a path, or at a name that is in no directory."""
+    """Yield a server whose notification socket has a path, or a name in the abstract namespace."""
     path = str(tmp_path / "notify")
     managed = ManagedServer(path if request.param == "a path" else f"@{path}")
     yield managed
@@ -84,7 +82,6 @@ def test_a_server_is_ready_when_it_can_decide_with_the_others(managed: ManagedSe
 
 
 def test_alarms_appear_in_the_status_within_a_minute(managed: ManagedServer) -> None:
-    """The service manager shows them to the operator."""
     managed.not_ready_reason = None
     managed.manager.monitor_server(managed.server, managed.loop)
     managed.take_notifications()
@@ -96,7 +93,6 @@ def test_alarms_appear_in_the_status_within_a_minute(managed: ManagedServer) -> 
 
 
 def test_a_startup_alarm_is_cleared_once_the_server_is_ready(managed: ManagedServer) -> None:
-    """The status would say both that it serves and that it does not."""
     managed.alarms = {"MultipaxosServerMissing": "does not take part"}
     managed.manager.monitor_server(managed.server, managed.loop)
     managed.not_ready_reason, managed.alarms = None, {}
@@ -107,7 +103,6 @@ def test_a_startup_alarm_is_cleared_once_the_server_is_ready(managed: ManagedSer
 
 
 def test_a_hung_loop_stops_the_watchdog_notifications(managed: ManagedServer) -> None:
-    """The service manager then restarts the server."""
     managed.not_ready_reason = None
     managed.manager.monitor_server(managed.server, managed.loop)
     managed.take_notifications()
@@ -119,7 +114,7 @@ def test_a_hung_loop_stops_the_watchdog_notifications(managed: ManagedServer) ->
 
 
 def test_a_slow_disk_does_not_stop_the_watchdog_notifications(managed: ManagedServer) -> None:
-    """A new process would wait for the same disk. The status names the cause."""
+    """A restart would not help: the new process would wait for the same disk."""
     managed.not_ready_reason = None
     managed.manager.monitor_server(managed.server, managed.loop)
     managed.manager.send_heartbeat()
@@ -169,14 +164,12 @@ def test_a_status_is_one_line(managed: ManagedServer) -> None:
 def test_watchdog_notifications_come_several_times_per_timeout(
     environment: dict[str, str], seconds: float
 ) -> None:
-    """The timeout applies only if the manager names this process, or none."""
     manager = ServiceManager(environment, PID, lambda _: None)
 
     assert manager.heartbeat_seconds == seconds
 
 
 def test_a_missing_service_manager_is_reported_once(tmp_path: Path) -> None:
-    """The server goes on without."""
     warnings: list[str] = []
     address = str(tmp_path / "nobody")
     manager = ServiceManager({"NOTIFY_SOCKET": address}, PID, warnings.append)
@@ -189,7 +182,6 @@ def test_a_missing_service_manager_is_reported_once(tmp_path: Path) -> None:
 
 
 def test_without_a_service_manager_nothing_is_sent() -> None:
-    """For example, when started from a terminal."""
     manager = ServiceManager({}, PID, pytest.fail)
 
     manager.start_heartbeats()

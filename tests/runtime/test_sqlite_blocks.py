@@ -1,4 +1,13 @@
-"""The entries of a keyed state: a checkpoint saves what changed, and all of it can be read."""
+"""
+Tests the incremental checkpoints of the SQLite storage.
+
+If a state machine is keyed (its state is a map), a checkpoint appends only the changed entries to a
+log of blocks. Superseded entries are garbage, which is eventually collected. The row in the table
+``snapshot`` names the checkpoint's link (``instance``) and the blocks that it needs.
+
+``set_link`` returns a link with a SET command. ``save_after`` applies links to a state, and returns
+the resulting ``Save`` without writing it.
+"""
 
 import gc
 import shutil
@@ -34,7 +43,7 @@ STORAGE_PACKAGE = "multipaxos.runtime.storage"
 
 
 @pytest.fixture(autouse=True)
-def _often(monkeypatch: pytest.MonkeyPatch) -> None:
+def _frequent_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let checkpoints come after a few links."""
     monkeypatch.setattr(f"{STORAGE_PACKAGE}.link_rows.CHECKPOINT_BYTES_MIN", 1000)
 
@@ -58,7 +67,6 @@ def state_with_keys(count: int) -> DurableState:
 
 
 def test_a_checkpoint_saves_what_changed(tmp_path: Path) -> None:
-    """What it costs does not grow with the number of keys."""
     state = state_with_keys(1000)
     with closing(sqlite_storage(tmp_path)) as disk:
         disk.save(Save(state=state))
@@ -75,7 +83,7 @@ def test_a_checkpoint_saves_what_changed(tmp_path: Path) -> None:
 
 
 def test_deleted_keys_stay_deleted_after_a_reload(tmp_path: Path) -> None:
-    """An older block still has them."""
+    """An older block still contains the deleted keys."""
     links = [
         *set_links(*[(f"k{n}", "v" * 100) for n in range(20)]),
         *(command_link("DEL", f"k{n}", "x" * 100, sequence=100 + n) for n in range(0, 20, 2)),
@@ -93,7 +101,6 @@ def test_deleted_keys_stay_deleted_after_a_reload(tmp_path: Path) -> None:
 def test_the_log_grows_with_the_data_and_not_with_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, period: int
 ) -> None:
-    """Whether values change for good, or go back and forth; beside keys that never change."""
     monkeypatch.setattr(f"{STORAGE_PACKAGE}.blocks.GARBAGE_BYTES_MIN", 1000)
     monkeypatch.setattr(f"{STORAGE_PACKAGE}.blocks.BLOCK_BYTES", 500)
     state = state_with_keys(100)
@@ -102,9 +109,8 @@ def test_the_log_grows_with_the_data_and_not_with_time(
         live_bytes = block_bytes(tmp_path)
         sizes = []
         for n in range(1500):
-            save = save_after(
-                state, set_link(f"key-{n % 7}", f"{n // 7 % period:064d}", sequence=n + 1)
-            )
+            link = set_link(f"key-{n % 7}", f"{n // 7 % period:064d}", sequence=n + 1)
+            save = save_after(state, link)
             disk.save(save)
             state = save.state
             sizes.append(block_bytes(tmp_path) if n % 50 == 0 else 0)
@@ -118,17 +124,16 @@ def test_the_log_grows_with_the_data_and_not_with_time(
 def test_garbage_is_collected_across_restarts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Frequent restarts do not let it accumulate."""
     monkeypatch.setattr(f"{STORAGE_PACKAGE}.blocks.GARBAGE_BYTES_MIN", 1000)
     state = state_with_keys(20)
     for process_run in range(60):
         with closing(sqlite_storage(tmp_path)) as disk:
             disk.load()
             for n in range(12):
-                save = save_after(
-                    state,
-                    set_link(f"key-{n}", f"{process_run:064d}", sequence=process_run * 12 + n + 1),
+                link = set_link(
+                    f"key-{n}", f"{process_run:064d}", sequence=process_run * 12 + n + 1
                 )
+                save = save_after(state, link)
                 disk.save(save)
                 state = save.state
 
@@ -139,7 +144,6 @@ def test_garbage_is_collected_across_restarts(
 def test_new_entries_do_not_count_as_garbage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A log that grows with the data is not rewritten."""
     monkeypatch.setattr(f"{STORAGE_PACKAGE}.blocks.GARBAGE_BYTES_MIN", 1000)
 
     save_links(tmp_path, list(set_links(*[(f"key-{n}", "v" * 100) for n in range(200)])))
@@ -149,7 +153,6 @@ def test_new_entries_do_not_count_as_garbage(
 
 
 def test_a_checkpoint_includes_changes_from_before_a_restart(tmp_path: Path) -> None:
-    """The links were saved by an earlier process."""
     state = state_with_keys(1000)
     with closing(sqlite_storage(tmp_path)) as disk:
         disk.save(Save(state=state))
@@ -165,7 +168,7 @@ def test_a_checkpoint_includes_changes_from_before_a_restart(tmp_path: Path) -> 
 
 
 def test_a_catch_up_saves_only_the_entries_that_differ(tmp_path: Path) -> None:
-    """There are no links to name them, so all entries are compared."""
+    """A catch-up has no links that name the changed keys, so all entries are compared."""
     state = state_with_keys(1000)
     values = state.snapshot.value.set("key-3", "other").delete("key-4").set("new", "value")
     caught_up = replace(state, instance=10**9, snapshot=replace(state.snapshot, value=values))
@@ -199,7 +202,6 @@ def test_a_catch_up_saves_only_the_entries_that_differ(tmp_path: Path) -> None:
     ],
 )
 def test_altered_blocks_are_reported_as_damage(tmp_path: Path, statement: str) -> None:
-    """A block may be changed, lost or swapped."""
     with closing(sqlite_storage(tmp_path)) as disk:
         disk.save(Save(state=state_with_keys(3000)))
     assert len(query_rows(tmp_path, "SELECT number FROM blocks")) > 2
@@ -212,12 +214,12 @@ def test_altered_blocks_are_reported_as_damage(tmp_path: Path, statement: str) -
 
 @pytest.mark.parametrize("text", [b"{}", b'{"set":[],"gone":[]}', b"\xff", b"[" * 50_000])
 def test_a_block_with_the_right_checksum_is_still_checked(tmp_path: Path, text: bytes) -> None:
-    """A checksum guards against accidents, not against programs with mistakes."""
+    """A checksum detects corruption, but not a bug in the writer."""
     with closing(sqlite_storage(tmp_path)) as disk:
         disk.save(Save(state=state_with_keys(1)))
     row = f"text = x'{text.hex()}', checksum = x'{row_checksum(('block', 0), text).hex()}'"
 
-    query_rows(tmp_path, f"UPDATE blocks SET {row} WHERE number = 0")  # noqa: S608 - of our own making
+    query_rows(tmp_path, f"UPDATE blocks SET {row} WHERE number = 0")  # noqa: S608 - trusted input
 
     with pytest.raises(StorageError, match="is damaged"):
         reload_state(tmp_path)
@@ -236,7 +238,6 @@ def test_an_entry_that_cannot_be_encoded_fails_the_save(tmp_path: Path) -> None:
 
 
 def test_loading_preserves_the_garbage_collector_setting(tmp_path: Path) -> None:
-    """If the program has disabled Python's collector, it stays disabled."""
     with closing(sqlite_storage(tmp_path)) as disk:
         disk.save(Save(state=state_with_keys(1)))
     was_enabled = gc.isenabled()
@@ -252,7 +253,6 @@ def test_loading_preserves_the_garbage_collector_setting(tmp_path: Path) -> None
 def test_obsolete_blocks_are_not_needed_to_load(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each checkpoint deletes a few of them."""
     monkeypatch.setattr(f"{STORAGE_PACKAGE}.blocks.GARBAGE_BYTES_MIN", 0)
     monkeypatch.setattr(f"{STORAGE_PACKAGE}.blocks.BLOCK_BYTES", 100)
     monkeypatch.setattr(f"{STORAGE_PACKAGE}.blocks.DELETE_BATCH_SIZE", 1)
@@ -266,18 +266,19 @@ def test_obsolete_blocks_are_not_needed_to_load(
 def test_a_kill_at_any_step_of_a_checkpoint_leaves_a_consistent_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With links, entries and garbage in one transaction: all of it, or nothing."""
     monkeypatch.setattr(f"{STORAGE_PACKAGE}.link_rows.CHECKPOINT_BYTES_MIN", 300)
     monkeypatch.setattr(f"{STORAGE_PACKAGE}.blocks.GARBAGE_BYTES_MIN", 0)
     monkeypatch.setattr(f"{STORAGE_PACKAGE}.blocks.BLOCK_BYTES", 10)
-    directory, states, copies = tmp_path / "data", [initial_state()], list[Path]()
+    directory = tmp_path / "data"
+    states = [initial_state()]
+    copies = list[Path]()
 
     def copy(_: str) -> None:
         copies.append(shutil.copytree(directory, tmp_path / str(len(copies))))
 
     with closing(sqlite_storage(directory)) as disk:
         disk.save(Save(state=states[0]))
-        assert disk._database is not None  # noqa: SLF001 - it tells of each of its steps
+        assert disk._database is not None  # noqa: SLF001 - to trace each SQL statement
         disk._database.set_trace_callback(copy)  # noqa: SLF001
         for n in range(6):
             link = set_link(f"k{n % 2}", str(n) * 300, sequence=2 * n)
@@ -297,11 +298,11 @@ def test_a_kill_at_any_step_of_a_checkpoint_leaves_a_consistent_state(
     assert query_rows(directory, "SELECT blocks_from FROM snapshot")[0] > 0
 
 
-# ----------------------------------------------------------------------- machines of somebody's own
+# ---------------------------------------------------------------------------- custom state machines
 
 
 class KeyedValues(StateMachine):
-    """Keeps anything by key: PUT key kind; TOUCH key changes another key than it names."""
+    """A machine whose PUT stores a sample value, and whose TOUCH changes an undeclared key."""
 
     kind = "boxes"
     is_keyed = True
@@ -323,30 +324,28 @@ class KeyedValues(StateMachine):
 
     @override
     def initial(self) -> State:
-        """Return no boxes."""
         return Map()
 
     @override
     def apply(self, state: State, command: tuple[str, ...]) -> tuple[State, bool]:
-        """Fill a box."""
         if command[0] == "TOUCH":
             return state.set("touched", command[1]), True
         return state.set(command[1], self.sample_values[command[2]]), True
 
 
 class UnkeyedValues(KeyedValues):
-    """The same boxes, said to be one thing."""
+    """Like KeyedValues, but its state is stored as a single value."""
 
     is_keyed = False
 
 
 def put_links(kinds: list[str]) -> list[Link]:
-    """Return links that put things of *kinds* into few boxes, one after the other."""
+    """Return links that store the sample values *kinds* under three keys in rotation."""
     return [command_link("PUT", f"k{n % 3}", kind, sequence=n + 1) for n, kind in enumerate(kinds)]
 
 
 def test_equal_values_of_different_types_stay_distinct(tmp_path: Path) -> None:
-    """1, 1.0 and True are equal in Python, and nowhere else."""
+    """Python considers 1, 1.0 and True equal."""
     machine = KeyedValues()
     for index, kinds in enumerate([["one", "true"], ["true", "float"], ["zero", "below"]]):
         state_directory = tmp_path / str(index)
@@ -366,7 +365,6 @@ def test_equal_values_of_different_types_stay_distinct(tmp_path: Path) -> None:
 
 
 def test_any_value_can_be_stored_under_a_key(tmp_path: Path) -> None:
-    """Including maps, tuples and None."""
     machine = KeyedValues()
 
     state = save_links(tmp_path, put_links([*KeyedValues.sample_values] * 5), machine)
@@ -376,7 +374,6 @@ def test_any_value_can_be_stored_under_a_key(tmp_path: Path) -> None:
 
 
 def test_keys_that_a_machine_adds_without_declaring_them_are_saved(tmp_path: Path) -> None:
-    """The storage notices because the number of keys differs."""
     machine = KeyedValues()
     commands = [("TOUCH", "key-1"), *(("PUT", f"key-{n}", "long") for n in range(20))]
     links = [
@@ -395,7 +392,7 @@ def test_keys_that_a_machine_adds_without_declaring_them_are_saved(tmp_path: Pat
 
 
 def test_a_large_unkeyed_state_is_checkpointed_rarely(tmp_path: Path) -> None:
-    """It is written whole, so only when the links take as much space."""
+    """The state is written in full, so a checkpoint waits until the links are as large."""
     machine = UnkeyedValues()
     state = replace(state_with_keys(0), snapshot=Snapshot(value=Map({"old": "v" * 9000})))
     with closing(sqlite_storage(tmp_path, machine=machine)) as disk:
@@ -420,7 +417,6 @@ def test_a_large_unkeyed_state_is_checkpointed_rarely(tmp_path: Path) -> None:
 def test_a_machine_may_switch_between_keyed_and_unkeyed(
     tmp_path: Path, order: tuple[type[StateMachine], ...]
 ) -> None:
-    """The saved state loads either way."""
     state = initial_state(KeyedValues())
     for process_run, kind in enumerate(order):
         machine = kind()
@@ -438,7 +434,7 @@ def test_a_machine_may_switch_between_keyed_and_unkeyed(
 
 
 def test_the_servers_write_their_checkpoints_at_different_links() -> None:
-    """They apply the same links: clients would wait for all of them at once."""
+    """All servers apply the same links, so they would otherwise all pause at once."""
     checkpoints = [CheckpointTracker(uid=uid, is_keyed=True) for uid in "ABC"]
 
     due_at = []
@@ -453,6 +449,7 @@ def test_the_servers_write_their_checkpoints_at_different_links() -> None:
     assert 100 <= min(due_at) <= max(due_at) <= 151
 
 
+# Link 0, which lists the initial members and the replicated settings.
 FOUNDING = Founding(
     chain_id="c",
     machine_kind="register",
@@ -461,9 +458,11 @@ FOUNDING = Founding(
 )
 
 
-@pytest.mark.parametrize("often", [1, 4])
-def test_a_register_is_stored_by_key_once_it_has_keys(tmp_path: Path, often: int) -> None:
-    """Its first text was a part of the snapshot; from then on it is an entry like all others."""
+@pytest.mark.parametrize("links_per_restart", [1, 4])
+def test_a_register_is_stored_by_key_once_it_has_keys(
+    tmp_path: Path, links_per_restart: int
+) -> None:
+    """A register starts with one value without a key, which later moves to the empty key."""
     machine = Register()
     commands = [
         *[("SET", "x" * 400)] * 4,
@@ -479,10 +478,10 @@ def test_a_register_is_stored_by_key_once_it_has_keys(tmp_path: Path, often: int
         *(command_link(*arguments, sequence=n) for n, arguments in enumerate(commands, 1)),
     ]
     state = initial_state(machine)
-    for start in range(0, len(links), often):
+    for start in range(0, len(links), links_per_restart):
         with closing(sqlite_storage(tmp_path, machine=machine)) as disk:
             assert disk.load() in (state, None)
-            for link in links[start : start + often]:
+            for link in links[start : start + links_per_restart]:
                 save = save_after(state, link, machine=machine)
                 disk.save(save)
                 state = save.state

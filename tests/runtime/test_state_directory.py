@@ -1,4 +1,10 @@
-"""State files that are missing, moved, linked or replaced, before or after a server starts."""
+"""
+Tests state files that are missing, moved, linked or replaced, before or after a server starts.
+
+``Disk`` opens server A's storage in one format. The lock file records which state file was used
+last, and its number of saves. A running server that loses its files rescues its state into
+``A.rescued``. A storage reports warnings to the callback ``tell``.
+"""
 
 import errno
 import fcntl
@@ -34,7 +40,7 @@ def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Disk]:
 
 
 def running_storage(disk: Disk, warnings: list[str] | None = None) -> FileStorage:
-    """Return a storage that has saved NEWEST, and appends its warnings to *warnings*."""
+    """Return a storage that has saved NEWEST_SAVE, and appends its warnings to *warnings*."""
     disk.open().save(save_of_links(5))
     disk.close()
     storage = disk.open(tell=([] if warnings is None else warnings).append)
@@ -43,7 +49,7 @@ def running_storage(disk: Disk, warnings: list[str] | None = None) -> FileStorag
 
 
 def restart_finds_newest(disk: Disk) -> bool:
-    """Return whether a restart finds NEWEST."""
+    """Return whether a restart loads the state of NEWEST_SAVE."""
     state = disk.reload(is_only_copy=True)
     return state is not None and state.instance == NEWEST_SAVE.state.instance
 
@@ -52,7 +58,6 @@ def restart_finds_newest(disk: Disk) -> bool:
 
 
 def test_a_missing_state_is_reported(disk: Disk) -> None:
-    """The server may learn it again from the others."""
     warnings: list[str] = []
     disk.path.unlink()
 
@@ -61,7 +66,6 @@ def test_a_missing_state_is_reported(disk: Disk) -> None:
 
 
 def test_a_missing_only_copy_is_refused_until_all_files_are_gone(disk: Disk) -> None:
-    """A second attempt does not get through either."""
     disk.path.unlink()
 
     for _ in range(2):
@@ -77,7 +81,7 @@ def test_a_missing_only_copy_is_refused_until_all_files_are_gone(disk: Disk) -> 
 def test_a_dangling_symlink_is_not_a_missing_state(
     disk: Disk, kind: type[FileStorage], target: str | None
 ) -> None:
-    """Its volume may be unmounted, or the link may be a loop. No format starts beside it."""
+    """The target's volume may be unmounted, or the symlink may be a loop."""
     disk.path.unlink()
     disk.path.symlink_to(target or disk.path)
 
@@ -88,7 +92,6 @@ def test_a_dangling_symlink_is_not_a_missing_state(
 
 
 def test_a_symlink_to_a_missing_directory_is_refused(disk: Disk, tmp_path: Path) -> None:
-    """That holds for a parent of the state directory, too."""
     (tmp_path / "link").symlink_to("unmounted")
 
     for disk.directory in (tmp_path / "link", tmp_path / "link/data"):
@@ -97,7 +100,7 @@ def test_a_symlink_to_a_missing_directory_is_refused(disk: Disk, tmp_path: Path)
 
 
 def test_a_pipe_in_place_of_the_state_is_refused(disk: Disk) -> None:
-    """Reading it would block for ever."""
+    """Reading a pipe would block forever."""
     disk.path.unlink()
     os.mkfifo(disk.path)
 
@@ -106,7 +109,7 @@ def test_a_pipe_in_place_of_the_state_is_refused(disk: Disk) -> None:
 
 
 def test_a_symlinked_state_stays_at_its_target(disk: Disk, tmp_path: Path) -> None:
-    """Replacing the link would move the state to another disk, and leave an old copy behind."""
+    """Replacing the symlink would move the state to another disk, and leave a stale copy."""
     (tmp_path / "volume").mkdir(mode=0o700)
     target = disk.path.rename(tmp_path / "volume" / disk.path.name)
     disk.path.symlink_to(target)
@@ -120,7 +123,7 @@ def test_a_symlinked_state_stays_at_its_target(disk: Disk, tmp_path: Path) -> No
 
 
 def test_the_state_of_an_earlier_incarnation_is_reported(disk: Disk, tmp_path: Path) -> None:
-    """The lock file notes another file, so the save counts cannot be compared."""
+    """The lock file refers to another state file, so the save counts cannot be compared."""
     warnings: list[str] = []
     disk.path.unlink()
     disk.save_sample_state()
@@ -131,7 +134,7 @@ def test_the_state_of_an_earlier_incarnation_is_reported(disk: Disk, tmp_path: P
 
 
 def test_a_dropped_tail_is_reported_once(tmp_path: Path) -> None:
-    """The zeros that a log preallocates do not count."""
+    """The zeros that a log preallocates do not count as dropped bytes."""
     warnings: list[str] = []
     disk = Disk(LogStorage, tmp_path)
     running_storage(disk)
@@ -171,7 +174,6 @@ LOSSES: dict[str, Callable[[Path, Path], object]] = {
 def test_a_lost_state_is_recovered_to_a_copy_and_nothing_more_is_saved(
     disk: Disk, tmp_path: Path, loss: str
 ) -> None:
-    """A restart never gets an older state, and the rescued files hold every save."""
     storage = running_storage(disk)
     LOSSES[loss](disk.path, tmp_path / "old" / disk.path.name)
 
@@ -190,7 +192,6 @@ def test_a_lost_state_is_recovered_to_a_copy_and_nothing_more_is_saved(
 
 
 def test_an_idle_server_recovers_its_deleted_state_when_it_stops(disk: Disk) -> None:
-    """No save has noticed the loss."""
     warnings: list[str] = []
     running_storage(disk, warnings)
     shutil.rmtree(disk.directory)
@@ -203,7 +204,6 @@ def test_an_idle_server_recovers_its_deleted_state_when_it_stops(disk: Disk) -> 
 
 
 def test_a_moved_directory_keeps_the_only_state(disk: Disk, tmp_path: Path) -> None:
-    """Nothing appears in the old place, so the directory can simply be moved back."""
     storage = running_storage(disk)
     disk.directory.rename(tmp_path / "moved")
 
@@ -220,9 +220,13 @@ def test_a_moved_directory_keeps_the_only_state(disk: Disk, tmp_path: Path) -> N
 def test_a_server_stops_without_its_lock_file(
     disk: Disk, is_renamed: bool, is_saving: bool
 ) -> None:
-    """A second process could open the same state, so not one more save is made."""
-    storage, lock = running_storage(disk), disk.directory / "A.lock"
-    lock.rename(lock.with_name("other")) if is_renamed else lock.unlink()
+    """Without the lock file, a second process could open the same state."""
+    storage = running_storage(disk)
+    lock = disk.directory / "A.lock"
+    if is_renamed:
+        lock.rename(lock.with_name("other"))
+    else:
+        lock.unlink()
 
     with pytest.raises(StorageError, match=r"A\.lock was deleted.*The state is intact"):
         storage.save(save_of_links(7)) if is_saving else storage.check()
@@ -231,7 +235,7 @@ def test_a_server_stops_without_its_lock_file(
 
 
 def test_sqlite_stops_without_its_write_ahead_log(tmp_path: Path) -> None:
-    """Commits would go to a file without a name."""
+    """Commits would go to a deleted file."""
     disk = Disk(SqliteStorage, tmp_path)
     storage = disk.open()
     storage.save(NEWEST_SAVE)
@@ -265,7 +269,7 @@ def test_copies_and_a_change_of_directory_do_no_harm(
 def test_a_log_blocks_older_versions_until_it_is_gone(
     tmp_path: Path, kind: type[FileStorage]
 ) -> None:
-    """They refuse a journal without its database, and cannot replace a directory with JSON."""
+    """Older versions refuse a journal without its database, and cannot overwrite a directory."""
     disk = Disk(JsonStorage, tmp_path)
     disk.save_sample_state()
     disk.kind = LogStorage
@@ -286,7 +290,7 @@ def test_a_log_blocks_older_versions_until_it_is_gone(
 def test_a_file_system_without_full_sync_gets_an_ordinary_one(
     monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
-    """On macOS, network shares lack F_FULLFSYNC. A failed sync is never retried."""
+    """On macOS, network shares lack F_FULLFSYNC. A sync that really failed is never retried."""
     synced: list[int] = []
 
     def fail(*_: int) -> None:
@@ -306,7 +310,12 @@ def test_a_file_system_without_full_sync_gets_an_ordinary_one(
 def test_a_quota_requires_a_format_that_older_versions_refuse(
     disk: Disk, monkeypatch: pytest.MonkeyPatch, is_decided: bool
 ) -> None:
-    """They would call it damaged, and advise moving it away. Until then, they can read it."""
+    """
+    Older versions would otherwise report the state as damaged, and advise moving it away.
+
+    The quota is one of the replicated settings (``Rules``) in the cluster configuration
+    (``Charter``). A member's ``birth`` is its incarnation id.
+    """
     charter = Charter(
         members=(Member(uid="A", birth="4f1c"),), rules=Rules(sessions_max=9), since=1
     )
@@ -318,11 +327,11 @@ def test_a_quota_requires_a_format_that_older_versions_refuse(
 
     storage.save(Save(state=without_quota))
     assert storage.identity.format == 4
-    storage.save(
-        Save(state=replace(without_quota, snapshot=replace(STATE.snapshot, charter=limited)))
-        if is_decided
-        else Save(state=replace(without_quota, acceptor=accepted))
-    )
+    if is_decided:
+        with_quota = replace(without_quota, snapshot=replace(STATE.snapshot, charter=limited))
+    else:
+        with_quota = replace(without_quota, acceptor=accepted)
+    storage.save(Save(state=with_quota))
 
     assert disk.reload() is not None
     monkeypatch.setattr("multipaxos.runtime.storage.base.FORMAT", 4)

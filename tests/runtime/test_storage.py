@@ -1,4 +1,11 @@
-"""The promises of all storages: nothing saved is lost, nothing doubtful is used."""
+"""
+Tests that no storage format loses a saved state, or loads a damaged or stale one.
+
+A storage holds a server's durable state and a history of decided links. In the state, ``birth`` is
+the server's incarnation id, ``founding`` is link 0, ``founders`` are the initial members, and
+``instance`` is the link in progress. A ``NewMaster`` link grants or renews a lease, and its ``bid``
+identifies the request for that lease. ``Nothing`` is a no-op link.
+"""
 
 import errno
 import fcntl
@@ -101,7 +108,6 @@ class Disk:
         return storage
 
     def close(self) -> None:
-        """Close all that was opened."""
         for storage in self.opened:
             storage.close()
         self.opened.clear()
@@ -126,12 +132,12 @@ def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Disk]:
 
 
 def save_of_links(*numbers: int) -> Save:
-    """Return the save of links that can be told apart, and are the newest."""
+    """Return a save that decides the links *numbers*, and advances past them."""
     return Save(state=replace(STATE, instance=numbers[-1] + 1), decided=decided_links(*numbers))
 
 
 def decided_links(*numbers: int) -> tuple[DecidedLink, ...]:
-    """Return decided links that can be told apart; none renews the lease before it."""
+    """Return distinct links. Their masters rotate, so that they are not merged as renewals."""
     return tuple(
         DecidedLink(
             number=number, link=replace(MASTER_LINK, uid="ABC"[number % 3], bid=f"b{number}")
@@ -162,7 +168,6 @@ def test_an_empty_storage_loads_none(disk: Disk) -> None:
 
 
 def test_the_last_saved_state_is_loaded(disk: Disk) -> None:
-    """By this process and by the next one."""
     storage = disk.open()
     assert storage.load() is None
     storage.save(Save(state=DurableState(birth="4f1c")))
@@ -178,7 +183,6 @@ def test_the_last_saved_state_is_loaded(disk: Disk) -> None:
 def test_every_state_survives_the_round_trip(
     disk: Disk, tmp_path_factory: pytest.TempPathFactory, state: DurableState, later: DurableState
 ) -> None:
-    """Whatever the protocol saves is read back exactly, the order of the sessions included."""
     disk.close()
     disk.directory = tmp_path_factory.mktemp("data")
     for saved in (state, later):
@@ -192,7 +196,6 @@ def test_every_state_survives_the_round_trip(
 
 
 def test_saves_with_and_without_a_new_snapshot_both_load(disk: Disk) -> None:
-    """Most saves change the votes only; the snapshot beside them must stay the right one."""
     storage = disk.open()
     storage.save(Save(state=STATE))
     voted = replace(STATE, acceptor=AcceptorState(promised_id=ProposalID(9, "B")))
@@ -206,7 +209,6 @@ def test_saves_with_and_without_a_new_snapshot_both_load(disk: Disk) -> None:
 
 
 def test_a_restarted_server_continues_saving(disk: Disk) -> None:
-    """Restart after restart."""
     for instance in range(5):
         state = replace(STATE, instance=instance)
         disk.open().save(Save(state=state))
@@ -230,7 +232,6 @@ def test_a_state_that_cannot_be_encoded_fails_the_save(disk: Disk) -> None:
 
 
 def test_history_is_ordered_and_kept(disk: Disk) -> None:
-    """The newest links, the oldest of them first; also after a restart."""
     storage = disk.open()
     storage.save(save_of_links(0, 1))
     storage.save(Save(state=replace(STATE, instance=2, votes_from=1)))
@@ -244,7 +245,6 @@ def test_history_is_ordered_and_kept(disk: Disk) -> None:
 
 
 def test_history_holds_every_kind_of_link(disk: Disk) -> None:
-    """As they were decided."""
     assert STATE.founding is not None
     kinds: list[Link] = [STATE.founding, HELLO_LINK, MASTER_LINK, Nothing()]
     decided = tuple(DecidedLink(number=number, link=link) for number, link in enumerate(kinds))
@@ -256,7 +256,6 @@ def test_history_holds_every_kind_of_link(disk: Disk) -> None:
 
 
 def test_history_is_bounded(disk: Disk) -> None:
-    """It keeps the newest links; the bound may change between runs."""
     storage = disk.open(history_max=3)
     for number in range(10):
         storage.save(save_of_links(number))
@@ -284,7 +283,7 @@ def test_history_may_have_gaps(disk: Disk) -> None:
 
 
 def test_renewals_of_a_lease_push_nothing_out_of_the_history(disk: Disk) -> None:
-    """A cluster that nobody asks for anything renews its lease twice a second, for days."""
+    """An idle cluster renews its lease twice a second, possibly for days."""
     hello = DecidedLink(number=0, link=HELLO_LINK)
     storage = disk.open(history_max=6)
     storage.save(Save(state=replace(STATE, instance=1), decided=(hello,)))
@@ -304,7 +303,6 @@ def test_renewals_of_a_lease_push_nothing_out_of_the_history(disk: Disk) -> None
 
 
 def test_the_history_can_be_disabled(disk: Disk) -> None:
-    """links_max = 0 keeps none."""
     storage = disk.open(history_max=0)
     storage.save(save_of_links(0, 1))
 
@@ -316,7 +314,6 @@ def test_the_history_can_be_disabled(disk: Disk) -> None:
 
 
 def test_the_directory_is_private_to_its_owner(disk: Disk) -> None:
-    """New directories have mode 0700, files 0600: values may be confidential."""
     disk.directory = disk.directory / "deeper"
 
     disk.save_sample_state()
@@ -329,14 +326,13 @@ def test_the_directory_is_private_to_its_owner(disk: Disk) -> None:
 
 
 def test_no_file_is_created_before_the_first_use(disk: Disk) -> None:
-    """A command that only looks at the configuration leaves nothing behind."""
     disk.open()
 
     assert not disk.directory.exists()
 
 
 def test_a_setgid_volume_of_our_own_group_is_accepted(disk: Disk) -> None:
-    """Kubernetes' fsGroup: mode 2770, a group of ours, and any owner; so again at each start."""
+    """Kubernetes' fsGroup gives a volume mode 2770, one of our groups, and any owner."""
     disk.directory.mkdir()
     if os.geteuid() == 0:
         os.chown(disk.directory, 12345, os.getegid())
@@ -350,7 +346,6 @@ def test_a_setgid_volume_of_our_own_group_is_accepted(disk: Disk) -> None:
 def test_a_setgid_volume_of_another_group_is_refused(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The setgid bit says that the group is meant, not that it is ours."""
     disk.directory.mkdir()
     disk.directory.chmod(0o2770)
     monkeypatch.setattr(os, "getegid", lambda: 12345)
@@ -375,18 +370,17 @@ def test_a_directory_that_others_may_write_is_refused(disk: Disk, mode: int) -> 
 def test_a_directory_of_another_user_is_refused(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its owner may write there."""
     disk.directory.mkdir(mode=0o700)
-    os.chown(disk.directory, 12345, -1) if os.geteuid() == 0 else monkeypatch.setattr(
-        os, "geteuid", lambda: 12345
-    )
+    if os.geteuid() == 0:
+        os.chown(disk.directory, 12345, -1)
+    else:
+        monkeypatch.setattr(os, "geteuid", lambda: 12345)
 
     with pytest.raises(StorageError, match="belongs to another user"):
         disk.open().load()
 
 
 def test_a_directory_that_others_may_read_is_accepted(disk: Disk) -> None:
-    """The owner may have wanted that; the files in it are still private."""
     disk.directory.mkdir()
     disk.directory.chmod(0o755)
 
@@ -396,7 +390,6 @@ def test_a_directory_that_others_may_read_is_accepted(disk: Disk) -> None:
 
 
 def test_a_file_in_place_of_the_directory_gets_a_clear_error(disk: Disk) -> None:
-    """The user named the wrong path."""
     disk.directory.write_text("")
     disk.directory.chmod(0o600)
 
@@ -407,7 +400,7 @@ def test_a_file_in_place_of_the_directory_gets_a_clear_error(disk: Disk) -> None
 def test_no_error_advises_switching_to_another_directory(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would be empty, and acknowledged writes would be lost."""
+    """Another directory would be empty, so acknowledged writes would be lost."""
     disk.save_sample_state()
     lock = disk.directory / "A.lock"
     refusals: dict[str, StorageError] = {}
@@ -442,7 +435,7 @@ def test_no_error_advises_switching_to_another_directory(
 
 @pytest.mark.slow
 def test_a_second_process_gets_the_pid_of_the_lock_holder(disk: Disk) -> None:
-    """Two processes with one state would promise against each other."""
+    """Two processes with one state would make conflicting promises."""
     disk.open().save(Save(state=STATE))
     code = (
         "from pathlib import Path\n"
@@ -461,7 +454,6 @@ def test_a_second_process_gets_the_pid_of_the_lock_holder(disk: Disk) -> None:
 
 
 def test_a_second_storage_in_one_process_is_refused_too(disk: Disk) -> None:
-    """Also when the first has saved nothing yet."""
     disk.open().load()
 
     with pytest.raises(StorageError, match=r"A\.lock is held by process"):
@@ -469,7 +461,6 @@ def test_a_second_storage_in_one_process_is_refused_too(disk: Disk) -> None:
 
 
 def test_two_servers_share_a_directory(disk: Disk) -> None:
-    """A cluster on one machine keeps all its states in one place."""
     disk.open().save(Save(state=STATE))
     disk.open(uid="B").save(Save(state=replace(STATE, birth="bbbb")))
 
@@ -478,7 +469,6 @@ def test_two_servers_share_a_directory(disk: Disk) -> None:
 
 
 def test_a_refused_state_is_not_kept_locked(disk: Disk) -> None:
-    """The user can repair it and start again."""
     disk.save_sample_state()
     text = disk.path.read_bytes()
     disk.path.write_bytes(b"garbage")
@@ -506,7 +496,6 @@ def test_a_file_system_without_locks_is_refused(
 
 
 def test_a_garbled_lock_file_still_works_as_a_lock(disk: Disk) -> None:
-    """Its content is only informative."""
     disk.directory.mkdir(mode=0o700)
     (disk.directory / "A.lock").write_bytes(b"\xff" * 1000)
 
@@ -519,7 +508,6 @@ def test_a_garbled_lock_file_still_works_as_a_lock(disk: Disk) -> None:
 
 
 def test_the_default_directory_follows_the_platform(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Below the user's state directory, by cluster; never the directory for temporary files."""
     monkeypatch.setenv("XDG_STATE_HOME", "/home/ada/.state")
     if sys.platform == "linux":
         assert default_directory("main") == Path("/home/ada/.state/multipaxos/main")
@@ -555,7 +543,6 @@ DAMAGE: dict[str, Callable[[Path], object]] = {
 def test_a_damaged_state_is_refused_and_never_taken_for_a_missing_one(
     disk: Disk, name: str
 ) -> None:
-    """The error says that the promises are lost, and what to do. Nothing is overwritten."""
     disk.save_sample_state()
     DAMAGE[name](disk.path)
     damaged = disk.path.read_bytes()
@@ -569,7 +556,6 @@ def test_a_damaged_state_is_refused_and_never_taken_for_a_missing_one(
 
 
 def test_moving_a_damaged_state_away_allows_a_fresh_start(disk: Disk) -> None:
-    """As the error advises: the server starts without memory."""
     disk.save_sample_state()
     disk.path.write_bytes(b"garbage")
     with pytest.raises(StorageError):
@@ -583,7 +569,6 @@ def test_moving_a_damaged_state_away_allows_a_fresh_start(disk: Disk) -> None:
 
 
 def test_a_state_that_cannot_be_read_is_not_called_damaged(disk: Disk) -> None:
-    """The cause may be fixable: here, a directory is in place of the file."""
     disk.save_sample_state()
     disk.path.unlink()
     disk.path.mkdir()
@@ -592,23 +577,22 @@ def test_a_state_that_cannot_be_read_is_not_called_damaged(disk: Disk) -> None:
         disk.open().load()
 
 
-# ------------------------------------------------------------------------------------------ foreign
+# -------------------------------------------------------------------------------- mismatched states
 
 
 @pytest.mark.parametrize(
-    "changes, sentence",
+    "changes, error_pattern",
     [
         ({"cluster": "test"}, "is the state of server A of cluster main, not of A of test"),
         ({"machine": Dictionary()}, "holds the state machine register, not dictionary"),
     ],
 )
 def test_the_state_of_another_cluster_or_machine_is_refused(
-    disk: Disk, changes: dict[str, Any], sentence: str
+    disk: Disk, changes: dict[str, Any], error_pattern: str
 ) -> None:
-    """A chain keeps its cluster and its kind of state machine."""
     disk.save_sample_state()
 
-    with pytest.raises(StorageError, match=sentence):
+    with pytest.raises(StorageError, match=error_pattern):
         disk.open(**changes).load()
 
     assert disk.reload() == STATE
@@ -640,8 +624,7 @@ def test_the_state_of_another_server_is_refused(disk: Disk) -> None:
 
 
 def test_an_unknown_format_version_is_refused(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whether it is newer, older or invalid."""
-    for version, sentence in (
+    for version, error_pattern in (
         (6, "has format 6, from a newer version"),
         (2, "has format 2, from an older version"),
         (0, "is damaged: there is no format 0"),
@@ -651,7 +634,7 @@ def test_an_unknown_format_version_is_refused(disk: Disk, monkeypatch: pytest.Mo
         disk.save_sample_state()
         monkeypatch.undo()
 
-        with pytest.raises(StorageError, match=sentence):
+        with pytest.raises(StorageError, match=error_pattern):
             disk.open().load()
 
         disk.path.unlink()
@@ -669,7 +652,7 @@ def test_a_state_in_another_storage_format_is_refused(disk: Disk) -> None:
 
 
 def test_a_wrong_cluster_error_under_join_suggests_no_server_option(disk: Disk) -> None:
-    """Nobody can give options to a server that join starts."""
+    """A server that ``multipaxos.join`` starts takes no command-line options from the user."""
     disk.save_sample_state()
     disk.close()
 
@@ -700,7 +683,6 @@ def test_without_the_lock_file_a_rolled_back_file_is_not_detected(disk: Disk) ->
 
 
 def test_a_fresh_state_ignores_the_save_count_of_the_old_one(disk: Disk) -> None:
-    """A server without memory starts counting again."""
     storage = disk.open()
     for _ in range(5):
         storage.save(Save(state=STATE))
@@ -728,7 +710,7 @@ def full_disk() -> Iterator[None]:
 
 @pytest.mark.parametrize("is_first", [True, False])
 def test_no_save_is_accepted_after_a_failed_one(disk: Disk, is_first: bool) -> None:
-    """The disk's content is uncertain; the old state stays."""
+    """After a failed save, the disk's content is uncertain."""
     if not is_first:
         disk.save_sample_state()
     storage = disk.open()
@@ -752,7 +734,7 @@ def test_the_strongest_sync_of_the_system_is_used(
 
     disk.save_sample_state()
 
-    # The directory's name, then the content and name of each file; a log has a second one.
+    # One sync for the new directory, and two per file (content and name). A log has two files.
     assert commands == [51] * (5 if disk.kind is LogStorage else 3)
     assert disk.reload() == STATE
 
@@ -762,7 +744,6 @@ def test_the_strongest_sync_of_the_system_is_used(
 def test_a_failure_at_any_step_of_the_first_save_leaves_no_state(
     disk: Disk, monkeypatch: pytest.MonkeyPatch, failing: str
 ) -> None:
-    """A disk that does not sync has not saved."""
 
     def fail(*_: object, **__: object) -> None:
         raise OSError(errno.EIO, os.strerror(errno.EIO))
@@ -782,7 +763,7 @@ def test_a_failure_at_any_step_of_the_first_save_leaves_no_state(
 def test_a_failed_write_to_the_lock_file_does_not_fail_the_save(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The state is safe; only the detection of old copies suffers."""
+    """The state is safe; only rollback detection is weakened."""
 
     def fail(*_: object) -> int:
         raise OSError(errno.EIO, os.strerror(errno.EIO))
@@ -794,7 +775,7 @@ def test_a_failed_write_to_the_lock_file_does_not_fail_the_save(
     assert disk.reload() == STATE
 
 
-# --------------------------------------------------------------------------- the end at any instant
+# ------------------------------------------------------------------------------------------ crashes
 
 
 class CrashImages:
@@ -838,7 +819,6 @@ class CrashImages:
 def test_a_kill_at_any_step_leaves_the_old_state_or_the_new_one(
     disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """From the first save on: nothing, then one state after the other, never half of one."""
     images = CrashImages(disk, tmp_path)
     states = [replace(STATE, instance=instance) for instance in range(3)]
     connect = sqlite3.connect
@@ -875,7 +855,7 @@ def test_a_kill_at_any_step_leaves_the_old_state_or_the_new_one(
 def test_a_loaded_state_is_synced_before_it_is_used(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A killed save may have left it in the system's cache only: a power cut could take it back."""
+    """A killed process may have left its last save only in the page cache."""
     disk.save_sample_state()
     disk.close()
     synced: list[int] = []
@@ -895,9 +875,10 @@ def test_a_loaded_state_is_synced_before_it_is_used(
 
 class FilesWithCache(RealFileSystem):
     """
-    Files of which the *synced_content* has what was written since the last failed sync, and no more.
+    A file system on which only a rewrite updates *synced_content*, the durable bytes.
 
-    Linux takes the rest for clean after such a sync, and every later one succeeds in vain.
+    After a failed sync, Linux marks the dirty pages as clean. Later syncs then succeed without
+    writing them.
     """
 
     def __init__(self, synced_content: dict[Path, bytes]) -> None:
@@ -921,7 +902,6 @@ def sqlite_disk(tmp_path: Path) -> Iterator[Disk]:
 
 
 def run_sql(disk: Disk, *statements: str) -> None:
-    """Meddle with the database."""
     with closing(sqlite3.connect(disk.path, isolation_level=None)) as database:
         for statement in statements:
             database.execute(statement)
@@ -953,7 +933,6 @@ def run_sql(disk: Disk, *statements: str) -> None:
     ],
 )
 def test_an_altered_database_is_reported_as_damaged(sqlite_disk: Disk, statement: str) -> None:
-    """SQLite's own checks pass; ours do not."""
     sqlite_disk.save_sample_state()
     run_sql(sqlite_disk, statement)
 
@@ -962,7 +941,6 @@ def test_an_altered_database_is_reported_as_damaged(sqlite_disk: Disk, statement
 
 
 def test_a_database_with_a_lost_page_is_damaged(sqlite_disk: Disk) -> None:
-    """Also where the state itself can still be read."""
     storage = sqlite_disk.open(history_max=1000)
     for number in range(0, 400, 100):
         storage.save(save_of_links(*range(number, number + 100)))
@@ -977,7 +955,6 @@ def test_a_database_with_a_lost_page_is_damaged(sqlite_disk: Disk) -> None:
 
 
 def test_the_database_of_another_program_is_left_alone(sqlite_disk: Disk) -> None:
-    """It is refused as damaged, and not turned into anything."""
     sqlite_disk.directory.mkdir(mode=0o700)
     run_sql(sqlite_disk, "CREATE TABLE pets (name TEXT)")
     before = sqlite_disk.path.read_bytes()
@@ -989,7 +966,6 @@ def test_the_database_of_another_program_is_left_alone(sqlite_disk: Disk) -> Non
 
 
 def test_a_damaged_history_link_gets_a_clear_error(sqlite_disk: Disk) -> None:
-    """The state still loads; only reading the history fails."""
     sqlite_disk.save_sample_state()
     run_sql(sqlite_disk, "UPDATE links SET text = replace(text, 'hello', 'jello') WHERE number = 4")
     storage = sqlite_disk.open()
@@ -1000,7 +976,7 @@ def test_a_damaged_history_link_gets_a_clear_error(sqlite_disk: Disk) -> None:
 
 
 def save_and_die(directory: Path, saves: int) -> None:
-    """Save STATE with *saves* instances, and end without closing anything."""
+    """Save *saves* successive states, and exit without closing anything."""
     storage = Disk(SqliteStorage, directory).open()
     for instance in range(saves):
         storage.save(Save(state=replace(STATE, instance=instance)))
@@ -1013,7 +989,6 @@ def crash(disk: Disk, saves: int) -> None:
 
 
 def test_commits_in_the_write_ahead_log_survive_a_crash(sqlite_disk: Disk) -> None:
-    """What was committed is read from the file ending in -wal."""
     crash(sqlite_disk, 3)
     assert sqlite_disk.path.with_name("A.sqlite3-wal").stat().st_size > 0
 
@@ -1024,7 +999,7 @@ def test_commits_in_the_write_ahead_log_survive_a_crash(sqlite_disk: Disk) -> No
 def test_a_log_that_was_removed_or_truncated_is_noticed(
     sqlite_disk: Disk, size: int | None
 ) -> None:
-    """The last commits went with it: the count of saves in the lock file tells."""
+    """The save count in the lock file reveals that the last commits are missing."""
     crash(sqlite_disk, 3)
     log = sqlite_disk.path.with_name("A.sqlite3-wal")
     if size is None:
@@ -1039,7 +1014,7 @@ def test_a_log_that_was_removed_or_truncated_is_noticed(
 def test_a_commit_whose_sync_failed_is_rewritten_before_it_is_trusted(
     sqlite_disk: Disk,
 ) -> None:
-    """It is readable after a restart, so it must also survive a later power cut."""
+    """The commit is readable after a restart, so it must also survive a later power failure."""
     crash(sqlite_disk, 3)
     log = sqlite_disk.path.with_name("A.sqlite3-wal")
     files = FilesWithCache({log: log.read_bytes()[:-4096]})
@@ -1074,7 +1049,7 @@ def test_a_first_save_whose_directory_sync_fails_leaves_no_file(
 
 
 def test_a_log_without_its_database_is_not_a_missing_state(sqlite_disk: Disk) -> None:
-    """Somebody removed the one and not the other: SQLite would replay it into a new database."""
+    """SQLite would replay the write-ahead log into a new database."""
     crash(sqlite_disk, 3)
     sqlite_disk.path.unlink()
 
@@ -1086,7 +1061,7 @@ def test_a_log_without_its_database_is_not_a_missing_state(sqlite_disk: Disk) ->
 
 
 def test_looking_into_the_database_does_no_harm(sqlite_disk: Disk) -> None:
-    """A person opens it after a crash with the sqlite3 command, which moves the log into it."""
+    """Opening the database with the sqlite3 command checkpoints its write-ahead log."""
     crash(sqlite_disk, 3)
 
     run_sql(sqlite_disk, "SELECT * FROM votes")
@@ -1096,7 +1071,6 @@ def test_looking_into_the_database_does_no_harm(sqlite_disk: Disk) -> None:
 
 
 def test_remains_of_an_interrupted_first_save_are_deleted(sqlite_disk: Disk) -> None:
-    """Nothing was promised from them."""
     sqlite_disk.directory.mkdir(mode=0o700)
     for end in ("", "-journal", "-wal"):
         (sqlite_disk.directory / f"A.sqlite3.new{end}").write_bytes(b"half")
@@ -1110,7 +1084,7 @@ def test_remains_of_an_interrupted_first_save_are_deleted(sqlite_disk: Disk) -> 
 
 
 def test_a_commit_is_on_disk_when_it_returns(sqlite_disk: Disk) -> None:
-    """WAL with synchronous=FULL: with NORMAL, a power cut takes acknowledged commits."""
+    """With synchronous=NORMAL, a power failure can lose acknowledged commits."""
     storage = sqlite_disk.open()
     assert isinstance(storage, SqliteStorage)
     storage.save(Save(state=STATE))
@@ -1135,7 +1109,6 @@ def json_disk(tmp_path: Path) -> Iterator[Disk]:
 
 
 def test_the_json_file_is_human_readable(json_disk: Disk) -> None:
-    """It shows the identity, the save count, the votes, the snapshot and the history."""
     json_disk.save_sample_state()
 
     content = json.loads(json_disk.path.read_text())["content"]
@@ -1163,7 +1136,7 @@ def test_the_json_file_is_human_readable(json_disk: Disk) -> None:
     ],
 )
 def test_content_with_the_right_checksum_is_still_checked(json_disk: Disk, content: bytes) -> None:
-    """A checksum guards against accidents, not against programs with mistakes."""
+    """A checksum detects corruption, but not a bug in the writer."""
     json_disk.directory.mkdir(mode=0o700)
     json_disk.path.write_bytes(
         b'{"checksum":"%s","content":%s}' % (sha256(content).hexdigest().encode(), content)
@@ -1174,7 +1147,6 @@ def test_content_with_the_right_checksum_is_still_checked(json_disk: Disk, conte
 
 
 def test_remains_of_an_interrupted_save_are_replaced(json_disk: Disk) -> None:
-    """The new file was never renamed: nothing was promised from it."""
     json_disk.directory.mkdir(mode=0o700)
     (json_disk.directory / "A.json.new").write_bytes(b"half")
     assert json_disk.open().load() is None

@@ -1,4 +1,8 @@
-"""Subscribed connections answer as in Redis, and hear of a new master."""
+"""
+Tests Pub/Sub subscriptions, including Redis Sentinel's announcements of a new master.
+
+``ManualServer`` is a server with fake connections, whose clock the test advances.
+"""
 
 from itertools import count
 from typing import Any
@@ -22,13 +26,12 @@ class Subscriber:
     """A client of a server that has no master at first."""
 
     def __init__(self, *commands: str) -> None:
-        """Connect, and send *commands*."""
         self.service = ManualServer()
         self.connection, self.transport = self.service.connect()
         self.ask(*commands)
 
     def ask(self, *commands: str) -> list[Any]:
-        """Send *commands*, and return all that has arrived; an error as its text."""
+        """Send *commands*, and return all replies and messages received, with errors as strings."""
         self.connection.dataReceived(b"".join(request(*item.split()) for item in commands))
         reader = hiredis.Reader(encoding="utf-8")
         reader.feed(self.transport.take())
@@ -44,7 +47,6 @@ class Subscriber:
 
 
 def test_each_change_of_a_subscription_is_confirmed() -> None:
-    """With the number of channels and patterns that remain."""
     replies = Subscriber().ask(
         "SUBSCRIBE a b a", "PSUBSCRIBE x*", "UNSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE x*", "PING"
     )
@@ -59,7 +61,7 @@ def test_each_change_of_a_subscription_is_confirmed() -> None:
 
 
 def test_in_resp2_a_subscriber_may_not_send_ordinary_commands() -> None:
-    """It could not tell a reply from a message."""
+    """A RESP2 client could not distinguish a reply from a message."""
     pong, get, unknown = Subscriber("SUBSCRIBE a").ask("PING", "GET k", "BOGUS")
 
     assert pong == ["pong", ""]
@@ -68,7 +70,6 @@ def test_in_resp2_a_subscriber_may_not_send_ordinary_commands() -> None:
 
 
 def test_in_resp3_a_subscriber_may_send_anything() -> None:
-    """Messages have a type of their own."""
     client = Subscriber("HELLO 3")
 
     client.connection.dataReceived(b"SUBSCRIBE a\r\nPING\r\nGET k\r\n")
@@ -78,7 +79,7 @@ def test_in_resp3_a_subscriber_may_send_anything() -> None:
 
 
 def test_a_subscriber_is_notified_of_a_new_master_once() -> None:
-    """It uses Sentinel's channels and format. node-redis subscribes to these patterns."""
+    """The client library node-redis subscribes to these patterns."""
     client = Subscriber("SUBSCRIBE +switch-master", "PSUBSCRIBE switch-master [-+]sdown +slave")
 
     assert client.change_master() == [
@@ -94,12 +95,10 @@ def test_a_subscriber_is_notified_of_a_new_master_once() -> None:
 
 @pytest.mark.parametrize("command", ["PUNSUBSCRIBE", "RESET", "QUIT"])
 def test_nothing_is_announced_after_a_subscription_ends(command: str) -> None:
-    """However it ends."""
     assert Subscriber("PSUBSCRIBE *", command).change_master() == []
 
 
 def test_an_idle_subscriber_stays_connected() -> None:
-    """It has no reason to send anything."""
     client = Subscriber("SUBSCRIBE a")
 
     client.service.clock.pump([IDLE_SECONDS_MAX] * 3)
@@ -108,7 +107,7 @@ def test_an_idle_subscriber_stays_connected() -> None:
 
 
 def test_patterns_are_bounded() -> None:
-    """Each message meets them all. A command that would exceed a limit changes nothing."""
+    """Each published message is matched against all patterns."""
     client = Subscriber(*(f"PSUBSCRIBE {number}" for number in range(PATTERNS_MAX - 1)))
 
     *refused, last = client.ask(
@@ -123,7 +122,7 @@ def test_patterns_are_bounded() -> None:
 
 
 def test_patterns_are_compiled_when_they_are_subscribed_to() -> None:
-    """Otherwise a failover would compile those of all clients at once. Wide ranges still match."""
+    """Otherwise a failover would compile the patterns of all clients at once."""
     wide = "+[a-\uffff]w[^é-ü]*"
     subscriber = Subscriber(f"PSUBSCRIBE {wide} é* {'?' * 15}*")
     matcher.cache_clear()
@@ -137,8 +136,8 @@ def test_patterns_are_compiled_when_they_are_subscribed_to() -> None:
 def test_a_pipeline_that_needs_no_link_yields_to_other_clients(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Once it has taken a few milliseconds, the rest waits for the reactor's next turn."""
-    client, seconds = Subscriber(), count(step=SLICE_SECONDS / 3)
+    client = Subscriber()
+    seconds = count(step=SLICE_SECONDS / 3)
     with monkeypatch.context() as patch:
         patch.setattr(client.service.clock, "seconds", lambda: next(seconds))
         first = client.ask(*["PING"] * 20)

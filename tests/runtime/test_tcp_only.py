@@ -1,4 +1,10 @@
-"""All over TCP: nothing waits behind what is long; and peers that are down are left alone."""
+"""
+Tests the mode that sends all peer messages over TCP, and the backoff between reconnections.
+
+``MessengerHarness`` is server A's peer transport on fake sockets, and records the attempts to
+connect. ``catch_up`` returns a state transfer of a given size. A connection counts as successful
+once it has lasted ``PROOF_SECONDS``.
+"""
 
 from dataclasses import replace
 
@@ -33,12 +39,11 @@ def connect(server: MessengerHarness, envelope: Envelope) -> FakeConnection:
     return server.last_attempt.succeed()
 
 
-# --------------------------------------------------------------------------------------- everything
+# ------------------------------------------------------------------------------------ TCP-only mode
 
 
 @pytest.mark.parametrize("tcp_only", [False, True], ids=["auto", "tcp"])
 def test_a_short_message_is_a_datagram_unless_all_goes_over_tcp(*, tcp_only: bool) -> None:
-    """The longest that needs no fragments, too."""
     server = MessengerHarness(tcp_only=tcp_only)
     payload_bytes = UNFRAGMENTED_BYTES - len(encode_envelope(catch_up(0)))
     encoded = [
@@ -50,15 +55,14 @@ def test_a_short_message_is_a_datagram_unless_all_goes_over_tcp(*, tcp_only: boo
 
     if tcp_only:
         assert read_frames(server.last_attempt.succeed().drain()) == encoded
-    assert [datagram for datagram, _ in server.reactor.sent_datagrams] == (
-        [] if tcp_only else encoded
-    )
+    datagrams = [datagram for datagram, _ in server.reactor.sent_datagrams]
+    assert datagrams == ([] if tcp_only else encoded)
     assert len(server.reactor.attempts) == int(tcp_only)
     assert server.dropped == []
 
 
 def test_a_tcp_only_server_still_accepts_datagrams() -> None:
-    """Servers can be changed over one by one: some of them still send datagrams."""
+    """Servers can be switched to TCP one by one, so some peers may still send datagrams."""
     server = MessengerHarness(tcp_only=True)
     envelope = replace(
         short_message(1), sender="B", receiver="A", message=accept_message(1, 1, "B")
@@ -70,7 +74,6 @@ def test_a_tcp_only_server_still_accepts_datagrams() -> None:
 
 
 def test_a_short_message_does_not_wait_behind_a_long_one() -> None:
-    """A catch-up of many megabytes is under way; a vote that comes after it leaves at once."""
     server = MessengerHarness(tcp_only=True)
     long = connect(server, catch_up(MEBIBYTE))
     first_chunk = long.drain_once()
@@ -86,7 +89,7 @@ def test_a_short_message_does_not_wait_behind_a_long_one() -> None:
 
 
 def test_short_messages_are_sent_together_and_in_their_order() -> None:
-    """One turn of the reactor for each would be the limit of how many a second can be sent."""
+    """One message per event loop iteration would limit the throughput."""
     server = MessengerHarness(tcp_only=True)
     for sequence in range(100):
         server.messenger.send(short_message(sequence))
@@ -99,7 +102,6 @@ def test_short_messages_are_sent_together_and_in_their_order() -> None:
 
 
 def test_the_queue_of_short_messages_is_bounded() -> None:
-    """It holds as many bytes as a datagram buffer; the oldest are dropped."""
     server = MessengerHarness(tcp_only=True)
     connection = connect(server, short_message(0))
     size = 2**15
@@ -116,7 +118,6 @@ def test_the_queue_of_short_messages_is_bounded() -> None:
 
 
 def test_all_messages_in_flight_are_lost_with_their_connection() -> None:
-    """Each is counted: nobody knows which of them arrived."""
     server = MessengerHarness(tcp_only=True)
     for sequence in range(3):
         server.messenger.send(short_message(sequence))
@@ -132,9 +133,10 @@ def test_all_messages_in_flight_are_lost_with_their_connection() -> None:
 
 
 def backoff_after_failure(server: MessengerHarness) -> float:
-    """Let the newest attempt fail; return how soon a message begins the next, within 1 ms."""
+    """Fail the latest attempt to connect, and return the seconds until the next, within 1 ms."""
     server.last_attempt.fail()
-    failed, failed_at = server.last_attempt, server.reactor.seconds()
+    failed = server.last_attempt
+    failed_at = server.reactor.seconds()
     while server.last_attempt is failed:
         server.reactor.advance(0.001)
         server.messenger.send(short_message(0))
@@ -142,7 +144,6 @@ def backoff_after_failure(server: MessengerHarness) -> float:
 
 
 def test_the_backoff_doubles_up_to_a_limit_and_resets_after_a_success() -> None:
-    """Each wait is drawn from the upper half of its window."""
     server = MessengerHarness(tcp_only=True)
     server.messenger.send(short_message(0))
 
@@ -158,7 +159,6 @@ def test_the_backoff_doubles_up_to_a_limit_and_resets_after_a_success() -> None:
 
 
 def test_retries_are_jittered() -> None:
-    """Servers that lost the same peer retry at different times."""
     servers = [MessengerHarness(tcp_only=True, seed=seed) for seed in range(8)]
     for server in servers:
         server.messenger.send(short_message(0))
@@ -174,7 +174,6 @@ def test_retries_are_jittered() -> None:
 def test_messages_to_a_peer_that_was_not_reached_are_dropped_for_a_while(
     *, tcp_only: bool, size: int
 ) -> None:
-    """They are counted at once, nothing is tried, and none of them is sent later."""
     server = MessengerHarness(tcp_only=tcp_only)
     server.messenger.send(short_message(1, size))
     server.last_attempt.fail()
@@ -205,17 +204,16 @@ def attempts_within(server: MessengerHarness, seconds: float) -> int:
 
 
 def test_retries_to_a_peer_that_stays_down_become_rarer() -> None:
-    """A thousand messages a second are no thousand attempts."""
     server = MessengerHarness(tcp_only=True)
 
-    first, later = attempts_within(server, 1), attempts_within(server, 10)
+    first = attempts_within(server, 1)
+    later = attempts_within(server, 10)
 
     assert 4 <= first <= 8
     assert 10 <= later <= 20
 
 
 def test_a_success_resets_the_backoff() -> None:
-    """After a peer has been back for a while, retries start fast again."""
     server = MessengerHarness(tcp_only=True)
     attempts_within(server, 10)
     server.reactor.advance(RETRY_SECONDS_MAX)
@@ -244,7 +242,6 @@ def test_a_connection_that_closes_at_once_does_not_reset_the_backoff() -> None:
 
 
 def test_backoff_for_one_peer_does_not_affect_the_others() -> None:
-    """Only the peer that is down is left alone."""
     server = MessengerHarness(tcp_only=True)
     server.messenger.send(short_message(1))
     server.last_attempt.fail()
@@ -255,7 +252,7 @@ def test_backoff_for_one_peer_does_not_affect_the_others() -> None:
 
 
 def test_setting_the_clock_back_does_not_extend_the_backoff() -> None:
-    """A program that a server is embedded in may go by the wall clock."""
+    """A program that embeds a server may give it the wall clock."""
     server = MessengerHarness(tcp_only=True)
     server.messenger.send(short_message(1))
     server.last_attempt.fail()

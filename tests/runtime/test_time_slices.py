@@ -1,4 +1,4 @@
-"""Long work in slices, by turns."""
+"""Tests the scheduler that runs long tasks (generators) in short time slices on the event loop."""
 
 from collections.abc import Callable, Generator
 from typing import Any
@@ -7,24 +7,22 @@ from multipaxos.loop.time_slices import JOBS_MAX, SLICE_SECONDS, TimeSlicer
 
 
 class ManualReactor:
-    """A reactor that a test turns. Time passes when somebody works."""
+    """An event loop that the test iterates. Only the tasks advance its clock."""
 
     def __init__(self) -> None:
-        """Begin with nothing planned."""
         self.now = 0.0
         self.scheduled: list[Callable[[], object]] = []
 
     def seconds(self) -> float:
-        """Return the time."""
         return self.now
 
     def callLater(self, delay: float, action: Callable[[], object]) -> Any:  # noqa: N802
-        """Call *action* in the next turn."""
+        """Schedule *action* for the next iteration."""
         assert delay == 0
         self.scheduled.append(action)
 
     def iterate(self, times: int = 1) -> None:
-        """Do what is planned, so many times."""
+        """Run *times* iterations of the event loop."""
         for _ in range(times):
             scheduled, self.scheduled = self.scheduled, []
             for action in scheduled:
@@ -34,7 +32,7 @@ class ManualReactor:
 def work(
     name: str, steps: int, reactor: ManualReactor, log: list[str]
 ) -> Generator[None, None, str]:
-    """Take a whole slice for each of *steps*, and return *name*."""
+    """Use up a whole time slice in each of *steps*, and log *name* each time."""
     for _ in range(steps):
         log.append(name)
         reactor.now += SLICE_SECONDS
@@ -43,7 +41,6 @@ def work(
 
 
 def test_tasks_run_round_robin() -> None:
-    """Each reactor turn runs one slice, and finished tasks report their result."""
     reactor = ManualReactor()
     slicer = TimeSlicer(reactor)
     log: list[str] = []
@@ -60,7 +57,7 @@ def test_tasks_run_round_robin() -> None:
 
 
 def test_short_steps_share_a_slice() -> None:
-    """To go back to the reactor after each would cost more than they do."""
+    """Returning to the event loop after each step would cost more than the step itself."""
     reactor = ManualReactor()
     done: list[int] = []
 
@@ -76,7 +73,7 @@ def test_short_steps_share_a_slice() -> None:
 
 
 def test_few_tasks_run_at_a_time() -> None:
-    """The others wait for their first step: they hold no memory."""
+    """A task that has not started holds no memory."""
     reactor = ManualReactor()
     slicer = TimeSlicer(reactor)
     log: list[str] = []
@@ -91,7 +88,8 @@ def test_few_tasks_run_at_a_time() -> None:
     cancel_last()
     reactor.iterate(100)
 
-    cancelled, never_started = "0", str(JOBS_MAX + 1)
+    cancelled = "0"
+    never_started = str(JOBS_MAX + 1)
     assert log.count(cancelled) == 2
     assert never_started not in log
     assert [line for line in log if "done" in line] == [
@@ -100,11 +98,11 @@ def test_few_tasks_run_at_a_time() -> None:
 
 
 def test_cancelling_the_last_task_leaves_nothing_scheduled() -> None:
-    """The turn that was planned finds nothing to do."""
     reactor = ManualReactor()
     log: list[str] = []
 
-    TimeSlicer(reactor).begin(work("a", 1, reactor, log), log.append)()
+    cancel = TimeSlicer(reactor).begin(work("a", 1, reactor, log), log.append)
+    cancel()
     reactor.iterate()
 
     assert log == []

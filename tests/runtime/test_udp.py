@@ -1,4 +1,11 @@
-"""The messenger: what it sends in datagrams, and what it refuses, without a real socket."""
+"""
+Tests how servers exchange messages over UDP: receiving, sending, listening and DNS lookups.
+
+``MessengerHarness`` is server A's peer transport on fake sockets. ``from_a`` and ``to_a`` put a
+message into an envelope from A to B, or from B to A. ``Sync`` reports a server's position in the
+chain. ``WhereAreYou`` asks for that position, and its ``birth`` is the sender's incarnation id.
+``Charter`` holds the cluster's members and its replicated settings (``Rules``).
+"""
 
 import errno
 import os
@@ -33,7 +40,8 @@ from multipaxos.runtime.peers.resolver import (
 )
 from multipaxos.runtime.ports import NotStartedError
 
-PROPOSAL_2A, PROPOSAL_2B = ProposalID(2, "A"), ProposalID(2, "B")
+PROPOSAL_2A = ProposalID(2, "A")
+PROPOSAL_2B = ProposalID(2, "B")
 
 
 # ------------------------------------------------------------------------------------------ arrival
@@ -51,7 +59,6 @@ PROPOSAL_2A, PROPOSAL_2B = ProposalID(2, "A"), ProposalID(2, "B")
     ],
 )
 def test_a_valid_message_is_delivered(message: Any) -> None:
-    """A request is its proposer's, a reply its acceptor's."""
     server = MessengerHarness()
 
     server.receive(to_a(message))
@@ -61,8 +68,9 @@ def test_a_valid_message_is_delivered(message: Any) -> None:
 
 
 def test_only_a_valid_message_marks_a_peer_as_responsive() -> None:
-    """A peer's first message is a greeting, and so is each question, but no other message."""
-    now, status_messages = [1.0], list[Envelope]()
+    """A peer's first message and its probes are also passed to ``on_peer_status``."""
+    now = [1.0]
+    status_messages = list[Envelope]()
     messenger = PeerMessenger(
         built_in_config(),
         "A",
@@ -82,7 +90,7 @@ def test_only_a_valid_message_marks_a_peer_as_responsive() -> None:
 
 
 @pytest.mark.parametrize(
-    "envelope, address, refusal, sentence",
+    "envelope, address, drop_reason, expected_text",
     [
         (
             to_a(cluster="test"),
@@ -142,24 +150,22 @@ def test_only_a_valid_message_marks_a_peer_as_responsive() -> None:
     ],
 )
 def test_a_misaddressed_message_is_refused_counted_and_logged(
-    envelope: Envelope, address: tuple[str, int], refusal: DropReason, sentence: str
+    envelope: Envelope, address: tuple[str, int], drop_reason: DropReason, expected_text: str
 ) -> None:
-    """Cluster, receiver, sender, address and speaker must fit."""
     server = MessengerHarness()
 
     server.receive(envelope, address)
 
     ((reason, logged_address),) = server.dropped
     assert server.received == []
-    assert server.messenger.refused == {refusal: 1}
-    assert sentence in reason
+    assert server.messenger.refused == {drop_reason: 1}
+    assert expected_text in reason
     assert logged_address == f"{address[0]}:{address[1]}"
 
 
 @given(st.binary(max_size=100))
 @example(ENCRYPTED_PREFIX)
 def test_garbage_is_counted_and_never_raises(datagram: bytes) -> None:
-    """Whatever arrives: the server serves the next datagram."""
     server = MessengerHarness()
 
     server.messenger.receive([(datagram, B_ADDRESS)])
@@ -174,7 +180,7 @@ def test_garbage_is_counted_and_never_raises(datagram: bytes) -> None:
 
 
 def test_datagrams_that_arrive_together_are_delivered_as_a_batch() -> None:
-    """A busy server saves once for all of them. The size of a batch is bounded."""
+    """A busy server then saves once for the whole batch."""
     server = MessengerHarness()
     datagram = (encode_envelope(to_a()), B_ADDRESS)
     server.reactor.handle.incoming.extend([datagram] * (READ_BATCH_MAX + 1))
@@ -188,7 +194,7 @@ def test_datagrams_that_arrive_together_are_delivered_as_a_batch() -> None:
 
 
 def test_an_oversized_datagram_is_refused() -> None:
-    """IPv6 could carry more, but no server sends it. It is not cut to one that fits."""
+    """IPv6 can carry larger datagrams, but no server sends them."""
     server = MessengerHarness()
 
     server.reactor.handle.incoming.append((b" " * (DATAGRAM_BYTES_MAX + 1), B_ADDRESS))
@@ -201,7 +207,6 @@ def test_an_oversized_datagram_is_refused() -> None:
 
 
 def test_an_ipv6_address_is_logged_in_brackets() -> None:
-    """As a configuration writes it."""
     server = MessengerHarness()
 
     server.messenger.receive([(b"", ("::1", 9))])
@@ -213,7 +218,6 @@ def test_an_ipv6_address_is_logged_in_brackets() -> None:
 
 
 def test_a_message_is_one_datagram_to_the_configured_address() -> None:
-    """As the codec writes it."""
     server = MessengerHarness()
 
     server.messenger.send(from_a())
@@ -222,7 +226,7 @@ def test_a_message_is_one_datagram_to_the_configured_address() -> None:
 
 
 @pytest.mark.parametrize(
-    "error, sentence",
+    "error, expected_text",
     [
         (OSError(errno.ENETUNREACH, os.strerror(errno.ENETUNREACH)), "Network is unreachable"),
         (OSError(errno.EAGAIN, os.strerror(errno.EAGAIN)), "temporarily unavailable"),
@@ -231,9 +235,8 @@ def test_a_message_is_one_datagram_to_the_configured_address() -> None:
     ],
 )
 def test_a_send_that_fails_is_counted_and_the_next_one_is_tried(
-    error: Exception, sentence: str
+    error: Exception, expected_text: str
 ) -> None:
-    """A network error never reaches the protocol, which retransmits."""
     server = MessengerHarness()
     server.reactor.error = error
     server.messenger.send(from_a())
@@ -243,14 +246,13 @@ def test_a_send_that_fails_is_counted_and_the_next_one_is_tried(
 
     ((reason, address),) = server.dropped
     assert reason.startswith("cannot reach B: ")
-    assert sentence in reason
+    assert expected_text in reason
     assert address == "127.0.0.1:7102"
     assert server.messenger.refused == {DropReason.UNREACHABLE: 1}
     assert len(server.reactor.sent_datagrams) == 1
 
 
 def test_a_message_that_cannot_be_encoded_is_counted() -> None:
-    """A name, for example, that UTF-8 cannot hold."""
     server = MessengerHarness()
 
     server.messenger.send(from_a(cluster="\ud800"))
@@ -261,7 +263,6 @@ def test_a_message_that_cannot_be_encoded_is_counted() -> None:
 
 
 def test_a_message_to_an_unknown_server_is_counted() -> None:
-    """There is no such server."""
     server = MessengerHarness()
 
     server.messenger.send(replace(from_a(), receiver="X"))
@@ -285,7 +286,6 @@ def test_after_closing_nothing_is_sent_and_nothing_raises() -> None:
 
 
 def test_the_udp_port_listens_at_the_configured_address_only() -> None:
-    """Not at every interface."""
     server = MessengerHarness()
 
     assert server.reactor.interface == ("127.0.0.1", 7101)
@@ -320,7 +320,6 @@ def test_a_refused_buffer_size_is_ignored() -> None:
 
 
 def test_an_address_in_use_gets_a_clear_error() -> None:
-    """The user sees which server, which address, and the system's reason."""
     reactor = FakeReactor()
     cause = OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
     reactor.error = CannotListenError("127.0.0.1", 7101, cause)  # type: ignore[no-untyped-call]
@@ -334,7 +333,6 @@ def test_an_address_in_use_gets_a_clear_error() -> None:
 
 
 def test_an_unresolvable_own_name_gets_a_clear_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A server cannot listen at a name that its machine does not know."""
 
     def fail_lookup(*_: object) -> None:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
@@ -353,7 +351,6 @@ def test_an_unresolvable_own_name_gets_a_clear_error(monkeypatch: pytest.MonkeyP
 
 
 def test_a_server_can_listen_on_ipv6() -> None:
-    """The peers are then looked up in IPv6, too."""
     reactor = FakeReactor()
     config = built_in_config()
     a = replace(config.servers["A"], peer=Address(host="::1", port=7101))
@@ -374,7 +371,6 @@ class FakeDns:
         self.queries: list[str] = []
 
     def __call__(self, address: Address, family: int) -> tuple[tuple[str, int], ...]:
-        """Look up *address*."""
         assert family == socket.AF_INET
         self.queries.append(address.host)
         if address.host not in self.records:
@@ -394,7 +390,6 @@ def config_with_host_name() -> Config:
 
 
 def test_a_name_is_looked_up_in_a_thread_and_then_used() -> None:
-    """The reactor is not held up; until the name is known, messages to it are counted."""
     dns = FakeDns()
     dns.records["b.example.com"] = (("10.0.0.2", 7102), ("10.0.0.3", 7102))
     server = MessengerHarness(config_with_host_name(), look_up=dns)
@@ -425,7 +420,6 @@ def test_a_message_may_come_from_any_address_of_a_name() -> None:
 
 
 def test_a_peer_whose_name_appears_later_is_found() -> None:
-    """A machine may be started after ours: its name is asked for again and again."""
     dns = FakeDns()
     server = MessengerHarness(config_with_host_name(), look_up=dns)
     server.reactor.run_threads()
@@ -496,7 +490,6 @@ def test_messages_from_a_peers_former_dns_address_are_dropped() -> None:
 
 
 def test_a_server_that_moves_after_another_was_added_is_found() -> None:
-    """Names that are known already are looked up as before."""
     dns = FakeDns()
     dns.records["b.example.com"] = (("10.0.0.2", 7102),)
     server = MessengerHarness(config_with_host_name(), look_up=dns)
@@ -513,7 +506,7 @@ def test_a_server_that_moves_after_another_was_added_is_found() -> None:
 
 
 def test_the_address_in_use_survives_a_reordered_lookup() -> None:
-    """Some name services tell them in another order each time."""
+    """Some DNS servers return the addresses in a different order each time."""
     dns = FakeDns()
     dns.records["b.example.com"] = first, second = (("10.0.0.2", 7102), ("10.0.0.3", 7102))
     server = MessengerHarness(config_with_host_name(), look_up=dns)
@@ -528,7 +521,6 @@ def test_the_address_in_use_survives_a_reordered_lookup() -> None:
 
 
 def test_a_slow_name_service_is_asked_once_at_a_time() -> None:
-    """Threads do not pile up behind it."""
     server = MessengerHarness(config_with_host_name(), look_up=FakeDns())
 
     for _ in range(5):
@@ -538,7 +530,6 @@ def test_a_slow_name_service_is_asked_once_at_a_time() -> None:
 
 
 def test_closing_stops_the_lookups() -> None:
-    """Nothing is left in the reactor; an answer that is still to come does no harm."""
     server = MessengerHarness(config_with_host_name(), look_up=FakeDns())
 
     server.messenger.close()
@@ -548,7 +539,6 @@ def test_closing_stops_the_lookups() -> None:
 
 
 def test_numeric_addresses_are_never_looked_up() -> None:
-    """They work without any name service."""
     server = MessengerHarness(look_up=FakeDns())
 
     assert server.reactor.threads == []
@@ -556,14 +546,12 @@ def test_numeric_addresses_are_never_looked_up() -> None:
 
 
 def test_lookup_returns_a_numeric_address_of_the_right_family() -> None:
-    """An address of the wrong family is an error."""
     assert look_up(Address(host="127.0.0.1", port=7101), socket.AF_INET) == (("127.0.0.1", 7101),)
     with pytest.raises(socket.gaierror):
         look_up(Address(host="127.0.0.1", port=7101), socket.AF_INET6)
 
 
 def test_a_look_up_does_not_run_in_the_reactors_thread() -> None:
-    """It may take as long as the name service takes."""
     threads: Queue[str] = Queue()
 
     run_in_thread(lambda: threads.put(current_thread().name))
@@ -573,7 +561,8 @@ def test_a_look_up_does_not_run_in_the_reactors_thread() -> None:
 
 def test_a_message_that_is_sent_again_gets_its_new_envelope() -> None:
     """The encoder keeps the last message, but not one that it could not encode."""
-    encoder, vote = Encoder(), Accepted(acceptor="A", proposal_id=PROPOSAL_2B, value=None)
+    encoder = Encoder()
+    vote = Accepted(acceptor="A", proposal_id=PROPOSAL_2B, value=None)
     envelopes = [replace(from_a(vote), instance=link) for link in (1, 2)]
     unsendable = from_a(Accept(proposal_id=PROPOSAL_2A, value="no link"))
 

@@ -1,4 +1,4 @@
-"""The figures that INFO reports."""
+"""Tests the memory usage that the INFO command reports."""
 
 import resource
 from types import SimpleNamespace

@@ -1,4 +1,10 @@
-"""Who watches is told of each change once, in order, and never past a gap without a word."""
+"""
+Tests the stream of key changes that a server sends to a watching client.
+
+The client gets each change once and in order, as ["change", link, offset in the link, key, value].
+A heartbeat is ["beat", link in progress]. If the server's bounded change log lacks some changes,
+the stream ends with ["gap", last missing link]. The key None stands for the whole state.
+"""
 
 import json
 from collections.abc import Callable
@@ -26,7 +32,7 @@ from multipaxos.runtime.serving.watch_feed import (
 
 
 class Watcher:
-    """A client that watches: it keeps what it is told, as plain lists."""
+    """A watching client that records the messages it receives."""
 
     def __init__(
         self,
@@ -38,7 +44,6 @@ class Watcher:
         version: int = 2,
         call_soon: Callable[[Callable[[], None]], None] = lambda action: action(),
     ) -> None:
-        """Begin to watch."""
         self.clock = Clock()
         self.received: list[list[object]] = []
         self.gaps = 0
@@ -70,12 +75,10 @@ class Watcher:
 
 
 def record_changes(log: ChangeLog, link: int, *changes: tuple[str | None, object]) -> None:
-    """Let *link* change something."""
     log.record(Changes(link=link, changes=changes))
 
 
 def test_past_and_new_changes_are_sent_in_order() -> None:
-    """From the position on, each change once."""
     log = ChangeLog(1)
     record_changes(log, 1, (None, "a"))
     record_changes(log, 2, (None, "b"))
@@ -86,7 +89,6 @@ def test_past_and_new_changes_are_sent_in_order() -> None:
 
 
 def test_a_watch_on_a_key_gets_only_that_key() -> None:
-    """The position says which of the link's changes it was."""
     log = ChangeLog(1)
     watcher = Watcher(log, ChangePosition(0, END_OF_LINK), "k", version=3)
     record_changes(log, 1, ("j", "1"), ("k", "2"), ("k", None))
@@ -97,7 +99,6 @@ def test_a_watch_on_a_key_gets_only_that_key() -> None:
 def test_a_watch_on_a_key_survives_many_changes_of_other_keys(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It can lose changes only while the watcher does not read."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 3)
     log = ChangeLog(1)
     watcher = Watcher(log, ChangePosition(0, END_OF_LINK), "k")
@@ -127,7 +128,6 @@ def test_a_watch_on_a_key_survives_many_changes_of_other_keys(
 
 
 def test_a_watch_on_a_prefix_gets_only_matching_keys() -> None:
-    """It also gets a change of all keys."""
     log = ChangeLog(1)
     watcher = Watcher(log, ChangePosition(0, END_OF_LINK), prefix="config/")
     record_changes(log, 1, ("config/a", "1"), ("conf", "2"), ("config/", "3"))
@@ -141,7 +141,7 @@ def test_a_watch_on_a_prefix_gets_only_matching_keys() -> None:
 
 
 def test_a_server_that_is_behind_does_not_repeat_what_the_watcher_knows() -> None:
-    """The watcher comes from a server that was further: what it knows comes here only now."""
+    """The watcher has reconnected from a server that was further ahead."""
     log = ChangeLog(1)
     watcher = Watcher(log, ChangePosition(2, 0))
     record_changes(log, 1, (None, "a"))
@@ -152,7 +152,6 @@ def test_a_server_that_is_behind_does_not_repeat_what_the_watcher_knows() -> Non
 
 
 def test_a_heartbeat_is_sent_every_second() -> None:
-    """It carries the link in progress, until the watch ends."""
     watcher = Watcher(ChangeLog(1), ChangePosition(0, END_OF_LINK))
 
     watcher.clock.advance(HEARTBEAT_SECONDS)
@@ -165,7 +164,7 @@ def test_a_heartbeat_is_sent_every_second() -> None:
 
 
 def test_watchers_that_began_at_about_the_same_time_get_their_heartbeats_together() -> None:
-    """So the server wakes up a few times a second for them, however many there are."""
+    """The server then wakes up only a few times a second, however many watchers it has."""
     watchers = [Watcher(ChangeLog(1), ChangePosition(0, END_OF_LINK)) for _ in range(2)]
 
     for watcher, late_seconds in zip(watchers, (0.01, 0.2), strict=True):
@@ -179,8 +178,8 @@ def test_watchers_that_began_at_about_the_same_time_get_their_heartbeats_togethe
     "count, at_once", [(INLINE_WATCHERS_MAX, INLINE_WATCHERS_MAX), (INLINE_WATCHERS_MAX + 1, 0)]
 )
 def test_only_a_few_watchers_are_notified_inline(count: int, at_once: int) -> None:
-    """All watchers of a link count, whichever of its keys they watch."""
-    log, keys = ChangeLog(6), [f"key-{number}" for number in range(count)]
+    log = ChangeLog(6)
+    keys = [f"key-{number}" for number in range(count)]
     scheduled: list[Callable[[], None]] = []
     watchers = [
         Watcher(log, ChangePosition(5, END_OF_LINK), key, call_soon=scheduled.append)
@@ -197,7 +196,7 @@ def test_only_a_few_watchers_are_notified_inline(count: int, at_once: int) -> No
 
 @pytest.mark.parametrize("beat_first", [False, True])
 def test_a_heartbeat_never_overtakes_a_change(*, beat_first: bool) -> None:
-    """A watcher skips all links below a beat's, so it would drop a change that waits its turn."""
+    """A watcher skips all links below a heartbeat's link, so it would drop the queued change."""
     log = ChangeLog(6)
     scheduled: list[Callable[[], None]] = []
     watcher, *_ = (
@@ -208,7 +207,9 @@ def test_a_heartbeat_never_overtakes_a_change(*, beat_first: bool) -> None:
         lambda: record_changes(log, 6, (None, "a")),
         lambda: watcher.clock.advance(HEARTBEAT_SECONDS),
     ]
-    for event in events[::-1] if beat_first else events:
+    if beat_first:
+        events.reverse()
+    for event in events:
         event()
 
     for callback in scheduled:
@@ -218,7 +219,6 @@ def test_a_heartbeat_never_overtakes_a_change(*, beat_first: bool) -> None:
 
 
 def test_a_paused_watcher_gets_all_changes_when_it_resumes() -> None:
-    """They wait in the server's change log, not in a growing output buffer."""
     log = ChangeLog(1)
     watcher = Watcher(log, ChangePosition(0, END_OF_LINK))
     watcher.on_write = watcher.feed.pause
@@ -233,7 +233,6 @@ def test_a_paused_watcher_gets_all_changes_when_it_resumes() -> None:
 
 
 def test_a_slow_watcher_is_notified_of_the_gap(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The log is bounded, so the watch ends with the last link that is missing."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 2)
     log = ChangeLog(1)
     watcher = Watcher(log, ChangePosition(0, END_OF_LINK))
@@ -248,7 +247,7 @@ def test_a_slow_watcher_is_notified_of_the_gap(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_a_catch_up_ends_every_watch() -> None:
-    """The links that were skipped may have changed something; another server may know what."""
+    """A catch-up from a snapshot skips links, whose changes the server never sees."""
     log = ChangeLog(1)
     watcher = Watcher(log, ChangePosition(0, END_OF_LINK))
     log.record(Changes(link=9, changes=None))
@@ -257,13 +256,12 @@ def test_a_catch_up_ends_every_watch() -> None:
 
 
 def test_a_watch_cannot_begin_in_a_gap() -> None:
-    """The client gets an error at once, and can ask another server."""
     with pytest.raises(ChangesMissingError):
         Watcher(ChangeLog(5), ChangePosition(3, END_OF_LINK))
 
 
 def test_large_changes_are_not_written_together() -> None:
-    """A watcher that does not read has one of them in its output, and not all."""
+    """The output buffer of a stalled watcher then holds only one large change."""
     log = ChangeLog(1)
     watcher = Watcher(log, ChangePosition(0, END_OF_LINK))
     watcher.feed.pause()
@@ -276,8 +274,8 @@ def test_large_changes_are_not_written_together() -> None:
 
 
 def test_costly_changes_are_sent_in_separate_loop_iterations() -> None:
-    """Not even the only watcher holds up their link, and no heartbeat overtakes them."""
-    log, scheduled = ChangeLog(1), list[Callable[[], None]]()
+    log = ChangeLog(1)
+    scheduled = list[Callable[[], None]]()
     watcher = Watcher(log, ChangePosition(0, END_OF_LINK), call_soon=scheduled.append)
     large_value = "é" * 500_000
 

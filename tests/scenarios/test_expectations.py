@@ -1,4 +1,11 @@
-"""What a script claims: it is so, or the script cannot be carried out."""
+"""
+Tests ``expect``, the assertion command of scenario scripts.
+
+``Stage`` runs a script's commands on a simulated cluster. "2.A" is proposal number 2 of server A.
+The claim ``at`` gives a server's link in progress, ``trusting`` the server that considers its
+master lease valid, and ``broken`` a violated invariant: I1 is agreement, and I8 is that state is
+saved before it is sent. ``fire`` ends a timer, and "rough" is a level of random faults.
+"""
 
 import pytest
 
@@ -9,7 +16,6 @@ ELECT_A = ("master", "fire A election", "deliver all")
 
 
 def run_script(*commands: str) -> Stage:
-    """Perform *commands* on a new stage."""
     stage = Stage()
     for command in commands:
         stage.perform(command)
@@ -45,7 +51,6 @@ def run_script(*commands: str) -> Stage:
     ],
 )
 def test_a_true_expectation_passes_silently(claim: str) -> None:
-    """An expectation leaves no line in the story, and changes nothing."""
     without_expectation = run_script(*CHOOSE_X)
 
     with_expectation = run_script(*CHOOSE_X, f"expect {claim}")
@@ -55,7 +60,7 @@ def test_a_true_expectation_passes_silently(claim: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "claim, sentence",
+    "claim, expected_error",
     [
         ("chosen 1 y", "this does not hold: chosen is 1; 1 x; 1 x under 2.A"),
         ("not chosen 1 x", "this does not hold: chosen is 1; 1 x"),
@@ -74,16 +79,14 @@ def test_a_true_expectation_passes_silently(claim: str) -> None:
         ("promised", "'' is not a server"),
     ],
 )
-def test_a_false_expectation_is_reported(claim: str, sentence: str) -> None:
-    """It says what is true instead."""
+def test_a_false_expectation_is_reported(claim: str, expected_error: str) -> None:
     with pytest.raises(BadCommandError) as error:
         run_script(*CHOOSE_X, f"expect {claim}")
 
-    assert sentence in str(error.value)
+    assert expected_error in str(error.value)
 
 
 def test_masters_bugs_and_crashes_can_be_expected() -> None:
-    """What the stories of leases and of wrong servers claim."""
     run_script(*ELECT_A, "expect trusting A", "expect not trusting B")
     run_script(
         *CHOOSE_X, "crash A", "expect not up A", "expect at A 2", "wipe A", "expect at A nothing"
@@ -92,7 +95,6 @@ def test_masters_bugs_and_crashes_can_be_expected() -> None:
 
 
 def test_only_random_clients_need_a_machine_that_takes_random_commands() -> None:
-    """A script that asks for nothing at random may use any state machine."""
     use_refusing_machine = "state tests.simulation.machines:Mute"
 
     run_script(use_refusing_machine, "faults rough 1s", "advance 1s", "expect chosen 0")

@@ -1,4 +1,10 @@
-"""A person's hand on the messages of a script, and chance in it."""
+"""
+Tests the commands of scenario scripts that control message delivery, faults and quorums.
+
+``Stage`` runs a script's commands on a simulated cluster. Messages wait for ``deliver``, unless the
+script says ``automatic``. ``hold`` suspends automatic delivery, and ``flow`` resumes it. ``bug``
+injects a named protocol bug. "rough" and "cruel" are levels of random faults.
+"""
 
 import pytest
 
@@ -8,7 +14,6 @@ from multipaxos.instruments.simulation.stage.truncation import truncate_script
 
 
 def run_script(*commands: str) -> Stage:
-    """Perform *commands* on a new stage."""
     stage = Stage()
     for command in commands:
         stage.perform(command)
@@ -16,17 +21,16 @@ def run_script(*commands: str) -> Stage:
 
 
 def message_events(stage: Stage, *event_kinds: str) -> list[tuple[str, object]]:
-    """Return the kind and the message's number of the events of these kinds."""
+    """Return the kind and message number of each event of *event_kinds*."""
     return [(e.kind, e.fields["id"]) for e in stage.events if e.kind in event_kinds]
 
 
 def in_flight(stage: Stage) -> list[int]:
-    """Return the numbers of the messages on their way."""
+    """Return the numbers of the undelivered messages."""
     return [stage.delivery.number(envelope) for envelope in stage.delivery.undelivered()]
 
 
 def test_a_message_can_be_delivered_dropped_or_duplicated_by_number() -> None:
-    """One of two equal ones is delivered, another lost, another duplicated."""
     stage = run_script("propose A x")
     first, second = in_flight(stage)
 
@@ -39,7 +43,6 @@ def test_a_message_can_be_delivered_dropped_or_duplicated_by_number() -> None:
 
 
 def test_a_number_that_is_not_in_flight_is_refused() -> None:
-    """Whoever wrote it is told which ones are."""
     stage = run_script("propose A x")
 
     with pytest.raises(NoSuchMessageError, match="no message #999 is in flight; in flight: #"):
@@ -47,7 +50,6 @@ def test_a_number_that_is_not_in_flight_is_refused() -> None:
 
 
 def test_automatic_delivery_can_be_suspended_and_resumed() -> None:
-    """What was under way waits for a person; then the network carries it."""
     stage = run_script("automatic", "propose A x", "hold")
     held = in_flight(stage)
     stage.perform("advance 100ms")
@@ -64,7 +66,6 @@ def test_automatic_delivery_can_be_suspended_and_resumed() -> None:
 
 
 def test_messages_can_be_selected_by_number_during_automatic_delivery() -> None:
-    """Each is delivered at once, lost, doubled, or delayed, by its number."""
     stage = run_script("automatic", "propose A x")
     first, second, *_ = [
         stage.delivery.number(e) for e in stage.delivery.undelivered() if e.sender == "A"
@@ -86,7 +87,6 @@ def test_messages_can_be_selected_by_number_during_automatic_delivery() -> None:
 
 
 def test_a_held_message_that_is_delayed_arrives_when_time_passes() -> None:
-    """A person need not deliver it."""
     stage = run_script("propose A x")
     number = in_flight(stage)[0]
 
@@ -101,14 +101,11 @@ def test_a_held_message_that_is_delayed_arrives_when_time_passes() -> None:
 
 @pytest.mark.slow
 def test_random_faults_in_a_script_are_seeded_and_end_on_time() -> None:
-    """Faults and clients are drawn from the seed; after its time there is peace."""
     script = ("seed 3", "master", "faults cruel 10s", "clients 2 4 10s", "advance 20s")
 
-    stage, again, other = (
-        run_script(*script),
-        run_script(*script),
-        run_script("seed 4", *script[1:]),
-    )
+    stage = run_script(*script)
+    again = run_script(*script)
+    other = run_script("seed 4", *script[1:])
 
     assert stage.events == again.events
     assert stage.events != other.events
@@ -117,7 +114,6 @@ def test_random_faults_in_a_script_are_seeded_and_end_on_time() -> None:
 
 
 def test_a_run_with_an_injected_bug_continues_after_a_violation() -> None:
-    """Each invariant is told once a link, where it breaks; in the end two values are chosen."""
     stage = run_script(
         "bug forgetful-acceptor",
         "propose A x",
@@ -136,16 +132,14 @@ def test_a_run_with_an_injected_bug_continues_after_a_violation() -> None:
 
 
 def test_only_a_script_with_an_injected_bug_tolerates_violations() -> None:
-    """Only a bug, or who asks for it, makes a stage tolerant: its check must be able to fail."""
     assert not run_script("propose A x").cluster.tolerant
     assert run_script("bug own-value", "propose A x").cluster.tolerant
 
 
-@pytest.mark.parametrize("place", range(0, 120, 7))
-def test_a_script_can_be_truncated_at_any_event(place: int) -> None:
-    """What is left gives the same trace up to there, and not much more."""
+@pytest.mark.parametrize("event_index", range(0, 120, 7))
+def test_a_script_can_be_truncated_at_any_event(event_index: int) -> None:
     stage = run_script("automatic", "seed 5", "propose A x", "propose B y", "advance 3s", "read A")
-    at = min(place, len(stage.events))
+    at = min(event_index, len(stage.events))
 
     truncated = truncate_script(stage, at)
     short = run_script(*truncated.commands)
@@ -156,7 +150,6 @@ def test_a_script_can_be_truncated_at_any_event(place: int) -> None:
 
 
 def test_a_command_of_several_deliveries_can_be_truncated_between_them() -> None:
-    """Each delivery is named by its number then."""
     stage = run_script("propose A x", "deliver all")
     all_events = stage.steps_taken[-1].events
     middle = next(s.events for s in stage.steps_taken if s.command.startswith("deliver #"))
@@ -168,7 +161,7 @@ def test_a_command_of_several_deliveries_can_be_truncated_between_them() -> None
 
 
 def test_a_script_can_set_the_quorum_sizes() -> None:
-    """Three promises and one acceptance: the proposer's own acceptance decides."""
+    """With three promises and one acceptance, the proposer's own acceptance decides."""
     stage = run_script(
         "quorums 3 1", "propose A x", "deliver A->B Prepare, A->C Prepare", "deliver B->A *"
     )
@@ -181,7 +174,6 @@ def test_a_script_can_set_the_quorum_sizes() -> None:
 
 
 def test_quorums_that_need_not_intersect_are_refused_before_anything_happens() -> None:
-    """With the reason; a stage that was refused can be set otherwise."""
     stage = run_script("quorums 1 2")
 
     with pytest.raises(BadCommandError, match="their sum must exceed the acceptors"):
@@ -193,7 +185,7 @@ def test_quorums_that_need_not_intersect_are_refused_before_anything_happens() -
 
 
 @pytest.mark.parametrize(
-    "command, sentence",
+    "command, error_pattern",
     [
         ("quorums 3", "write: quorums PROMISES ACCEPTANCES"),
         ("quorums 3 x", "a quorum's size is a whole number from 1 to 9"),
@@ -221,7 +213,6 @@ def test_quorums_that_need_not_intersect_are_refused_before_anything_happens() -
         ("stall A 1s at reading 0", "the number of a reading is a whole number"),
     ],
 )
-def test_a_bad_command_is_refused(command: str, sentence: str) -> None:
-    """It says what is wrong and how it is written; nothing happens."""
-    with pytest.raises(BadCommandError, match=sentence):
+def test_a_bad_command_is_refused(command: str, error_pattern: str) -> None:
+    with pytest.raises(BadCommandError, match=error_pattern):
         run_script(command)

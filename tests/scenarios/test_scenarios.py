@@ -1,4 +1,4 @@
-"""Every scenario file gives the trace that it shows."""
+"""Tests the scenario files: each has a script for a simulated cluster, and its golden trace."""
 
 from pathlib import Path
 
@@ -12,7 +12,6 @@ FILES = sorted((Path(__file__).parents[2] / "src/multipaxos/instruments/scenario
 @pytest.mark.slow
 @pytest.mark.parametrize("path", FILES, ids=[path.stem for path in FILES])
 def test_a_scenario_gives_its_golden_trace(path: Path, request: pytest.FixtureRequest) -> None:
-    """The script, played on the real protocol, gives the trace in the file, line by line."""
     scenario = read_scenario(path)
 
     trace = scenario.run()
@@ -25,7 +24,6 @@ def test_a_scenario_gives_its_golden_trace(path: Path, request: pytest.FixtureRe
 
 @pytest.mark.parametrize("path", FILES, ids=[path.stem for path in FILES])
 def test_a_scenario_begins_with_a_comment(path: Path) -> None:
-    """Its first lines tell what happens, why, and what to look at."""
     header = path.read_text(encoding="utf-8").splitlines()[:3]
 
     assert all(line.startswith("# ") for line in header)

@@ -1,4 +1,10 @@
-"""The language of the scenario files, and what it says to a line that it does not understand."""
+"""
+Tests the script language of scenario files, and its error messages.
+
+A scenario file has commands that drive a simulated cluster, a line of four dashes, and the golden
+trace. ``with`` and ``without`` select strategies, the protocol's mixins. In a trace, "#1" is link
+1, and "2.A" is proposal number 2 of server A.
+"""
 
 from pathlib import Path
 
@@ -20,7 +26,7 @@ def run_script(directory: Path, script: str) -> str:
 
 
 @pytest.mark.parametrize(
-    "line, sentence",
+    "line, expected_error",
     [
         ("jump A", "'jump' is not a command; the commands are: servers, seed"),
         ("x" * 2000, f"'{'x' * 60}...' is not a command; the commands are: "),
@@ -60,26 +66,24 @@ def run_script(directory: Path, script: str) -> str:
         ("heal\nmaster", "'master' must come before all events"),
     ],
 )
-def test_an_error_names_the_file_and_line(tmp_path: Path, line: str, sentence: str) -> None:
-    """The person who wrote the script is told where and what."""
+def test_an_error_names_the_file_and_line(tmp_path: Path, line: str, expected_error: str) -> None:
     number = 2 + line.count("\n")
 
     with pytest.raises(ScenarioError) as error:
         run_script(tmp_path, f"# A comment.\n{line}\n")
 
     assert str(error.value).startswith(f"play.txt, line {number}: ")
-    assert sentence in str(error.value)
+    assert expected_error in str(error.value)
 
 
 def test_every_command_has_a_docstring() -> None:
-    """The vocabulary documents itself."""
     assert len(COMMANDS) > 20
     assert COMMANDS.keys() > SETTINGS
     assert all(method.__doc__ for method in COMMANDS.values())
 
 
 def test_a_script_can_leave_strategies_out(tmp_path: Path) -> None:
-    """As --without does, to show what the others do by themselves."""
+    """With the strategy "brevity", acceptors send Accepted only to the proposer."""
     script = "master\n{}fire A election\ndeliver all\n"
 
     with_all = run_script(tmp_path, script.format(""))
@@ -91,7 +95,7 @@ def test_a_script_can_leave_strategies_out(tmp_path: Path) -> None:
 
 
 def test_a_script_can_add_strategies(tmp_path: Path) -> None:
-    """Ours by name, and somebody's own; its timers are fired by name as well."""
+    """The strategy "thrifty" sends Accept only to a quorum. Unhurried is a custom strategy."""
     script = "with thrifty tests.strategies.own:Unhurried\npropose A x\nfire A later\ndeliver all\n"
 
     trace = run_script(tmp_path, script)
@@ -102,14 +106,12 @@ def test_a_script_can_add_strategies(tmp_path: Path) -> None:
 
 
 def test_the_same_script_gives_the_same_trace(tmp_path: Path) -> None:
-    """Chance is seeded, time is virtual, and the order of all things is fixed."""
     script = "propose A x\npropose B y\ndeliver all\nadvance 3s\ndeliver all\nshow\n"
 
     assert run_script(tmp_path, script) == run_script(tmp_path, script)
 
 
 def test_rewriting_keeps_the_script_and_replaces_the_trace(tmp_path: Path) -> None:
-    """Comments and commands stay as they were written."""
     path = tmp_path / "play.txt"
     path.write_text("# Why.\npropose A x  # ask\n----\nold\n", encoding="utf-8")
 
@@ -123,7 +125,7 @@ def test_rewriting_keeps_the_script_and_replaces_the_trace(tmp_path: Path) -> No
 
 
 def test_servers_with_empty_disks_bootstrap_their_chain_in_a_script(tmp_path: Path) -> None:
-    """The setting `newborn` begins before link 0."""
+    """The setting ``newborn`` starts the servers with empty disks."""
     trace = run_script(tmp_path, "newborn\ndeliver all\nadvance 1s\ndeliver all\nshow\n")
 
     assert "founds a chain with A, B, C" in trace
@@ -131,7 +133,6 @@ def test_servers_with_empty_disks_bootstrap_their_chain_in_a_script(tmp_path: Pa
 
 
 def test_commands_fill_a_disk_and_slow_a_clock(tmp_path: Path) -> None:
-    """The remaining commands do what they say."""
     trace = run_script(
         tmp_path,
         "disk-full A\nclock B 1.01\npropose A x\ndisk-ok A\nrestart A\nblock A->B\nread B\n"
@@ -144,7 +145,6 @@ def test_commands_fill_a_disk_and_slow_a_clock(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("end", ["----\n> golden\n", "----"])
 def test_only_a_line_of_four_dashes_ends_a_script(tmp_path: Path, end: str) -> None:
-    """A comment may be underlined with as many; the golden trace may not be there yet."""
     path = tmp_path / "play.txt"
     path.write_text(f"# Two values.\n# ----\npropose A x\n{end}", encoding="utf-8")
 

@@ -1,4 +1,4 @@
-"""What the tests of scripts share."""
+"""Fixtures for the tests of Lua scripts: in-process clusters in virtual time, and clients."""
 
 from collections.abc import Iterator
 
@@ -22,7 +22,7 @@ def shared_cluster() -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def shared_client(shared_cluster: Cluster) -> Client:
-    """Return a client of those servers."""
+    """Return a client of the shared cluster."""
     return shared_cluster.connect()
 
 

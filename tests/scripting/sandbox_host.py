@@ -1,4 +1,4 @@
-"""A sandbox without a server."""
+"""Runs Lua scripts in the sandbox without a server."""
 
 from collections.abc import Callable
 from math import inf
@@ -10,14 +10,18 @@ from multipaxos.runtime.scripting.sandbox import Sandbox
 
 
 class FakeSandboxHost:
-    """Answers each command with *result*. A script's time is up once it has asked *stop_checks_max* times."""
+    """
+    Stands in for the server, and answers each command of a script by calling *result*.
+
+    A script times out after the sandbox has called :meth:`must_stop` *stop_checks_max* times.
+    """
 
     def __init__(
         self, result: Callable[[], Result] = lambda: None, stop_checks_max: float = inf
     ) -> None:
-        """Start a sandbox."""
         self.abort_reason: AbortReason | None = None
-        self._result, self.stop_checks_left = result, stop_checks_max
+        self._result = result
+        self.stop_checks_left = stop_checks_max
         self.shape = PLAIN
         self.sandbox = Sandbox(self)
 
@@ -27,7 +31,6 @@ class FakeSandboxHost:
         return self.sandbox.run(script, [], [], version)
 
     def run_command(self, arguments: list[bytes]) -> tuple[Result, ReplyShape]:  # noqa: ARG002
-        """Return the result."""
         return self._result(), self.shape
 
     def stop(self, reason: AbortReason) -> None:
@@ -35,7 +38,7 @@ class FakeSandboxHost:
         self.abort_reason = self.abort_reason or reason
 
     def must_stop(self) -> bool:
-        """Count the question."""
+        """Count this check, and return whether the script must stop."""
         self.stop_checks_left -= 1
         if self.stop_checks_left < 0:
             self.stop(AbortReason.TIME)

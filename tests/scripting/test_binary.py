@@ -1,4 +1,11 @@
-"""Binary values and keys, from the client's port to the state and back."""
+"""
+Tests binary keys and values on their way from a client to the state and back.
+
+The state holds strings. Keys are escaped (``text_of``), and so are values before version 4 of the
+state machine, which stores them in base64. ``MULTIPAXOS PROPOSE`` submits a command with a request
+id. ``MULTIPAXOS TOGETHER`` is a batch in JSON, where ``PACKED`` indicates base64. ``set_rules``
+changes the cluster's replicated settings.
+"""
 
 from collections.abc import Callable
 
@@ -16,8 +23,11 @@ from multipaxos.runtime.peers.frames import MESSAGE_BYTES_MAX
 from multipaxos.runtime.storage.backup_file import LINE_BYTES_MAX
 from multipaxos.strategies.upgrade import Upgrading
 
-KEY, VALUE = b"\xffkey", b"\x80\0data"
-ESCAPED_KEY, ESCAPED_VALUE, BASE64_VALUE = text_of(KEY), text_of(VALUE), value_from_bytes(VALUE)
+KEY = b"\xffkey"
+VALUE = b"\x80\0data"
+ESCAPED_KEY = text_of(KEY)
+ESCAPED_VALUE = text_of(VALUE)
+BASE64_VALUE = value_from_bytes(VALUE)
 PROPOSE_WITH_ID = ("MULTIPAXOS", "PROPOSE", "c", "1", "0")
 BATCH_TEMPLATE = f'[["SET", "{ESCAPED_KEY}", "%s"]]'
 REQUEST_PATHS: dict[str, list[tuple[str | bytes, ...]]] = {
@@ -54,17 +64,16 @@ def raw_requester(cluster: Cluster) -> Callable[..., object]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way", REQUEST_PATHS)
+@pytest.mark.parametrize("request_path", REQUEST_PATHS)
 @pytest.mark.parametrize("version, stored", [(3, ESCAPED_VALUE), (4, BASE64_VALUE)])
 def test_a_binary_value_is_stored_alike_on_every_request_path(
-    monkeypatch: pytest.MonkeyPatch, cluster: Cluster, way: str, version: int, stored: str
+    monkeypatch: pytest.MonkeyPatch, cluster: Cluster, request_path: str, version: int, stored: str
 ) -> None:
-    """They are packed only once all members know that form. Keys never are."""
     monkeypatch.setattr(Upgrading, "_next_upgrade_command", lambda _: None)
     cluster.set_rules(machine_version=version)
     call = raw_requester(cluster)
 
-    for command in REQUEST_PATHS[way]:
+    for command in REQUEST_PATHS[request_path]:
         call(*command)
 
     assert call("GET", KEY) == call("EVAL", "return redis.call('get', KEYS[1])", "1", KEY) == VALUE
@@ -75,8 +84,8 @@ def test_a_binary_value_is_stored_alike_on_every_request_path(
 
 @pytest.mark.slow
 def test_a_binary_value_may_be_as_long_as_a_text(cluster: Cluster) -> None:
-    """The limit counts its bytes."""
-    call, longest = raw_requester(cluster), b"\xff" * cluster.servers["A"].value_bytes_max
+    call = raw_requester(cluster)
+    longest = b"\xff" * cluster.servers["A"].value_bytes_max
 
     assert call("SET", "k", longest) == b"OK"
     assert "too large" in str(call("SET", "k", longest + b"x"))
@@ -84,19 +93,23 @@ def test_a_binary_value_may_be_as_long_as_a_text(cluster: Cluster) -> None:
 
 
 def test_only_a_built_in_machine_gets_base64_values() -> None:
-    """A user's machine sees what it always saw."""
 
-    class Own(Dictionary):
+    class CustomMachine(Dictionary):
         pass
 
-    assert decode_command(Own(), "SET", [KEY, VALUE]) == ("SET", ESCAPED_KEY, ESCAPED_VALUE)
+    assert decode_command(CustomMachine(), "SET", [KEY, VALUE]) == (
+        "SET",
+        ESCAPED_KEY,
+        ESCAPED_VALUE,
+    )
     assert decode_command(Register(), "SET", [KEY, VALUE]) == ("SET", ESCAPED_KEY, BASE64_VALUE)
     assert decode_command(Register(), "CAS", [VALUE, VALUE]) == ("CAS", BASE64_VALUE, BASE64_VALUE)
 
 
 def test_a_lock_with_binary_holders_is_handed_over() -> None:
-    """Its line cuts and joins values."""
-    machine, next_waiter = Dictionary(), text_of(b"\xfe:1")
+    """The lock's wait queue ("line") splits and joins values. "#bell" marks a wake-up key."""
+    machine = Dictionary()
+    next_waiter = text_of(b"\xfe:1")
     lock = ("LOCK", "k", "line", f"line/{next_waiter}", BASE64_VALUE, "10")
     unlock = ("UNLOCK", "k", "line", "line/a:1", text_of(KEY), "free")
     before, _ = machine.apply(Map({"k": value_from_bytes(KEY)}), lock)
@@ -108,5 +121,5 @@ def test_a_lock_with_binary_holders_is_handed_over() -> None:
 
 
 def test_the_longest_binary_value_can_be_sent_and_backed_up() -> None:
-    """APPEND can build it, and an earlier release may have stored it."""
+    """APPEND can build such a value, and an earlier release may have stored one."""
     assert min(MESSAGE_BYTES_MAX, LINE_BYTES_MAX) >= VALUE_BYTES_MAX * 4 // 3 + 2**20

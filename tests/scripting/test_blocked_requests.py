@@ -1,4 +1,10 @@
-"""The requests that wait for a slow script use up no limit, and lose nothing by waiting."""
+"""
+Tests that requests blocked by a slow Lua script neither fail nor use up other clients' limits.
+
+A slow script blocks writes to its keys, while other writes overtake it. The master reports blocked
+requests to a follower with the message ``Held``. In these tests, the comment ``-- slow`` makes a
+script take ``slow_seconds`` of virtual time.
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -29,7 +35,7 @@ BLOCKED_CLIENT_COUNT = 12
 
 @pytest.fixture(autouse=True)
 def _very_slow(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let a slow script outlast all that a test does meanwhile."""
+    """Make a slow script last longer than everything that a test does meanwhile."""
     monkeypatch.setattr(InlineScriptThreads, "slow_seconds", 1.6)
 
 
@@ -44,14 +50,14 @@ def connector(cluster: Cluster, route: str) -> Callable[[], Client]:
 
 
 def send_and_advance(client: Client, *commands: Any) -> Client:
-    """Send *commands*, and let so much time pass that they share no request with later ones."""
+    """Send *commands*, and advance the time so that they are not batched with later commands."""
     client.send(*commands)
     client.cluster.run(0.03)
     return client
 
 
 def block_behind_slow_script(connect: Callable[[], Client], kind: str) -> list[Client]:
-    """Return the client of a slow script on the key "k", and a crowd that waits for it."""
+    """Return the client of a slow script on the key "k", followed by the clients it blocks."""
     slow = send_and_advance(connect(), ("EVAL", SLOW_INCR, 1, "k"))
     return [
         slow,
@@ -72,7 +78,6 @@ def wait_for_counts(clients: list[Client]) -> list[Any]:
 def test_blocked_requests_do_not_use_up_the_limits_of_other_clients(
     route: str, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Those are the limits on the queues, on scripts, on a proxy's calls and on costly writes."""
     monkeypatch.setattr("multipaxos.front_end.requests.scripts.IN_FLIGHT_MAX", 3)
     monkeypatch.setattr("multipaxos.front_end.commands.proxy_protocol.SUBMITS_IN_FLIGHT_MAX", 3)
     monkeypatch.setattr(upstream, "SUBMITS_IN_FLIGHT_MAX", 3)
@@ -93,7 +98,7 @@ def test_blocked_requests_do_not_use_up_the_limits_of_other_clients(
 def test_costly_writes_to_a_blocked_key_are_not_all_admitted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """They would be applied in one link, which the limit on work under way must prevent."""
+    """The writes would be applied in one link, which would exceed the in-flight cost limit."""
     monkeypatch.setattr("multipaxos.runtime.node.admission.estimate_cost", maximal_cost_estimate)
     cluster = Cluster()
     waiting = block_behind_slow_script(connector(cluster, "master"), "command")
@@ -114,16 +119,18 @@ def maximal_cost_estimate(*_: object, **__: object) -> admission_queue.CostEstim
 def test_the_master_repeats_a_lost_notice_that_requests_are_blocked(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The follower forwards its updates again, and the master then says again that they wait."""
-    cluster, lost = (
-        Cluster(settings=Settings(queue_max=BLOCKED_CLIENT_COUNT + 1, retransmit_seconds=0.7)),
-        [],
-    )
-    send, connect = cluster.send, connector(cluster, "follower")
+    cluster = Cluster(settings=Settings(queue_max=BLOCKED_CLIENT_COUNT + 1, retransmit_seconds=0.7))
+    lost = []
+    send = cluster.send
+    connect = connector(cluster, "follower")
+
+    def lossy_send(envelope: Any) -> None:
+        if type(envelope.message) is Held:
+            lost.append(envelope)
+        else:
+            send(envelope)
+
     with monkeypatch.context() as patch:
-        lossy_send = lambda envelope: (lost.append if type(envelope.message) is Held else send)(
-            envelope
-        )  # noqa: E731
         patch.setattr(cluster.servers[cluster.master].driver.messenger, "send", lossy_send)
         block_behind_slow_script(connect, "command")
 
@@ -137,7 +144,6 @@ def test_the_master_repeats_a_lost_notice_that_requests_are_blocked(
 def test_only_a_bounded_number_of_blocked_requests_is_exempt_from_the_queue_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The rest count against the queue's limit, so memory stays bounded."""
     monkeypatch.setattr(request_queue, "HELD_MAX", 5)
     cluster = Cluster(settings=Settings(queue_max=4))
 
@@ -151,7 +157,6 @@ def test_only_a_bounded_number_of_blocked_requests_is_exempt_from_the_queue_limi
 def test_blocked_requests_succeed_although_others_overflow_the_session_table(
     route: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """More clients wait than the chain remembers, and as many others pass them."""
     monkeypatch.setattr("multipaxos.chain.proxy_sessions.SESSIONS_MAX", 4)
     cluster = Cluster(settings=Settings(queue_max=3, sessions_max=4, retransmit_seconds=0.2))
     connect = connector(cluster, route)
@@ -163,33 +168,39 @@ def test_blocked_requests_succeed_although_others_overflow_the_session_table(
     assert wait_for_counts(waiting) == [*range(1, BLOCKED_CLIENT_COUNT + 2)]
 
 
-@pytest.mark.parametrize("is_of_script", [True, False])
+@pytest.mark.parametrize("is_set_by_script", [True, False])
 def test_a_slow_script_does_not_shift_an_absolute_expiry(
-    is_of_script: bool, monkeypatch: pytest.MonkeyPatch
+    is_set_by_script: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """That holds for the expiry that a slow script sets, and for that of a write behind it."""
-    cluster, expiry_ms = Cluster(), 1_900_000_000_000
+    cluster = Cluster()
+    expiry_ms = 1_900_000_000_000
     began = cluster.reactor.seconds()
     wall_clock_ms = lambda: int(expiry_ms - 100_000 + 1000 * (cluster.reactor.seconds() - began))  # noqa: E731
     monkeypatch.setattr("time.time_ns", lambda: wall_clock_ms() * 10**6)
     client = cluster.connect(cluster.master)
     script = "redis.call('incr', 'k') redis.call('set', 'k', 1, 'PXAT', ARGV[1]) -- slow"
     send_and_advance(client, ("EVAL", script, 0, expiry_ms))
-    if not is_of_script:
+    if not is_set_by_script:
         send_and_advance(cluster.connect(cluster.followers[0]), ("SET", "k", 2, "PXAT", expiry_ms))
 
     while not client.read():
         cluster.ask("INCR other")
         cluster.run(0.2)
 
-    assert cluster.ask("GET k") == ("1" if is_of_script else "2")
+    assert cluster.ask("GET k") == ("1" if is_set_by_script else "2")
     assert wall_clock_ms() + cluster.ask("PTTL k") == pytest.approx(expiry_ms, abs=200)
 
 
 def test_the_master_does_not_apply_a_slow_script_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It keeps the state that the script has built, unless another write has passed."""
-    cluster, applied, run = Cluster(uids="A"), [], KeyedMachine.run_commands
-    recording_run = lambda *arguments: (applied.append(arguments[2]), run(*arguments))[1]  # noqa: E731
+    """The master reuses the script's resulting state, unless another write overtook the script."""
+    cluster = Cluster(uids="A")
+    applied = []
+    original_run = KeyedMachine.run_commands
+
+    def recording_run(*arguments: Any) -> Any:
+        applied.append(arguments[2])
+        return original_run(*arguments)
+
     monkeypatch.setattr(KeyedMachine, "run_commands", recording_run)
 
     assert cluster.connect().eval(SLOW_INCR, "k") == 1
@@ -204,11 +215,11 @@ def test_the_master_does_not_apply_a_slow_script_again(monkeypatch: pytest.Monke
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("kind", ["command", "script"])
 def test_a_write_batched_with_a_blocked_one_is_not_blocked(route: str, kind: str) -> None:
-    """The two share a request at first."""
     cluster = Cluster()
     connect = connector(cluster, route)
     slow = send_and_advance(connect(), ("EVAL", SLOW_INCR, 1, "k"))
-    blocked, overtaking = connect(), connect()
+    blocked = connect()
+    overtaking = connect()
 
     blocked.send(*WRITES[kind]("k"))
     send_and_advance(overtaking, *WRITES[kind]("other"))

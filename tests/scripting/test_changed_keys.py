@@ -1,4 +1,9 @@
-"""After links have passed a slow script, its keys are checked without visiting them all."""
+"""
+Tests the check whether concurrent writes have invalidated what a slow Lua script read.
+
+The state is a persistent hash trie (``immutables.Map``). ``changed_keys`` compares two versions,
+and skips the subtrees that they share.
+"""
 
 from random import Random
 
@@ -18,8 +23,9 @@ from multipaxos.machines.script_keyspace import ScriptKeyspace
 @pytest.mark.parametrize("size", [0, 1, 16, 17, 500, 5000])
 @pytest.mark.parametrize("kind", [Map, PureMap], ids=["compiled", "pure"])
 def test_exactly_the_changed_keys_are_found(size: int, kind: type) -> None:
-    """Whatever shape the tree has, and although values look like keys."""
-    rng, names = Random(size), [str(number) for number in range(2 * size + 9)]
+    """The values look like keys on purpose, and the sizes vary the shape of the trie."""
+    rng = Random(size)
+    names = [str(number) for number in range(2 * size + 9)]
     old = new = kind({name: rng.choice(names) for name in names[:size]})
     for _ in range(60):
         key = rng.choice(names)
@@ -41,7 +47,6 @@ def test_few_keys_are_visited_without_the_compiled_library() -> None:
 
 
 def test_the_keys_are_found_in_a_map_of_an_unknown_layout() -> None:
-    """All keys are then compared."""
     assert changed_keys({"a": "x", "b": "x"}, {"b": "x", "c": "x"}) == {"a", "c"}
 
 
@@ -68,7 +73,6 @@ def test_the_keys_are_found_in_a_map_of_an_unknown_layout() -> None:
 def test_a_script_is_invalidated_only_by_changes_to_what_it_used(
     command: str, change: str, seconds: int, database: int, *, is_same: bool
 ) -> None:
-    """Its keys may have come, gone or expired. After a read of a time or all keys, all counts."""
     machine = Dictionary()
     stream = "XADD s 1 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g ann STREAMS s >"
     lines = "SET a x EX 5", "SET b x", *stream, command, change

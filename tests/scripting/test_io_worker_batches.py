@@ -1,4 +1,9 @@
-"""The I/O worker runs the scripts of many clients as one job, and none of them notices."""
+"""
+Tests that batching the scripts of several clients is invisible to those clients.
+
+The I/O worker is a server's fast path: it takes over client connections, reads them with epoll, and
+submits their requests together. A script that contains ``SLOW_MARKER`` counts as slow.
+"""
 
 import select
 import socket
@@ -20,7 +25,7 @@ INCR_SCRIPT = "return redis.call('incr', KEYS[1])"
 
 
 class IoWorkerClients:
-    """Three *clients* of a follower, whose *worker* has their connections."""
+    """Three clients of a follower, whose connections its I/O worker serves."""
 
     def __init__(self, stack: ExitStack) -> None:
         self.cluster = cluster = Cluster()
@@ -35,7 +40,7 @@ class IoWorkerClients:
             self._sockets.append(client_socket)
 
     def send(self, *scripts: str, numkeys: str = "1") -> None:
-        """Have each client call its script by the digest."""
+        """Have each client send EVALSHA for its script. An empty script gets an unknown digest."""
         digests = [
             self.control_client.ask("SCRIPT", "LOAD", script) if script else "0" * 40
             for script in scripts
@@ -47,7 +52,7 @@ class IoWorkerClients:
         self.worker.doRead()
 
     def replies(self) -> list[list[Any]]:
-        """Return all that each client has got after a while."""
+        """Run the cluster for a while, and return each client's replies."""
         self.cluster.run(3)
         for client, client_socket in zip(self.clients, self._sockets, strict=True):
             with suppress(BlockingIOError):
@@ -56,21 +61,21 @@ class IoWorkerClients:
 
 
 @pytest.fixture
-def busy() -> Iterator[IoWorkerClients]:
-    """Yield the clients, and close their sockets afterwards."""
+def worker_clients() -> Iterator[IoWorkerClients]:
     with ExitStack() as stack:
         yield IoWorkerClients(stack)
 
 
-def test_batched_scripts_run_together_and_keep_their_databases(busy: IoWorkerClients) -> None:
-    """One thread runs them all."""
-    busy.clients[1].ask("SELECT", 1)
-    busy.send(INCR_SCRIPT, INCR_SCRIPT, INCR_SCRIPT)
-    threads = busy.cluster.script_threads[busy.cluster.master]
+def test_batched_scripts_run_together_and_keep_their_databases(
+    worker_clients: IoWorkerClients,
+) -> None:
+    worker_clients.clients[1].ask("SELECT", 1)
+    worker_clients.send(INCR_SCRIPT, INCR_SCRIPT, INCR_SCRIPT)
+    threads = worker_clients.cluster.script_threads[worker_clients.cluster.master]
     threads.execution_count = 0
 
-    assert len(busy.worker.waiting_since) == 3
-    assert busy.replies() == [[1], [1], [2]]
+    assert len(worker_clients.worker.waiting_since) == 3
+    assert worker_clients.replies() == [[1], [1], [2]]
     assert threads.execution_count == 1
 
 
@@ -85,55 +90,55 @@ def test_batched_scripts_run_together_and_keep_their_databases(busy: IoWorkerCli
     ],
 )
 def test_a_failing_or_slow_script_makes_no_other_run_twice(
-    busy: IoWorkerClients, script: str, reply: str
+    worker_clients: IoWorkerClients, script: str, reply: str
 ) -> None:
-    """Each client gets its own reply."""
-    busy.send(INCR_SCRIPT, script, INCR_SCRIPT)
+    worker_clients.send(INCR_SCRIPT, script, INCR_SCRIPT)
 
-    [first], [second], [third] = busy.replies()
+    [first], [second], [third] = worker_clients.replies()
 
     assert second.startswith(reply)
-    assert ({first, third}, busy.control_client.ask("GET", "n")) == ({1, 2}, "2")
+    assert ({first, third}, worker_clients.control_client.ask("GET", "n")) == ({1, 2}, "2")
 
 
-def test_a_lost_reply_runs_no_script_again(busy: IoWorkerClients) -> None:
-    """A session keeps only the short ones."""
-    busy.send(INCR_SCRIPT, "return ('x'):rep(2e4) .. redis.call('incr', KEYS[1])", INCR_SCRIPT)
+def test_a_lost_reply_runs_no_script_again(worker_clients: IoWorkerClients) -> None:
+    """After a catch-up from a snapshot, only short replies are found in the client sessions."""
+    worker_clients.send(
+        INCR_SCRIPT, "return ('x'):rep(2e4) .. redis.call('incr', KEYS[1])", INCR_SCRIPT
+    )
 
-    busy.cluster.force_snapshot_catch_up(busy.cluster.followers[0])
+    worker_clients.cluster.force_snapshot_catch_up(worker_clients.cluster.followers[0])
 
-    assert busy.replies() == [[1], [RESULT_LOST_REPLY], [3]]
-    assert busy.control_client.ask("GET", "n") == "3"
+    assert worker_clients.replies() == [[1], [RESULT_LOST_REPLY], [3]]
+    assert worker_clients.control_client.ask("GET", "n") == "3"
 
 
-def test_an_invalid_call_gets_its_error(busy: IoWorkerClients) -> None:
-    """It goes back to its connection for that."""
-    busy.send(INCR_SCRIPT, INCR_SCRIPT, INCR_SCRIPT, numkeys="2")
+def test_an_invalid_call_gets_its_error(worker_clients: IoWorkerClients) -> None:
+    worker_clients.send(INCR_SCRIPT, INCR_SCRIPT, INCR_SCRIPT, numkeys="2")
 
-    assert busy.replies() == [["-ERR Number of keys can't be greater than number of args"]] * 3
+    assert (
+        worker_clients.replies()
+        == [["-ERR Number of keys can't be greater than number of args"]] * 3
+    )
 
 
 @pytest.mark.parametrize("is_submitted", [False, True])
 def test_a_client_that_disconnects_does_not_affect_the_others_replies(
-    busy: IoWorkerClients, is_submitted: bool
+    worker_clients: IoWorkerClients, is_submitted: bool
 ) -> None:
-    """Its script still runs, if it was submitted."""
-    busy.send(INCR_SCRIPT, INCR_SCRIPT, INCR_SCRIPT)
+    worker_clients.send(INCR_SCRIPT, INCR_SCRIPT, INCR_SCRIPT)
     if is_submitted:
-        busy.cluster.reactor.advance(0)
+        worker_clients.cluster.reactor.advance(0)
 
-    busy.worker.drop(busy.clients[1].connection)
+    worker_clients.worker.drop(worker_clients.clients[1].connection)
 
-    assert busy.replies() == [[1], [], [3 if is_submitted else 2]]
+    assert worker_clients.replies() == [[1], [], [3 if is_submitted else 2]]
 
 
-def test_a_late_outcome_sends_no_second_reply(busy: IoWorkerClients) -> None:
-    """The clients were told that it is unknown."""
-    busy.send(INCR_SCRIPT, INCR_SCRIPT, INCR_SCRIPT)
-    busy.cluster.reactor.advance(0)
+def test_a_late_outcome_sends_no_second_reply(worker_clients: IoWorkerClients) -> None:
+    worker_clients.send(INCR_SCRIPT, INCR_SCRIPT, INCR_SCRIPT)
+    worker_clients.cluster.reactor.advance(0)
 
-    busy.worker.fail_all("cut off")
+    worker_clients.worker.fail_all("cut off")
 
-    assert [[reply.split()[0] for reply in replies] for replies in busy.replies()] == [
-        ["-UNKNOWN"]
-    ] * 3
+    error_codes = [[reply.split()[0] for reply in replies] for replies in worker_clients.replies()]
+    assert error_codes == [["-UNKNOWN"]] * 3

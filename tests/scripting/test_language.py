@@ -1,4 +1,4 @@
-"""What a script sees and returns: Redis' conversions and libraries, and the sandbox."""
+"""Tests what a Lua script sees and returns: Redis' conversions, libraries and sandbox."""
 
 from hashlib import sha1
 from typing import Any
@@ -39,7 +39,6 @@ def encoded_reply(script: str, version: int) -> bytes:
     ],
 )
 def test_a_result_becomes_a_reply(result: str, resp2: bytes, resp3: bytes | None) -> None:
-    """Numbers lose their fraction, arrays end at a nil, and some tables stand for other types."""
     assert encoded_reply(f"return {result}", 2) == resp2
     assert encoded_reply(f"return {result}", 3) == (resp3 or resp2)
 
@@ -85,7 +84,6 @@ def test_a_result_becomes_a_reply(result: str, resp2: bytes, resp3: bytes | None
 def test_commands_and_libraries_return_what_they_do_in_redis(
     client: Client, expression: str, reply: Any
 ) -> None:
-    """A missing value is false, a status is a table, and so is an error that pcall returns."""
     assert client.eval(f"return {expression}") == reply
 
 
@@ -113,12 +111,10 @@ def test_commands_and_libraries_return_what_they_do_in_redis(
     ],
 )
 def test_a_faulty_script_gets_an_error(client: Client, script: str, error: str) -> None:
-    """The error names the cause."""
     assert client.eval(script).startswith(f"-{error}")
 
 
 def test_an_error_names_the_script_and_its_line(client: Client) -> None:
-    """As in Redis, the writes before an error stay."""
     script = "redis.call('set', 'k', 'text')\nredis.call('incr', 'k')"
     digest = sha1(script.encode(), usedforsecurity=False).hexdigest()
 
@@ -134,13 +130,12 @@ def test_an_error_names_the_script_and_its_line(client: Client) -> None:
     ],
 )
 def test_a_script_reaches_nothing_outside_lua(client: Client, name: str) -> None:
-    """The globals that lead out do not exist, also for code that the script loads."""
     for script in (f"return {name}", f"return loadstring('return {name}')()"):
         assert f"nonexistent global variable '{name}'" in client.eval(script)
 
 
 def test_bytecode_is_not_loaded(client: Client) -> None:
-    """Lua does not verify it."""
+    """Lua does not verify bytecode."""
     script = "return select(2, loadstring(string.dump(function() end)))"
 
     assert client.eval(script) == "bytecode cannot be loaded"
@@ -163,12 +158,10 @@ def test_bytecode_is_not_loaded(client: Client) -> None:
     ],
 )
 def test_a_script_cannot_modify_shared_tables(client: Client, script: str) -> None:
-    """All tables that scripts share are read-only."""
     assert "Attempt to modify a readonly table" in client.eval(script)
 
 
 def test_settings_end_with_their_script(client: Client) -> None:
-    """The next script has the defaults, and its own keys."""
     client.eval("redis.setresp(3) cjson.encode_number_precision(2) KEYS[2] = 'left'", "k")
 
     reply = client.eval("return {redis.call('get', 'k') == false, cjson.encode(1.234), #KEYS}", "k")
@@ -177,8 +170,8 @@ def test_settings_end_with_their_script(client: Client) -> None:
 
 
 def test_the_script_cache_evicts_the_least_recently_used() -> None:
-    """So its memory is bounded."""
-    cache, third = SourceCache(), b" " * (sources.CACHED_BYTES_MAX // 3)
+    cache = SourceCache()
+    third = b" " * (sources.CACHED_BYTES_MAX // 3)
     cache.add("first", third)
     cache.add("second", third)
     cache.get("first")
@@ -191,7 +184,7 @@ def test_the_script_cache_evicts_the_least_recently_used() -> None:
 @pytest.mark.slow
 @pytest.mark.uncounted
 def test_a_stack_overflow_in_the_debug_hook_is_reported_as_a_script_error(client: Client) -> None:
-    """Where the hook is called depends on how many instructions came before."""
+    """The loops vary the instruction at which Lua calls the debug hook."""
     recursion = "local function f() return 1 + f() end f()"
 
     errors = {

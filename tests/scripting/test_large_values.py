@@ -1,4 +1,9 @@
-"""What passes between Lua and Python is bounded first, and converted in steps."""
+"""
+Tests that large values between a Lua script and Python are bounded, and converted in steps.
+
+``FakeSandboxHost`` runs a script without a server. The script times out once the sandbox has
+checked *stop_checks_max* times whether it must stop.
+"""
 
 import json
 import tracemalloc
@@ -20,7 +25,7 @@ MIB = 2**20
 
 @pytest.mark.parametrize("count", [900, 1100])
 def test_repeated_arguments_are_counted_before_they_are_copied(count: int) -> None:
-    """Lua holds such a string once, but Python would hold each copy."""
+    """Lua stores a repeated string once, but Python would store each copy."""
     host = FakeSandboxHost()
     start_tracing()
     try:
@@ -38,7 +43,7 @@ def test_repeated_arguments_are_counted_before_they_are_copied(count: int) -> No
 def test_an_oversized_argument_is_refused_unread(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As text, binary data would take many times its size."""
+    """Decoding binary data into a string would multiply its size."""
     monkeypatch.delattr(executor, "parse_data_command")
 
     reply = client.eval(r"redis.call('get', ('\255'):rep(17e6))")
@@ -51,7 +56,7 @@ def test_an_oversized_argument_is_refused_unread(
 def test_a_script_can_be_stopped_while_a_reply_becomes_a_table(
     kind: ReplyType | None, count: int
 ) -> None:
-    """Lua takes quadratic time for strings that look alike."""
+    """Lua takes quadratic time to intern strings whose hashes collide."""
     host = FakeSandboxHost(lambda: tuple(map(str, range(count))), stop_checks_max=200)
     host.shape = ReplyShape(kind) if kind else host.shape
 
@@ -62,7 +67,6 @@ def test_a_script_can_be_stopped_while_a_reply_becomes_a_table(
 
 @pytest.mark.parametrize("keys, arguments", [(900, 0), (0, 900)])
 def test_a_script_can_be_stopped_while_it_gets_its_arguments(keys: int, arguments: int) -> None:
-    """That is before its first instruction."""
     host = FakeSandboxHost(stop_checks_max=200)
     host.sandbox.compile("digest", b"return 1")
 
@@ -71,7 +75,6 @@ def test_a_script_can_be_stopped_while_it_gets_its_arguments(keys: int, argument
 
 
 def test_a_script_can_be_stopped_while_json_becomes_a_table() -> None:
-    """Its strings may look alike too."""
     host = FakeSandboxHost(stop_checks_max=200)
 
     host.run("cjson.decode('[' .. ('1,'):rep(900) .. '1]')")
@@ -85,7 +88,7 @@ def test_a_script_can_be_stopped_while_json_becomes_a_table() -> None:
 def test_both_json_scanners_give_the_same_result(
     item: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is read by another scanner, which lets other threads run."""
+    """JSON with many keys is read by a second scanner, which lets other threads run."""
     script = f"return cjson.encode(cjson.decode([==[{item}]==] .. (' '):rep(2^20)))"
     usual = FakeSandboxHost().run(script)
     monkeypatch.setattr(json_decoding, "C_SCANNER_KEYS_MAX", 0)
@@ -98,12 +101,11 @@ def test_both_json_scanners_give_the_same_result(
 def test_json_decoding_does_not_depend_on_chunk_boundaries(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What stands in strings is no item, and an escape becomes the bytes of its character."""
-    rng, units = Random(seed), [*',[{:"\\\né€😀', "u00e9", "u005c"]
+    rng = Random(seed)
+    units = [*',[{:"\\\né€😀', "u00e9", "u005c"]
     strings = ["".join(rng.choices(units, k=rng.randrange(90))) for _ in range(40)]
-    text = (
-        f"[{','.join(json.dumps(string, ensure_ascii=rng.random() < 0.5) for string in strings)}]"
-    )
+    items = [json.dumps(string, ensure_ascii=rng.random() < 0.5) for string in strings]
+    text = f"[{','.join(items)}]"
     script = f"return table.concat(cjson.decode([==[{text}]==]), '|')"
 
     monkeypatch.setattr(json_decoding, "CHUNK_CHARACTERS", 1 + 3 * seed)
@@ -117,14 +119,14 @@ def test_json_decoding_does_not_depend_on_chunk_boundaries(
 def test_long_json_returns_to_python_for_each_number(
     number: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Only then can another thread run, and a million such numbers take a second."""
+    """Otherwise no other thread could run, and a million such numbers take a second."""
     monkeypatch.setattr(json_decoding, "_parse_number", len)
 
     assert json_decoding.parse_json(number.rjust(2 * MIB)) == len(number)
 
 
 def test_json_beyond_the_limit_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A string in it is read in one step."""
+    """The limit is needed because a JSON string is read in one uninterruptible step."""
     monkeypatch.setattr(json_decoding, "JSON_BYTES_MAX", 100)
 
     assert b"more than 100 bytes" in FakeSandboxHost().run("cjson.decode((' '):rep(100) .. 1)")
@@ -132,7 +134,7 @@ def test_json_beyond_the_limit_is_an_error(monkeypatch: pytest.MonkeyPatch) -> N
 
 @pytest.mark.parametrize("unit", [b"abcde", "a😀".encode(), b"\xff\0abc"])
 def test_a_long_reply_is_encoded_in_short_ascii_chunks(unit: bytes) -> None:
-    """One emoji would also make all of its text four times as large."""
+    """A single emoji makes a Python string four times as large."""
     script_result = ScriptResult([b":1\r\n", unit * MIB, unit * MIB, b":2\r\n"], [])
 
     chunks = script_result.to_strings()
@@ -141,10 +143,10 @@ def test_a_long_reply_is_encoded_in_short_ascii_chunks(unit: bytes) -> None:
     assert ScriptResult.parse(chunks) == script_result
 
 
-@pytest.mark.parametrize("place", [2, 4, -2])
-def test_a_reply_is_lost_if_any_of_its_chunks_is(place: int) -> None:
-    """A session may have dropped it."""
+@pytest.mark.parametrize("chunk_index", [2, 4, -2])
+def test_a_reply_is_lost_if_any_of_its_chunks_is(chunk_index: int) -> None:
+    """The client's session, which caches results for retries, may have dropped a chunk."""
     chunks = [*ScriptResult([b"x" * 5 * MIB, b":1\r\n"], []).to_strings()]
-    chunks[place] = RESULT_TOO_LARGE
+    chunks[chunk_index] = RESULT_TOO_LARGE
 
     assert ScriptResult.parse(chunks).replies == [RESULT_LOST_ERROR, b":1\r\n"]

@@ -1,4 +1,4 @@
-"""The libraries struct, cjson and cmsgpack. Each reply here is that of Redis 7.2."""
+"""Tests the Lua libraries struct, cjson and cmsgpack against the replies of Redis 7.2."""
 
 from typing import Any
 
@@ -61,14 +61,13 @@ def reply_to(script: str) -> Any:
     ],
 )
 def test_a_library_returns_what_it_does_in_redis(expression: str, reply: Any) -> None:
-    """With all settings, optional arguments and numbers that are not standard JSON."""
     assert reply_to(f"return {expression}") == reply
 
 
 @pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize(
-    "script, words",
+    "script, expected_error",
     [
         ("struct.pack('z')", "invalid format option 'z'"),
         ("struct.pack('i33', 1)", "integral size 33 is larger than limit of 32"),
@@ -103,6 +102,5 @@ def test_a_library_returns_what_it_does_in_redis(expression: str, reply: Any) ->
         ("cmsgpack.unpack('\\193')", "Bad data format in input"),
     ],
 )
-def test_a_library_refuses_what_it_does_in_redis(script: str, words: str) -> None:
-    """The error has the same reason."""
-    assert words in reply_to(script)
+def test_a_library_refuses_what_it_does_in_redis(script: str, expected_error: str) -> None:
+    assert expected_error in reply_to(script)

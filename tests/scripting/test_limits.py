@@ -1,4 +1,10 @@
-"""A script can be stopped wherever it is, and cannot harm the process that runs it."""
+"""
+Tests that a Lua script can be stopped at any point, and cannot harm the server's process.
+
+``FakeSandboxHost`` runs a script without a server. The script times out once the sandbox has
+checked *stop_checks_max* times whether it must stop. An execution's ``workspace`` is the script's
+private copy of the keyspace.
+"""
 
 import sys
 from itertools import count
@@ -42,7 +48,7 @@ RUNAWAY_SCRIPTS = (
     "local format = (' '):rep(1e7) while true do struct.size(format) end",
     "local t = {} for i = 1, 40 do t = {t, t} end return t",
     "while true do redis.pcall('get', 'k') end",
-    "loadstring((' '):rep(1e6))",  # To compile can take quadratic time.
+    "loadstring((' '):rep(1e6))",  # Compiling can take quadratic time.
 )
 
 
@@ -50,7 +56,6 @@ RUNAWAY_SCRIPTS = (
 @pytest.mark.uncounted
 @pytest.mark.parametrize("script", RUNAWAY_SCRIPTS)
 def test_a_runaway_script_is_stopped(script: str) -> None:
-    """Whatever it catches, and inside Lua's libraries too."""
     host = FakeSandboxHost(stop_checks_max=500)
 
     host.run(script)
@@ -62,11 +67,12 @@ def test_a_runaway_script_is_stopped(script: str) -> None:
 def test_the_time_limit_is_checked_more_often_for_a_slow_script_with_long_strings(
     seconds: int, reason: AbortReason | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each of its instructions may take milliseconds. If they don't, to ask would slow it down."""
+    """With long strings, one instruction may take milliseconds. Needless checks cost time."""
     clock = b"local now = 0 function os.time() now = now + %d return now end " % seconds
     monkeypatch.setitem(sandbox._LUA_SOURCES, "limits", clock + sandbox._LUA_SOURCES["limits"])  # noqa: SLF001
     loop = "for _ = 1, 1e4 do end"
-    small, large = FakeSandboxHost(stop_checks_max=100), FakeSandboxHost(stop_checks_max=100)
+    small = FakeSandboxHost(stop_checks_max=100)
+    large = FakeSandboxHost(stop_checks_max=100)
 
     small.run(loop)
     large.run(f"local s = ('x'):rep(1e7) {loop}")
@@ -75,15 +81,14 @@ def test_the_time_limit_is_checked_more_often_for_a_slow_script_with_long_string
 
 
 def test_a_script_can_be_stopped_while_it_is_compiled() -> None:
-    """Nothing of it is kept."""
-    host, source = (
-        FakeSandboxHost(stop_checks_max=5),
-        "local a if a " + "or a " * 3000 + "then end return 1",
-    )
+    host = FakeSandboxHost(stop_checks_max=5)
+    source = "local a if a " + "or a " * 3000 + "then end return 1"
 
     host.sandbox.compile(source, source.encode())
 
-    reason, host.abort_reason, host.stop_checks_left = host.abort_reason, None, inf
+    reason = host.abort_reason
+    host.abort_reason = None
+    host.stop_checks_left = inf
     assert (reason, host.run(source)) == (AbortReason.TIME, b":1\r\n")
 
 
@@ -102,7 +107,6 @@ def test_a_script_can_be_stopped_while_it_is_compiled() -> None:
     ],
 )
 def test_what_would_hang_or_crash_lua_ends_at_once(script: str, reply: bytes) -> None:
-    """An error of this kind is the script's own."""
     host = FakeSandboxHost()
 
     assert host.run(script).startswith(reply)
@@ -113,7 +117,7 @@ def test_what_would_hang_or_crash_lua_ends_at_once(script: str, reply: bytes) ->
     "catch", ["pcall(f)", "xpcall(f, type)", "coroutine.wrap(f)()", "resume(coroutine.create(f))"]
 )
 @pytest.mark.parametrize(
-    "greed",
+    "allocation",
     [
         "local s = 'x' while true do s = s .. s end",
         "return ('x'):rep(2^31 - 1)",
@@ -121,23 +125,24 @@ def test_what_would_hang_or_crash_lua_ends_at_once(script: str, reply: bytes) ->
     ],
 )
 def test_a_script_cannot_catch_an_out_of_memory_error(
-    catch: str, greed: str, monkeypatch: pytest.MonkeyPatch
+    catch: str, allocation: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Not even if it runs out in a command's reply. The next script runs as usual."""
     monkeypatch.setattr(sandbox, "MEMORY_BYTES_MAX", 2**22)
     monkeypatch.setattr(sandbox, "GARBAGE_BYTES_MAX", 2**20)
     sizes = count(2**20)
     host = FakeSandboxHost(lambda: "x" * next(sizes))
 
-    host.run(f"local resume = coroutine.resume local function f() {greed} end {catch}")
+    host.run(f"local resume = coroutine.resume local function f() {allocation} end {catch}")
 
-    reason, host.abort_reason = host.abort_reason, None
+    reason = host.abort_reason
+    host.abort_reason = None
     assert (reason, host.run("return 1")) == (AbortReason.MEMORY, b":1\r\n")
 
 
 def test_a_script_may_be_stopped_at_any_instruction() -> None:
-    """Even at its last. If Lua kept its limit on memory, the next call could end the process."""
-    host, reasons = FakeSandboxHost(), set[AbortReason | None]()
+    """If Lua's memory limit stayed in force afterwards, the next call could kill the process."""
+    host = FakeSandboxHost()
+    reasons = set[AbortReason | None]()
     scripts = [f"for _ = 1, {count} do end" for count in range(700, 1001)]
 
     for script in scripts:
@@ -152,7 +157,6 @@ def test_a_script_may_be_stopped_at_any_instruction() -> None:
 
 
 def test_an_internal_error_stops_the_script(internal_errors: list[Exception]) -> None:
-    """The operator gets its traceback, and the script never sees a Python object."""
     host = FakeSandboxHost(lambda: {1: 1}[2])
 
     host.run("while true do pcall(redis.call, 'get', 'k') end")
@@ -162,7 +166,7 @@ def test_an_internal_error_stops_the_script(internal_errors: list[Exception]) ->
 
 
 @pytest.mark.parametrize(
-    "owner, limit, script, stop",
+    "owner, limit, script, reason",
     [
         (executor, "COMMANDS_MAX", "while true do redis.call('ping') end", AbortReason.COMMANDS),
         (executor, "DATA_BYTES_MAX", "while true do redis.call('incr', 'n') end", AbortReason.DATA),
@@ -183,24 +187,24 @@ def test_an_internal_error_stops_the_script(internal_errors: list[Exception]) ->
     ],
 )
 def test_a_script_over_a_limit_writes_nothing(
-    client: Client, owner: object, limit: str, script: str, stop: AbortReason
+    client: Client, owner: object, limit: str, script: str, reason: AbortReason
 ) -> None:
-    """It is told which."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(owner, limit, 1000)
         reply = client.eval(f"redis.call('set', 'written', 1) {script}")
 
-    assert (reply, client.ask("DBSIZE")) == (f"-REFUSED {stop.refusal}", 0)
+    assert (reply, client.ask("DBSIZE")) == (f"-REFUSED {reason.refusal}", 0)
 
 
 def test_a_slow_script_runs_in_the_background_and_can_be_stopped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """No later script of its batch begins."""
     monkeypatch.setattr(executor, "SECONDS_MAX", 600)
     monkeypatch.setattr(executor, "SECONDS_WITH_COMMANDS_MAX", 600)
     monkeypatch.setattr(threads, "THREADS_MAX", 1)
-    pool, ended, state = threads.ScriptThreads(1024), Event(), measure_state(Dictionary().initial())
+    pool = threads.ScriptThreads(1024)
+    ended = Event()
+    state = measure_state(Dictionary().initial())
     executions = [
         ScriptExecution(ScriptRequest([ScriptCall("d", 0, [])], [], 2), {"d": b"while true do end"})
         for _ in range(3)
@@ -211,23 +215,20 @@ def test_a_slow_script_runs_in_the_background_and_can_be_stopped(
     pool.run(batch)
     assert pool.are_busy()
     pool.run(ScriptBatch(executions[2:], Dictionary(), state, lambda _: state))
-    is_done, executions[0].stop_reason = executions[0].is_done, AbortReason.TIME
+    is_done = executions[0].is_done
+    executions[0].stop_reason = AbortReason.TIME
     ended.wait()
     pool.close()
 
-    assert (is_done, batch.started, executions[2].stop_reason) == (
-        False,
-        executions[:1],
-        AbortReason.THREADS,
-    )
+    assert not is_done
+    assert batch.started == executions[:1]
+    assert executions[2].stop_reason == AbortReason.THREADS
 
 
 def test_what_a_stopped_script_wrote_is_freed_in_its_thread() -> None:
-    """The server's loop would free up to 256 MiB of it in one step."""
-    execution, state = (
-        ScriptExecution(ScriptRequest([], [], 2), {}),
-        measure_state(Dictionary().initial()),
-    )
+    """The event loop would otherwise free up to 256 MiB in one step."""
+    execution = ScriptExecution(ScriptRequest([], [], 2), {})
+    state = measure_state(Dictionary().initial())
     key = str(object())
     references = sys.getrefcount(key)
 
@@ -245,7 +246,6 @@ def test_what_a_stopped_script_wrote_is_freed_in_its_thread() -> None:
 def test_a_stopped_script_abandons_a_slow_command(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Its thread is free at once. The reason stays, and the operator sees no traceback."""
     members = [f"{number:0200}" for number in range(2000)]
     state = measure_state(Dictionary().apply(Dictionary().initial(), ("SADD", "s", *members))[0])
     execution = ScriptExecution(
@@ -262,11 +262,9 @@ def test_a_stopped_script_abandons_a_slow_command(
     executor.Executor(1024).execute(execution)
 
     assert keyspace.total_cost > COST_BETWEEN_CHECKS
-    assert (keyspace.writes, execution.stop_reason, capsys.readouterr().err) == (
-        [],
-        AbortReason.COALESCED,
-        "",
-    )
+    assert keyspace.writes == []
+    assert execution.stop_reason == AbortReason.COALESCED
+    assert capsys.readouterr().err == ""
 
 
 # ----------------------------------------------------------------------------------------- patterns
@@ -299,7 +297,7 @@ return found
 
 @pytest.mark.uncounted
 def test_the_interruptible_pattern_matcher_agrees_with_luas() -> None:
-    """A long class that matches nothing makes a pattern too long for Lua's own matcher."""
+    """A long character class that matches nothing forces the use of the interruptible matcher."""
     rng = Random(1)
     cases = [
         (

@@ -1,4 +1,9 @@
-"""A server that skips a script's link finds only short replies in its session."""
+"""
+Tests the replies to Lua scripts whose link a server skips by catching up from a snapshot.
+
+The server then looks up each reply in the snapshot's client sessions, which keep only short
+replies.
+"""
 
 import json
 from collections.abc import Sequence
@@ -19,7 +24,7 @@ LONG_REPLY_EVAL = [
 ]
 RESULT_LOST_REPLY = f"-UNKNOWN {RESULT_LOST}"
 MANY_REPLIES = PIPELINED_RESULTS_MAX - 1
-"""With so many replies, nothing of a long report is kept."""
+"""With this many more replies, a session keeps no part of a long result."""
 
 
 def replies_after_skipped_link(
@@ -32,7 +37,9 @@ def replies_after_skipped_link(
     for client, commands in zip(clients, pipelines, strict=True):
         client.send(*commands)
     cluster.force_snapshot_catch_up(uid)
-    cluster.run_until(lambda: all(one.connection.submitter.pending is None for one in clients))
+    cluster.run_until(
+        lambda: all(client.connection.submitter.pending is None for client in clients)
+    )
     return [reply for client in clients for reply in client.read()]
 
 
@@ -64,7 +71,7 @@ def replies_after_skipped_link(
 def test_a_script_whose_reply_is_lost_runs_once(
     cluster: Cluster, pipelines: list[Any], replies: list[Any], count: int
 ) -> None:
-    """Its client gets UNKNOWN, because any other error would invite a retry."""
+    """The client gets UNKNOWN, because any other error would invite a retry."""
     actual = replies_after_skipped_link(cluster, *pipelines)
 
     assert cluster.connect().ask("GET", "n") == str(count)
@@ -72,7 +79,6 @@ def test_a_script_whose_reply_is_lost_runs_once(
 
 
 def test_a_script_whose_list_of_writes_is_lost_is_audited_by_its_keys(tmp_path: Path) -> None:
-    """Its short reply is kept."""
     cluster = Cluster(audit_file=tmp_path / "audit")
     script = "for i = 1, 200 do redis.call('incr', KEYS[1] .. ('x'):rep(100)) end return 7"
 

@@ -1,4 +1,11 @@
-"""Until a chain has version 7, each server runs its clients' scripts, and proposes conditions."""
+"""
+Tests how Lua scripts run while the state machine's version is below 7.
+
+Each server runs its clients' scripts on its own copy of the data. It proposes their writes as a
+transaction, on the condition that the values read (or their fingerprints) are unchanged. After a
+conflict, servers queue for their turn. ``cut_off`` holds the partitioned servers, and ``set_rules``
+changes the cluster's replicated settings.
+"""
 
 from random import Random
 
@@ -14,13 +21,13 @@ from multipaxos.runtime.scripting.optimistic_scripts import QUEUE_HEAD_SECONDS_M
 @pytest.mark.uncounted
 @pytest.mark.parametrize("version", [2, 6])
 def test_servers_take_turns_at_a_hot_key(version: int) -> None:
-    """No count is lost, nobody starves, and a server that vanishes delays the others once."""
     cluster = Cluster(version=version)
     clients = [cluster.connect(uid) for uid in UIDS * 2]
     for client in clients:
         client.repeat("EVAL", INCREMENT_SCRIPT, 1, "hot")
     cluster.run_until(lambda: any(len(client.read()) >= 20 for client in clients))
-    fewest, cluster.cut_off = min(len(client.read()) for client in clients), {cluster.followers[0]}
+    fewest = min(len(client.read()) for client in clients)
+    cluster.cut_off = {cluster.followers[0]}
     cluster.run(2 * QUEUE_HEAD_SECONDS_MAX)
     cluster.cut_off = set()
 
@@ -34,8 +41,8 @@ def test_servers_take_turns_at_a_hot_key(version: int) -> None:
 
 @pytest.mark.uncounted
 def test_no_increment_is_lost_or_repeated_across_failovers() -> None:
-    """Each server in turn is cut off."""
-    cluster, rng = Cluster(version=6), Random(1)
+    cluster = Cluster(version=6)
+    rng = Random(1)
     clients = [cluster.connect(uid) for uid in UIDS]
     for _ in range(12):
         cluster.cut_off = {rng.choice(UIDS)}
@@ -52,7 +59,6 @@ def test_no_increment_is_lost_or_repeated_across_failovers() -> None:
     "script, reply", [(GET_SCRIPT, "1"), ("return #redis.call('keys', '*')", 1)]
 )
 def test_a_script_at_a_stale_server_sees_the_newest_write(script: str, reply: object) -> None:
-    """Even one that only reads must not trust its server's own copy."""
     cluster = Cluster(version=6)
     stale = cluster.followers[0]
     cluster.cut_off = {stale}
@@ -64,7 +70,6 @@ def test_a_script_at_a_stale_server_sees_the_newest_write(script: str, reply: ob
 
 @pytest.mark.uncounted
 def test_writing_back_a_time_to_live_does_not_prolong_a_key() -> None:
-    """The writes count from the time that the script had."""
     cluster = Cluster(version=6)
     client = cluster.connect(cluster.followers[0])
     client.ask("SET", "k", 0, "PX", 1000)
@@ -77,7 +82,6 @@ def test_writing_back_a_time_to_live_does_not_prolong_a_key() -> None:
 
 
 def test_scripts_of_one_batch_fail_independently() -> None:
-    """One exceeds the quota, one a limit, and one is slow."""
     cluster = Cluster(version=6)
     cluster.set_rules(quota_mib=1)
     scripts = (
@@ -91,11 +95,10 @@ def test_scripts_of_one_batch_fail_independently() -> None:
 
     cluster.run_until(lambda: all(client.read() for client in clients.values()))
 
-    assert [str(one.read()[0])[:4] for one in clients.values()] == ["-OOM", "-REF", "1"]
+    assert [str(client.read()[0])[:4] for client in clients.values()] == ["-OOM", "-REF", "1"]
 
 
 def test_in_version_2_a_script_cannot_read_all_keys() -> None:
-    """Its conditions can only compare values."""
     client = Cluster(version=2).connect()
 
     assert "until all servers are upgraded" in client.eval("return redis.call('dbsize')")

@@ -1,4 +1,10 @@
-"""Scripts are atomic and linearizable, and their effects reach all servers."""
+"""
+Tests that Lua scripts are atomic and linearizable, and that their writes reach all servers.
+
+The server that proposes a link runs its scripts (in the replica's ``evaluator``), and replicates
+only their effects. ``cut_off`` holds the partitioned servers, and ``set_rules`` changes the
+cluster's replicated settings. The comment ``-- slow`` makes a script slow in virtual time.
+"""
 
 from collections import Counter
 from typing import Any
@@ -24,7 +30,7 @@ from multipaxos.machines.state_machine import Command, Result
 INCREMENT_SCRIPT = (
     "local n = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], n) return n"
 )
-"""Loses counts unless it is atomic."""
+"""Loses increments unless it runs atomically."""
 GET_SCRIPT = "return redis.call('get', KEYS[1])"
 
 
@@ -32,7 +38,9 @@ def drain_clients(cluster: Cluster, clients: list[Client]) -> list[int]:
     """Let *clients* finish their last requests; return all their replies in ascending order."""
     for client in clients:
         client.repeated_command = None
-    cluster.run_until(lambda: all(each.connection.submitter.pending is None for each in clients))
+    cluster.run_until(
+        lambda: all(client.connection.submitter.pending is None for client in clients)
+    )
     return sorted(reply for client in clients for reply in client.read())
 
 
@@ -40,7 +48,6 @@ def drain_clients(cluster: Cluster, clients: list[Client]) -> list[int]:
 
 
 def test_an_absolute_expiry_is_kept_exactly(client: Client) -> None:
-    """PEXPIRETIME returns what the script set."""
     client.eval("redis.call('set', 'k', 1) redis.call('pexpireat', 'k', 4000000000123)")
 
     assert client.ask("PEXPIRETIME", "k") == 4000000000123
@@ -48,7 +55,7 @@ def test_an_absolute_expiry_is_kept_exactly(client: Client) -> None:
 
 @pytest.mark.uncounted
 def test_writing_back_a_time_to_live_does_not_prolong_a_key(cluster: Cluster) -> None:
-    """Otherwise each call would add the time that its link takes."""
+    """Otherwise each call would extend the TTL by the latency of its link."""
     client = cluster.connect(cluster.followers[0])
     client.ask("SET", "k", 0, "PX", 1000)
     script = "local t = redis.call('pttl', 'k') redis.call('set', 'k', ARGV[1], 'px', t) return t"
@@ -65,7 +72,6 @@ def test_writing_back_a_time_to_live_does_not_prolong_a_key(cluster: Cluster) ->
 def test_a_script_at_a_stale_server_sees_the_newest_write(
     cluster: Cluster, script: str, reply: object
 ) -> None:
-    """Even one that only reads must not trust its server's own copy."""
     stale = cluster.followers[0]
     cluster.cut_off = {stale}
     cluster.connect(cluster.master).ask("SET", "k", 1)
@@ -75,12 +81,13 @@ def test_a_script_at_a_stale_server_sees_the_newest_write(
 
 
 def test_a_lock_that_expires_while_its_script_runs_is_not_extended(cluster: Cluster) -> None:
-    """The script runs at the time of its link."""
     uid = cluster.followers[0]
-    holder, other = cluster.connect(uid), cluster.connect(cluster.master)
+    holder = cluster.connect(uid)
+    other = cluster.connect(cluster.master)
     extend = "return redis.call('get', 'lock') == 'me' and redis.call('pexpire', 'lock', 9000) or 0"
     holder.ask("SET", "lock", "me", "PX", 50)
-    holder.replies, cluster.cut_off = [], {uid}
+    holder.replies = []
+    cluster.cut_off = {uid}
 
     holder.send(["EVAL", extend, 0])
     cluster.run(0.1)
@@ -92,9 +99,9 @@ def test_a_lock_that_expires_while_its_script_runs_is_not_extended(cluster: Clus
 
 
 def test_at_the_quota_one_script_is_refused_and_another_deletes(cluster: Cluster) -> None:
-    """Running in the same batch does not make them share their fate."""
     cluster.set_rules(quota_mib=1)
-    grower, trimmer = cluster.connect(), cluster.connect()
+    grower = cluster.connect()
+    trimmer = cluster.connect()
     trimmer.ask("SET", "old", 1)
 
     grower.send(["EVAL", "redis.call('set', 'new', ('x'):rep(2e6))", 0])
@@ -108,7 +115,6 @@ def test_at_the_quota_one_script_is_refused_and_another_deletes(cluster: Cluster
 
 
 def test_a_transaction_holds_scripts_and_commands(client: Client) -> None:
-    """Each sees the effects of those before it."""
     steps = (
         ["SET", "k", 1],
         ["EVAL", INCREMENT_SCRIPT, 1, "k"],
@@ -124,8 +130,8 @@ def test_a_transaction_holds_scripts_and_commands(client: Client) -> None:
 
 
 def test_a_changed_key_aborts_a_transaction_with_a_script(cluster: Cluster) -> None:
-    """WATCH works as it does for commands."""
-    client, other = cluster.connect("A"), cluster.connect("B")
+    client = cluster.connect("A")
+    other = cluster.connect("B")
     client.ask("WATCH", "watched")
     other.ask("SET", "watched", 1)
 
@@ -134,8 +140,8 @@ def test_a_changed_key_aborts_a_transaction_with_a_script(cluster: Cluster) -> N
 
 
 def test_a_script_that_sees_a_watched_key_changed_aborts_the_transaction(cluster: Cluster) -> None:
-    """Even if the old value is back by then."""
-    client, other = cluster.connect("A"), cluster.connect("B")
+    client = cluster.connect("A")
+    other = cluster.connect("B")
     client.ask("WATCH", "k")
     other.ask("SET", "k", "briefly")
     assert client.eval(GET_SCRIPT, "k") == "briefly"
@@ -145,8 +151,8 @@ def test_a_script_that_sees_a_watched_key_changed_aborts_the_transaction(cluster
 
 
 def test_pipelined_scripts_share_a_link(cluster: Cluster) -> None:
-    """Their replies keep their order."""
-    client, server = cluster.connect(cluster.master), cluster.servers[cluster.master]
+    client = cluster.connect(cluster.master)
+    server = cluster.servers[cluster.master]
     before = server.instance
 
     replies = client.ask_all(*[["EVAL", INCREMENT_SCRIPT, 1, "k"]] * 20)
@@ -155,11 +161,8 @@ def test_pipelined_scripts_share_a_link(cluster: Cluster) -> None:
 
 
 def test_a_slow_script_keeps_its_place_in_a_pipeline(client: Client) -> None:
-    """One that is refused does not fail the others."""
-    quick, slow = (
-        ["EVAL", INCREMENT_SCRIPT, 1, "k"],
-        ["EVAL", f"{INCREMENT_SCRIPT} -- slow", 1, "k"],
-    )
+    quick = ["EVAL", INCREMENT_SCRIPT, 1, "k"]
+    slow = ["EVAL", f"{INCREMENT_SCRIPT} -- slow", 1, "k"]
     greedy = ["EVAL", "return ('x'):rep(2^30)", 0]
 
     replies = client.ask_all(quick, slow, greedy, quick, ["INCR", "k"])
@@ -172,7 +175,6 @@ def test_a_slow_script_keeps_its_place_in_a_pipeline(client: Client) -> None:
 
 
 def test_a_loaded_script_outlives_its_server(cluster: Cluster) -> None:
-    """SCRIPT LOAD reaches all servers that run."""
     loader, other = cluster.master, cluster.followers[0]
     digest = cluster.connect(loader).ask("SCRIPT", "LOAD", INCREMENT_SCRIPT)
 
@@ -182,7 +184,6 @@ def test_a_loaded_script_outlives_its_server(cluster: Cluster) -> None:
 
 
 def test_a_flushed_script_is_unknown(client: Client) -> None:
-    """The error makes clients load it again."""
     digest = client.ask("SCRIPT", "LOAD", GET_SCRIPT)
     assert client.ask("SCRIPT", "EXISTS", digest, "other") == [1, 0]
     assert client.ask("EVALSHA_RO", digest, 1, "k") is None
@@ -207,12 +208,10 @@ def test_a_flushed_script_is_unknown(client: Client) -> None:
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_an_invalid_request_gets_an_error(client: Client, command: list[str], error: str) -> None:
-    """The error is Redis' where it has one."""
     assert client.ask(*command).startswith(f"-{error}")
 
 
 def test_a_master_gets_a_script_that_it_lacks(cluster: Cluster) -> None:
-    """The server that was asked has it."""
     client = cluster.connect(cluster.followers[0])
     digest = client.ask("SCRIPT", "LOAD", INCREMENT_SCRIPT)
 
@@ -228,7 +227,6 @@ def test_a_master_gets_a_script_that_it_lacks(cluster: Cluster) -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("has_master", [True, False])
 def test_scripts_and_plain_writes_on_a_hot_key_lose_nothing(has_master: bool) -> None:
-    """A server's scripts get as large a share as its plain writes."""
     cluster = Cluster(has_master=has_master)
     clients = [cluster.connect(uid) for uid in UIDS * 2]
     for plain, scripting in zip(clients[:3], clients[3:], strict=True):
@@ -247,10 +245,11 @@ def test_scripts_and_plain_writes_on_a_hot_key_lose_nothing(has_master: bool) ->
 def test_a_script_completes_although_its_server_never_wins_a_link(
     script: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without a master, its rounds begin late because it runs the script first. Here none does."""
+    """Without a master, running the script delays a server's Paxos rounds. Here none starts."""
     monkeypatch.setattr(InlineScriptThreads, "slow_seconds", 0.02)
     cluster = Cluster(has_master=False)
-    competitor, client = cluster.connect("B"), cluster.connect("A")
+    competitor = cluster.connect("B")
+    client = cluster.connect("A")
     client.eval("return 1")
     monkeypatch.setattr(cluster.servers["A"].replica, "start_round", lambda: None)
     competitor.repeat("INCR", "k" if script == INCREMENT_SCRIPT else "other")
@@ -258,16 +257,18 @@ def test_a_script_completes_although_its_server_never_wins_a_link(
 
     cluster.run_until(lambda: bool(client.read()[1:]), seconds_max=0.5)
 
-    counts = sorted(
-        client.read()[1:] + drain_clients(cluster, [competitor]) * (script == INCREMENT_SCRIPT)
-    )
+    counts = client.read()[1:]
+    competitor_counts = drain_clients(cluster, [competitor])
+    if script == INCREMENT_SCRIPT:
+        counts += competitor_counts
+    counts.sort()
     assert counts == list(range(1, int(competitor.ask("GET", "k")) + 1))
 
 
 def test_a_script_is_shared_with_peers_although_plain_writes_alternate_with_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """They are whenever scripts pause, as here for every second link."""
+    """The test blocks scripts and plain writes in alternate links."""
     cluster = Cluster(has_master=False)
     competitor, client, plain = map(cluster.connect, "BAA")
     client.eval("return 1")
@@ -292,9 +293,10 @@ def test_a_script_is_shared_with_peers_although_plain_writes_alternate_with_it(
 def test_a_script_runs_once_and_its_writes_once_at_each_server(
     hop_seconds: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also if it names no key, and behind links that are still in flight."""
     monkeypatch.setattr(Cluster, "hop_seconds", hop_seconds)
-    cluster, commands, original_run = Cluster(), Counter[str](), KeyedMachine.run_command
+    cluster = Cluster()
+    commands = Counter[str]()
+    original_run = KeyedMachine.run_command
     cluster.run(3)
     clients = [cluster.connect(uid) for uid in UIDS * 4]
 
@@ -315,13 +317,13 @@ def test_a_script_runs_once_and_its_writes_once_at_each_server(
 
 
 def test_a_retry_under_the_same_id_gets_the_first_reply(cluster: Cluster) -> None:
-    """At any server, also after a failover; the script does not run again."""
     source = b"return ('x'):rep(5000) .. redis.call('incr', 'k')"
     request = encode_script_request(
         ScriptRequest([ScriptCall("d", 0, [])], [], 2, sources={"d": source})
     )
     outcomes: list[Any] = []
 
+    # Begin with the master, which is then cut off.
     for uid in sorted(UIDS, key=cluster.master.__ne__):
         count = len(outcomes)
         cluster.servers[uid].requests.submit(RequestID("proxy", 1), request, outcomes.append)
@@ -333,7 +335,7 @@ def test_a_retry_under_the_same_id_gets_the_first_reply(cluster: Cluster) -> Non
 
 
 def test_a_link_contains_no_script_whose_session_could_be_evicted(cluster: Cluster) -> None:
-    """With too few sessions the chain forgets callers. No script may see their writes."""
+    """A request without a session is not applied, so no script may see its writes."""
     cluster.set_rules(sessions_max=3)
     clients = [cluster.connect(uid) for uid in UIDS * 3]
     for client in clients:
@@ -341,14 +343,14 @@ def test_a_link_contains_no_script_whose_session_could_be_evicted(cluster: Clust
 
     cluster.run_until(lambda: all(client.read() for client in clients))
 
-    counts = sorted(one.read()[0] for one in clients if isinstance(one.read()[0], int))
+    counts = sorted(client.read()[0] for client in clients if isinstance(client.read()[0], int))
     assert counts == list(range(1, int(clients[0].ask("GET", "k")) + 1))
 
 
 def test_a_link_holds_no_more_scripts_than_proxies_have_sessions(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The link would skip the last ones, and their proposer would give their writes to others."""
+    """The link would skip the last scripts, although other scripts have seen their writes."""
     for module in ("proxy_sessions", "evaluation"):
         monkeypatch.setattr(f"multipaxos.chain.{module}.SESSIONS_MAX", 2)
     proxies = [ProxyHarness(cluster) for _ in range(7)]
@@ -365,15 +367,15 @@ def test_a_link_holds_no_more_scripts_than_proxies_have_sessions(
 
 
 def test_a_client_cannot_propose_script_effects(client: Client) -> None:
-    """They are free of the limits on a transaction."""
+    """Script effects are exempt from the limits on a transaction."""
     reply = client.ask("MULTIPAXOS", "PROPOSE", "c", 1, 0, "TRANSACTION", 2, "REPLY", "x")
 
     assert reply.startswith("-ERR only a server")
 
 
 def test_a_script_whose_client_has_left_does_not_run(cluster: Cluster) -> None:
-    """If it has not begun."""
-    leaving, staying = cluster.connect(), cluster.connect()
+    leaving = cluster.connect()
+    staying = cluster.connect()
     leaving.send(["EVAL", INCREMENT_SCRIPT, 1, "k"])
 
     leaving.connection.connectionLost()

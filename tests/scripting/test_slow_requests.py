@@ -1,4 +1,10 @@
-"""What a long script or transaction costs in all, and what it does to the writes behind it."""
+"""
+Tests the cost of slow scripts and transactions, and their effect on the writes behind them.
+
+ACQUIRE and RELEASE are lock commands. Here "a/l" is the lock, "a/q" its wait queue, and "a/q/b:x" a
+waiter's queue entry. A release notifies the next waiter. ``connector`` connects clients to the
+master, a follower or a proxy.
+"""
 
 from random import Random
 from typing import Any
@@ -32,12 +38,19 @@ INTERFERING_WRITES = (
 def test_notifying_of_a_lock_release_does_not_replay_a_scripts_other_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The lock's heir is told all the same."""
-    machine, applied, run = PipelinedMachine(Dictionary()), [], Dictionary.run_command
+    machine = PipelinedMachine(Dictionary())
+    applied = []
+    run = Dictionary.run_command
     lines = [*ACQUIRES, *["INCR a/n"] * 9, RELEASES[0], "INCR a/n"]
     script = pack_script_effects(("",), [tuple(line.split()) for line in lines])
     after, _ = machine.apply(Map(), script)
-    monkeypatch.setattr(Dictionary, "run_command", lambda *a: (applied.append(a[2][0]), run(*a))[1])
+
+    def recording_run(*arguments: Any) -> Any:
+        command = arguments[2]
+        applied.append(command[0])
+        return run(*arguments)
+
+    monkeypatch.setattr(Dictionary, "run_command", recording_run)
 
     changes = machine.changes(Map(), after, script)
 
@@ -48,27 +61,30 @@ def test_notifying_of_a_lock_release_does_not_replay_a_scripts_other_writes(
 @pytest.mark.slow
 @pytest.mark.parametrize("database", [0, 3])
 def test_a_scripts_notifications_equal_those_of_a_full_replay(database: int) -> None:
-    """The script may also change a lock's tickets, its counter and its key."""
-    rng, machine, notification_count = Random(1), Dictionary(), 0
+    """The script may also change a lock's queue entries, its token counter and its key."""
+    rng = Random(1)
+    machine = Dictionary()
+    notification_count = 0
     for _ in range(150):
         lines = ACQUIRES + rng.choices([*ACQUIRES, *RELEASES * 2, *INTERFERING_WRITES], k=8)
         writes = [append_database(tuple(line.split()), database) for line in lines]
-        state, expected = Map(), []
+        state = Map()
+        expected = []
         for write in writes:
-            before, (state, _) = state, machine.apply(state, write)
+            before = state
+            state, _ = machine.apply(before, write)
             expected += machine.notifications(before, state, write)
 
+        effects = pack_script_effects(("",), writes)
         # Between equal states, only the notifications are left.
-        assert [
-            *PipelinedMachine(machine).changes(Map(), Map(), pack_script_effects(("",), writes))
-        ] == expected
+        assert [*PipelinedMachine(machine).changes(Map(), Map(), effects)] == expected
         notification_count += len(expected)
     assert notification_count > 100
 
 
 @pytest.mark.parametrize("value", ["x", "é", "x" * 40_000], ids=["plain", "accent", "long"])
 def test_short_and_long_transactions_are_parsed_alike(value: str) -> None:
-    """A server remembers the parts of short ones, and never confuses two of them."""
+    """A server caches the parsed form of short transactions."""
     for key in map(str, range(100)):
         name, *arguments = pack_transaction({key: None}, [("SET", key, value)])
 
@@ -83,7 +99,6 @@ def test_short_and_long_transactions_are_parsed_alike(value: str) -> None:
 
 @pytest.mark.uncounted
 def test_a_script_that_outlasts_each_master_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A server that leads again goes on counting its runs."""
     monkeypatch.setattr(runner, "ATTEMPTS_MAX", 2)
     monkeypatch.setattr(InlineScriptThreads, "slow_seconds", 4)
     monkeypatch.setattr(InlineScriptThreads, "are_busy", lambda _: False)
@@ -106,12 +121,14 @@ def test_a_script_that_outlasts_each_master_is_refused(monkeypatch: pytest.Monke
 @pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("route", ROUTES)
-@pytest.mark.parametrize("way", ["alone", "on its key", "on its connection", "in a transaction"])
+@pytest.mark.parametrize(
+    "placement", ["alone", "on its key", "on its connection", "in a transaction"]
+)
 def test_waiting_behind_a_slow_transaction_does_not_shift_an_absolute_expiry(
-    route: str, way: str, monkeypatch: pytest.MonkeyPatch
+    route: str, placement: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The write's key expires at its date, however long the write has waited."""
-    cluster, expiry_ms = Cluster(), 1_900_000_000_000
+    cluster = Cluster()
+    expiry_ms = 1_900_000_000_000
     connect = connector(cluster, route)
     wall_clock_ms = lambda: int(expiry_ms - 100_000 + 1000 * cluster.reactor.seconds())  # noqa: E731
     monkeypatch.setattr("time.time_ns", lambda: wall_clock_ms() * 10**6)
@@ -124,13 +141,15 @@ def test_waiting_behind_a_slow_transaction_does_not_shift_an_absolute_expiry(
 
     for server in cluster.servers.values():
         monkeypatch.setattr(server.replica.background._time_slicer, "begin", begin_delayed)  # noqa: SLF001
-    transaction_client, key = connect(), "n" if way == "on its key" else "k"
+    transaction_client = connect()
+    key = "n" if placement == "on its key" else "k"
     transaction_client.send(["MULTI"], *[["APPEND", "n", "x"]] * 50, ["EXEC"])
     cluster.run(0.1)
 
     write = ["SET", key, 1, "PXAT", expiry_ms]
-    writes = [["MULTI"], write, ["EXEC"]] if way == "in a transaction" else [write]
-    (transaction_client if way == "on its connection" else connect()).send(*writes)
+    writes = [["MULTI"], write, ["EXEC"]] if placement == "in a transaction" else [write]
+    writer = transaction_client if placement == "on its connection" else connect()
+    writer.send(*writes)
     cluster.run(4.5)
 
     assert cluster.ask(f"PTTL {key}") + wall_clock_ms() == pytest.approx(expiry_ms, abs=200)

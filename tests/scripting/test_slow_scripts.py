@@ -1,4 +1,12 @@
-"""A slow script holds up later writes to its keys but no locks, and backlogs drain."""
+"""
+Tests slow Lua scripts, and scripts that process large backlogs of job queues.
+
+A slow script runs in the background, and blocks later writes to its keys. Other writes, such as
+lock renewals, overtake it. If what it read has changed by the time it ends, it runs again.
+
+The replica's ``evaluator`` runs scripts, each on a private copy of the keyspace (``workspace``). In
+these tests, the comment ``-- slow`` makes a script take ``slow_seconds`` of virtual time.
+"""
 
 from random import Random
 from typing import Any
@@ -24,8 +32,8 @@ RENEW_LOCK_SCRIPT = (
 
 
 def test_a_slow_script_runs_once_and_blocks_writes_to_its_keys(cluster: Cluster) -> None:
-    """They are applied after it, even if they do not name the key. Reads go on."""
-    slow, reader = cluster.connect(cluster.followers[0]), cluster.connect(cluster.master)
+    slow = cluster.connect(cluster.followers[0])
+    reader = cluster.connect(cluster.master)
     writers = [cluster.connect(uid) for uid in UIDS]
     slow.send(["EVAL", SLOW_INCREMENT, 1, "k"])
     cluster.run(0.1)
@@ -38,10 +46,9 @@ def test_a_slow_script_runs_once_and_blocks_writes_to_its_keys(cluster: Cluster)
     assert reader.ask("GET", "k") is None
     assert not any(client.read() for client in (slow, *writers))
     cluster.run(InlineScriptThreads.slow_seconds)
-    assert [one.read() for one in (slow, *writers)] == [[1], [2], ["OK"], [1]]
-    assert (
-        cluster.script_threads[cluster.master].execution_count == 3
-    )  # The quick script has run twice.
+    assert [client.read() for client in (slow, *writers)] == [[1], [2], ["OK"], [1]]
+    # The slow script has run once, and the quick script twice.
+    assert cluster.script_threads[cluster.master].execution_count == 3
 
 
 @pytest.mark.uncounted
@@ -49,7 +56,6 @@ def test_a_slow_script_runs_once_and_blocks_writes_to_its_keys(cluster: Cluster)
     "renewal", [("PEXPIRE", "lock", 300), ("EVAL", RENEW_LOCK_SCRIPT, 1, "lock", "me")]
 )
 def test_a_lock_outlasts_a_slow_script(cluster: Cluster, renewal: tuple[Any, ...]) -> None:
-    """Its renewals pass the script, which still runs only once. A producer waits."""
     slow, holder, producer = (cluster.connect(uid) for uid in UIDS)
     holder.ask("SET", "lock", "me", "PX", 300)
     slow.send(["EVAL", "return redis.call('rpush', 'q', 'a') -- slow", 0])
@@ -63,9 +69,8 @@ def test_a_lock_outlasts_a_slow_script(cluster: Cluster, renewal: tuple[Any, ...
 
     assert renewed == [1] * len(renewed) > [1] * 3
     assert (slow.read(), producer.read()) == ([1], [2])
-    assert cluster.script_threads[cluster.master].execution_count == 1 + len(renewed) * (
-        renewal[0] == "EVAL"
-    )
+    renewal_scripts = len(renewed) if renewal[0] == "EVAL" else 0
+    assert cluster.script_threads[cluster.master].execution_count == 1 + renewal_scripts
 
 
 def renewals_during(cluster: Cluster, slow: Client, holder: Client) -> list[Any]:
@@ -79,8 +84,8 @@ def renewals_during(cluster: Cluster, slow: Client, holder: Client) -> list[Any]
 
 @pytest.mark.uncounted
 def test_a_lock_outlasts_a_slow_script_whose_key_expires(cluster: Cluster) -> None:
-    """The script runs again, and renewals pass that run too."""
-    slow, holder = cluster.connect(), cluster.connect()
+    slow = cluster.connect()
+    holder = cluster.connect()
     holder.ask_all(["SET", "lock", "me", "PX", 300], ["SET", "k", 1, "PX", 200])
     slow.send(["EVAL", "return redis.call('exists', 'k') -- slow", 0])
 
@@ -91,22 +96,22 @@ def test_a_lock_outlasts_a_slow_script_whose_key_expires(cluster: Cluster) -> No
 @pytest.mark.uncounted
 def test_commands_before_a_lock_renewal_do_not_wait_for_a_slow_script(cluster: Cluster) -> None:
     """Many clients have one connection, and load a lock's script when they first need it."""
-    slow, holder = cluster.connect(), cluster.connect(cluster.followers[0])
+    slow = cluster.connect()
+    holder = cluster.connect(cluster.followers[0])
     holder.ask("SET", "lock", "me", "PX", 300)
     slow.send(["EVAL", SLOW_INCREMENT, 1, "k"])
     cluster.run(0.05)
 
     assert (holder.ask("INCR", "jobs"), holder.ask("PUBLISH", "news", "x")) == (1, 0)
-    assert (
-        holder.ask("EVALSHA", holder.ask("SCRIPT", "LOAD", RENEW_LOCK_SCRIPT), 1, "lock", "me") == 1
-    )
+    digest = holder.ask("SCRIPT", "LOAD", RENEW_LOCK_SCRIPT)
+    assert holder.ask("EVALSHA", digest, 1, "lock", "me") == 1
     assert holder.ask("EVAL", "return redis.call('pexpire', ARGV[1], 300)", 0, "lock") == 1
     assert not slow.read()
 
 
 @pytest.mark.uncounted
 def test_a_script_invalidated_by_a_write_runs_again(cluster: Cluster) -> None:
-    """The write had passed it before it reached that key. Then writes to that key wait."""
+    """Patching ``has_read`` simulates a write that arrives before the script reads the key."""
     slow, other, holder = (cluster.connect() for _ in range(3))
     holder.ask("SET", "lock", "me", "PX", 300)
     slow.send(["EVAL", SLOW_INCREMENT, 1, "k"])
@@ -123,24 +128,22 @@ def test_a_script_invalidated_by_a_write_runs_again(cluster: Cluster) -> None:
     cluster.run(0.01)
 
     assert {*renewals_during(cluster, slow, holder)} == {1}
-    assert (
-        slow.read(),
-        other.read()[-1],
-        cluster.script_threads[cluster.master].execution_count,
-    ) == ([11], 12, 2)
+    assert slow.read() == [11]
+    assert other.read()[-1] == 12
+    assert cluster.script_threads[cluster.master].execution_count == 2
 
 
 def test_no_write_overtakes_the_last_attempt_of_a_script(cluster: Cluster) -> None:
-    """So it ends, even if all earlier runs were outdated."""
-    slow, other = cluster.connect(), cluster.connect()
+    """The script then always ends, even if all earlier attempts were invalidated."""
+    slow = cluster.connect()
+    other = cluster.connect()
     slow.send(["EVAL", SLOW_INCREMENT, 1, "k"])
     evaluator: Any = cluster.servers[cluster.master].replica.evaluator
 
     for _ in range(runner.ATTEMPTS_MAX - 1):
         cluster.run(0.1)
-        (running := vars(evaluator)["_slow_script"]).execution.workspace.has_same_reads = (
-            lambda *_: False
-        )
+        running = vars(evaluator)["_slow_script"]
+        running.execution.workspace.has_same_reads = lambda *_: False
         cluster.run_until(lambda running=running: vars(evaluator)["_slow_script"] is not running)
 
     assert not slow.read()
@@ -149,7 +152,8 @@ def test_no_write_overtakes_the_last_attempt_of_a_script(cluster: Cluster) -> No
 
 def test_an_expiry_time_that_a_slow_script_has_observed_does_not_shift(cluster: Cluster) -> None:
     """A fingerprint covers the instant of the expiry, which a later link would move."""
-    slow, holder = cluster.connect(), cluster.connect()
+    slow = cluster.connect()
+    holder = cluster.connect()
     holder.ask("SET", "lock", "me", "EX", 99)
     script = "redis.call('setex', 'k', 99, 1) return redis.call('fingerprint', 'k') -- slow"
     slow.send(["EVAL", script, 0])
@@ -162,7 +166,7 @@ def test_an_expiry_time_that_a_slow_script_has_observed_does_not_shift(cluster: 
 
 
 def test_chain_time_catches_up_after_a_slow_script(cluster: Cluster) -> None:
-    """Its link has the time that it has seen, and the next link makes up for that."""
+    """The script's link has the time that the script saw, and the next link makes up the lag."""
     client = cluster.connect(cluster.master)
     client.ask("SET", "k", 1, "PX", 5000)
 
@@ -173,7 +177,6 @@ def test_chain_time_catches_up_after_a_slow_script(cluster: Cluster) -> None:
 
 
 def test_many_slow_scripts_do_not_starve_other_writes(cluster: Cluster) -> None:
-    """None is refused, although each tries to pass the one that runs."""
     clients = [cluster.connect(uid) for uid in UIDS * 2]
     cluster.connect().ask_all(*(["SET", number, 0, "EX", 99] for number in range(len(clients))))
     for number, client in enumerate(clients):
@@ -188,9 +191,9 @@ def test_many_slow_scripts_do_not_starve_other_writes(cluster: Cluster) -> None:
 
 
 def test_without_a_master_a_slow_script_is_refused_if_each_attempt_conflicts() -> None:
-    """Other servers propose for themselves, and know nothing of it."""
     cluster = Cluster(has_master=False)
-    slow, writer = cluster.connect("A"), cluster.connect("B")
+    slow = cluster.connect("A")
+    writer = cluster.connect("B")
     slow.send(["EVAL", "redis.call('set', 'copy', redis.call('get', 'k') or 0) -- slow", 0])
 
     while not slow.read():
@@ -204,8 +207,9 @@ def test_without_a_master_a_slow_script_is_refused_if_each_attempt_conflicts() -
 def test_scripts_pause_once_the_inline_time_budget_is_used_up(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its waits would add up if many requests arrive in one turn of the reactor."""
-    server, client = cluster.servers[cluster.master], cluster.connect(cluster.master)
+    """Otherwise the waits for scripts would add up within one event loop iteration."""
+    server = cluster.servers[cluster.master]
+    client = cluster.connect(cluster.master)
     evaluator: Any = server.replica.evaluator
     evaluate, repeated = evaluator.evaluate, []
 
@@ -226,7 +230,6 @@ def test_scripts_pause_once_the_inline_time_budget_is_used_up(
 def test_a_slow_script_that_fills_the_queue_does_not_deadlock_with_key_expiry(
     cluster: Cluster,
 ) -> None:
-    """A key expires meanwhile, and the script has the only place in the master's queue."""
     client = cluster.connect(cluster.master)
     client.ask_all(["SET", "brief", 1, "PX", 700], ["SET", "k", 1, "EX", 900])
     cluster.servers[cluster.master].replica.queue_max = 1
@@ -238,7 +241,6 @@ def test_a_slow_script_that_fills_the_queue_does_not_deadlock_with_key_expiry(
 
 @pytest.mark.uncounted
 def test_slow_scripts_run_in_sequence_and_survive_a_failover(cluster: Cluster) -> None:
-    """The next master runs those that the old one had begun."""
     clients = [cluster.connect(cluster.followers[0]) for _ in range(3)]
     for client in clients:
         client.send(["EVAL", SLOW_INCREMENT, 1, "k"])
@@ -254,7 +256,7 @@ def test_slow_scripts_run_in_sequence_and_survive_a_failover(cluster: Cluster) -
 
 @pytest.mark.uncounted
 def test_a_script_is_exempt_from_the_command_cost_limit_of_version_8() -> None:
-    """The scheduler of huey takes all due tasks like this. All servers remove them."""
+    """The scheduler of the task queue Huey pops all due tasks like this."""
     script = """
         local due = redis.call('zrangebyscore', KEYS[1], '-inf', 1199)
         if redis.call('zremrangebyscore', KEYS[1], '-inf', 1199) == #due then return due end
@@ -286,7 +288,7 @@ def test_a_script_is_exempt_from_the_command_cost_limit_of_version_8() -> None:
     ],
 )
 def test_a_long_array_is_a_table_like_any_other(client: Client, use: str, reply: object) -> None:
-    """Although its elements stay in Python for as long as they can."""
+    """The elements of a long array stay in Python until Lua needs them."""
     fill = "redis.call('rpush', 'l', unpack(ARGV))"
     script = f"{fill} local a = redis.call('lrange', 'l', 0, -1) return {use}"
 
@@ -295,7 +297,7 @@ def test_a_long_array_is_a_table_like_any_other(client: Client, use: str, reply:
 
 @pytest.mark.uncounted
 def test_a_script_may_have_many_arguments(client: Client) -> None:
-    """A worker of Dramatiq gives its messages back in one call."""
+    """A worker of the task queue Dramatiq requeues all its messages in one call."""
     arguments = ["x" * 200] * 17_000
 
     assert client.ask("EVAL", "return #ARGV", 0, *arguments) == len(arguments)
@@ -314,7 +316,6 @@ READS = ("LRANGE {} 0 -1", "SMEMBERS {}", "HGETALL {}")
 def test_merged_writes_have_the_same_effect_as_separate_ones(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They are joined across those to other keys, but not across any that could see them."""
     monkeypatch.setattr(script_keyspace, "UNMERGED_WRITES_MAX", 0)
     rng = Random(0)
     reads = [[*template.format(key).split()] for key in "ab" for template in READS]
@@ -330,7 +331,7 @@ def test_merged_writes_have_the_same_effect_as_separate_ones(
 
 @pytest.mark.uncounted
 def test_many_writes_to_few_collections_are_merged_in_the_link(cluster: Cluster) -> None:
-    """Dramatiq gives messages back like this."""
+    """The task queue Dramatiq requeues messages like this."""
     script = "for n = 1, 600 do redis.call('srem', 's', n) redis.call('rpush', 'q', n) end"
 
     cluster.connect().eval(script)
@@ -345,8 +346,9 @@ def test_many_writes_to_few_collections_are_merged_in_the_link(cluster: Cluster)
 def test_a_slow_script_completes_after_the_master_strategy_was_disabled() -> None:
     """The chain still names the last master, but each server now proposes for itself."""
     cluster = Cluster()
-    follower, cluster.has_master = cluster.followers[0], False
-    cluster.set_rules()
+    follower = cluster.followers[0]
+    cluster.has_master = False
+    cluster.set_rules()  # Restarts all servers.
     client = cluster.connect(follower)
 
     assert client.eval(SLOW_INCREMENT, "n") == 1

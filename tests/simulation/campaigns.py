@@ -1,4 +1,4 @@
-"""The runs of a campaign, for tests of what it draws."""
+"""Lists the runs of a campaign (a series of randomized simulations), for tests."""
 
 from collections.abc import Iterator
 
@@ -6,5 +6,5 @@ from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan, C
 
 
 def all_runs(plan: CampaignPlan) -> Iterator[CampaignRun]:
-    """Yield the runs of *plan*, without steering by a search."""
+    """Yield the runs of *plan*, without coverage-guided search."""
     return map(plan.plan_run, range(plan.runs))

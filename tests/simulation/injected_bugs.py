@@ -1,4 +1,12 @@
-"""Mistakes that tests plant in the real code, to see that random runs find them."""
+"""
+Bugs that tests inject into the real code, to check that randomized simulations find them.
+
+The patched classes include mixins of the replica: ``Express`` is the fast path, ``Recovering``
+forces a new cluster (``go_on_alone``), and ``MeetingStrangers`` discovers unknown members before a
+bootstrap ("founding"). A ``Charter`` holds the members and replicated settings. An ``Edition`` is a
+version of the file of user accounts. A save count, which reveals disk rollbacks, consists of an
+incarnation id, a process run and a number of saves.
+"""
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext
@@ -33,7 +41,7 @@ Method = Callable[..., Any]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InjectedBug:
-    """A *bug* that has a switch, or a change to the code that lasts while it is *injected*."""
+    """The name of a built-in *bug*, or a context manager (*injected*) that patches the code."""
 
     bug: str | None = None
     injected: Callable[[], AbstractContextManager[object]] = nullcontext
@@ -42,7 +50,7 @@ class InjectedBug:
 def method_patcher(
     owner: type, name: str, replacement: Method
 ) -> Callable[[], AbstractContextManager[object]]:
-    """Replace a method of *owner* by *replacement*, which gets the right one as its first argument."""
+    """Return a patcher for a method. *replacement* gets the original as its first argument."""
     original = getattr(owner, name)
     return partial(
         patch.object,
@@ -55,7 +63,7 @@ def method_patcher(
 def accept_chunk_of_any_snapshot(
     original: Method, server: ChunkedSnapshots, envelope: Envelope, chunk: SnapshotPart
 ) -> None:
-    """Do not check which snapshot the helper's part belongs to."""
+    """Do not check which snapshot a received chunk belongs to."""
     incoming = server.incoming
     if incoming is not None and min(incoming.at_link, chunk.at) > server.instance:
         chunk = replace(chunk, at=incoming.at_link)
@@ -65,21 +73,21 @@ def accept_chunk_of_any_snapshot(
 def treat_own_count_as_rollback(
     original: Method, detector: RollbackDetector, count: SaveCount
 ) -> object:
-    """Count the counts of this very run against its disk."""
+    """Mistake a save count of the current process run for that of another run."""
     return original(detector, (count[0], "another", count[2]))
 
 
 def attach_next_save_count(
     original: Method, detector: RollbackDetector, envelope: Envelope
 ) -> Envelope:
-    """Mark a message with the save that is still to come."""
+    """Attach the count of a save that has not happened yet."""
     count = detector.save_count and (*detector.save_count[:2], detector.save_count[2] + 1)
     marked: Envelope = original(detector, envelope)
     return replace(marked, save_count=count)
 
 
 def prefer_local_users_file(_original: Method, edition: Edition, shared: UsersFile | None) -> bool:
-    """Take any file that differs from the chain's for a newer one."""
+    """Treat any local file that differs from the replicated file as newer."""
     return shared is None or shared.digest != edition.file.digest
 
 
@@ -92,7 +100,7 @@ def replicate_users_once_after_restore(
 
 
 def recover_in_place(original: Method, server: Recovering) -> None:
-    """Change the members without a jump, so that no replay of the links reproduces the change."""
+    """Change the members without skipping links, so that a replay misses the change."""
 
     def install_in_place(_instance: int, founding: Founding, snapshot: Snapshot) -> None:
         assert snapshot.charter is not None
@@ -114,27 +122,27 @@ def keep_first_address(
 
 
 def trust_any_lease(original: Method, driver: Driver, commands: Mapping[object, Command]) -> object:
-    """Do not look at the clock after a read that needs no event."""
+    """Do not check the lease's expiry after a local read."""
     with patch.object(driver, "seconds_left", lambda _timer: 1.0):
         return original(driver, commands)
 
 
 def overlook_flush(original: Method, machine: KeyedMachine, commands: Iterable[Command]) -> object:
-    """Take FLUSHDB for a command that changes no key, because it names none."""
+    """Assume that FLUSHDB changes no key, because it names none."""
     return original(machine, [command for command in commands if command[0] != "FLUSHDB"])
 
 
 def read_without_barrier(
     _original: Method, reads: CostlyReads, command: Command, on_outcome: Method, **_: object
 ) -> object:
-    """Begin a long read on this server's state, however old that is."""
+    """Begin a costly read on this server's state, even if that state is stale."""
     return vars(reads)["_time_slicer"].begin(reads.read_in_steps(command), on_outcome)
 
 
 def assume_own_vote_was_chosen(
     original: Method, server: Express, envelope: Envelope | None
 ) -> object:
-    """Take a message from the next link as news that this server's own vote has won."""
+    """Treat a message from the next link as proof that this server's vote was chosen."""
     accepted_id = server.paxos.state.accepted_id
     return original(server, envelope and replace(envelope, decided_by=accepted_id))
 
@@ -142,7 +150,7 @@ def assume_own_vote_was_chosen(
 def take_promise_for_vote(
     original: Method, server: DistinguishedLearner, envelope: Envelope
 ) -> None:
-    """Learn the accepted value if the round that decided was promised here, or accepted."""
+    """Learn the accepted value even if this server only promised the deciding proposal."""
     state = server.paxos.state
     if envelope.decided_by == state.promised_id and state.accepted_value is not None:
         envelope = replace(envelope, decided_by=state.accepted_id)

@@ -1,4 +1,8 @@
-"""State machines of somebody's own, for runs that name them."""
+"""
+Custom state machines, which tests load by name.
+
+``forms`` declares a machine's commands, and ``refusal`` returns the error for an invalid command.
+"""
 
 from typing import Any, ClassVar
 
@@ -9,14 +13,14 @@ from multipaxos.machines.state_machine import Command, CommandForm, Result, Stat
 
 
 class Counters(Dictionary):
-    """Numbers by key, of which each is only ever one more than before."""
+    """Counters by key, which can only be incremented and read."""
 
     kind = "counters"
     forms: ClassVar = {name: Dictionary.forms[name] for name in ("INCR", "GET")}
 
 
 class Bids(StateMachine):
-    """Keeps the highest bid and who made it."""
+    """An auction that keeps the highest bid and the bidder's name."""
 
     kind = "bids"
     forms: ClassVar = {
@@ -47,7 +51,7 @@ class Bids(StateMachine):
 
 
 class Careless(Bids):
-    """Fails at every bid."""
+    """Raises an exception at every bid."""
 
     kind = "careless"
 
@@ -67,7 +71,7 @@ class Mute(Bids):
 
 
 class PatientBids(Bids):
-    """Lets every bid wait for another write."""
+    """Allows the server to delay every bid until another write arrives."""
 
     kind = "patient-bids"
 

@@ -1,4 +1,9 @@
-"""An audit reports a wrong state that has done no harm yet; without one, it passes unnoticed."""
+"""
+Tests the simulator's audit: extra checks that report a wrong state before it does harm.
+
+``founded`` skips a cluster's bootstrap, and ``founding`` is link 0. ``hurry`` fires a timer at
+once; the timer ``TELL`` announces a decision with a ``Sync`` message.
+"""
 
 from dataclasses import replace
 
@@ -35,7 +40,7 @@ def start_manual_cluster(uids: str, bug: str | None, *, audited: bool) -> Simula
 
 
 def count_a_late_vote(bug: str | None, *, audited: bool) -> None:
-    """Let A adopt a rival's value before one vote for its first value arrives."""
+    """Let A adopt a competing value before a late vote for its first value arrives."""
     cluster = start_manual_cluster("ABCDE", bug, audited=audited)
     cluster.submit("A", ("SET", "x"))
     deliver(cluster, "A->B Prepare", "A->C Prepare", "B->A Promise", "C->A Promise", "A->B Accept")
@@ -47,7 +52,7 @@ def count_a_late_vote(bug: str | None, *, audited: bool) -> None:
 
 
 def test_a_miscounted_vote_is_caught_without_a_quorum() -> None:
-    """I2: a learner never pairs a number with another value."""
+    """Invariant I2: each proposal number has only one value."""
     with pytest.raises(InvariantViolation, match=r'I2 .*A counts B.* for "y", but .* for "x"'):
         count_a_late_vote("late-vote-misread", audited=True)
 
@@ -67,7 +72,7 @@ def elect_slowly(bug: str | None, *, audited: bool) -> None:
 
 
 def test_an_audit_catches_a_follower_that_ends_the_masters_lease_early() -> None:
-    """I10: a follower's timer ends no earlier than its master's."""
+    """Invariant I10: a follower's lease timer ends no earlier than the master's."""
     with pytest.raises(InvariantViolation, match=r"I10 .*A trusts .*, but B respects it for only"):
         elect_slowly("lease-respected-early", audited=True)
 
@@ -76,7 +81,7 @@ def test_an_audit_catches_a_follower_that_ends_the_masters_lease_early() -> None
 
 
 def test_an_audit_catches_a_wrong_state_transfer_when_it_is_sent() -> None:
-    """I1, I7, I9: links, states and parts must be true even if the receiver does not need them."""
+    """The invariants are agreement (I1), resolved means chosen (I7), and applied once (I9)."""
     cluster = SimulatedCluster(founded=True, machine=Dictionary(), audited=True)
     cluster.start()
     cluster.submit("A", ("MSET", "a", "1", "b", "2"))

@@ -1,4 +1,10 @@
-"""Random runs find the bugs, and never the correct servers: a test of the simulator's checkers."""
+"""
+Tests that randomized simulations find each deliberate bug, and report nothing without the bug.
+
+A bug must violate an invariant that it declares (``breaks``), or ``STEPS_ALLOWED``, the check
+against the formal specification. ``FIRST_SEEDS`` has the seed at which the search for a bug begins.
+A plan's ``state`` names the state machine.
+"""
 
 from dataclasses import replace
 
@@ -13,7 +19,7 @@ from multipaxos.instruments.simulation.random_run import RandomRun
 
 SEEDS_MAX = 80
 RARE_BUGS = {"lease-from-learning", "no-second-look"}
-"""Hundreds of runs may pass before one shows these: tests/simulation/test_scripted_bugs.py does."""
+"""These may take hundreds of runs to find, so test_scripted_bugs.py covers them."""
 
 FINDABLE_BUGS = [
     pytest.param(bug, id=bug.name)
@@ -23,11 +29,11 @@ FINDABLE_BUGS = [
 
 
 HIGH_REQUEST_RATE_BUGS = {"read-past-a-link"}
-"""With so many requests a run of ten seconds is enough."""
+"""The plans of these bugs send enough requests in ten seconds."""
 
 
 def plan_for_bug(bug: Bug) -> RunPlan:
-    """Return the runs that show *bug* soon."""
+    """Return a plan whose runs find *bug* quickly."""
     plan = RunPlan(seed=0, master=bug.master, bug=bug.name, **bug.plan)  # type: ignore[arg-type]
     return replace(plan, seconds=10) if bug.name in HIGH_REQUEST_RATE_BUGS else plan
 
@@ -49,7 +55,7 @@ MACHINE_INDEPENDENT_BUGS = (
     "lease-not-caught-up",
     "own-value",
 )
-"""Bugs that spoil what clients are told; and one of the protocol itself."""
+"""Bugs that corrupt the replies to clients, and one bug in Paxos itself."""
 
 AUCTION_MACHINE = "tests.simulation.machines:Bids"
 FIRST_SEEDS_BY_MACHINE = {
@@ -62,14 +68,14 @@ FIRST_SEEDS_BY_MACHINE = {
     ("read-past-a-link", "dictionary"): 6,
 }
 """
-Like FIRST_SEEDS, but for runs that replicate something else than the bug's plan says.
+Like FIRST_SEEDS, but for a state machine other than the one in the bug's plan.
 
-The search begins there, and tries up to SEEDS runs. So if a change of the workload makes a seed
-stale, the test only takes longer.
+The search begins at this seed, and tries up to SEEDS_MAX runs. So if a change of the workload makes
+a seed stale, the test only takes longer.
 """
 
 
-# Bids only rise, and most change nothing: hardly a read there shows that it is one link too old.
+# Most bids change nothing, so a read that is one link stale rarely shows in an auction.
 BUGS_AND_MACHINES = [
     (name, state)
     for name in MACHINE_INDEPENDENT_BUGS
@@ -80,7 +86,6 @@ BUGS_AND_MACHINES = [
 
 @pytest.mark.parametrize("name, state", BUGS_AND_MACHINES)
 def test_random_runs_find_a_bug_with_any_state_machine(name: str, state: str) -> None:
-    """The judges know no commands: they ask the state machine."""
     plan = replace(plan_for_bug(BUGS[name]), state=state)
 
     first_seed = FIRST_SEEDS_BY_MACHINE.get((name, state), 0)
@@ -96,7 +101,6 @@ def test_random_runs_find_a_bug_with_any_state_machine(name: str, state: str) ->
 
 @pytest.mark.parametrize("bug", FINDABLE_BUGS)
 def test_random_runs_find_each_bug_within_a_few_seeds(bug: Bug) -> None:
-    """It breaks a rule, or an invariant that it is said to; as long a run without it, none."""
     plan = plan_for_bug(bug)
     first_seed = FIRST_SEEDS.get(bug.name, 0)
     for seed in range(first_seed, first_seed + SEEDS_MAX):

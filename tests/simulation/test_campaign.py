@@ -1,4 +1,13 @@
-"""Campaigns: which runs they are made of, what is counted, and what must happen sometimes."""
+"""
+Tests campaigns (series of randomized simulations): their plans, statistics and coverage.
+
+A campaign derives each run from a base plan (``pattern``), and does not randomize the ``settled``
+fields. It cycles through fault levels ("none", "calm", "rough", "cruel") and combinations of
+protocol features (strategies). ``has_service`` allows runs with Redis clients.
+
+In a run's plan, ``focus`` is the fault profile, ``variety`` is the seed for unusual settings,
+``state`` names the state machine, and ``founded`` skips the bootstrap, which decides link 0.
+"""
 
 import pickle
 from collections import Counter
@@ -42,7 +51,6 @@ SHORT_PLAN = RunPlan(seed=0, seconds=3)
 
 
 def simulated_disk_factory(_plan: RunPlan) -> Callable[[PeerID], SimulatedDisk]:
-    """Return what makes disks for any plan: simulated ones."""
     return lambda _uid: SimulatedDisk()
 
 
@@ -52,7 +60,6 @@ def execute_all_runs(plan: CampaignPlan) -> list[RunReport]:
 
 
 def test_a_campaign_covers_all_fault_levels_and_strategy_combinations() -> None:
-    """One round of a campaign has each level of faults with each combination of strategies."""
     rounds = 2 * len(FAULT_LEVELS) * len(COMBINATIONS)
     plan = CampaignPlan(seed=1, runs=rounds, settled=frozenset({"focus"}))
 
@@ -68,7 +75,6 @@ def test_a_campaign_covers_all_fault_levels_and_strategy_combinations() -> None:
 
 
 def test_the_same_seed_gives_the_same_runs_and_another_gives_others() -> None:
-    """A run depends on the campaign's seed and its own number only, not on how many there are."""
     few, many = (list(all_runs(CampaignPlan(seed=7, runs=runs))) for runs in (10, 50))
 
     assert many[:10] == few
@@ -76,7 +82,6 @@ def test_the_same_seed_gives_the_same_runs_and_another_gives_others() -> None:
 
 
 def test_given_options_hold_in_all_runs() -> None:
-    """The pattern's seconds, storage and clients hold in every run."""
     base_plan = RunPlan(seed=0, seconds=5, clients=2, founded=True)
 
     runs = all_runs(
@@ -90,7 +95,7 @@ def test_given_options_hold_in_all_runs() -> None:
 
 
 def test_reports_are_yielded_in_run_order() -> None:
-    """Of two violations the one with the lower number is told, whichever process was faster."""
+    """The violation of the earliest run is then reported, whichever process was faster."""
     reports = execute_all_runs(CampaignPlan(seed=1, runs=6, pattern=SHORT_PLAN))
     shuffled = [reports[number] for number in (2, 0, 1, 5, 4, 3)]
 
@@ -99,7 +104,6 @@ def test_reports_are_yielded_in_run_order() -> None:
 
 
 def test_campaign_totals_are_the_sums_of_the_runs() -> None:
-    """Each run is counted once in the total, once at its level, once with its combination."""
     reports = execute_all_runs(
         CampaignPlan(seed=2, runs=28, pattern=SHORT_PLAN, settled=frozenset(RANDOMIZED_FIELDS))
     )
@@ -111,21 +115,19 @@ def test_campaign_totals_are_the_sums_of_the_runs() -> None:
     assert totals.total.runs == 28
     assert totals.total.delivered == sum(report.statistics.delivered for report in reports) > 0
     for sums in (totals.by_level, totals.by_combination):
-        assert sum(each.runs for each in sums.values()) == 28
-        assert sum(each.links for each in sums.values()) == totals.total.links
+        assert sum(subtotal.runs for subtotal in sums.values()) == 28
+        assert sum(subtotal.links for subtotal in sums.values()) == totals.total.links
     assert set(totals.by_level) == set(FAULT_LEVELS)
-    assert set(totals.by_combination) == {each.name for each in COMBINATIONS}
+    assert set(totals.by_combination) == {combination.name for combination in COMBINATIONS}
 
 
 def test_combination_names_are_unique() -> None:
-    """A line of the table stands for one combination."""
     assert len({combination.name for combination in COMBINATIONS}) == len(COMBINATIONS)
     assert Combination(master=True, without=("reads",)).name == "master, 3, no reads"
 
 
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 def test_statistics_match_the_trace(master: bool) -> None:
-    """What is counted without a trace is what a trace of the same run shows."""
     collector = StatisticsCollector()
     plan = RunPlan(seed=12, faults="cruel", master=master, rate=2.0, traced=True)
     run = RandomRun(plan, observers=(collector,))
@@ -163,9 +165,9 @@ def test_statistics_match_the_trace(master: bool) -> None:
 
 
 def test_collecting_statistics_does_not_change_a_run() -> None:
-    """A run that is counted is the same, to the last byte of its trace, as one that is not."""
     plan = RunPlan(seed=5, faults="rough", seconds=20, traced=True)
-    observed, unobserved = RandomRun(plan, observers=(StatisticsCollector(),)), RandomRun(plan)
+    observed = RandomRun(plan, observers=(StatisticsCollector(),))
+    unobserved = RandomRun(plan)
 
     observed.play()
     unobserved.play()
@@ -174,7 +176,6 @@ def test_collecting_statistics_does_not_change_a_run() -> None:
 
 
 def test_the_preset_first_link_is_not_counted_as_decided() -> None:
-    """A run that begins with a founded chain has not decided link 0."""
     collector = StatisticsCollector()
     run = RandomRun(replace(SHORT_PLAN, founded=True, rate=0.001), observers=(collector,))
 
@@ -185,9 +186,10 @@ def test_the_preset_first_link_is_not_counted_as_decided() -> None:
 
 @pytest.mark.parametrize("dies", [False, True])
 def test_a_crash_between_save_and_send_is_counted_only_if_it_happens(dies: bool) -> None:
-    """A situation that every run seems to reach tells nothing, and steers nowhere."""
+    """A rare state that every run seems to reach would be useless for guiding the search."""
     cluster = SimulatedCluster(founded=True)
-    cluster.watch(detector := RareStateDetector(cluster))
+    detector = RareStateDetector(cluster)
+    cluster.watch(detector)
     cluster.start()
     if dies:
         cluster.cut_at_save("B", CrashPoint.AFTER_SAVE)
@@ -199,8 +201,8 @@ def test_a_crash_between_save_and_send_is_counted_only_if_it_happens(dies: bool)
 
 
 def test_a_duel_needs_two_proposers_that_preempt_each_other() -> None:
-    """Two proposals in one link are no duel; a third one by whoever was outbid makes one."""
-    first, second = ProposalID(2, "A"), ProposalID(3, "B")
+    first = ProposalID(2, "A")
+    second = ProposalID(3, "B")
 
     def duel(*rounds: ProposalID) -> bool:
         return is_duel(dict.fromkeys(rounds))
@@ -215,13 +217,13 @@ def test_a_duel_needs_two_proposers_that_preempt_each_other() -> None:
 
 
 def test_every_coverage_event_and_rare_state_is_reached() -> None:
-    """In idle and busy clusters under many faults nothing is missing, the rare included."""
-    # Only dictionaries travel in parts, which leads to the rarest situations.
+    # Only a dictionary's snapshots are sent in chunks, which the rarest states require.
     base_plan = RunPlan(seed=0, state="dictionary", seconds=20)
     plan = CampaignPlan(
         seed=1, runs=300, levels=("cruel",), rates=(0.1, 2.0, 2.0), pattern=base_plan
     )
-    total, search = Statistics(), GuidedSearch()
+    total = Statistics()
+    search = GuidedSearch()
 
     for run in chain.from_iterable(plan.generations(search)):
         report = execute_run(run, disk_factory_for=simulated_disk_factory)
@@ -240,7 +242,7 @@ def test_every_coverage_event_and_rare_state_is_reached() -> None:
 
 
 def test_each_step_of_the_specification_is_taken_in_a_tenth_of_the_runs() -> None:
-    """Of those that could take it. A run that I14 could not follow to its end is counted, too."""
+    """Only the runs that could take a step count towards its tenth."""
     plan = CampaignPlan(seed=2, runs=20, combinations=[Combination(master=True)], has_service=False)
     # These runs are long, and take only the common steps.
     runs = [run for run in all_runs(plan) if run.plan.focus != "votes"]
@@ -250,21 +252,14 @@ def test_each_step_of_the_specification_is_taken_in_a_tenth_of_the_runs() -> Non
         Statistics(),
     )
 
-    assert [
-        step
-        for step in PREREQUISITES
-        if total.taken_spec_steps[step] <= total.possible_spec_steps[step] / 10
-    ] == []
-    assert (
-        total.taken_spec_steps["lose_disk"]
-        < total.taken_spec_steps["restart"]
-        < total.taken_spec_steps["accept"]
-    )
-    assert 0 < total.incomplete_spec_checks <= total.taken_spec_steps["lose_disk"]
+    taken = total.taken_spec_steps
+    possible = total.possible_spec_steps
+    assert [step for step in PREREQUISITES if taken[step] <= possible[step] / 10] == []
+    assert taken["lose_disk"] < taken["restart"] < taken["accept"]
+    assert 0 < total.incomplete_spec_checks <= taken["lose_disk"]
 
 
 def test_required_coverage_events_depend_on_the_plan() -> None:
-    """Nothing is demanded of few runs, of runs without faults, or of runs with a bug."""
     large = CampaignPlan(seed=1, runs=COVERAGE_CHECK_RUNS_MIN)
     masterless = (Combination(), Combination(servers=5))
 
@@ -288,13 +283,11 @@ def test_required_coverage_events_depend_on_the_plan() -> None:
 
 
 def test_statistics_start_empty_and_every_coverage_event_has_a_description() -> None:
-    """Statistics of no run lack all that must happen; each of it is explained."""
     assert not Statistics().event_counts
     assert set(EVENT_DESCRIPTIONS) == set(CoverageEvent)
 
 
 def test_a_report_with_a_violation_can_be_pickled() -> None:
-    """What breaks in another process arrives here with its name, link and explanation."""
     plan = CampaignPlan(seed=1, runs=1, pattern=RunPlan(seed=0, bug="saved-after-sent"))
 
     (report,) = execute_all_runs(plan)
@@ -309,7 +302,6 @@ def test_a_report_with_a_violation_can_be_pickled() -> None:
 
 
 def test_an_unexpected_exception_is_reported_with_its_run() -> None:
-    """An exception that is no violation ends its run, and its traceback is told."""
 
     def broken_disks(_plan: RunPlan) -> Callable[[PeerID], SimulatedDisk]:
         def make(_uid: PeerID) -> SimulatedDisk:

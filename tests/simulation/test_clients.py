@@ -1,4 +1,9 @@
-"""Simulated clients: one thing after the other, retries through other servers, and giving up."""
+"""
+Tests the simulator's clients: one request at a time, retries at other servers, and timeouts.
+
+A request's ``since`` is the earliest link that may contain it. ``founded`` skips the cluster's
+bootstrap.
+"""
 
 from multipaxos.chain.links import Chosen, Unknown, Updates
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -20,7 +25,6 @@ def request(number: int, at: float, *, timeout_seconds: float = 30.0) -> Request
 
 
 def start_client(cluster: SimulatedCluster, *requests: Request) -> SimulatedClient:
-    """Return a client that has begun."""
     cluster.start()
     client = SimulatedClient(cluster, "ann", requests)
     client.start()
@@ -28,7 +32,6 @@ def start_client(cluster: SimulatedCluster, *requests: Request) -> SimulatedClie
 
 
 def test_a_client_retries_elsewhere_with_the_same_id() -> None:
-    """A is down: after two seconds it asks B, and is answered."""
     cluster = SimulatedCluster(founded=True)
     client = start_client(cluster, request(1, 1.0))
     cluster.crash("A")
@@ -43,7 +46,6 @@ def test_a_client_retries_elsewhere_with_the_same_id() -> None:
 
 
 def test_a_retry_keeps_the_earliest_link_of_the_original_request() -> None:
-    """After the highest link that it had heard of; a retry repeats that, through whomever."""
     cluster = SimulatedCluster(founded=True)
     start_client(cluster, request(1, 1.0), request(2, 2.0))
     cluster.run_for(1.5)
@@ -63,7 +65,6 @@ def test_a_retry_keeps_the_earliest_link_of_the_original_request() -> None:
 
 
 def test_a_waiting_client_delays_its_next_request() -> None:
-    """One call at a time, with growing sequences."""
     cluster = SimulatedCluster(founded=True)
     start_client(cluster, request(1, 1.0), request(2, 1.1))
     cluster.crash("A")
@@ -77,7 +78,6 @@ def test_a_waiting_client_delays_its_next_request() -> None:
 
 
 def test_a_client_times_out_and_sends_its_next_request() -> None:
-    """What became of its request it does not know, and the trace says so."""
     cluster = SimulatedCluster(founded=True)
     client = start_client(cluster, request(1, 1.0, timeout_seconds=4.0), request(2, 2.0))
     for uid in "ABC":
@@ -97,7 +97,6 @@ def test_a_client_times_out_and_sends_its_next_request() -> None:
 
 
 def test_a_stopped_client_still_waits_for_its_last_reply() -> None:
-    """It does not give up any more, and asks nothing else."""
     cluster = SimulatedCluster(founded=True)
     client = start_client(cluster, request(1, 1.0, timeout_seconds=4.0), request(2, 2.0))
     for uid in "ABC":

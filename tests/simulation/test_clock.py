@@ -1,4 +1,4 @@
-"""Virtual time, and the clocks that show it."""
+"""Tests the simulator's virtual time, and the servers' clocks, which can drift and pause."""
 
 import math
 from functools import partial
@@ -9,7 +9,6 @@ from multipaxos.instruments.simulation.clock import PauseGate, SimulatedClock, V
 
 
 def test_calls_run_in_time_order_and_then_in_scheduling_order() -> None:
-    """Earlier goes first; of equal times, what was planned first."""
     time = VirtualTime()
     order: list[str] = []
     for name, at in (("c", 2.0), ("a", 1.0), ("b", 1.0)):
@@ -22,7 +21,6 @@ def test_calls_run_in_time_order_and_then_in_scheduling_order() -> None:
 
 
 def test_each_call_sees_its_scheduled_time() -> None:
-    """An action sees its own time, also one that was planned by another on the way."""
     time = VirtualTime()
     seen: list[float] = []
 
@@ -38,7 +36,6 @@ def test_each_call_sees_its_scheduled_time() -> None:
 
 
 def test_a_cancelled_action_does_not_run() -> None:
-    """Cancelled is cancelled, and no step."""
     time = VirtualTime()
     scheduled = time.call_at(1.0, lambda: pytest.fail("cancelled"))
 
@@ -56,7 +53,6 @@ def make_clock(
 
 
 def test_a_fast_clock_shows_more_seconds_and_calls_earlier() -> None:
-    """A rate of 1.25 makes ten seconds last eight."""
     time = VirtualTime()
     clock = make_clock(time, rate=1.25)
     called_at: list[tuple[float, float]] = []
@@ -70,7 +66,6 @@ def test_a_fast_clock_shows_more_seconds_and_calls_earlier() -> None:
 
 @pytest.mark.parametrize("rate", [0.99, 0.9973, 1.0, 1.0031, 1.01, 3.0])
 def test_no_call_is_early_on_its_own_clock(rate: float) -> None:
-    """Whatever the rounding, the deadline has come when the action runs."""
     time = VirtualTime()
     clock = SimulatedClock(time, rate=rate, origin_seconds=123_456.789, gate=PauseGate())
     late_by: list[float] = []
@@ -88,7 +83,6 @@ def test_no_call_is_early_on_its_own_clock(rate: float) -> None:
 
 
 def test_a_rate_change_reschedules_calls_without_a_clock_jump() -> None:
-    """Half of the wait at rate 1, the other half at rate 2."""
     time = VirtualTime()
     clock = make_clock(time)
     called_at: list[float] = []
@@ -104,7 +98,6 @@ def test_a_rate_change_reschedules_calls_without_a_clock_jump() -> None:
 
 
 def test_a_cancelled_clock_call_does_not_run() -> None:
-    """One call is cancelled by what call_later returned; all of them by cancel_all."""
     time = VirtualTime()
     clock = make_clock(time)
     cancel = clock.call_later(1, lambda: pytest.fail("cancelled"))
@@ -119,7 +112,6 @@ def test_a_cancelled_clock_call_does_not_run() -> None:
 
 
 def test_a_resumed_process_gets_its_queued_events() -> None:
-    """Its clock went on meanwhile; what came from outside goes before its timers."""
     time = VirtualTime()
     gate = PauseGate()
     clock = make_clock(time, gate=gate)
@@ -136,7 +128,6 @@ def test_a_resumed_process_gets_its_queued_events() -> None:
 
 
 def test_a_timer_due_during_a_pause_can_still_be_cancelled() -> None:
-    """What a message cancels when the process goes on is cancelled, although it was due before."""
     time = VirtualTime()
     gate = PauseGate()
     clock = make_clock(time, gate=gate)
@@ -149,7 +140,6 @@ def test_a_timer_due_during_a_pause_can_still_be_cancelled() -> None:
 
 
 def test_a_dead_process_gets_no_queued_events() -> None:
-    """What waited for a paused process dies with it."""
     gate = PauseGate()
     gate.is_paused = True
     gate.run(lambda: pytest.fail("of the dead process"))
@@ -160,7 +150,7 @@ def test_a_dead_process_gets_no_queued_events() -> None:
 
 
 def test_a_stall_happens_at_the_requested_clock_read() -> None:
-    """Only the server's own readings count, and the reading shows the time after the stall."""
+    """Only reads of the clock during an event count."""
     time = VirtualTime()
     clock = make_clock(time)
     clock.stall_at_reading(2, lambda: time.run_until(7))
@@ -173,7 +163,6 @@ def test_a_stall_happens_at_the_requested_clock_read() -> None:
 
 
 def test_fire_now_runs_a_call_immediately_and_only_once() -> None:
-    """A person may end a timer; it does not end a second time."""
     time = VirtualTime()
     clock = make_clock(time)
     called_at: list[float] = []

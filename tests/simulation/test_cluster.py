@@ -1,4 +1,10 @@
-"""A whole cluster in one process: it starts, dies, is cut and mended, and answers its clients."""
+"""
+Tests the simulated cluster: bootstrap, crashes, partitions, pauses and disk faults.
+
+``founded`` skips the bootstrap, which decides link 0. ``instance`` is a server's link in progress.
+``put_back`` restores a disk's state, ``hurry`` fires a timer at once, and ``trusting`` lists the
+servers that consider their master lease valid. A stall freezes a server in the middle of an event.
+"""
 
 import pytest
 
@@ -38,7 +44,6 @@ def read(cluster: SimulatedCluster, uid: str) -> Result:
 
 @pytest.mark.parametrize("servers", ["A", "AB", "ABC", "ABCD", "ABCDEFGHI"])
 def test_servers_with_empty_disks_bootstrap_a_chain(servers: str) -> None:
-    """Of any number from one to nine: link 0 names the chain, the first value is link 1."""
     cluster = SimulatedCluster(tuple(servers), seed=1)
     cluster.start()
 
@@ -51,7 +56,6 @@ def test_servers_with_empty_disks_bootstrap_a_chain(servers: str) -> None:
 
 
 def test_a_bootstrapped_cluster_begins_at_link_1() -> None:
-    """Tests that are not about the founding need not wait for it."""
     cluster = SimulatedCluster(founded=True)
     cluster.start()
 
@@ -60,7 +64,6 @@ def test_a_bootstrapped_cluster_begins_at_link_1() -> None:
 
 
 def test_a_killed_server_loses_its_memory_and_keeps_its_disk() -> None:
-    """The others go on; after its restart it is told what it missed."""
     cluster = start_cluster()
     write(cluster, "A", "one")
     cluster.run_for(1)
@@ -79,7 +82,7 @@ def test_a_killed_server_loses_its_memory_and_keeps_its_disk() -> None:
 
 
 def test_a_wiped_server_votes_only_on_later_links() -> None:
-    """It sits out what it may have voted on, and then is a full member again."""
+    """The server must abstain from links on which it may have voted before the wipe."""
     cluster = start_cluster()
     write(cluster, "A", "one")
     cluster.run_for(1)
@@ -97,7 +100,6 @@ def test_a_wiped_server_votes_only_on_later_links() -> None:
 
 
 def test_a_minority_gets_no_answer_and_a_healed_one_does() -> None:
-    """The request waits, it does not fail."""
     cluster = start_cluster()
     cluster.partition("A", "BC")
     call = cluster.submit("A", ("SET", "x"))
@@ -111,7 +113,6 @@ def test_a_minority_gets_no_answer_and_a_healed_one_does() -> None:
 
 
 def test_a_request_to_a_server_that_is_down_can_be_repeated_elsewhere() -> None:
-    """Under the same id, so that it is one request."""
     cluster = start_cluster()
     cluster.crash("A")
     call = cluster.submit("A", ("SET", "x"))
@@ -125,7 +126,6 @@ def test_a_request_to_a_server_that_is_down_can_be_repeated_elsewhere() -> None:
 
 
 def test_a_paused_server_resumes_where_it_stopped() -> None:
-    """It neither answers nor forgets meanwhile."""
     cluster = start_cluster()
     cluster.pause("A")
     call = cluster.submit("A", ("SET", "x"))
@@ -138,7 +138,6 @@ def test_a_paused_server_resumes_where_it_stopped() -> None:
 
 
 def test_a_full_disk_halts_the_server_before_it_sends_anything() -> None:
-    """What could not be saved is not sent; with room again the server returns."""
     cluster = start_cluster()
     cluster.servers["A"].disk.is_full = True
     call = cluster.submit("A", ("SET", "x"))
@@ -158,11 +157,10 @@ def test_a_full_disk_halts_the_server_before_it_sends_anything() -> None:
     assert [live.uid for live in cluster.live()] == ["A", "B", "C"]
 
 
-@pytest.mark.parametrize("cut", CrashPoint)
-def test_a_server_that_crashes_at_a_save_recovers(cut: CrashPoint) -> None:
-    """Before or after: the cluster goes on without it, and with it again."""
+@pytest.mark.parametrize("crash_point", CrashPoint)
+def test_a_server_that_crashes_at_a_save_recovers(crash_point: CrashPoint) -> None:
     cluster = start_cluster()
-    cluster.servers["B"].disk.crash_point = cut
+    cluster.servers["B"].disk.crash_point = crash_point
     write(cluster, "A", "x")
     cluster.run_for(1)
     assert not cluster.servers["B"].up
@@ -174,7 +172,6 @@ def test_a_server_that_crashes_at_a_save_recovers(cut: CrashPoint) -> None:
 
 
 def test_a_server_can_be_killed_while_stalled_in_a_save() -> None:
-    """The rest of its event never happens."""
     cluster = start_cluster()
     cluster.stall_at_save("A", 5)
     cluster.time.call_at(cluster.time.now + 2, lambda: cluster.crash("A"))
@@ -189,7 +186,6 @@ def test_a_server_can_be_killed_while_stalled_in_a_save() -> None:
 
 
 def test_a_pending_stall_does_not_survive_a_crash() -> None:
-    """It died before its next save; what is written to the disk meanwhile, somebody else writes."""
     cluster = start_cluster()
     saved_state = cluster.servers["A"].disk.state
     assert saved_state is not None
@@ -204,7 +200,6 @@ def test_a_pending_stall_does_not_survive_a_crash() -> None:
 
 
 def test_a_stalled_server_resumes_by_itself() -> None:
-    """Others live on while it stands still in the middle of an event."""
     cluster = start_cluster()
     cluster.stall_at_save("A", 5)
     call = cluster.submit("A", ("SET", "x"))
@@ -214,7 +209,6 @@ def test_a_stalled_server_resumes_by_itself() -> None:
 
 
 def test_the_trace_holds_what_happened_from_the_call_to_its_return() -> None:
-    """The instant of choice is in it, before any server learns of it."""
     cluster = start_cluster()
     write(cluster, "A", "x")
     cluster.crash("C")
@@ -229,7 +223,6 @@ def test_the_trace_holds_what_happened_from_the_call_to_its_return() -> None:
 
 
 def test_the_master_reads_locally_and_is_replaced_after_a_crash() -> None:
-    """A master answers reads alone; when it is dead another one takes its place."""
     cluster = start_cluster(master=True)
     assert cluster.run_until(lambda: bool(cluster.trusting()), limit_seconds=5)
     (master,) = cluster.trusting()
@@ -245,7 +238,6 @@ def test_the_master_reads_locally_and_is_replaced_after_a_crash() -> None:
 
 
 def test_a_running_timer_can_be_fired_manually() -> None:
-    """One that does not run is an error that says so."""
     cluster = start_cluster()
     cluster.hurry("A", Timer.SYNC)
 
@@ -257,7 +249,6 @@ def test_a_running_timer_can_be_fired_manually() -> None:
 
 
 def test_waiting_for_a_false_condition_times_out() -> None:
-    """The time is the limit's then, and the answer is no."""
     cluster = start_cluster()
     began_at = cluster.time.now
 
@@ -267,7 +258,6 @@ def test_waiting_for_a_false_condition_times_out() -> None:
 
 
 def test_clocks_differ_and_drift() -> None:
-    """No two servers show the same; a rate makes one run ahead."""
     cluster = SimulatedCluster(founded=True, rates={"B": 1.01})
     times_before = {uid: server.clock.peek() for uid, server in cluster.servers.items()}
     cluster.run_for(100)

@@ -1,4 +1,9 @@
-"""What clients of a run ask: everything that a state machine understands, and nothing else."""
+"""
+Tests the generator of random commands for simulated clients.
+
+A state machine declares its commands in ``forms``, and ``refusal`` returns the error for an invalid
+command. ``Bids`` is a custom machine for an auction, and ``Mute`` refuses every command.
+"""
 
 from collections import Counter
 from random import Random
@@ -19,19 +24,20 @@ MACHINE_NAMES = ("register", "dictionary", "tests.simulation.machines:Bids")
 
 
 def generate_commands(machine: StateMachine, count: int, *, seed: int = 1) -> list[Command]:
-    """Draw *count* commands, of which every other one is to read."""
+    """Generate *count* commands, alternating between reads and writes."""
     commands = command_generator_for(machine, Random(seed))
     return [commands.generate(number, is_read=number % 2 == 0) for number in range(count)]
 
 
-@pytest.mark.parametrize("state", MACHINE_NAMES)
-def test_every_command_is_generated_and_none_is_refused(state: str) -> None:
-    """Reads where a read was asked for, and everything else otherwise."""
-    machine = find_machine(state)
+@pytest.mark.parametrize("machine_name", MACHINE_NAMES)
+def test_every_command_is_generated_and_none_is_refused(machine_name: str) -> None:
+    machine = find_machine(machine_name)
     commands = generate_commands(machine, 6000)
 
-    names = {"register": {"GET", "SET", "CAS"}, "dictionary": set(STRING_COMMANDS)}.get(state)
-    # What depends on time is judged by tests of its own.
+    names = {"register": {"GET", "SET", "CAS"}, "dictionary": set(STRING_COMMANDS)}.get(
+        machine_name
+    )
+    # Commands that depend on time have their own tests.
     names = names or set(machine.forms)
     assert {command[0] for command in commands} == names
     assert [machine.refusal(command) for command in commands] == [None] * 6000
@@ -40,10 +46,9 @@ def test_every_command_is_generated_and_none_is_refused(state: str) -> None:
     assert generate_commands(machine, 6000, seed=2) != commands
 
 
-@pytest.mark.parametrize("state", MACHINE_NAMES[:2])
-def test_conditional_writes_sometimes_succeed_and_sometimes_fail(state: str) -> None:
-    """Otherwise a run would show one half of what a condition means."""
-    machine = find_machine(state)
+@pytest.mark.parametrize("machine_name", MACHINE_NAMES[:2])
+def test_conditional_writes_sometimes_succeed_and_sometimes_fail(machine_name: str) -> None:
+    machine = find_machine(machine_name)
     value = machine.initial()
     results: Counter[bool] = Counter()
     for command in generate_commands(machine, 600):
@@ -56,14 +61,12 @@ def test_conditional_writes_sometimes_succeed_and_sometimes_fail(state: str) -> 
 
 
 def test_register_values_identify_their_writer() -> None:
-    """No value is written twice."""
     written = [command[-1] for command in generate_commands(Register(), 600) if command[0] != "GET"]
 
     assert len(set(written)) == len(written) == 300
 
 
 def test_some_dictionary_commands_increment_a_non_numeric_string() -> None:
-    """Errors are results, too."""
     machine = Dictionary()
     value = machine.initial()
     failures = 0
@@ -75,6 +78,5 @@ def test_some_dictionary_commands_increment_a_non_numeric_string() -> None:
 
 
 def test_a_machine_that_refuses_every_command_is_an_error() -> None:
-    """The sentence names it."""
     with pytest.raises(NoCommandError, match="the state machine mute refuses"):
         command_generator_for(find_machine("tests.simulation.machines:Mute"), Random(1))

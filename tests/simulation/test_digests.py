@@ -1,4 +1,8 @@
-"""The same seed gives the same trace, byte for byte, on every machine and every Python."""
+"""
+Tests that a simulation's seed determines its trace, byte for byte, on every host and Python.
+
+"none", "calm", "rough" and "cruel" are increasing levels of random faults.
+"""
 
 import os
 import re
@@ -19,7 +23,7 @@ DIGESTS_FILE = Path(__file__).with_name("digests.txt")
 """
 A line for each run: the SHA-256 of its whole trace, and the command.
 
-After a wanted change of the traces, or of what runs draw: ``pytest --rewrite-digests``.
+After an intended change of the traces or of the random choices, run ``pytest --rewrite-digests``.
 """
 
 CURRENT_VERSION_PATTERN = re.compile(
@@ -71,7 +75,7 @@ def pinned_digests() -> dict[str, str]:
 
 
 def test_every_trace_matches_its_pinned_digest(request: pytest.FixtureRequest) -> None:
-    """A change shows that something else happens now, or is told otherwise; or chance got in."""
+    """A mismatch means changed behaviour, a changed trace format, or nondeterminism."""
     digests = {plan.command_line(): digest(plan) for plan in PLANS}
     if request.config.getoption("--rewrite-digests"):
         lines = [f"{value} {command}\n" for command, value in digests.items()]
@@ -81,7 +85,6 @@ def test_every_trace_matches_its_pinned_digest(request: pytest.FixtureRequest) -
 
 
 def test_the_same_seed_gives_the_same_trace_and_another_does_not() -> None:
-    """Within one process, too, where much was drawn before."""
     plan = replace(PLANS[8], seconds=10)
 
     assert digest(plan) == digest(plan)
@@ -89,7 +92,6 @@ def test_the_same_seed_gives_the_same_trace_and_another_does_not() -> None:
 
 
 def test_a_trace_does_not_depend_on_the_order_of_sets() -> None:
-    """Another process, in which Python orders its sets otherwise, writes the same traces."""
     program = (
         "from tests.simulation.test_digests import PLANS, digest\n"
         "for plan in PLANS[4:9]: print(digest(plan), plan.command_line())\n"

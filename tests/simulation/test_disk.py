@@ -1,4 +1,9 @@
-"""The simulated disk: what it keeps, and how it fails."""
+"""
+Tests the simulated disk: what it keeps, and how it fails.
+
+In a state, ``birth`` is the server's incarnation id, and ``instance`` is the link in progress. A
+disk's ``life`` counts its wipes. An ``Outbox`` holds the effects of one event, including its save.
+"""
 
 import pytest
 from typing_extensions import override
@@ -15,7 +20,6 @@ LINKS = tuple(DecidedLink(number=number, link=Nothing()) for number in range(3))
 
 
 def test_a_new_disk_has_no_state() -> None:
-    """Nothing was ever saved: None, not an empty state."""
     storage = SimulatedDisk().open()
 
     assert storage.load() is None
@@ -23,7 +27,6 @@ def test_a_new_disk_has_no_state() -> None:
 
 
 def test_saved_state_survives_a_restart() -> None:
-    """State and history outlive the process that wrote them."""
     disk = SimulatedDisk()
     storage = disk.open()
     storage.save(Save(state=FIRST, decided=LINKS[:1]))
@@ -38,7 +41,6 @@ def test_saved_state_survives_a_restart() -> None:
 
 
 def test_one_process_at_a_time_holds_the_file() -> None:
-    """A second one is told to wait."""
     disk = SimulatedDisk()
     disk.open()
 
@@ -47,7 +49,6 @@ def test_one_process_at_a_time_holds_the_file() -> None:
 
 
 def test_a_full_disk_refuses_and_keeps_what_it_had() -> None:
-    """A save that fails has changed nothing."""
     disk = SimulatedDisk()
     storage = disk.open()
     storage.save(Save(state=FIRST))
@@ -61,16 +62,15 @@ def test_a_full_disk_refuses_and_keeps_what_it_had() -> None:
 
 
 @pytest.mark.parametrize(
-    "cut, state_after", [(CrashPoint.BEFORE_SAVE, FIRST), (CrashPoint.AFTER_SAVE, SECOND)]
+    "crash_point, state_after", [(CrashPoint.BEFORE_SAVE, FIRST), (CrashPoint.AFTER_SAVE, SECOND)]
 )
 def test_a_power_cut_leaves_the_old_state_or_the_new_one(
-    cut: CrashPoint, state_after: DurableState
+    crash_point: CrashPoint, state_after: DurableState
 ) -> None:
-    """Before the save the old one is there, after it the new one; the process dies either way."""
     disk = SimulatedDisk()
     storage = disk.open()
     storage.save(Save(state=FIRST))
-    disk.crash_point = cut
+    disk.crash_point = crash_point
 
     with pytest.raises(SimulatedCrash):  # noqa: PT012 - the save, and what comes right after it
         storage.save(Save(state=SECOND))
@@ -81,7 +81,6 @@ def test_a_power_cut_leaves_the_old_state_or_the_new_one(
 
 
 def test_a_wipe_empties_the_disk_and_increments_its_incarnation() -> None:
-    """Nothing is left; the life's number tells observers that memory was lost."""
     disk = SimulatedDisk()
     storage = disk.open()
     storage.save(Save(state=FIRST, decided=LINKS))
@@ -95,7 +94,6 @@ def test_a_wipe_empties_the_disk_and_increments_its_incarnation() -> None:
 
 
 def test_the_disk_of_a_running_server_cannot_be_wiped() -> None:
-    """A wipe needs the process to be down: the file is held."""
     disk = SimulatedDisk()
     disk.open()
 
@@ -104,7 +102,6 @@ def test_the_disk_of_a_running_server_cannot_be_wiped() -> None:
 
 
 def test_a_dead_process_cannot_write() -> None:
-    """Whoever lost the lock has no say any more."""
     disk = SimulatedDisk()
     storage = disk.open()
     disk.release()
@@ -114,7 +111,7 @@ def test_a_dead_process_cannot_write() -> None:
 
 
 def disk_with_unsynced_write(*, fails: bool = False) -> SimulatedDisk:
-    """Return a disk with FIRST on it, and SECOND written and not synced: its process is gone."""
+    """Return a disk whose process died with FIRST synced, and SECOND written but not synced."""
     disk = SimulatedDisk()
     storage = disk.open()
     storage.save(Save(state=FIRST))
@@ -130,7 +127,6 @@ def disk_with_unsynced_write(*, fails: bool = False) -> SimulatedDisk:
 
 @pytest.mark.parametrize("fails", [False, True])
 def test_unsynced_writes_survive_a_process_crash(fails: bool) -> None:
-    """The next process finds it, makes it durable, and whoever watches is told."""
     disk = disk_with_unsynced_write(fails=fails)
 
     assert disk.open().load() == SECOND
@@ -143,7 +139,7 @@ def test_unsynced_writes_survive_a_process_crash(fails: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    "amount, lost, state",
+    "surviving_fraction, damage, state",
     [
         (0.0, "lost writes", FIRST),
         (0.5, "torn write", FIRST),
@@ -152,18 +148,16 @@ def test_unsynced_writes_survive_a_process_crash(fails: bool) -> None:
     ],
 )
 def test_a_power_failure_loses_or_tears_what_was_not_synced(
-    amount: float, lost: str, state: DurableState
+    surviving_fraction: float, damage: str, state: DurableState
 ) -> None:
-    """Who loads finds the torn record, and takes the one before it: the old state or the new."""
     disk = disk_with_unsynced_write()
 
-    assert disk.lose_power(amount) == lost
+    assert disk.lose_power(surviving_fraction) == damage
 
     assert disk.open().load() == state
 
 
 def test_a_save_after_a_torn_write_is_durable() -> None:
-    """The next save takes its place."""
     disk = disk_with_unsynced_write()
     disk.lose_power(0.5)
     storage = disk.open()
@@ -177,7 +171,6 @@ def test_a_save_after_a_torn_write_is_durable() -> None:
 
 
 def test_synced_state_survives_every_power_failure() -> None:
-    """A save that returned has nothing in the cache."""
     disk = SimulatedDisk()
     storage = disk.open()
     storage.save(Save(state=FIRST))
@@ -193,11 +186,11 @@ class ForgetsToSync(SimulatedDisk):
 
     @override
     def _sync(self) -> None:
-        """Leave it to the system."""
+        """Skip the sync."""
 
 
 def test_a_storage_that_does_not_sync_is_caught() -> None:
-    """I8: what a save returned for must be there after a power failure."""
+    """Invariant I8 requires that a completed save survives a power failure."""
     disk = ForgetsToSync()
     storage = disk.open()
     storage.save(Save(state=FIRST))
@@ -209,7 +202,6 @@ def test_a_storage_that_does_not_sync_is_caught() -> None:
 
 
 def test_a_disk_that_fails_once_works_again() -> None:
-    """The save is refused, the next process saves."""
     disk = disk_with_unsynced_write(fails=True)
 
     storage = disk.open()
