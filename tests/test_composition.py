@@ -1,4 +1,11 @@
-"""Composition: a server's class, woven from strategies by name."""
+"""
+Tests of composing a replica's class from strategies, which are mixins that are selected by name.
+
+The outermost strategy comes first in the method resolution order. Quoted names such as "courtesy"
+are the keys of built-in strategies. ``CUSTOM_MODULE`` has sample user-written strategies, some of
+them deliberately invalid. ``SHORTCUTS`` stands for all strategies that are only optimizations.
+``NOT_EXPLORED`` lists those that the model checker leaves out.
+"""
 
 import pytest
 
@@ -25,12 +32,11 @@ CUSTOM_MODULE = "tests.strategies.own"
 
 
 def test_a_server_with_mastership_has_all_strategies() -> None:
-    """Outermost first: the order in which they are woven."""
     assert strategy_names(master=True) == DEFAULT_STRATEGIES
 
 
 def test_a_server_without_mastership_lacks_only_the_master_strategies() -> None:
-    """It respects the leases of others all the same."""
+    """Such a server must still respect other servers' leases."""
     names = strategy_names(master=False)
 
     assert set(DEFAULT_STRATEGIES) - set(names) == set(MASTER_ONLY) - set(OPT_IN)
@@ -39,7 +45,6 @@ def test_a_server_without_mastership_lacks_only_the_master_strategies() -> None:
 
 @pytest.mark.parametrize("name", sorted(set(DEFAULT_STRATEGIES) - {*INDISPENSABLE, "courtesy"}))
 def test_most_strategies_can_be_left_out(name: str) -> None:
-    """Those that need one go with it."""
     names = strategy_names(master=True, without=(name,))
 
     assert set(DEFAULT_STRATEGIES) - set(names) == {
@@ -50,7 +55,7 @@ def test_most_strategies_can_be_left_out(name: str) -> None:
 
 
 def test_a_custom_strategy_disables_pipelining_unless_it_is_requested() -> None:
-    """It may count on seeing every Accept, as it did before there were early votes."""
+    """A custom strategy may rely on seeing every Accept, and pipelining uses other messages."""
     custom = f"{CUSTOM_MODULE}:Favourite"
 
     assert "pipelining" not in strategy_names(master=True, extra=(custom,))
@@ -60,7 +65,6 @@ def test_a_custom_strategy_disables_pipelining_unless_it_is_requested() -> None:
 
 @pytest.mark.parametrize("name", INDISPENSABLE)
 def test_a_strategy_needed_for_safety_cannot_be_left_out(name: str) -> None:
-    """Without it a server could break the promises of others; the message says what can go."""
     with pytest.raises(UnknownStrategyError) as caught:
         strategy_names(master=True, without=(name,))
 
@@ -73,7 +77,6 @@ TEXTBOOK_STRATEGIES = ("expiry", "strangers", "rejoin", "forwarding", "lease", "
 
 
 def test_a_server_without_optimizations_has_only_the_textbook_strategies() -> None:
-    """Nothing of what makes others quick is in its class, not even as a base."""
     names = strategy_names(master=False, without=(SHORTCUTS,))
 
     assert names == TEXTBOOK_STRATEGIES
@@ -92,7 +95,7 @@ def test_a_server_without_optimizations_has_only_the_textbook_strategies() -> No
 
 
 def test_the_opt_in_and_not_model_checked_strategies_are_pinned() -> None:
-    """A change here gives users other servers, or the explorer other models."""
+    """A change here alters the users' default servers, or what the model checker covers."""
     assert set(OPT_IN) == {"fixed-order", "flexible-quorums", "thrifty"}
     assert set(NOT_EXPLORED) == {
         *("recovery", "upgrade", "expiry", "comparison", "strangers", "replay", "parts"),
@@ -101,13 +104,11 @@ def test_the_opt_in_and_not_model_checked_strategies_are_pinned() -> None:
 
 
 def test_an_unknown_strategy_cannot_be_left_out() -> None:
-    """A slip of the pen is told, not ignored."""
     with pytest.raises(UnknownStrategyError, match="'synk' cannot be left out"):
         strategy_names(master=False, without=("synk",))
 
 
 def test_strategies_are_composed_in_a_fixed_order() -> None:
-    """However they are named, the outermost stays outermost, and the passive base is last."""
     composed = compose(tuple(reversed(STRATEGIES)))
 
     layers = [layer for layer in composed.__mro__ if layer in STRATEGIES.values()]
@@ -116,14 +117,12 @@ def test_strategies_are_composed_in_a_fixed_order() -> None:
 
 
 def test_composing_no_strategies_gives_the_base_class() -> None:
-    """Without strategies a server answers, and starts nothing."""
     composed = compose(())
 
     assert [layer for layer in composed.__mro__ if layer in STRATEGIES.values()] == []
 
 
 def test_an_unknown_strategy_is_refused_with_a_list_of_valid_names() -> None:
-    """The message helps to find the right name."""
     with pytest.raises(UnknownStrategyError) as caught:
         compose(("resolution", "batch"))
 
@@ -134,7 +133,6 @@ def test_an_unknown_strategy_is_refused_with_a_list_of_valid_names() -> None:
 
 
 def test_a_composed_class_is_described_with_one_line_per_strategy() -> None:
-    """Outermost first, each with the first line of its documentation."""
     lines = describe_strategies(compose(("resolution", "rejoin"))).splitlines()
 
     assert lines[0].split(maxsplit=1) == [
@@ -147,7 +145,6 @@ def test_a_composed_class_is_described_with_one_line_per_strategy() -> None:
 
 
 def test_a_class_without_a_docstring_is_left_out_of_the_description() -> None:
-    """It has nothing to say: a strategy of one's own over a woven class stands by itself."""
 
     class Mine(compose(("sync",))):  # type: ignore[misc]
         """Does what I want."""
@@ -161,18 +158,16 @@ def test_a_class_without_a_docstring_is_left_out_of_the_description() -> None:
     ]
 
 
-# --------------------------------------------------------------------------- what somebody asks for
+# --------------------------------------------------------------------------------- extra strategies
 
 
 def test_an_added_strategy_takes_its_position_in_the_fixed_order() -> None:
-    """One that is there only on request, and one that is usual with masters."""
     names = strategy_names(master=False, extra=("thrifty", "batching"))
 
     assert names == (*strategy_names(master=False), "batching", "thrifty")
 
 
 def test_an_added_strategy_brings_its_dependencies(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Although nobody asked for that."""
     needs = Strategy("thrifty", is_usual=False, needs=("reads",))
     monkeypatch.setattr(STRATEGIES["thrifty"], "strategy", needs)
 
@@ -180,7 +175,6 @@ def test_an_added_strategy_brings_its_dependencies(monkeypatch: pytest.MonkeyPat
 
 
 def test_a_custom_strategy_is_outermost_by_default() -> None:
-    """In the order in which they were named; unless one says where it goes."""
     extra = (f"{CUSTOM_MODULE}:Within", f"{CUSTOM_MODULE}:Unhurried", f"{CUSTOM_MODULE}:Favourite")
 
     names = strategy_names(master=False, extra=extra)
@@ -191,14 +185,13 @@ def test_a_custom_strategy_is_outermost_by_default() -> None:
 
 
 def test_a_subclass_of_a_built_in_strategy_comes_directly_before_it() -> None:
-    """Both are layers of the class; what the other says of itself does not hold for it."""
     names = strategy_names(master=False, extra=(f"{CUSTOM_MODULE}:Backwards",))
 
     assert strategy_names_in(compose(names)) == (names[0], "fixed-order", *names[1:])
 
 
 @pytest.mark.parametrize(
-    "extra, without, sentence",
+    "extra, without, expected_error",
     [
         ("luck", (), "there is no strategy 'luck'; the strategies are fixed-order"),
         ("luck:", (), "there is no strategy 'luck:'"),
@@ -235,23 +228,21 @@ def test_a_subclass_of_a_built_in_strategy_comes_directly_before_it() -> None:
     ],
 )
 def test_an_impossible_composition_is_refused(
-    extra: str, without: tuple[str, ...], sentence: str
+    extra: str, without: tuple[str, ...], expected_error: str
 ) -> None:
-    """It says what is wrong, by name."""
     with pytest.raises(UnknownStrategyError) as caught:
         strategy_names(master=True, extra=(extra,), without=without)
 
-    assert sentence in str(caught.value)
+    assert expected_error in str(caught.value)
 
 
 def test_strategies_that_exclude_each_other_are_refused() -> None:
-    """One cannot go inside of its own parent class."""
+    """``Inverted`` asks to come after its own parent class."""
     with pytest.raises(UnknownStrategyError, match="these strategies do not go together"):
         compose(["fixed-order", f"{CUSTOM_MODULE}:Inverted"])
 
 
 def test_a_strategy_that_breaks_startup_is_detected_in_advance() -> None:
-    """Before a server is started with it; the right ones pass."""
     check_strategies_start(strategy_names(master=True, extra=(f"{CUSTOM_MODULE}:Favourite",)))
 
     with pytest.raises(UnknownStrategyError, match=r"no server can be made .* TypeError: "):

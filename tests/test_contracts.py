@@ -1,4 +1,4 @@
-"""Each import contract refuses an import that it is meant to refuse."""
+"""Each import-linter contract in pyproject.toml rejects an import that breaks its rule."""
 
 import abc
 import copy
@@ -49,7 +49,6 @@ FORBIDDEN_IMPORTS = [
 
 @pytest.fixture(scope="module")
 def graph() -> grimp.ImportGraph:
-    """Give the imports of the source."""
     return grimp.build_graph(
         *SETTINGS["root_packages"], include_external_packages=True, cache_dir=None
     )
@@ -62,7 +61,6 @@ def readable_base_class(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def contract_holds(name: str, graph: grimp.ImportGraph) -> bool:
-    """Check the contract *name*."""
     configure()
     options: dict[str, Any] = {
         key: str(value) if isinstance(value, bool) else value
@@ -79,7 +77,6 @@ def contract_holds(name: str, graph: grimp.ImportGraph) -> bool:
 def test_a_contract_rejects_a_forbidden_import(
     graph: grimp.ImportGraph, name: str, importer: str, imported: str
 ) -> None:
-    """And it accepts the source as it is."""
     violating_graph = copy.deepcopy(graph)
     violating_graph.add_import(
         importer=importer, imported=imported, line_number=1, line_contents=""
@@ -89,5 +86,4 @@ def test_a_contract_rejects_a_forbidden_import(
 
 
 def test_every_contract_is_tested_with_a_forbidden_import() -> None:
-    """So a new one is shown to work, too."""
     assert {name for name, _, _ in FORBIDDEN_IMPORTS} == set(CONTRACTS)

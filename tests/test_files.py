@@ -1,4 +1,4 @@
-"""A file appears whole and durable, or not at all."""
+"""Tests of ``atomic_file``: a file is written completely and durably, or not at all."""
 
 import os
 import re
@@ -12,26 +12,25 @@ from multipaxos.system.files import atomic_file, make_directory
 
 @pytest.mark.parametrize("replaces", [False, True])
 def test_a_file_is_synced_before_its_directory_entry(tmp_path, monkeypatch, replaces):
-    """The name of a new directory is synced too."""
-    path, synced = tmp_path / "new/file", []
-    monkeypatch.setattr(files, "sync_file", lambda it: synced.append((os.fstat(it), path.exists())))
+    path = tmp_path / "new/file"
+    synced = []
+    monkeypatch.setattr(files, "sync_file", lambda fd: synced.append((os.fstat(fd), path.exists())))
 
     make_directory(path.parent)
     with atomic_file(path, replaces=replaces) as file:
         file.write(b"whole")
 
     order = [(tmp_path, False), (path, False), (path.parent, True)]
-    assert [(it.st_ino, file_exists) for it, file_exists in synced] == [
-        (it.stat().st_ino, file_exists) for it, file_exists in order
+    assert [(stat.st_ino, file_exists) for stat, file_exists in synced] == [
+        (entry.stat().st_ino, file_exists) for entry, file_exists in order
     ]
     assert (synced[1][0].st_size, path.stat().st_mode & 0o777) == (5, 0o600)
 
 
-@pytest.mark.parametrize("has_links", [False, True])
-def test_a_failed_write_leaves_only_the_old_file(tmp_path, monkeypatch, has_links):
-    """So does a write that may not replace the file."""
+@pytest.mark.parametrize("has_hard_links", [False, True])
+def test_a_failed_write_leaves_only_the_old_file(tmp_path, monkeypatch, has_hard_links):
     path = tmp_path / "file"
-    if not has_links:
+    if not has_hard_links:
         monkeypatch.setattr(Path, "hardlink_to", lambda *_: os.close(-1))
     with atomic_file(path, replaces=False) as file:
         file.write(b"old")
@@ -45,7 +44,7 @@ def test_a_failed_write_leaves_only_the_old_file(tmp_path, monkeypatch, has_link
 
 
 def test_no_other_module_implements_atomic_file_replacement():
-    """The state file stays open, and goes through a file system that the simulator replaces."""
+    """file_system.py is exempt: the state file stays open, and the simulator replaces its I/O."""
     source = Path(files.__file__).parents[1]
     call = re.compile(r"(?<!\")os\.(replace|link)\b|hardlink_to|\.replace\((path|new|target)\)")
 

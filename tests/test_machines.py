@@ -1,4 +1,9 @@
-"""State machines are found by name; whatever is wrong with a name is said in a sentence."""
+"""
+Tests of ``find_machine``, which loads a state machine by its name or as ``module:Class``.
+
+A machine's ``kind`` is its name, and its ``forms`` declare its commands. ``pack`` combines commands
+into one pipeline command.
+"""
 
 from typing import ClassVar
 
@@ -16,7 +21,7 @@ from multipaxos.machines.state_machine import Command, CommandForm, Result, Stat
 
 
 class Mine(StateMachine):
-    """A machine of somebody's own."""
+    """A minimal custom state machine."""
 
     kind = "mine"
     forms: ClassVar = {"LOOK": CommandForm(usage="LOOK", reads=True)}
@@ -31,17 +36,15 @@ class Mine(StateMachine):
 
 
 class Unfinished(StateMachine):
-    """One that says neither its kind nor what it does."""
+    """A state machine that defines none of the required members."""
 
 
 def test_built_in_machines_are_found_by_name() -> None:
-    """A register and a dictionary."""
     assert isinstance(unwrap_machine(find_machine("register")), Register)
     assert isinstance(unwrap_machine(find_machine("dictionary")), Dictionary)
 
 
 def test_every_machine_supports_pipelines() -> None:
-    """What clients send together goes through the chain as one, whatever the state is."""
     for name, command, result in (
         ("register", ("SET", "x"), True),
         ("dictionary", ("INCR", "n"), 1),
@@ -53,7 +56,6 @@ def test_every_machine_supports_pipelines() -> None:
 
 
 def test_a_custom_machine_is_imported_by_name() -> None:
-    """By its module and its name."""
     guarded = unwrap_machine(find_machine(f"{__name__}:Mine"))
 
     assert isinstance(guarded, GuardedMachine)
@@ -61,7 +63,7 @@ def test_a_custom_machine_is_imported_by_name() -> None:
 
 
 @pytest.mark.parametrize(
-    "name, sentence",
+    "name, expected_error",
     [
         ("list", "there is no state machine 'list': use register or dictionary, or a class"),
         ("", "there is no state machine ''"),
@@ -73,20 +75,18 @@ def test_a_custom_machine_is_imported_by_name() -> None:
         ("json:loads", "json:loads is not a subclass"),
     ],
 )
-def test_an_invalid_machine_name_is_refused(name: str, sentence: str) -> None:
-    """It says what is there instead."""
-    with pytest.raises(UnknownMachineError, match=sentence):
+def test_an_invalid_machine_name_is_refused(name: str, expected_error: str) -> None:
+    with pytest.raises(UnknownMachineError, match=expected_error):
         find_machine(name)
 
 
 def test_an_unfinished_class_is_refused() -> None:
-    """It says what the class leaves out."""
     with pytest.raises(UnknownMachineError, match="does not define kind, forms, apply, initial"):
         find_machine(f"{__name__}:Unfinished")
 
 
 class Ill(Mine):
-    """One whose first state no server could save."""
+    """A state machine whose initial state cannot be serialized."""
 
     @override
     def initial(self) -> State:
@@ -94,7 +94,6 @@ class Ill(Mine):
 
 
 def test_a_machine_with_an_unserializable_initial_state_is_refused() -> None:
-    """Before a server begins a chain with it."""
     with pytest.raises(
         UnknownMachineError, match="Ill is not a valid state machine: the first state"
     ):
@@ -102,7 +101,7 @@ def test_a_machine_with_an_unserializable_initial_state_is_refused() -> None:
 
 
 @pytest.mark.parametrize(
-    "name, value, sentence",
+    "name, value, expected_error",
     [
         ("kind", "my kind", "its kind must be 1 to 32 letters, digits"),
         ("kind", 7, "its kind must be 1 to 32 letters, digits"),
@@ -114,17 +113,15 @@ def test_a_machine_with_an_unserializable_initial_state_is_refused() -> None:
     ],
 )
 def test_a_machine_with_invalid_class_attributes_is_refused(
-    name: str, value: object, sentence: str, monkeypatch: pytest.MonkeyPatch
+    name: str, value: object, expected_error: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Before a server begins a chain that no server could keep."""
     monkeypatch.setattr(Mine, name, value)
 
-    with pytest.raises(UnknownMachineError, match=sentence):
+    with pytest.raises(UnknownMachineError, match=expected_error):
         find_machine(f"{__name__}:Mine")
 
 
 def test_the_package_s_lazy_import_refuses_unknown_names() -> None:
-    """It does so on first use."""
     assert machines.find_machine is loader.find_machine
     with pytest.raises(AttributeError, match="no attribute 'nonsense'"):
-        machines.nonsense  # noqa: B018 - to ask for it is the test
+        machines.nonsense  # noqa: B018 - the attribute access is under test

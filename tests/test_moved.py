@@ -1,4 +1,4 @@
-"""Programs written for the first release find everything where it was."""
+"""Modules that have moved can still be imported by the names that earlier releases used."""
 
 from importlib import import_module
 
@@ -27,7 +27,7 @@ OLD_NAMES = {
 
 @pytest.mark.parametrize("old", OLD_NAMES)
 def test_an_old_name_is_the_very_same_module(old: str) -> None:
-    """Not a second copy, whose classes would be others."""
+    """A second copy of the module would have distinct classes."""
     new = import_module(OLD_NAMES[old])
     assert import_module(old) is new
     assert new.__name__ == OLD_NAMES[old]
@@ -37,7 +37,6 @@ def test_an_old_name_is_the_very_same_module(old: str) -> None:
 
 @pytest.mark.parametrize("old", MOVED)
 def test_each_old_module_name_can_be_imported(old: str) -> None:
-    """No entry of the table names a module that is gone."""
     assert import_module(f"multipaxos.{old}") is import_module(f"multipaxos.{MOVED[old]}")
 
 
@@ -53,7 +52,7 @@ def test_each_old_module_name_can_be_imported(old: str) -> None:
     ],
 )
 def test_the_limits_of_modules_that_were_merged_are_found(name: str, value: float) -> None:
-    """They stood in the documents by these names."""
+    """Earlier manuals documented the limits by these names."""
     module, _, limit = name.rpartition(".")
 
     assert getattr(import_module(f"multipaxos.{module}"), limit) == value
@@ -61,11 +60,9 @@ def test_the_limits_of_modules_that_were_merged_are_found(name: str, value: floa
 
 @pytest.mark.parametrize("name", ["multipaxos.labyrinth", "multipaxos.chain.ledger", "lab", "os"])
 def test_names_that_never_moved_are_not_redirected(name: str) -> None:
-    """A name that merely begins like an old one is none."""
     assert new_name(name) is None
 
 
 def test_a_module_that_never_existed_is_not_found() -> None:
-    """It fails as any import of what there is not."""
     with pytest.raises(ModuleNotFoundError):
         import_module("multipaxos.lab.nowhere")

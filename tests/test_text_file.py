@@ -1,4 +1,4 @@
-"""Text files as people save them are read as what they say, and anything else gets a sentence."""
+"""Tests of reading users' text files: encodings, line endings, compression, limits and ``~``."""
 
 import bz2
 import gzip
@@ -36,22 +36,22 @@ ENCODERS: dict[str, Callable[[str], bytes]] = {
 }
 
 
-@pytest.mark.parametrize("how", ENCODERS)
-def test_text_is_read_in_any_encoding_line_ending_or_compression(tmp_path: Path, how: str) -> None:
-    """Editors, Windows and archives have their own ways."""
+@pytest.mark.parametrize("file_format", ENCODERS)
+def test_text_is_read_in_any_encoding_line_ending_or_compression(
+    tmp_path: Path, file_format: str
+) -> None:
     path = tmp_path / "script"
-    path.write_bytes(ENCODERS[how](TEXT))
+    path.write_bytes(ENCODERS[file_format](TEXT))
 
     assert read_text(path) == TEXT
     assert list(read_lines(path)) == TEXT.splitlines(keepends=True)
 
 
-@pytest.mark.parametrize("how", ENCODERS)
+@pytest.mark.parametrize("file_format", ENCODERS)
 def test_standard_input_is_read_alike_and_stays_open(
-    monkeypatch: pytest.MonkeyPatch, how: str
+    monkeypatch: pytest.MonkeyPatch, file_format: str
 ) -> None:
-    """It is named by a dash."""
-    stdin = io.TextIOWrapper(io.BufferedReader(io.BytesIO(ENCODERS[how](TEXT))))
+    stdin = io.TextIOWrapper(io.BufferedReader(io.BytesIO(ENCODERS[file_format](TEXT))))
     monkeypatch.setattr(sys, "stdin", stdin)
 
     assert read_text(STANDARD_INPUT) == TEXT
@@ -59,7 +59,7 @@ def test_standard_input_is_read_alike_and_stays_open(
 
 
 def test_a_closed_standard_input_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As after ``<&-``."""
+    """A shell's ``<&-`` makes ``sys.stdin`` None."""
     monkeypatch.setattr(sys, "stdin", None)
 
     with pytest.raises(TextFileError, match="standard input is closed"):
@@ -67,7 +67,7 @@ def test_a_closed_standard_input_is_reported(monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.parametrize(
-    "content, sentence",
+    "content, expected_error",
     [
         (
             "a\ngrößer\n".encode("cp1252"),
@@ -83,17 +83,17 @@ def test_a_closed_standard_input_is_reported(monkeypatch: pytest.MonkeyPatch) ->
         (b"\x28\xb5\x2f\xfd...", "compressed with zstd: unpack it first"),
     ],
 )
-def test_a_file_that_is_not_text_is_refused(tmp_path: Path, content: bytes, sentence: str) -> None:
-    """It names the cause, and what to do."""
+def test_a_file_that_is_not_text_is_refused(
+    tmp_path: Path, content: bytes, expected_error: str
+) -> None:
     path = tmp_path / "script"
     path.write_bytes(content)
 
-    with pytest.raises(TextFileError, match=sentence):
+    with pytest.raises(TextFileError, match=expected_error):
         read_text(path)
 
 
 def test_reading_an_endless_file_stops_at_the_limit() -> None:
-    """Such as a device."""
     with pytest.raises(TextFileError, match="it has more than 1,000 characters"):
         read_text(Path("/dev/zero"), length_max=1000)
 
@@ -101,7 +101,6 @@ def test_reading_an_endless_file_stops_at_the_limit() -> None:
 def test_a_small_file_does_not_unpack_to_a_huge_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A thousandth of a limit, compressed, may hold more than it allows."""
     monkeypatch.setattr(text_file, "DECOMPRESSED_CHARACTERS_MAX", 100_000)
     path = tmp_path / "bomb"
     path.write_bytes(gzip.compress(b"x\n" * 50_001))
@@ -111,13 +110,12 @@ def test_a_small_file_does_not_unpack_to_a_huge_one(
 
 
 def test_a_missing_file_raises_file_not_found(tmp_path: Path) -> None:
-    """It knows the reason."""
     with pytest.raises(FileNotFoundError):
         read_text(tmp_path / "none")
 
 
 def test_a_tilde_is_the_home_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """That holds in options and in the configuration, where no shell expands it."""
+    """No shell expands a tilde in a configuration file."""
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     (tmp_path / "home").mkdir()
     (tmp_path / "home/password").touch(mode=0o600)

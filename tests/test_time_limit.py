@@ -1,4 +1,4 @@
-"""No test can hang."""
+"""Tests of the pytest plugin in time_limit.py, which fails a test that hangs."""
 
 import subprocess
 import sys
@@ -30,7 +30,7 @@ def test_next():
 
 @pytest.mark.slow
 def test_a_test_that_hangs_is_named_and_the_run_goes_on(tmp_path: Path) -> None:
-    """Even if it has frozen the time, and hangs again as it cleans up and in its teardown."""
+    """The sample test freezes the clock, and hangs again in its cleanup and its teardown."""
     (tmp_path / "test_hanging.py").write_text(HANGING_TESTS)
     (tmp_path / "pytest.ini").write_text("[pytest]\ntime_limit = 0.3")
 

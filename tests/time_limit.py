@@ -18,7 +18,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
-    """Interrupt *item* at the limit, and again and again until it has given up."""
+    """Interrupt *item* at the time limit, and then repeatedly until it ends."""
     seconds = float(item.config.getini("time_limit"))
 
     def interrupt(*_: object) -> None:
@@ -37,5 +37,5 @@ pytest_runtest_setup = pytest_runtest_teardown = pytest_runtest_call
 
 
 def pytest_enter_pdb() -> None:
-    """Give a person in the debugger all the time that they need."""
+    """Cancel the time limit when the debugger starts."""
     signal.setitimer(signal.ITIMER_REAL, 0)

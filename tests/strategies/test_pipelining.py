@@ -1,4 +1,21 @@
-"""Pipelining: a distant master keeps several links in flight, by votes that are cast early."""
+"""
+Tests of pipelining, the strategy (replica mixin) with which a master keeps several links in flight.
+
+A follower votes *early* on a link that it has not reached, on the condition that the link before it
+is decided with a given tag (unique id). The links in flight are the *window*. The master opens the
+window only if its probes measure a long round trip, and then paces its proposals.
+
+``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
+and timers that it caused. An ``instance`` is a link's number. ``paxos.wish`` is the value that a
+server wants to propose. ``FOREIGN_LEASE`` times another server's lease. The charter holds the
+members and the replicated settings (``rules``). ``go_on_alone`` forces a new one-member cluster,
+which is called a recovery.
+
+A ``founded`` cluster starts already bootstrapped. ``weather`` is the simulated network's model.
+``equipment`` gives single servers their own class and settings. ``hurry`` fires a timer early.
+``SHORTCUTS`` stands for all strategies that are only optimizations. Tests marked ``uncounted`` run
+without coverage measurement.
+"""
 
 from collections import Counter
 from dataclasses import replace
@@ -51,7 +68,8 @@ ROUND_TRIP_SECONDS = 0.04
 
 # -- an acceptor -----------------------------------------------------------------------------------
 
-B1, C2 = ProposalID(1, "B"), ProposalID(2, "C")
+B1 = ProposalID(1, "B")
+C2 = ProposalID(2, "C")
 X = replace(link_of(write("x", client="x")), tag="x")
 Y = replace(link_of(write("y", client="y")), tag="y")
 LED_BY_B = Snapshot(master=MASTER_B, charter=CLUSTER_CONFIG)
@@ -69,17 +87,17 @@ def follower(*strategies: str, early_votes: tuple[EarlyVote, ...] = ()) -> Manua
 
 
 def value_reported_in_promise(server: ManualReplica) -> object:
-    """Return the value that *server* reports to a rival in the link in progress."""
+    """Return the accepted value that *server* reports to a competing proposer."""
     ((_, promise),) = sent(server.receive(Prepare(proposal_id=C2), sender="C"), Promise)
     assert isinstance(promise, Promise)
     return promise.accepted_value
 
 
 def test_an_early_vote_is_saved_before_it_is_sent_and_promises_nothing_yet() -> None:
-    """Asking again changes nothing, and gets the same answer."""
     server = follower("pipelining", "group-commit")
 
-    first, again = server.receive(Y_AFTER_X), server.receive(Y_AFTER_X)
+    first = server.receive(Y_AFTER_X)
+    again = server.receive(Y_AFTER_X)
 
     assert first.before_save is None
     assert first.save is not None
@@ -91,30 +109,32 @@ def test_an_early_vote_is_saved_before_it_is_sent_and_promises_nothing_yet() -> 
     assert again.save is None
 
 
-@pytest.mark.parametrize("decided, kept", [(X, Y), (Nothing(), None), (replace(X, tag="z"), None)])
-def test_an_early_vote_takes_effect_only_if_its_condition_holds(decided: Any, kept: Any) -> None:
-    """A server that was restarted without the strategy does the same."""
+@pytest.mark.parametrize(
+    "decided, expected_value", [(X, Y), (Nothing(), None), (replace(X, tag="z"), None)]
+)
+def test_an_early_vote_takes_effect_only_if_its_condition_holds(
+    decided: Any, expected_value: Any
+) -> None:
     server = follower(early_votes=(EARLY_VOTE,))
 
     server.decide(decided, proposal_id=C2)
 
-    assert value_reported_in_promise(server) == kept
+    assert value_reported_in_promise(server) == expected_value
     assert server.state.early_votes == ()
 
 
-@pytest.mark.parametrize("tag, kept", [("x", Y), ("z", None)])
-def test_a_snapshot_tells_whether_the_condition_holds(tag: str, kept: Any) -> None:
-    """The server never sees the link that the condition names."""
+@pytest.mark.parametrize("tag, expected_value", [("x", Y), ("z", None)])
+def test_a_snapshot_tells_whether_the_condition_holds(tag: str, expected_value: Any) -> None:
     server = follower(early_votes=(EARLY_VOTE,))
 
     server.catch_up(2, replace(LED_BY_B, tag=tag))
     server.timeout(Timer.FOREIGN_LEASE)
 
-    assert value_reported_in_promise(server) == kept
+    assert value_reported_in_promise(server) == expected_value
 
 
 def test_an_early_vote_that_took_effect_starts_the_takeover_timer() -> None:
-    """It may be chosen, so its holder takes the link over like any other."""
+    """The value may have been chosen, so the voter must finish the link if the master fails."""
     server = follower(early_votes=(EARLY_VOTE,))
     assert server.decide(X, proposal_id=B1).timers[Timer.TAKEOVER]
 
@@ -122,7 +142,6 @@ def test_an_early_vote_that_took_effect_starts_the_takeover_timer() -> None:
 
 
 def test_a_late_request_is_an_ordinary_accept_if_its_condition_holds() -> None:
-    """It is refused if another link was decided, or a higher number is promised."""
     servers = [follower("pipelining") for _ in range(3)]
     links: tuple[Link, ...] = (X, Nothing(), X)
     for server, decided in zip(servers, links, strict=True):
@@ -143,7 +162,7 @@ def test_a_late_request_is_an_ordinary_accept_if_its_condition_holds() -> None:
 
 @pytest.mark.parametrize("beyond, votes", [(0, 1), (1, 0)])
 def test_a_server_votes_early_up_to_two_windows_ahead(beyond: int, votes: int) -> None:
-    """That bounds the early votes on its disk."""
+    """The limit bounds the number of early votes on disk."""
     server = follower("pipelining")
 
     outbox = server.receive(replace(Y_AFTER_X, link=1 + 2 * WINDOW_LINKS_MAX + beyond))
@@ -162,7 +181,6 @@ def test_a_server_votes_early_up_to_two_windows_ahead(beyond: int, votes: int) -
     ids=["closed", "far ahead", "other members", "not the master"],
 )
 def test_ineligible_early_requests_get_no_vote(request_: AcceptEarly, sender: PeerID) -> None:
-    """Only a member that is close behind its master votes early."""
     server = follower("pipelining")
 
     outbox = server.receive(request_, sender=sender, instance=2)
@@ -179,7 +197,7 @@ def test_an_early_request_without_tags_is_malformed(wrong: dict[str, Any]) -> No
 
 
 def test_an_answer_to_a_probe_opens_no_window_at_a_follower() -> None:
-    """It may be meant for this server's earlier time as master."""
+    """The reply may date from this server's earlier term as master."""
     server = follower("pipelining")
 
     server.receive(Probed(sent_at=-1.0))
@@ -193,7 +211,7 @@ def test_an_answer_to_a_probe_opens_no_window_at_a_follower() -> None:
 def wan_cluster(
     round_trip: float = ROUND_TRIP_SECONDS, servers: str = "ABC", **arguments: Any
 ) -> tuple[SimulatedCluster, PeerID]:
-    """Return a cluster with this *round trip*, and its master A, which has probed the others."""
+    """Return a cluster with a *round_trip* in seconds, and its master A, which has sent probes."""
     delay = round_trip / 2
     arguments.setdefault("strategies", WITH_MASTER)
     arguments.setdefault("weather", NetworkModel(delay_seconds_min=delay, delay_seconds_max=delay))
@@ -223,7 +241,6 @@ def submit_increments(
 
 
 def max_latency(calls: list[ClientCall]) -> float:
-    """Return the longest time that one of *calls* took."""
     return max((call.returned_at or 1e9) - call.called_at for call in calls)
 
 
@@ -231,7 +248,6 @@ def max_latency(calls: list[ClientCall]) -> float:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("round_trip", [0.004, 0.04, 0.2])
 def test_every_write_takes_about_one_round_trip(round_trip: float) -> None:
-    """Neither the link before it nor a renewal holds it up, and the default lease never lapses."""
     cluster, master = wan_cluster(round_trip)
 
     calls = submit_increments(cluster, master, 80)
@@ -243,7 +259,7 @@ def test_every_write_takes_about_one_round_trip(round_trip: float) -> None:
 
 
 def test_the_window_stays_closed_between_close_servers() -> None:
-    """There, larger batches pay more."""
+    """With short round trips, larger batches gain more than pipelining does."""
     cluster, master = wan_cluster(0.0004)
 
     submit_increments(cluster, master, 20, interval_seconds=0.0001)
@@ -258,7 +274,7 @@ def test_the_window_stays_closed_between_close_servers() -> None:
 def test_a_longer_route_opens_the_window_but_busy_servers_do_not(
     delay: float, *, opens: bool
 ) -> None:
-    """Under lasting load, no probe on loopback comes back within a millisecond."""
+    """Under sustained load, even a probe on loopback takes over a millisecond."""
     cluster, master = wan_cluster(0.0004)
     cluster.network.weather = NetworkModel(delay_seconds_min=delay, delay_seconds_max=delay)
     cluster.run_for(10)
@@ -269,7 +285,7 @@ def test_a_longer_route_opens_the_window_but_busy_servers_do_not(
 
 
 def test_a_slow_first_probe_is_repeated_at_once() -> None:
-    """On loopback it takes over a millisecond, while the peer still applies the election."""
+    """Even on loopback the first probe is slow, because the peer is still applying the election."""
     cluster, master = wan_cluster(0.0004)
     driver = cluster.servers[master].driver
     assert driver is not None
@@ -289,7 +305,6 @@ def test_a_slow_first_probe_is_repeated_at_once() -> None:
     "slow_links, is_paced", [(SLOW_LINKS_MAX - 1, True), (SLOW_LINKS_MAX, False)]
 )
 def test_only_several_slow_links_in_a_row_end_the_pacing(slow_links: int, is_paced: bool) -> None:
-    """The count begins anew after a quick link."""
     cluster, master = wan_cluster()
     replica: Any = cluster.servers[master].replica
     for seconds in (0.0, *[3 * ROUND_TRIP_SECONDS] * slow_links):
@@ -304,14 +319,12 @@ def test_only_several_slow_links_in_a_row_end_the_pacing(slow_links: int, is_pac
 
 
 def test_a_window_is_closed_until_a_round_trip_was_measured() -> None:
-    """So a server without this strategy never has one."""
     for strategy in ("pipelining", "batching"):
         assert vars(follower(strategy).replica)["has_open_window"] is False
 
 
 @pytest.mark.uncounted
 def test_updates_are_batched_while_links_take_much_longer_than_a_round_trip() -> None:
-    """Here the time goes into a network that has become slow. One quick link ends the waiting."""
     cluster, master = wan_cluster()
     usual_network = cluster.network.weather
     cluster.network.weather = replace(usual_network, delay_seconds_min=0.05, delay_seconds_max=0.05)
@@ -347,7 +360,7 @@ def test_an_accept_does_not_overtake_the_decisions_of_the_links_before_it() -> N
 
 
 def test_a_chain_of_an_older_version_sees_no_new_message() -> None:
-    """Until it is upgraded, one of its servers may not know them."""
+    """An ``inherited`` chain comes from an older release, which some servers may still run."""
     strategies = strategy_names(master=True, without=("upgrade",))
     cluster = SimulatedCluster(strategies=strategies, founded=True, inherited=True)
     cluster.start()
@@ -363,18 +376,14 @@ def test_a_chain_of_an_older_version_sees_no_new_message() -> None:
 
 @pytest.mark.uncounted
 def test_a_follower_reads_and_writes_in_one_round_trip() -> None:
-    """A read waits only for links in flight that name its key."""
+    """A read waits only for the links in flight that touch its key."""
     cluster, master = wan_cluster()
     submit_increments(cluster, master, 10)
 
-    master_read, follower_read = (
-        cluster.submit(master, ("GET", "k")),
-        cluster.submit("B", ("GET", "k")),
-    )
-    conflicting_read, written = (
-        cluster.submit(master, ("GET", "n")),
-        cluster.submit("B", ("SET", "j", "v")),
-    )
+    master_read = cluster.submit(master, ("GET", "k"))
+    follower_read = cluster.submit("B", ("GET", "k"))
+    conflicting_read = cluster.submit(master, ("GET", "n"))
+    written = cluster.submit("B", ("SET", "j", "v"))
     submit_increments(cluster, master, 20)
 
     assert max_latency([master_read]) == 0
@@ -388,7 +397,7 @@ def test_a_follower_reads_and_writes_in_one_round_trip() -> None:
 def test_a_read_waits_for_a_link_in_flight_whose_time_passes_an_expiry(
     key: str, is_immediate: bool
 ) -> None:
-    """A follower may have seen that time. Keys without an expiry do not depend on it."""
+    """A follower may have seen the link's timestamp, and so have expired the key already."""
     cluster, master = wan_cluster()
     cluster.submit(master, ("SET", "later", "v", "PX", "9000"))
     cluster.submit(master, ("SET", "ending", "v", "PX", "100"))
@@ -407,7 +416,7 @@ def test_a_read_waits_for_a_link_in_flight_whose_time_passes_an_expiry(
 
 
 def test_a_read_waits_for_the_time_of_all_links_if_one_of_them_may_set_an_expiry() -> None:
-    """The first link gives the key its expiry, and the time of the second one ends it."""
+    """The first link sets the key's TTL, and the second link's timestamp expires the key."""
     cluster, master = wan_cluster()
     cluster.submit(master, ("SET", "brief", "v", "PX", "5"))
     cluster.run_for(0.01)
@@ -421,9 +430,9 @@ def test_a_read_waits_for_the_time_of_all_links_if_one_of_them_may_set_an_expiry
 
 
 def test_the_masters_time_never_goes_back_while_links_are_in_flight() -> None:
-    """It counts from the proposal of the link that was decided, not from that of a later one."""
     cluster, master = wan_cluster()
-    replica, times = cluster.servers[master].replica, []
+    replica = cluster.servers[master].replica
+    times = []
 
     for _ in range(20):
         cluster.submit(master, ("INCR", "n"))
@@ -457,7 +466,6 @@ def test_a_sort_waits_for_the_keys_that_it_does_not_name() -> None:
     ids=["fast", "plain"],
 )
 def test_a_server_without_the_strategy_stays_a_full_member(strategies: tuple[str, ...]) -> None:
-    """It gets ordinary requests, and decides with the master when the other follower dies."""
     replica_specs = {"C": ReplicaSpec(compose(strategies), Settings(election_seconds_max=1000))}
     cluster, master = wan_cluster(equipment=replica_specs)
     quick = submit_increments(cluster, master, 30)
@@ -476,7 +484,7 @@ def test_a_server_without_the_strategy_stays_a_full_member(strategies: tuple[str
 
 
 def test_a_read_is_made_again_if_its_event_also_renews_the_lease() -> None:
-    """The old lease's timer says nothing any more, and may already measure the next bid."""
+    """The old lease's timer is no longer valid, and may already be timing the next renewal."""
     cluster, master = wan_cluster(strategies=strategy_names(master=True, without=["heartbeats"]))
     cluster.run_for(0.1)
     cluster.partition([master], other_uids(cluster, master))
@@ -498,7 +506,6 @@ def test_a_read_is_made_again_if_its_event_also_renews_the_lease() -> None:
 
 @pytest.mark.uncounted
 def test_votes_that_overtake_each_other_count_when_their_link_is_reached() -> None:
-    """Requests and votes also arrive twice, and long after their link."""
     cluster, master = wan_cluster(
         weather=replace(ROUGH, loss=0.0, detour_seconds_max=ROUND_TRIP_SECONDS)
     )
@@ -510,7 +517,7 @@ def test_votes_that_overtake_each_other_count_when_their_link_is_reached() -> No
 
 
 def test_a_window_without_probes_is_always_open() -> None:
-    """That is how the explorer runs it. Its links leave without a pause."""
+    """The model checker runs pipelining in this mode."""
     always_pipelining = type("Always", (compose(WITH_MASTER),), {"sends_probes": False})
     cluster, master = wan_cluster(replica_class=always_pipelining)
 
@@ -521,7 +528,6 @@ def test_a_window_without_probes_is_always_open() -> None:
 
 
 def test_a_window_that_was_lost_is_sent_again_as_a_whole() -> None:
-    """One retransmission is enough, however many links are in flight."""
     cluster, master = wan_cluster()
     cluster.partition([master], other_uids(cluster, master))
     calls = submit_increments(cluster, master, 5)
@@ -534,7 +540,6 @@ def test_a_window_that_was_lost_is_sent_again_as_a_whole() -> None:
 
 
 def test_an_early_request_is_repeated_only_to_those_that_have_not_voted() -> None:
-    """The link in progress is repeated as an ordinary Accept."""
     cluster, master = wan_cluster(servers="ABCDE")
     cluster.run_for(0.1)
     calls = submit_increments(cluster, master, 1, interval_seconds=0.6 * ROUND_TRIP_SECONDS)
@@ -553,7 +558,6 @@ def test_an_early_request_is_repeated_only_to_those_that_have_not_voted() -> Non
 
 @pytest.mark.parametrize("size", [1, 300_000])
 def test_a_master_that_is_cut_off_stops_filling_its_window(size: int) -> None:
-    """The window is limited in links and in size."""
     cluster, master = wan_cluster(traced=False)
     cluster.partition([master], other_uids(cluster, master))
 
@@ -562,7 +566,10 @@ def test_a_master_that_is_cut_off_stops_filling_its_window(size: int) -> None:
         cluster.run_for(0.003)
 
     links = cluster.servers[master].replica.links_in_flight()
-    assert len(links) == 32 if size == 1 else len(links) <= 8
+    if size == 1:
+        assert len(links) == 32
+    else:
+        assert len(links) <= 8
 
 
 @pytest.mark.uncounted
@@ -570,7 +577,7 @@ def test_a_master_that_is_cut_off_stops_filling_its_window(size: int) -> None:
 def test_links_outgrow_a_datagram_only_if_tcp_gets_up_to_speed_in_time(
     round_trip: float, *, grows: bool
 ) -> None:
-    """A renewal waits behind them, and the lease would run out."""
+    """A lease renewal queues behind large links, so the lease could expire."""
     cluster, master = wan_cluster(round_trip, traced=False)
 
     calls = [cluster.submit(master, ("SET", str(number), "v" * 4096)) for number in range(100)]
@@ -580,7 +587,6 @@ def test_links_outgrow_a_datagram_only_if_tcp_gets_up_to_speed_in_time(
 
 
 def test_writes_that_a_dead_master_acknowledged_survive_in_early_votes() -> None:
-    """The followers have not even learned the first of them, and are restarted too."""
     cluster, master = wan_cluster()
     calls = submit_increments(cluster, master, 3, interval_seconds=0.003)
     cluster.run_for(ROUND_TRIP_SECONDS - 0.002)
@@ -614,7 +620,7 @@ def test_the_survivors_learn_a_whole_window_from_each_other(servers: str) -> Non
 
 
 def test_a_peers_early_vote_counts_only_for_the_same_tag_and_a_true_condition() -> None:
-    """Number 1 may stand for another value in a request whose condition is false."""
+    """A request with a false condition may use the same proposal number for another value."""
     link_numbers = []
     for tag, decided in (("y", X), ("z", X), ("y", replace(X, tag="w"))):
         server = follower("pipelining", early_votes=(EARLY_VOTE,))
@@ -627,7 +633,6 @@ def test_a_peers_early_vote_counts_only_for_the_same_tag_and_a_true_condition() 
 
 
 def test_a_recovery_keeps_the_early_votes() -> None:
-    """Of two servers, the survivor has every write that was acknowledged."""
     cluster, master = wan_cluster(servers="AB")
     calls = submit_increments(cluster, master, 3, interval_seconds=0.003)
     cluster.run_for(ROUND_TRIP_SECONDS - 0.002)
@@ -643,7 +648,6 @@ def test_a_recovery_keeps_the_early_votes() -> None:
 
 
 def test_a_recovery_drops_early_votes_behind_a_gap() -> None:
-    """The link that their condition names is unknown here, so they cannot take effect."""
     server = follower("recovery", early_votes=(EARLY_VOTE,))
 
     server.replica.go_on_alone()
@@ -654,7 +658,6 @@ def test_a_recovery_drops_early_votes_behind_a_gap() -> None:
 
 @pytest.mark.uncounted
 def test_a_master_hands_over_once_its_window_is_empty() -> None:
-    """No write is lost or applied twice, and no lease is waited out."""
     cluster, master = wan_cluster()
     calls = submit_increments(cluster, master, 10)
 
@@ -684,7 +687,7 @@ def test_nothing_is_in_flight_beside_a_change_of_members() -> None:
 
 
 def test_a_master_that_receives_nothing_proposes_only_one_renewal() -> None:
-    """The others would choose a whole window of bids, and then wait out a lease for each."""
+    """The followers would choose a whole window of renewals, and wait out a lease for each."""
     cluster, master = wan_cluster()
     lease_seconds = cluster.settings.lease_seconds
     submit_increments(cluster, master, 3)

@@ -1,4 +1,9 @@
-"""A server computes a link's effect while the votes travel, and uses it only for that link."""
+"""
+A server computes a link's effect while it waits for votes, and uses it only for that link.
+
+``Express``, the replica's fast path, does this. ``Bids`` is a sample custom state machine. A
+``founded`` cluster starts already bootstrapped. ``weather`` is the simulated network's model.
+"""
 
 from typing import Any
 
@@ -20,7 +25,7 @@ DELAY_SECONDS = 0.0002
 
 
 def lan_cluster(machine: StateMachine) -> tuple[SimulatedCluster, str]:
-    """Return three near servers, and their master."""
+    """Return three servers on a fast network, and their master."""
     lan = NetworkModel(delay_seconds_min=DELAY_SECONDS, delay_seconds_max=DELAY_SECONDS)
     cluster = SimulatedCluster(strategies=WITH_MASTER, founded=True, machine=machine, weather=lan)
     cluster.start()
@@ -29,14 +34,13 @@ def lan_cluster(machine: StateMachine) -> tuple[SimulatedCluster, str]:
 
 
 @pytest.mark.parametrize(
-    "machine, command, ahead",
+    "machine, command, precomputed_count",
     [(Dictionary(), ("INCR", "n"), 3), (Bids(), ("BID", "1"), 0)],
     ids=["built in", "a user's own"],
 )
 def test_a_link_is_applied_once_and_only_built_in_machines_precompute_it(
-    machine: StateMachine, command: Command, ahead: int, monkeypatch: pytest.MonkeyPatch
+    machine: StateMachine, command: Command, precomputed_count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Until the decision, the state is as before."""
     cluster, master = lan_cluster(machine)
     applied: list[Link] = []
 
@@ -48,14 +52,14 @@ def test_a_link_is_applied_once_and_only_built_in_machines_precompute_it(
     call = cluster.submit(master, command)
     cluster.run_for(1.5 * DELAY_SECONDS)
 
-    assert len(applied) == ahead
+    assert len(applied) == precomputed_count
     assert [server.replica.snapshot.value for server in cluster.live()] == [machine.initial()] * 3
     cluster.run_for(0.01)
     assert (result_of(call), len(applied)) == (1, 3)
 
 
 def outvote_the_master() -> list[object]:
-    """Let a master foresee a link that the others decide differently; return all states."""
+    """Let a master precompute a link that is not chosen. Return each server's value of the key."""
     cluster, master = lan_cluster(Dictionary())
     cluster.partition([master], other_uids(cluster, master))
     cluster.submit(master, ("INCR", "k"))
@@ -67,14 +71,13 @@ def outvote_the_master() -> list[object]:
 
 
 def test_a_precomputed_link_that_is_not_chosen_leaves_no_trace() -> None:
-    """The server applies the link that won, and its own update after that."""
     assert outvote_the_master() == ["11"] * 3
 
 
 def test_the_checker_notices_a_precomputed_effect_that_is_used_for_another_link(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """So random runs, in which all servers work ahead, would too."""
+    """Random simulations rely on this checker to catch such a bug."""
     effect_of = Express._effect_of  # noqa: SLF001
 
     def effect_of_wrong_link(self: Any, link: Link) -> LinkEffect:

@@ -1,4 +1,12 @@
-"""What a server believes in memory ends with the link that ends it."""
+"""
+A membership change clears what servers remember in memory about the removed member.
+
+The charter holds the members and the replicated settings (``rules``). A ``founded`` cluster starts
+already bootstrapped. ``equipment`` gives single servers their own class and settings.
+``trusting()`` lists the servers that believe they hold the master's lease. A textbook peer
+(``speaks_plainly``) needs unoptimized Paxos messages. ``OtherChain`` reports that its sender is on
+a different chain. Tests marked ``uncounted`` run without coverage measurement.
+"""
 
 import pytest
 from tests.strategies.support import WITH_MASTER, WITHOUT_MASTER
@@ -36,7 +44,7 @@ def change_members(cluster: SimulatedCluster, via: str, verb: str, uid: str) -> 
 def deliver_to_a(
     cluster: SimulatedCluster, sender: str, message: OtherChain | Sync, chain: str
 ) -> None:
-    """Hand A a *message* from *sender* about *chain*."""
+    """Deliver *message* to A, from a *sender* whose chain id is *chain*."""
     driver = cluster.servers["A"].driver
     assert driver is not None
     header = {"cluster": CLUSTER, "chain_id": chain, "instance": driver.replica.instance}
@@ -48,7 +56,7 @@ def deliver_to_a(
 def test_a_member_that_is_removed_and_added_again_serves_and_leads(
     candidates: str, uid: str
 ) -> None:
-    """It is not restarted in between, and may have been the only server that could be master."""
+    """The member is not restarted in between, and may be the only candidate for master."""
     cluster = cluster_with_candidates(candidates)
     other = "B" if uid == "A" else "A"
 
@@ -62,7 +70,7 @@ def test_a_member_that_is_removed_and_added_again_serves_and_leads(
 
 
 def test_a_master_forgets_that_a_removed_member_was_a_textbook_peer() -> None:
-    """Its fast path would stay closed for good."""
+    """Otherwise the master's fast path would stay disabled forever."""
     cluster = cluster_with_candidates("AB")
     replica = cluster.servers[cluster.trusting()[0]].replica
     assert replica.speaks_plainly("C")  # type: ignore[attr-defined]
@@ -73,7 +81,7 @@ def test_a_master_forgets_that_a_removed_member_was_a_textbook_peer() -> None:
 
 
 def test_removing_a_member_clears_its_digest_mismatch() -> None:
-    """Removing it is how an operator ends that alarm."""
+    """An operator clears that alarm by removing the member."""
     cluster = cluster_with_candidates("")
     replica = cluster.servers["A"].replica
     wrong_digest = Sync(votes_from=0, digest=(replica.instance, replica.snapshot.digest + 1))
@@ -87,7 +95,7 @@ def test_removing_a_member_clears_its_digest_mismatch() -> None:
 
 
 def test_a_report_of_another_chain_does_not_outlast_a_change_of_members() -> None:
-    """C has joined this chain since, so B alone makes no majority on the other one."""
+    """C has since rejoined this chain, and B alone is not a majority on the other chain."""
     cluster = cluster_with_candidates("")
     deliver_to_a(cluster, "C", OtherChain(), "other")
     change_members(cluster, "A", "REMOVE", "C")

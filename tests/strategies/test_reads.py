@@ -1,4 +1,15 @@
-"""Local reads: what a master may answer alone, and what it must not."""
+"""
+Tests of local reads: a master that holds a lease answers reads without a Paxos round.
+
+The replica returns a ``LocalRead``. Its driver, which does the I/O, sends the reply only if the
+lease is still valid. ``LEASE_LEFT`` and ``LEASE_RIGHT`` are the two timers that a master uses
+alternately for its own lease.
+
+``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
+and timers that it caused. An ``instance`` is a link's number. A request's ``since`` is the earliest
+link that can contain it. ``paxos.wish`` is the value that a server wants to propose. Tests marked
+``uncounted`` run without coverage measurement.
+"""
 
 import pytest
 from tests.chain.support import (
@@ -35,7 +46,7 @@ VALUE_X = Snapshot(value="x")
 
 
 def server_with_lease(**arguments: object) -> ManualReplica:
-    """Return a server at link 5, where the value is x, that trusts a lease."""
+    """Return a server at link 5 that has the value x and holds a lease."""
     state = stored_state(instance=5, snapshot=VALUE_X)
     server = ManualReplica(LocalReads, **{"state": state, **arguments})  # type: ignore[arg-type]
     server.replica.lease = LEASE_TIMER
@@ -43,7 +54,7 @@ def server_with_lease(**arguments: object) -> ManualReplica:
 
 
 def local_read(number: int = 1, *, origin: str = "A", since: int = 5, link: int = 4) -> LocalRead:
-    """Make what the driver is asked to vouch for: x, as of *link*."""
+    """Return the expected local read: the value x, as of *link*."""
     return LocalRead(
         update=read(number, since=since),
         origin=origin,
@@ -52,11 +63,10 @@ def local_read(number: int = 1, *, origin: str = "A", since: int = 5, link: int 
     )
 
 
-# --------------------------------------------------------------------------------------- by hand
+# --------------------------------------------------------------------------------- a single replica
 
 
 def test_under_a_lease_a_read_needs_no_round() -> None:
-    """The value is read now, and answered if the driver finds the lease running after that."""
     server = server_with_lease()
 
     outbox = server.read()
@@ -66,7 +76,6 @@ def test_under_a_lease_a_read_needs_no_round() -> None:
 
 
 def test_without_a_lease_a_read_goes_through_the_chain() -> None:
-    """Like an update."""
     server = ManualReplica(LocalReads)
 
     outbox = server.read()
@@ -76,7 +85,6 @@ def test_without_a_lease_a_read_goes_through_the_chain() -> None:
 
 
 def test_a_write_goes_through_the_chain_under_a_lease_too() -> None:
-    """Only what changes nothing can be answered alone."""
     server = server_with_lease()
 
     outbox = server.write("y")
@@ -94,7 +102,7 @@ def test_a_write_goes_through_the_chain_under_a_lease_too() -> None:
     ids=type,
 )
 def test_a_read_waits_for_the_link_in_flight(message: Prepare | Accept) -> None:
-    """It may be chosen already, and seen by another client: the read must not be older."""
+    """The link may already be chosen, and another client may have seen its effect."""
     server = server_with_lease()
     server.receive(message)
 
@@ -106,7 +114,6 @@ def test_a_read_waits_for_the_link_in_flight(message: Prepare | Accept) -> None:
 
 
 def test_each_waiting_read_is_answered_once() -> None:
-    """In the order in which they came, and not again after the next link."""
     server = server_with_lease()
     server.receive(Prepare(proposal_id=ProposalID(2, "B")))
     server.read(1)
@@ -120,7 +127,6 @@ def test_each_waiting_read_is_answered_once() -> None:
 
 
 def test_after_a_restart_a_link_that_was_in_flight_is_waited_for() -> None:
-    """What this server promised before the crash counts like a promise of today."""
     acceptor = AcceptorState(promised_id=ProposalID(1, "A"))
     server = server_with_lease(state=stored_state(instance=5, acceptor=acceptor, snapshot=VALUE_X))
 
@@ -128,7 +134,6 @@ def test_after_a_restart_a_link_that_was_in_flight_is_waited_for() -> None:
 
 
 def test_a_forwarded_read_is_answered_to_the_forwarding_server() -> None:
-    """The read remembers where it came from."""
     server = server_with_lease()
 
     outbox = server.receive(Forward(updates=(read(),)), sender="C")
@@ -138,7 +143,6 @@ def test_a_forwarded_read_is_answered_to_the_forwarding_server() -> None:
 
 @pytest.mark.parametrize("queue_max", [1, Settings().queue_max])
 def test_too_many_waiting_reads_make_a_server_busy(queue_max: int) -> None:
-    """The client may go elsewhere."""
     server = server_with_lease(settings=Settings(queue_max=queue_max))
     server.receive(Prepare(proposal_id=ProposalID(2, "B")))
     for number in range(queue_max):
@@ -152,7 +156,7 @@ def test_too_many_waiting_reads_make_a_server_busy(queue_max: int) -> None:
 
 
 def test_a_read_sees_its_clients_earlier_writes() -> None:
-    """The number of a read says nothing about what the chain remembers of its client."""
+    """A read's sequence number is not compared with its client's session."""
     sessions = {"reader": Session(sequence=9, link=3, result=None)}
     server = server_with_lease(
         state=stored_state(instance=5, snapshot=Snapshot(value="x", sessions=sessions))
@@ -162,7 +166,6 @@ def test_a_read_sees_its_clients_earlier_writes() -> None:
 
 
 def test_waiting_reads_are_requeued_when_the_lease_expires() -> None:
-    """They go through the chain, and nobody is forgotten."""
     server = master_with_pending_read()
 
     outbox = server.timeout(LEASE_TIMER)
@@ -172,7 +175,6 @@ def test_waiting_reads_are_requeued_when_the_lease_expires() -> None:
 
 
 def test_waiting_reads_are_requeued_when_another_is_elected() -> None:
-    """The value may change there without a word to us."""
     server = master_with_pending_read()
 
     outbox = server.decide(MASTER_B)
@@ -182,7 +184,6 @@ def test_waiting_reads_are_requeued_when_another_is_elected() -> None:
 
 
 def test_waiting_reads_are_answered_under_a_renewed_lease() -> None:
-    """The read names the timer that counts now."""
     server = master_with_pending_read()
     assert isinstance(server.replica, LocalReads)
     server.timeout(Timer.RENEWAL)
@@ -198,7 +199,6 @@ def test_waiting_reads_are_answered_under_a_renewed_lease() -> None:
 
 
 def test_other_timers_leave_waiting_reads_alone() -> None:
-    """As long as the lease runs they wait for their link."""
     server = master_with_pending_read()
     assert isinstance(server.replica, LocalReads)
 
@@ -208,7 +208,7 @@ def test_other_timers_leave_waiting_reads_alone() -> None:
 
 
 def test_a_read_that_is_forwarded_again_waits_once() -> None:
-    """A repeated Forward takes no place from other clients' reads."""
+    """Duplicates must not fill the queue that other clients' reads need."""
     server = master_with_pending_read()
     assert isinstance(server.replica, LocalReads)
 
@@ -219,7 +219,7 @@ def test_a_read_that_is_forwarded_again_waits_once() -> None:
 
 
 def test_a_read_that_missed_its_lease_goes_through_the_chain() -> None:
-    """Even under a later lease: its first value may be old by now, and it may be slow."""
+    """A later lease does not help: the first result may be stale, and the read may be slow."""
     server = server_with_lease()
     (first,) = server.read().reads
     server.decide(link_of(write("y")))
@@ -230,7 +230,6 @@ def test_a_read_that_missed_its_lease_goes_through_the_chain() -> None:
 
 
 def test_a_retried_read_of_another_server_is_answered_by_its_link() -> None:
-    """Its client waits there, not here."""
     server = server_with_lease()
     server.retry_read(local_read(origin="C"))
 
@@ -260,7 +259,6 @@ def master_with_pending_read() -> ManualReplica:
 
 
 def test_a_master_reads_without_a_message() -> None:
-    """No other server is asked."""
     cluster, master = cluster_with_master()
     cluster.submit(master, ("SET", "x"))
     cluster.run_for(0.2)
@@ -274,7 +272,6 @@ def test_a_master_reads_without_a_message() -> None:
 
 
 def test_a_read_at_another_server_is_answered_by_the_master() -> None:
-    """Forwarded there, answered back: no link is spent."""
     cluster, master = cluster_with_master()
     cluster.submit(master, ("SET", "x"))
     cluster.run_for(0.2)
@@ -289,14 +286,14 @@ def test_a_read_at_another_server_is_answered_by_the_master() -> None:
 
 @pytest.mark.uncounted
 def test_a_master_paused_between_reading_and_answering_does_not_answer() -> None:
-    """The lease ended meanwhile, another master wrote: the old value must not be given away."""
+    """The lease expires during the pause, and a new master overwrites the value."""
     cluster, master = cluster_with_master()
     (other, _) = other_uids(cluster, master)
     cluster.submit(master, ("SET", "old"))
     cluster.run_for(0.5)
     newer = []
 
-    # The first reading begins the event; the second is the check of the lease.
+    # Pause the master for 8 s at its second clock reading, which is the check of the lease.
     cluster.stall_at_reading(master, 2, 8.0)
     cluster.time.call_at(
         cluster.time.now + 4.0, lambda: newer.append(cluster.submit(other, ("SET", "new")))
@@ -311,7 +308,6 @@ def test_a_master_paused_between_reading_and_answering_does_not_answer() -> None
 
 @pytest.mark.uncounted
 def test_reads_and_writes_are_linearizable_across_a_change_of_masters() -> None:
-    """What clients saw can be explained by single steps, one after the other."""
     cluster, master = cluster_with_master()
     calls = []
     for step in range(60):

@@ -1,4 +1,12 @@
-"""After a recovery, the disk holds exactly the state that the server goes on with."""
+"""
+After a recovery, the disk holds exactly the state that the server has in memory.
+
+``go_on_alone`` forces a new one-member cluster, which is called a recovery. ``ManualReplica`` is
+server A, driven by hand: each call returns an outbox with the messages, saves and timers that it
+caused. An ``instance`` is a link's number. The charter holds the members and the replicated
+settings (``rules``). ``Founding`` is link 0, which bootstraps a chain with its initial members
+(``founders``). A ``birth`` is an incarnation id, which changes when a server loses its disk.
+"""
 
 from contextlib import closing
 from dataclasses import replace
@@ -26,30 +34,29 @@ from multipaxos.runtime.storage.base import FileStorage
 NOW_MICROSECONDS = 1_800_000_000_000_000
 
 
-def open_storage(kind: type[FileStorage], directory: Path) -> FileStorage:
-    """Return the storage of server A."""
-    return kind(
+def open_storage(storage_class: type[FileStorage], directory: Path) -> FileStorage:
+    return storage_class(
         directory, cluster="test", uid="A", machine=Register(), sessions_max=9, history_max=10
     )
 
 
 def recover(server: ManualReplica) -> Outbox:
-    """Tell the server that the others are gone."""
+    """Force a new cluster with *server* as its only member."""
     server.replica.wall_microseconds = NOW_MICROSECONDS
     server.replica.go_on_alone()
     return server.replica.take_outbox()
 
 
-@pytest.mark.parametrize("kind", [LogStorage, SqliteStorage, JsonStorage])
+@pytest.mark.parametrize("storage_class", [LogStorage, SqliteStorage, JsonStorage])
 @pytest.mark.parametrize("master", [False, True])
 def test_loading_gives_the_recovered_state(
-    kind: type[FileStorage], master: bool, tmp_path: Path
+    storage_class: type[FileStorage], master: bool, tmp_path: Path
 ) -> None:
-    """Also if a link is decided in the same event, so that the save has links to replay."""
+    """A link is decided during the recovery, so that the save also has links to replay."""
     state = stored_state(instance=5, founders=(), snapshot=Snapshot(charter=CLUSTER_CONFIG))
     server = ManualReplica(compose(strategy_names(master=master)), state=state)
     server.start()
-    with closing(open_storage(kind, tmp_path)) as storage:
+    with closing(open_storage(storage_class, tmp_path)) as storage:
         storage.save(Save(state=state))
 
         for outbox in (
@@ -59,7 +66,7 @@ def test_loading_gives_the_recovered_state(
             assert outbox.save is not None
             storage.save(outbox.save)
 
-    with closing(open_storage(kind, tmp_path)) as storage:
+    with closing(open_storage(storage_class, tmp_path)) as storage:
         loaded = storage.load()
     assert loaded == server.replica.saved
     assert loaded is not None
@@ -67,7 +74,7 @@ def test_loading_gives_the_recovered_state(
 
 
 def test_state_that_an_earlier_version_saved_badly_can_be_recovered_again() -> None:
-    """It has the new link 0 and the old members. The server must not halt: it has the only copy."""
+    """The state has the new link 0 but the old members, and it is the only copy of the data."""
     founding = replace(
         LEGACY_LINK_0, chain_id="chain-2", founders=(("A", "new"),), succeeds="chain-1"
     )

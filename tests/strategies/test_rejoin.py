@@ -1,4 +1,20 @@
-"""Rejoining: how a server finds its place in a new chain, or in one that there is."""
+"""
+Tests of the strategy (replica mixin) with which a server bootstraps a cluster or joins one.
+
+``Founding`` is link 0, which bootstraps a chain with its initial members (``founders``). The
+charter holds the members and the replicated settings (``rules``). A ``birth`` is an incarnation id,
+which changes when a server loses its disk. A server without state (``memoryless``) sends
+``WhereAreYou`` to its peers. ``IAmAt`` reports a peer's position: ``asked_in`` is the requester's
+incarnation, and ``newborn`` means that the peer has no state. A new incarnation votes only after a
+link has admitted it. ``votes_from`` is the first link on which a server may vote. A legacy chain
+comes from a release that did not store its members.
+
+``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
+and timers that it caused. An ``instance`` is a link's number. ``paxos.wish`` is the value that a
+server wants to propose. ``go_on_alone`` forces a new one-member cluster, which is called a
+recovery. A ``founded`` cluster starts already bootstrapped. Tests marked ``uncounted`` run without
+coverage measurement.
+"""
 
 from dataclasses import replace
 
@@ -68,7 +84,7 @@ LINK_0 = Founding(
 
 
 def empty_server(servers: str = "ABC", uid: str = "A") -> ManualReplica:
-    """Return a server that has just begun without memory."""
+    """Return a server that has just started with an empty disk."""
     server = ManualReplica(REPLICA_CLASS, uid=uid, servers=servers, empty_disk=True)
     server.start()
     return server
@@ -77,7 +93,7 @@ def empty_server(servers: str = "ABC", uid: str = "A") -> ManualReplica:
 def member(
     snapshot: Snapshot = SNAPSHOT_WITH_MEMBERS, *, uid: str = "A", birth: str | None = None
 ) -> ManualReplica:
-    """Return a server that has started with a chain that knows its members, at link 5."""
+    """Return a started server at link 5 of a chain that stores its membership."""
     state = stored_state(uid, birth=birth, instance=5, snapshot=snapshot, founding=LINK_0)
     server = ManualReplica(REPLICA_CLASS, uid=uid, state=state)
     server.start()
@@ -93,7 +109,7 @@ def receive_position(
     asked_in: str | None = None,
     release: int = RELEASE,
 ) -> Outbox:
-    """Let *sender* answer where it is, to the question of the present life unless told."""
+    """Deliver *sender*'s position, by default as a reply to the server's current incarnation."""
     message = IAmAt(
         asked_in=server.replica.birth if asked_in is None else asked_in,
         birth=f"birth-of-{sender}",
@@ -107,15 +123,14 @@ def receive_position(
 
 
 def wait_reasons(outbox: Outbox) -> list[str]:
-    """Return what the server says that it waits for."""
+    """Return the reasons that the server logged for waiting."""
     return [event.text for event in events(outbox, EventKind.WAITING)]
 
 
-# ------------------------------------------------------------------------------------------- asking
+# -------------------------------------------------------------------------------- position requests
 
 
 def test_a_server_without_state_asks_all_others_and_asks_again() -> None:
-    """It goes on asking every half second, under the name of its present life."""
     server = ManualReplica(Rejoining, empty_disk=True)
     position_request = WhereAreYou(birth=server.replica.birth, release=RELEASE)
 
@@ -125,7 +140,6 @@ def test_a_server_without_state_asks_all_others_and_asks_again() -> None:
 
 
 def test_a_member_sends_no_position_requests() -> None:
-    """It has its memory, its chain and its vote."""
     server = ManualReplica(Rejoining, state=stored_state(snapshot=SNAPSHOT_WITH_MEMBERS))
 
     assert sent(server.start()) == []
@@ -133,7 +147,6 @@ def test_a_member_sends_no_position_requests() -> None:
 
 
 def test_i_am_at_reports_the_whole_position() -> None:
-    """Where this server is, what it understands, and the chain's first link."""
     server = ManualReplica(Rejoining, state=stored_state(instance=7))
 
     outbox = server.receive(WhereAreYou(birth="life-of-B", release=RELEASE))
@@ -153,7 +166,7 @@ def test_i_am_at_reports_the_whole_position() -> None:
 
 @pytest.mark.parametrize("release", [0, 1])
 def test_an_older_server_gets_no_fields_that_it_would_refuse(release: int) -> None:
-    """It knows no field for the clock, and would drop the whole answer."""
+    """An older server does not know the ``clock`` field, and would drop the whole reply."""
     server = ManualReplica(Rejoining, state=stored_state(instance=7))
 
     ((_, answer),) = sent(server.receive(WhereAreYou(birth="life-of-B", release=release)))
@@ -163,7 +176,7 @@ def test_an_older_server_gets_no_fields_that_it_would_refuse(release: int) -> No
 
 
 def test_forgotten_votes_are_reported_as_cast() -> None:
-    """For servers of the older version, which sit out the links where they may have."""
+    """Older servers use this report to abstain from links on which they may have voted."""
     server = ManualReplica(Rejoining, state=stored_state(instance=7, votes_from=9))
 
     ((_, answer),) = sent(server.receive(WhereAreYou(birth="b")))
@@ -173,7 +186,7 @@ def test_forgotten_votes_are_reported_as_cast() -> None:
 
 
 def test_an_older_server_gets_a_reply_in_its_own_format() -> None:
-    """It may have lost its memory while the others are started anew, one by one."""
+    """An older server may lose its disk during a rolling upgrade."""
     server = ManualReplica(Rejoining)
 
     ((_, answer),) = sent(server.receive(WhereAreYou(birth="b")))
@@ -183,7 +196,7 @@ def test_an_older_server_gets_a_reply_in_its_own_format() -> None:
 
 
 def test_answers_to_an_earlier_incarnation_do_not_count() -> None:
-    """They may be older than what this server voted, and forgot, since."""
+    """Such replies may predate votes that this server has since cast and forgotten."""
     server = empty_server()
 
     receive_position(server, "B", asked_in="an earlier life")
@@ -193,11 +206,10 @@ def test_answers_to_an_earlier_incarnation_do_not_count() -> None:
     assert server.replica.memoryless
 
 
-# ----------------------------------------------------------------------------------------- founding
+# ---------------------------------------------------------------------------------------- bootstrap
 
 
 def test_all_servers_bootstrap_a_chain() -> None:
-    """The first of them proposes it, with all as they are now, and the rules as configured."""
     server = empty_server()
     receive_position(server, "B")
 
@@ -220,7 +232,7 @@ def test_all_servers_bootstrap_a_chain() -> None:
 
 
 def test_the_waiting_event_names_the_missing_servers() -> None:
-    """A majority is not enough: it may lose its memory, and found another chain."""
+    """A majority is not enough, because it could lose its disks and bootstrap a second chain."""
     server = empty_server()
 
     outbox = receive_position(server, "B")
@@ -231,7 +243,6 @@ def test_the_waiting_event_names_the_missing_servers() -> None:
 
 
 def test_the_same_wait_is_reported_once() -> None:
-    """Not with each answer that is repeated."""
     server = empty_server()
     receive_position(server, "B")
 
@@ -239,7 +250,7 @@ def test_the_same_wait_is_reported_once() -> None:
 
 
 def test_other_servers_propose_link_0_when_the_first_is_slow() -> None:
-    """All have the same wish; without an order among them they would duel."""
+    """The servers propose in a fixed order, because they would duel otherwise."""
     server = empty_server(uid="B")
     for uid in "AC":
         receive_position(server, uid)
@@ -252,7 +263,6 @@ def test_other_servers_propose_link_0_when_the_first_is_slow() -> None:
 
 
 def test_bootstrap_waits_for_servers_of_an_older_version() -> None:
-    """They do not understand such a first link."""
     server = empty_server()
     receive_position(server, "B", release=0)
 
@@ -263,7 +273,6 @@ def test_bootstrap_waits_for_servers_of_an_older_version() -> None:
 
 
 def test_link_0_needs_all_votes() -> None:
-    """Two of three decide any other link."""
     server = ManualReplica(Rejoining, state=stored_state(founding=None, instance=0))
     server.start()
 
@@ -273,7 +282,7 @@ def test_link_0_needs_all_votes() -> None:
 
 
 def test_two_incarnations_do_not_use_the_same_number_for_link_0() -> None:
-    """The first of them may have asked for votes before it lost its memory."""
+    """The first incarnation may have requested votes before it lost its disk."""
     numbers = set()
     for seed in range(3):
         server = ManualReplica(REPLICA_CLASS, empty_disk=True, seed=seed)
@@ -288,7 +297,7 @@ def test_two_incarnations_do_not_use_the_same_number_for_link_0() -> None:
 
 
 def test_link_0_is_proposed_above_a_vote_of_an_earlier_incarnation() -> None:
-    """It would not count that server's vote under a lower number, and so wait for ever."""
+    """The proposer would ignore B's vote under a lower number, and so wait forever."""
     server = empty_server()
     for uid in "BC":
         receive_position(server, uid)
@@ -303,7 +312,7 @@ def test_link_0_is_proposed_above_a_vote_of_an_earlier_incarnation() -> None:
 
 
 def test_a_single_server_bootstraps_alone() -> None:
-    """It is all servers, unless another one speaks up in time."""
+    """The server first waits for a grace period, in case an existing cluster contacts it."""
     server = ManualReplica(compose(WITHOUT_MASTER), servers="A", empty_disk=True)
     server.start()
 
@@ -318,7 +327,6 @@ def test_a_single_server_bootstraps_alone() -> None:
 
 
 def test_link_0_comes_before_all_updates() -> None:
-    """No other link can stand there."""
     server = empty_server()
     server.write("x")
     for uid in "BC":
@@ -349,7 +357,7 @@ def test_a_proposer_does_not_finish_a_bootstrap_of_other_servers() -> None:
 
 
 def test_nobody_votes_for_a_chain_that_an_older_version_bootstraps() -> None:
-    """It would be founded by a majority."""
+    """Older versions bootstrap with only a majority."""
     server = empty_server()
 
     outbox = server.receive(Accept(proposal_id=B2, value=LEGACY_LINK_0), chain_id="")
@@ -362,7 +370,6 @@ def test_nobody_votes_for_a_chain_that_an_older_version_bootstraps() -> None:
 
 
 def test_an_existing_chain_is_joined() -> None:
-    """One server that knows it is enough to keep the others from founding another."""
     server = empty_server()
     receive_position(server, "B")
 
@@ -373,7 +380,6 @@ def test_an_existing_chain_is_joined() -> None:
 
 
 def test_a_server_that_lost_its_state_catches_up_and_asks_to_be_admitted() -> None:
-    """Its new life is no member yet; it neither votes nor proposes."""
     server = empty_server()
     receive_position(server, "C", at=7, founding=LINK_0)
 
@@ -397,7 +403,7 @@ def test_a_server_that_lost_its_state_catches_up_and_asks_to_be_admitted() -> No
 
 
 def test_an_admitted_server_votes_from_the_next_link_on() -> None:
-    """An earlier life cannot have voted there: it would have known of this one."""
+    """An earlier incarnation cannot have voted there: it would have learned of its replacement."""
     server = member(birth="second")
     admission = replace(write("x"), command=admit_command("A", "second", "birth-of-A"))
 
@@ -410,7 +416,6 @@ def test_an_admitted_server_votes_from_the_next_link_on() -> None:
 
 
 def test_a_new_server_does_not_choose_between_different_chains() -> None:
-    """Somebody must end the wrong servers."""
     server = empty_server()
     receive_position(server, "B", at=4, founding=LINK_0)
 
@@ -421,7 +426,6 @@ def test_a_new_server_does_not_choose_between_different_chains() -> None:
 
 @pytest.mark.parametrize("catches_up", [False, True])
 def test_a_server_with_another_state_machine_halts(catches_up: bool) -> None:
-    """It could not apply a single link."""
     server = ManualReplica(REPLICA_CLASS, empty_disk=True, machine=Dictionary())
     server.start()
 
@@ -442,7 +446,6 @@ def test_a_server_with_another_state_machine_halts(catches_up: bool) -> None:
 
 
 def test_a_server_that_nobody_added_waits_and_follows() -> None:
-    """It has no say, and tells its clients so."""
     server = ManualReplica(REPLICA_CLASS, uid="D", servers="ABCD", empty_disk=True)
     server.start()
     receive_position(server, "B", at=7, founding=LINK_0)
@@ -456,7 +459,7 @@ def test_a_server_that_nobody_added_waits_and_follows() -> None:
 
 
 def test_a_non_member_does_not_refuse_an_update_that_it_took_earlier() -> None:
-    """It may have forwarded it, so a refusal would be a lie. It will never learn the outcome."""
+    """The server may have forwarded the update, so the outcome is unknown."""
     server = ManualReplica(REPLICA_CLASS, uid="D", servers="ABCD", empty_disk=True)
     server.start()
     server.write("x")
@@ -470,7 +473,7 @@ def test_a_non_member_does_not_refuse_an_update_that_it_took_earlier() -> None:
 
 
 def test_a_server_without_state_joins_no_chain_that_nobody_has_told_it_of() -> None:
-    """A snapshot that was under way during a restore would bring the old chain back."""
+    """A snapshot that was in flight during a restore would bring the old chain back."""
     server = empty_server()
 
     outbox = server.catch_up(7, SNAPSHOT_WITH_MEMBERS, founding=LINK_0)
@@ -480,7 +483,7 @@ def test_a_server_without_state_joins_no_chain_that_nobody_has_told_it_of() -> N
 
 
 def test_a_new_server_catches_up_before_it_is_admitted() -> None:
-    """A member that is far behind would be missing at each vote."""
+    """A member that is far behind could not take part in votes."""
     server = member()
     admission = replace(write("x"), command=admit_command("B", "second", "birth-of-B"))
     server.catch_up(JOIN_LAG_LINKS_MAX + 6, SNAPSHOT_WITH_MEMBERS, founding=LINK_0)
@@ -494,7 +497,6 @@ def test_a_new_server_catches_up_before_it_is_admitted() -> None:
 
 
 def test_peer_positions_come_from_their_replies() -> None:
-    """Of those that are members in the life in which they answered."""
     server = member()
     unknown = member_link_number(server.replica, "B")
     receive_position(server, "B", at=7, founding=LINK_0)
@@ -506,7 +508,6 @@ def test_peer_positions_come_from_their_replies() -> None:
 
 
 def test_a_member_that_is_removed_votes_no_longer() -> None:
-    """It stays, and says so; but it leads no newcomer to what it knows."""
     position_request = WhereAreYou(birth="d")
     server = member()
     removal = replace(write("x"), command=("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "A"))
@@ -515,13 +516,12 @@ def test_a_member_that_is_removed_votes_no_longer() -> None:
     assert sent(server.receive(position_request, sender="D", chain_id="")) == []
 
     assert wait_reasons(outbox) == ["is no member of the cluster any more: it votes no longer"]
-    # Somebody may add it again: only an answer tells it of that for certain.
+    # It may be added again, and can be sure to learn that only by asking.
     assert [to for to, _ in sent(server.timeout(Timer.REJOIN), Sync)] == ["B", "C"]
     assert sent(server.receive(Prepare(proposal_id=B2)), Promise) == []
 
 
 def test_two_servers_with_one_uid_do_not_keep_replacing_each_other() -> None:
-    """The one that was a member, and is one no more, stops."""
     server = member()
     other = replace(write("x"), command=admit_command("A", "another machine", "birth-of-A"))
     other = replace(other, command=admit_command("A", "another", "birth-of-A"))
@@ -533,7 +533,7 @@ def test_two_servers_with_one_uid_do_not_keep_replacing_each_other() -> None:
 
 
 def test_a_link_follows_a_change_of_members_at_once() -> None:
-    """Until then, who was removed must stay: others may not know yet."""
+    """The removed server is needed until that link, as others may not know of the change yet."""
     server = member()
     removal = replace(write("x"), command=("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "C"))
 
@@ -543,7 +543,7 @@ def test_a_link_follows_a_change_of_members_at_once() -> None:
 
 
 def test_only_one_server_proposes_the_link_after_a_change() -> None:
-    """All at once would duel."""
+    """Simultaneous proposers would duel."""
     server = member(uid="B")
     removal = replace(write("x"), command=("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "C"))
 
@@ -556,7 +556,7 @@ def test_only_one_server_proposes_the_link_after_a_change() -> None:
 
 
 def member_of_legacy_chain(*, votes_from: int = 0, master: str | None = None) -> ManualReplica:
-    """Return a server whose chain does not know its members yet."""
+    """Return a server whose chain does not store its membership yet."""
     master_link = None if master is None else NewMaster(uid=master, lease_seconds=1.0, bid="b")
     state = stored_state(instance=7, votes_from=votes_from, snapshot=Snapshot(master=master_link))
     server = ManualReplica(REPLICA_CLASS, state=state)
@@ -565,7 +565,6 @@ def member_of_legacy_chain(*, votes_from: int = 0, master: str | None = None) ->
 
 
 def test_an_old_chain_stores_its_membership_once_all_are_upgraded() -> None:
-    """Each is named as it is now."""
     server = member_of_legacy_chain()
     receive_position(server, "B", at=7, founding=LEGACY_LINK_0)
     assert server.replica.paxos.wish is None
@@ -589,7 +588,6 @@ def test_an_old_chain_stores_its_membership_once_all_are_upgraded() -> None:
 def test_the_upgrade_waits_for_older_servers_and_for_the_master(
     release: int, master: str | None
 ) -> None:
-    """For the last server to be started anew; where there is a master, for what it does."""
     server = member_of_legacy_chain(master=master)
     receive_position(server, "B", at=7, founding=LEGACY_LINK_0)
     receive_position(server, "C", at=7, founding=LEGACY_LINK_0, release=release)
@@ -599,7 +597,7 @@ def test_the_upgrade_waits_for_older_servers_and_for_the_master(
 
 
 def test_a_server_with_forgotten_votes_votes_as_soon_as_it_is_admitted() -> None:
-    """The chain knows its present life, and an earlier one cannot have seen that."""
+    """No earlier incarnation can have got past the link that admits the current incarnation."""
     server = member_of_legacy_chain(votes_from=20)
     assert refusals(server.receive(Prepare(proposal_id=B2))) == [
         "no votes below link 20: some may have been forgotten"
@@ -614,17 +612,16 @@ def test_a_server_with_forgotten_votes_votes_as_soon_as_it_is_admitted() -> None
     assert sent(server.receive(Prepare(proposal_id=B2)), Promise) != []
 
 
-# --------------------------------------------------------------------------------- after a disaster
+# -------------------------------------------------------------------------- after losing a majority
 
 
 def force_new_cluster(server: ManualReplica) -> None:
-    """Tell the server that a majority is gone for good."""
     assert isinstance(server.replica, Rejoining)
     server.replica.go_on_alone()
 
 
 def test_the_last_survivor_continues_as_a_new_single_member_chain() -> None:
-    """With what it has, and with what it accepted last: that may have been decided."""
+    """The survivor keeps the value that it accepted last, which may have been chosen."""
     server = member()
     server.receive(Accept(proposal_id=B2, value=link_of(write("x"))))
 
@@ -647,7 +644,6 @@ def test_the_last_survivor_continues_as_a_new_single_member_chain() -> None:
 
 
 def test_the_survivor_of_a_chain_without_stored_membership_recovers_too() -> None:
-    """The rules are then as configured."""
     server = member_of_legacy_chain()
 
     force_new_cluster(server)
@@ -663,7 +659,11 @@ def test_the_survivor_of_a_chain_without_stored_membership_recovers_too() -> Non
 
 @pytest.mark.parametrize("chain_id, halts", [("chain-2", True), (CHAIN_ID, False)])
 def test_a_server_halts_if_a_quorum_keeps_another_chain(chain_id: str, halts: bool) -> None:
-    """It may hold the only copy of what clients were told. But it asks first: news can be late."""
+    """
+    The server may have the only copy of acknowledged writes, so it halts instead of joining.
+
+    Reports can be stale, so it first asks its peers again, until the ``DOUBT`` timer fires.
+    """
     server = member()
     for uid in "BC":
         assert server.receive(OtherChain(), sender=uid, instance=9, chain_id="chain-2").halt is None
@@ -677,7 +677,7 @@ def test_a_server_halts_if_a_quorum_keeps_another_chain(chain_id: str, halts: bo
 
 
 def test_a_stale_mismatch_report_about_the_own_chain_is_ignored() -> None:
-    """They were sent to an earlier life."""
+    """Such reports were meant for an earlier incarnation."""
     server = member()
 
     for uid in "BC":
@@ -688,7 +688,7 @@ def test_a_stale_mismatch_report_about_the_own_chain_is_ignored() -> None:
 
 
 def reconfigure(cluster: SimulatedCluster, uid: str, *arguments: str) -> None:
-    """Ask *uid* for a change of the members or rules, and let it take effect."""
+    """Submit a change of members or settings at *uid*, and let it take effect."""
     config = cluster.servers[uid].replica.snapshot.charter
     assert config is not None
     first, second, *rest = arguments
@@ -698,7 +698,7 @@ def reconfigure(cluster: SimulatedCluster, uid: str, *arguments: str) -> None:
 
 
 def voters(cluster: SimulatedCluster) -> set[str]:
-    """Return the members, if all servers that are some agree on them."""
+    """Return the distinct voter lists of the running members."""
     return {"".join(server.replica.voters) for server in cluster.live() if server.replica.is_member}
 
 
@@ -706,7 +706,6 @@ def voters(cluster: SimulatedCluster) -> set[str]:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("strategies", [WITHOUT_MASTER, WITH_MASTER], ids=["plain", "master"])
 def test_a_cluster_grows_from_one_to_five_and_shrinks_to_three(strategies: tuple[str, ...]) -> None:
-    """While a client writes; the first server, and master, is among those that go."""
     cluster = SimulatedCluster("ABCDE", founders="A", strategies=strategies)
     cluster.start()
     cluster.run_for(3.0)
@@ -727,7 +726,6 @@ def test_a_cluster_grows_from_one_to_five_and_shrinks_to_three(strategies: tuple
 
 
 def test_a_server_that_lost_its_disk_votes_again_soon() -> None:
-    """Then the cluster can do without another one."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
@@ -746,7 +744,7 @@ def test_a_server_that_lost_its_disk_votes_again_soon() -> None:
 
 
 def test_readmission_waits_while_another_server_is_down() -> None:
-    """One other server is no majority: nothing is decided with the help of the forgetful one."""
+    """A alone is not a majority, and C must not vote on its own admission."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
@@ -764,7 +762,6 @@ def test_readmission_waits_while_another_server_is_down() -> None:
 
 
 def test_servers_that_lost_their_disks_bootstrap_no_second_chain() -> None:
-    """A majority of them is not enough: the third has everything."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
@@ -785,7 +782,6 @@ def test_servers_that_lost_their_disks_bootstrap_no_second_chain() -> None:
 
 
 def test_a_late_server_delays_the_bootstrap() -> None:
-    """Nobody begins without it."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER)
     cluster.start("A", "B")
     cluster.run_for(10.0)
@@ -802,7 +798,6 @@ def test_a_late_server_delays_the_bootstrap() -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(20))
 def test_a_server_that_loses_its_disk_during_bootstrap_does_not_break_it(seed: int) -> None:
-    """Whatever it was asked for before."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, seed=seed)
     cluster.start()
     assert cluster.run_until(lambda: bool(trace_events(cluster, "promised")), limit_seconds=5.0)
@@ -821,7 +816,6 @@ def test_a_server_that_loses_its_disk_during_bootstrap_does_not_break_it(seed: i
 def test_a_chain_of_an_older_version_gets_members_while_clients_write(
     strategies: tuple[str, ...],
 ) -> None:
-    """With what such servers have on their disks; one of them had lost its memory there."""
     states = {uid: stored_state(uid) for uid in "ABC"}
     states["C"] = stored_state("C", birth="second", founders=(), votes_from=9)
     cluster = SimulatedCluster(strategies=strategies, disks=lambda uid: SimulatedDisk(states[uid]))

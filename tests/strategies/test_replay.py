@@ -1,4 +1,16 @@
-"""Replay: who missed a few links is told these."""
+"""
+Tests of replay, the strategy (replica mixin) that catches up a lagging server with recent links.
+
+The lagging server sends ``Sync``. The reply is ``Decided`` with the missing links, or ``CatchUp``
+with a snapshot if the sender no longer has them. ``Founding`` is link 0, which bootstraps a chain
+with its initial members (``founders``).
+
+``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
+and timers that it caused. An ``instance`` is a link's number. ``LEASE_LEFT`` and ``LEASE_RIGHT``
+are the two timers that a master uses alternately for its own lease. ``FOREIGN_LEASE`` times another
+server's lease. ``weather`` is the simulated network's model. Tests marked ``uncounted`` run without
+coverage measurement.
+"""
 
 import pytest
 from tests.chain.support import (
@@ -43,33 +55,32 @@ from multipaxos.instruments.simulation.network import CALM, NONE, NetworkModel
 from multipaxos.speed import replay
 
 REPLAYING = compose(["replay", "sync", "resolution"])
-A2, B2 = ProposalID(2, "A"), ProposalID(2, "B")
+A2 = ProposalID(2, "A")
+B2 = ProposalID(2, "B")
 X, Y, Z = (link_of(write(value, client=value)) for value in "xyz")
 
 
 def decided_message(*links: Link, since: int = 1) -> Decided:
-    """Make the message that tells *links*, the first of them link *since*."""
+    """Return a ``Decided`` message with *links*, numbered from *since*."""
     return Decided(
         links=tuple(DecidedLink(number=since + n, link=link) for n, link in enumerate(links))
     )
 
 
 def new_server(*, state: DurableState | None = None) -> ManualReplica:
-    """Make a server that helps link by link, where it can."""
     return ManualReplica(REPLAYING, state=state)
 
 
 def promise_to(proposer: ManualReplica) -> Promise:
-    """Make the promise of B in the round that *proposer* has begun."""
+    """Return B's promise for the current round of *proposer*."""
     number = proposer.replica.paxos.proposal_id
     return Promise(acceptor="B", proposal_id=number, accepted_id=LOWEST, accepted_value=None)
 
 
-# ------------------------------------------------------------------------------------------ helping
+# ------------------------------------------------------------------------------------ sending links
 
 
 def test_a_server_that_missed_a_few_links_is_sent_them() -> None:
-    """From the one that it is at, and no others."""
     sender = new_server()
     for link in (X, Y, Z):
         sender.decide(link)
@@ -81,7 +92,6 @@ def test_a_server_that_missed_a_few_links_is_sent_them() -> None:
 
 
 def test_a_request_about_a_closed_link_is_answered_with_the_link() -> None:
-    """Its proposal is in vain, and one message says by what."""
     sender = new_server()
     sender.decide(X)
 
@@ -91,7 +101,6 @@ def test_a_request_about_a_closed_link_is_answered_with_the_link() -> None:
 
 
 def test_links_from_before_a_restart_are_sent_as_a_snapshot() -> None:
-    """The links are gone from its memory; what they amount to is not."""
     sender = new_server(state=stored_state(instance=5, snapshot=Snapshot(value="x")))
     sender.decide(Y)
 
@@ -105,7 +114,7 @@ def test_links_from_before_a_restart_are_sent_as_a_snapshot() -> None:
 
 
 def test_link_0_comes_with_a_catch_up() -> None:
-    """It decides whether a server may take part at all."""
+    """Link 0 determines whether a server may take part at all."""
     sender = new_server(state=stored_state(instance=0, founding=None))
     sender.decide(LEGACY_LINK_0, acceptors="ABC")
 
@@ -115,7 +124,7 @@ def test_link_0_comes_with_a_catch_up() -> None:
 
 
 def test_a_catch_up_clears_the_kept_links() -> None:
-    """What was kept before it does not lead to what comes after it."""
+    """There is a gap between the links before the snapshot and the links after it."""
     sender = new_server()
     sender.decide(X)
     sender.catch_up(9, Snapshot(value="y"))
@@ -131,7 +140,6 @@ def test_a_catch_up_clears_the_kept_links() -> None:
 
 
 def test_a_message_holds_as_many_links_as_fit_a_datagram() -> None:
-    """The rest is asked for when these are learned."""
     sender = new_server()
     large_links = [link_of(write(letter * 20_000, client=letter)) for letter in "abcd"]
     for link in large_links:
@@ -158,7 +166,6 @@ def test_links_longer_than_a_datagram_are_sent_four_at_a_time() -> None:
 
 @pytest.mark.uncounted
 def test_the_number_of_kept_links_is_limited() -> None:
-    """Of an older one, what it amounts to is told."""
     sender = new_server()
     for _ in range(replay.KEPT_LINKS_MAX + 1):
         sender.decide(Nothing())
@@ -171,7 +178,6 @@ def test_the_number_of_kept_links_is_limited() -> None:
 
 
 def test_the_size_of_kept_links_is_limited() -> None:
-    """A few links with large values are as much as many with small ones."""
     sender = new_server()
     large = "x" * (replay.KEPT_CHARACTERS_MAX // 4)
     for n in range(4):
@@ -185,7 +191,7 @@ def test_the_size_of_kept_links_is_limited() -> None:
 
 
 def test_a_lagging_server_is_also_sent_the_accept_in_flight() -> None:
-    """It has missed the request of the link in progress, too, and its vote may be needed."""
+    """The lagging server has missed that Accept too, and its vote may be needed."""
     sender = new_server()
     sender.decide(X)
     sender.write("y")
@@ -197,7 +203,7 @@ def test_a_lagging_server_is_also_sent_the_accept_in_flight() -> None:
 
 
 def test_a_prepare_in_backoff_is_not_sent_with_the_links() -> None:
-    """Not even its own acceptor has promised its number yet."""
+    """Not even the sender's own acceptor has promised the new proposal number yet."""
     sender = new_server()
     sender.decide(X)
     sender.write("y")
@@ -210,18 +216,16 @@ def test_a_prepare_in_backoff_is_not_sent_with_the_links() -> None:
 
 
 def test_with_nothing_in_flight_no_vote_is_asked_for() -> None:
-    """Help alone."""
     sender = new_server()
     sender.decide(X)
 
     assert len(sent(sender.receive(Sync(votes_from=0), instance=1))) == 1
 
 
-# ------------------------------------------------------------------------------------- being helped
+# ---------------------------------------------------------------------------------- receiving links
 
 
 def test_replayed_links_are_learned_in_order() -> None:
-    """All are applied, saved and in the history; the trace says who told them."""
     lagging = new_server()
 
     outbox = lagging.receive(decided_message(X, Y, Z), instance=4)
@@ -236,8 +240,8 @@ def test_replayed_links_are_learned_in_order() -> None:
 
 
 def test_replayed_links_give_the_same_state_as_links_learned_from_votes() -> None:
-    """Two servers at the same link have the same state, whichever way they learned it."""
-    by_votes, by_replay = new_server(), new_server()
+    by_votes = new_server()
+    by_replay = new_server()
     for link in (X, MASTER_B, Y):
         by_votes.decide(link)
 
@@ -248,7 +252,6 @@ def test_replayed_links_give_the_same_state_as_links_learned_from_votes() -> Non
 
 
 def test_requests_in_a_replayed_link_are_answered() -> None:
-    """Nothing was skipped: each link's results are known, and what each changed."""
     lagging = new_server()
     lagging.write("x", client="x")
 
@@ -264,7 +267,6 @@ def test_requests_in_a_replayed_link_are_answered() -> None:
 
 
 def test_links_that_are_already_known_are_skipped() -> None:
-    """A message that comes late, or twice, changes nothing; what is new in it does."""
     lagging = new_server()
     lagging.decide(X)
 
@@ -277,7 +279,6 @@ def test_links_that_are_already_known_are_skipped() -> None:
 
 
 def test_a_gap_before_the_replayed_links_is_requested() -> None:
-    """A link can be applied only after those before it."""
     lagging = new_server()
 
     outbox = lagging.receive(decided_message(Z, since=3), instance=4)
@@ -287,7 +288,6 @@ def test_a_gap_before_the_replayed_links_is_requested() -> None:
 
 
 def test_the_remaining_links_are_requested_at_once() -> None:
-    """Each answer brings progress, so nobody waits for the time between two questions."""
     lagging = new_server()
     lagging.receive(Sync(votes_from=0), instance=4)
 
@@ -299,7 +299,6 @@ def test_the_remaining_links_are_requested_at_once() -> None:
 
 
 def test_after_the_last_link_nothing_is_asked() -> None:
-    """The server is in step."""
     lagging = new_server()
     lagging.receive(Sync(votes_from=0), instance=3)
 
@@ -310,7 +309,6 @@ def test_after_the_last_link_nothing_is_asked() -> None:
 
 
 def test_no_round_begins_between_two_replayed_links() -> None:
-    """Those instances are closed: a proposal goes into the one after them."""
     lagging = new_server()
     lagging.write("own", client="own")
 
@@ -321,7 +319,6 @@ def test_no_round_begins_between_two_replayed_links() -> None:
 
 
 def test_a_replayed_link_ends_the_voting_on_it() -> None:
-    """What this server had promised and accepted there is of no more use."""
     voted = AcceptorState(promised_id=B2, accepted_id=B2, accepted_value=X)
     lagging = new_server(state=stored_state(acceptor=voted))
 
@@ -331,7 +328,6 @@ def test_a_replayed_link_ends_the_voting_on_it() -> None:
 
 
 def test_a_replayed_link_0_is_refused() -> None:
-    """No chain has two, and what tells of another is not believed in the rest either."""
     lagging = new_server()
     other = Founding(chain_id="chain-2", machine_kind="register", founders=())
 
@@ -342,7 +338,6 @@ def test_a_replayed_link_0_is_refused() -> None:
 
 
 def test_links_of_another_chain_are_refused() -> None:
-    """As every message about one is."""
     lagging = new_server()
 
     outbox = lagging.receive(decided_message(X), instance=2, chain_id="chain-2")
@@ -352,7 +347,7 @@ def test_links_of_another_chain_are_refused() -> None:
 
 
 def test_a_server_without_link_0_ignores_replayed_links() -> None:
-    """Which chain they are of cannot be told."""
+    """The server cannot verify which chain the links belong to."""
     empty_server = new_server(state=stored_state(instance=0, founding=None))
 
     assert empty_server.receive(decided_message(X), instance=2) == Outbox()
@@ -363,7 +358,7 @@ def test_a_server_without_link_0_ignores_replayed_links() -> None:
 
 
 def candidate_with_pending_lease() -> tuple[ManualReplica, NewMaster]:
-    """Make a server whose bid for mastership has left, and return its bid."""
+    """Return a server that has sent an Accept to become master, and the link in that Accept."""
     candidate = ManualReplica(compose(WITH_MASTER))
     candidate.timeout(Timer.ELECTION)
     (_, accept), *_ = sent(candidate.receive(promise_to(candidate)), Accept)
@@ -372,7 +367,7 @@ def candidate_with_pending_lease() -> tuple[ManualReplica, NewMaster]:
 
 
 def test_a_replayed_lease_link_counts_from_when_it_was_sent() -> None:
-    """Its timer has run since, and the others respect it from no earlier moment."""
+    """The followers cannot have started their lease timers any earlier."""
     candidate, lease_link = candidate_with_pending_lease()
 
     outbox = candidate.receive(decided_message(lease_link), instance=2)
@@ -382,7 +377,6 @@ def test_a_replayed_lease_link_counts_from_when_it_was_sent() -> None:
 
 
 def test_a_replayed_lease_link_whose_timer_ran_out_gives_no_lease() -> None:
-    """The lease would be over already."""
     candidate, lease_link = candidate_with_pending_lease()
     candidate.timeout(Timer.LEASE_LEFT)
 
@@ -392,7 +386,6 @@ def test_a_replayed_lease_link_whose_timer_ran_out_gives_no_lease() -> None:
 
 
 def test_a_master_learned_by_replay_is_respected_for_a_full_lease() -> None:
-    """From the moment of learning, which is never too early."""
     voter = ManualReplica(compose(WITH_MASTER))
 
     outbox = voter.receive(decided_message(MASTER_B), instance=2)
@@ -404,9 +397,8 @@ def test_a_master_learned_by_replay_is_respected_for_a_full_lease() -> None:
 
 
 def test_one_lost_request_costs_one_sync_and_one_reply() -> None:
-    """The next request shows the loss, and the links that are missing come at once."""
     cluster, master = cluster_with_master()
-    cluster.network.weather = NONE  # It keeps messages in order.
+    cluster.network.weather = NONE  # Without faults, messages stay in order.
     lost, other = other_uids(cluster, master)
     cluster.run_for(0.2)
     began = cluster.time.now
@@ -428,7 +420,6 @@ def test_one_lost_request_costs_one_sync_and_one_reply() -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(5))
 def test_no_server_stays_behind_on_a_lossy_network(seed: int) -> None:
-    """One in twenty is lost; whoever misses a link has it soon after, and never a whole state."""
     cluster, master = cluster_with_master(seed=seed)
     cluster.network.weather = NetworkModel(
         delay_seconds_min=0.0005, delay_seconds_max=0.001, loss=0.05

@@ -1,4 +1,15 @@
-"""Resolving: rounds, repetition, backoff, and taking over from the dead."""
+"""
+Tests of ``Resolving``, the strategy (replica mixin) that drives Paxos rounds to a decision.
+
+It retransmits, backs off after a lost round, and takes over a link whose proposer has stopped
+responding.
+
+``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
+and timers that it caused. An ``instance`` is a link's number. ``paxos.wish`` is the value that a
+server wants to propose. ``votes_from`` is the first link on which a server may vote. A ``founded``
+cluster starts already bootstrapped. ``weather`` is the simulated network's model. Tests marked
+``uncounted`` run without coverage measurement.
+"""
 
 import pytest
 from tests.chain.support import (
@@ -44,7 +55,7 @@ ACCEPTED_FROM_B = AcceptorState(promised_id=B2, accepted_id=B2, accepted_value=V
 
 
 def promise(server: ManualReplica, acceptor: str = "B") -> Promise:
-    """Promise the round in progress, having accepted nothing."""
+    """Return a promise for the current round, with no accepted value."""
     return Promise(
         acceptor=acceptor,
         proposal_id=server.replica.paxos.proposal_id,
@@ -64,7 +75,7 @@ def lose_round(server: ManualReplica) -> Outbox:
 
 
 def lose_rounds(server: ManualReplica, count: int) -> list[float]:
-    """Let *count* rounds be lost, each after the wait for it; return the waits."""
+    """Lose *count* rounds in a row, and return the backoff after each, in seconds."""
     waits = []
     for _ in range(count):
         seconds = timers(lose_round(server))[Timer.BACKOFF]
@@ -78,7 +89,6 @@ def lose_rounds(server: ManualReplica, count: int) -> list[float]:
 
 
 def test_a_request_begins_a_round() -> None:
-    """The own promise is saved, the others are asked, and asked again if they do not answer."""
     server = ManualReplica(Resolving)
 
     outbox = server.write("x")
@@ -92,7 +102,6 @@ def test_a_request_begins_a_round() -> None:
 
 
 def test_without_faults_a_link_takes_two_round_trips() -> None:
-    """Prepare and accept, each sent and answered once: nothing is repeated."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.run_for(0.5)
@@ -108,7 +117,7 @@ def test_without_faults_a_link_takes_two_round_trips() -> None:
 
 
 def test_more_requests_do_not_restart_the_round() -> None:
-    """A flood of requests is no livelock: what drives the instance goes on undisturbed."""
+    """Otherwise a flood of requests would cause a livelock."""
     server = ManualReplica(Resolving)
     server.write("1", client="one")
 
@@ -118,7 +127,6 @@ def test_more_requests_do_not_restart_the_round() -> None:
 
 @pytest.mark.uncounted
 def test_a_flood_of_requests_is_answered() -> None:
-    """Each of a hundred requests at once gets its link."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
 
@@ -129,7 +137,6 @@ def test_a_flood_of_requests_is_answered() -> None:
 
 
 def test_the_next_request_begins_when_the_link_is_decided() -> None:
-    """A queue is worked off without another event."""
     server = ManualReplica(Resolving)
     server.write("1", client="one")
     server.write("2", client="two")
@@ -141,11 +148,10 @@ def test_the_next_request_begins_when_the_link_is_decided() -> None:
     assert timers(outbox)[Timer.RETRANSMIT] == server.settings.retransmit_seconds
 
 
-# --------------------------------------------------------------------------------------- repetition
+# ----------------------------------------------------------------------------------- retransmission
 
 
 def test_an_unanswered_prepare_is_repeated() -> None:
-    """A second after it was sent, and every second from then on; under the same number."""
     server = ManualReplica(Resolving)
     server.write("x")
 
@@ -156,7 +162,6 @@ def test_an_unanswered_prepare_is_repeated() -> None:
 
 
 def test_an_unanswered_accept_is_repeated() -> None:
-    """The same value under the same number."""
     server = ManualReplica(Resolving)
     server.write("x")
     server.receive(promise(server))
@@ -169,7 +174,7 @@ def test_an_unanswered_accept_is_repeated() -> None:
 
 
 def test_a_refused_request_is_retried_with_a_higher_number() -> None:
-    """One refuses and the other is silent: only a higher number can have the votes of both."""
+    """B refuses and C is silent, so only a higher number can win a majority."""
     server = ManualReplica(Resolving)
     server.write("x")
     refused = server.receive(Nack(acceptor="B", proposal_id=A2, promised_id=ProposalID(5, "B")))
@@ -183,7 +188,6 @@ def test_a_refused_request_is_retried_with_a_higher_number() -> None:
 
 
 def test_nothing_is_retransmitted_without_a_round() -> None:
-    """A timer that fires at an idle server asks nobody for anything."""
     server = ManualReplica(Resolving)
 
     assert sent(server.timeout(Timer.RETRANSMIT)) == []
@@ -192,7 +196,6 @@ def test_nothing_is_retransmitted_without_a_round() -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(3))
 def test_requests_survive_a_lossy_network(seed: int) -> None:
-    """Half of all messages are lost: every request is answered all the same."""
     cluster = SimulatedCluster(
         strategies=WITHOUT_MASTER, founded=True, seed=seed, weather=NetworkModel(loss=0.5)
     )
@@ -203,7 +206,6 @@ def test_requests_survive_a_lossy_network(seed: int) -> None:
 
 
 def test_retransmission_happens_after_a_second() -> None:
-    """Settings are seconds, not milliseconds: a lost message costs one of them."""
     cluster = SimulatedCluster(
         strategies=WITHOUT_MASTER, founded=True, weather=NetworkModel(loss=1.0)
     )
@@ -221,7 +223,6 @@ def test_retransmission_happens_after_a_second() -> None:
 
 
 def test_a_lost_round_is_followed_by_a_backoff() -> None:
-    """Neither the new round nor a repetition of the old one leaves at once."""
     server = ManualReplica(Resolving)
     server.write("x")
 
@@ -237,7 +238,6 @@ def test_a_lost_round_is_followed_by_a_backoff() -> None:
 
 
 def test_after_a_backoff_the_next_round_uses_a_higher_number() -> None:
-    """It has the highest number seen plus one."""
     server = ManualReplica(Resolving)
     server.write("x")
     lose_round(server)
@@ -252,7 +252,6 @@ def test_after_a_backoff_the_next_round_uses_a_higher_number() -> None:
 
 
 def test_the_backoff_window_doubles_up_to_a_limit() -> None:
-    """Duellists draw from ever larger windows: ever more likely one has the time to finish."""
     server = ManualReplica(
         Resolving, settings=Settings(backoff_seconds_min=0.5, backoff_seconds_max=2.0)
     )
@@ -268,7 +267,7 @@ def test_the_backoff_window_doubles_up_to_a_limit() -> None:
 
 
 def test_backoffs_are_drawn_from_the_whole_window() -> None:
-    """Servers that lost together must not come back together."""
+    """Servers that lost at the same time must not retry at the same time."""
     settings = Settings(backoff_seconds_min=1.0, backoff_seconds_max=1.0)
     waits = []
     for seed in range(10):
@@ -281,7 +280,6 @@ def test_backoffs_are_drawn_from_the_whole_window() -> None:
 
 
 def test_the_backoff_window_resets_with_each_instance() -> None:
-    """A hard fight for one link says nothing about the next."""
     server = ManualReplica(Resolving)
     assert isinstance(server.replica, Resolving)
     server.write("x")
@@ -295,7 +293,6 @@ def test_the_backoff_window_resets_with_each_instance() -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(3))
 def test_duelling_servers_all_get_their_values_in(seed: int) -> None:
-    """Three servers propose at once, again and again: nobody's value vanishes."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True, seed=seed)
     cluster.start()
     calls = [cluster.submit(uid, ("SET", f"{uid}{n}")) for n in range(10) for uid in "ABC"]
@@ -309,7 +306,6 @@ def test_duelling_servers_all_get_their_values_in(seed: int) -> None:
 
 
 def test_no_timer_outlives_its_instance() -> None:
-    """What it would repeat is decided: an old value cannot come back."""
     server = ManualReplica(Resolving)
     server.write("x")
 
@@ -324,7 +320,6 @@ def test_no_timer_outlives_its_instance() -> None:
 
 
 def test_an_idle_cluster_is_silent() -> None:
-    """After the last link nobody sends anything but an occasional Sync."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
@@ -339,7 +334,7 @@ def test_an_idle_cluster_is_silent() -> None:
 
 
 def test_an_acceptance_starts_the_takeover_timer() -> None:
-    """What was accepted here may be chosen, and its proposer dead."""
+    """The accepted value may be chosen, and its proposer may have crashed."""
     server = ManualReplica(Resolving)
 
     outbox = server.receive(Accept(proposal_id=B2, value=VALUE))
@@ -348,7 +343,6 @@ def test_an_acceptance_starts_the_takeover_timer() -> None:
 
 
 def test_without_an_acceptance_there_is_nothing_to_take_over() -> None:
-    """A promise alone saves nobody's value."""
     assert timers(ManualReplica(Resolving).receive(Prepare(proposal_id=B2))) == {}
 
 
@@ -358,7 +352,6 @@ def test_without_an_acceptance_there_is_nothing_to_take_over() -> None:
     ids=type,
 )
 def test_a_message_from_the_proposer_restarts_the_takeover_timer(message: Prepare | Accept) -> None:
-    """Somebody works on the link: no need to take over yet."""
     server = ManualReplica(Resolving)
     server.receive(Accept(proposal_id=B2, value=VALUE))
 
@@ -366,7 +359,6 @@ def test_a_message_from_the_proposer_restarts_the_takeover_timer(message: Prepar
 
 
 def test_a_proposing_server_has_no_takeover_timer() -> None:
-    """It makes the noise itself."""
     server = ManualReplica(Resolving)
     server.write("x")
 
@@ -377,7 +369,6 @@ def test_a_proposing_server_has_no_takeover_timer() -> None:
 
 
 def test_a_takeover_proposes_the_accepted_value() -> None:
-    """The new round must propose it, for it may be chosen."""
     server = ManualReplica(Resolving, state=stored_state(acceptor=ACCEPTED_FROM_B))
     server.start()
 
@@ -395,7 +386,6 @@ def test_a_takeover_proposes_the_accepted_value() -> None:
 
 @pytest.mark.parametrize("waiting", [True, False])
 def test_a_takeover_proposes_a_queued_update_or_a_noop(waiting: bool) -> None:
-    """Should the silent proposer's value be lost after all, the link is closed without it."""
     server = ManualReplica(Resolving, state=stored_state(acceptor=ACCEPTED_FROM_B))
     if waiting:
         server.replica.queue[request()] = write("mine")
@@ -408,7 +398,6 @@ def test_a_takeover_proposes_a_queued_update_or_a_noop(waiting: bool) -> None:
 
 
 def test_a_takeover_waits_while_this_server_may_not_propose() -> None:
-    """It must not begin rounds now, but it goes on watching."""
     server = ManualReplica(Resolving, state=stored_state(acceptor=ACCEPTED_FROM_B, votes_from=2))
 
     outbox = server.timeout(Timer.TAKEOVER)
@@ -419,7 +408,6 @@ def test_a_takeover_waits_while_this_server_may_not_propose() -> None:
 
 
 def test_a_takeover_keeps_an_existing_proposal() -> None:
-    """The first wish of an instance stays."""
     server = ManualReplica(Resolving)
     server.write("mine")
 
@@ -429,7 +417,7 @@ def test_a_takeover_keeps_an_existing_proposal() -> None:
 
 
 def test_a_restarted_acceptor_starts_the_takeover_timer() -> None:
-    """Its proposer may have died with it."""
+    """The proposer may have crashed at the same time."""
     accepted = ManualReplica(Resolving, state=stored_state(acceptor=ACCEPTED_FROM_B))
     idle = ManualReplica(Resolving)
 
@@ -438,7 +426,6 @@ def test_a_restarted_acceptor_starts_the_takeover_timer() -> None:
 
 
 def test_a_value_whose_proposer_died_is_decided_without_another_request() -> None:
-    """Accepted somewhere, then silence: another server finishes the link."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
@@ -456,7 +443,6 @@ def test_a_value_whose_proposer_died_is_decided_without_another_request() -> Non
 
 
 def test_a_whole_cluster_that_lost_power_finishes_its_link() -> None:
-    """All accepted, all died, all return: the value is decided, and no second one."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
@@ -473,7 +459,7 @@ def test_a_whole_cluster_that_lost_power_finishes_its_link() -> None:
 
 @pytest.mark.parametrize("timer", [Timer.RETRANSMIT, Timer.BACKOFF])
 def test_a_server_that_may_no_longer_propose_abandons_its_round(timer: Timer) -> None:
-    """Its own acceptor would not remember the number; it drives again when it may."""
+    """The server's own acceptor would not record the proposal number."""
     server = ManualReplica(Resolving)
     server.write("x")
     server.replica.votes_from = 2

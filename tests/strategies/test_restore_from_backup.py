@@ -1,4 +1,17 @@
-"""A new chain begins with the backup of another: one server has it, and all must agree."""
+"""
+Tests of restoring: empty servers bootstrap a new chain from a backup that one of them has.
+
+``Founding`` is link 0, which bootstraps a chain with its initial members (``founders``). The
+charter holds the members and the replicated settings (``rules``). A ``birth`` is an incarnation id,
+which changes when a server loses its disk. ``IAmAt`` reports a peer's position: ``asked_in`` is the
+requester's incarnation, and ``newborn`` means that the peer has no state. A server bootstraps only
+after its ``GRACE`` timer has fired.
+
+``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
+and timers that it caused. An ``instance`` is a link's number. ``weather`` is the simulated
+network's model. ``equipment`` gives single servers their own class and settings. Tests marked
+``uncounted`` run without coverage measurement.
+"""
 
 from collections.abc import Mapping
 
@@ -28,10 +41,7 @@ from multipaxos.instruments.simulation.servers.server import ReplicaSpec
 from multipaxos.machines.dictionary import Dictionary
 
 FIRST_LINK_AFTER_RESTORE = 1
-"""
-Where the links go on. Real ones go on far above the old chain's; so the checkers, which count from
-link 0, follow all the way.
-"""
+"""A real restore skips far ahead, but the invariant checkers need consecutive link numbers."""
 
 
 def backup_of(value: str, *, chain: str = "old") -> Backup:
@@ -51,7 +61,7 @@ def new_cluster(
     strategies: tuple[str, ...] = WITH_MASTER,
     network_model: NetworkModel | None = None,
 ) -> SimulatedCluster:
-    """Return three servers without memory, of which some have backups."""
+    """Return three servers with empty disks, some of which have *backups*."""
     cluster = SimulatedCluster(
         seed=seed,
         strategies=strategies,
@@ -69,7 +79,6 @@ def new_cluster(
 def replica_spec_with_backup(
     backup: Backup | None, strategies: tuple[str, ...] = WITH_MASTER
 ) -> ReplicaSpec:
-    """Return what makes a server one that has *backup*."""
     composed_class = compose(strategies)
 
     class Holder(composed_class):  # type: ignore[misc,valid-type]
@@ -82,14 +91,13 @@ def replica_spec_with_backup(
 
 
 def all_have_restored(cluster: SimulatedCluster) -> bool:
-    """Tell whether all servers have the state of a backup, or more."""
+    """Return whether all servers have at least reached the backup's state."""
     return min(current_link_numbers(cluster)) >= FIRST_LINK_AFTER_RESTORE
 
 
 @pytest.mark.parametrize("uid", ["A", "B"])
 @pytest.mark.parametrize("strategies", [WITHOUT_MASTER, WITH_MASTER])
 def test_all_servers_begin_with_the_backup_of_one(uid: str, strategies: tuple[str, ...]) -> None:
-    """Under a new name, far above the old links, with the old rules; then they go on as any."""
     cluster = new_cluster({uid: backup_of("old")}, strategies=strategies)
     cluster.start()
 
@@ -113,7 +121,6 @@ def test_all_servers_begin_with_the_backup_of_one(uid: str, strategies: tuple[st
 
 
 def test_two_servers_with_backups_bootstrap_no_chain() -> None:
-    """Which of them counts, nobody could say; each waits, and tells why."""
     cluster = new_cluster({"A": backup_of("one"), "C": backup_of("other")})
     cluster.start()
 
@@ -125,7 +132,6 @@ def test_two_servers_with_backups_bootstrap_no_chain() -> None:
 
 
 def test_a_backup_does_not_replace_an_existing_chain() -> None:
-    """Whoever lost its state and is given a backup stops, and says what to do."""
     cluster = new_cluster({})
     cluster.start()
     write = cluster.submit("A", ("SET", "key", "newest"))
@@ -149,7 +155,6 @@ def test_a_backup_does_not_replace_an_existing_chain() -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(6))
 def test_crashes_and_message_loss_during_a_restore_leave_one_chain(seed: int) -> None:
-    """The founder dies at any time, and messages are lost: all have its backup in the end."""
     network_model = NetworkModel(loss=0.2, duplication=0.1)
     cluster = new_cluster({"B": backup_of("old")}, seed=seed, network_model=network_model)
     cluster.start()
@@ -167,11 +172,11 @@ def test_crashes_and_message_loss_during_a_restore_leave_one_chain(seed: int) ->
     assert result_of(read) == "old"
 
 
-# ------------------------------------------------------------------------------------ one by one
+# --------------------------------------------------------------------------------- a single replica
 
 
 def server_with_backup() -> ManualReplica:
-    """Return server A, which has a backup and no memory, and has asked the others."""
+    """Return a started server A that has a backup and an empty disk."""
     server = ManualReplica(compose(WITHOUT_MASTER), empty_disk=True)
     server.replica.backup = backup_of("old")
     server.start()
@@ -193,7 +198,7 @@ def receive_no_chain_report(server: ManualReplica, sender: PeerID, *, release: i
 
 
 def test_a_server_with_a_backup_votes_for_no_other_servers_link_0() -> None:
-    """Whoever heard of it before it was given the backup may want to found a chain without."""
+    """A peer that heard from A before A had the backup may try to bootstrap an empty chain."""
     server = server_with_backup()
 
     outbox = server.receive(
@@ -204,7 +209,7 @@ def test_a_server_with_a_backup_votes_for_no_other_servers_link_0() -> None:
 
 
 def test_a_restore_waits_for_servers_of_an_older_version() -> None:
-    """It would take link 0 for a beginning without data."""
+    """An older server would take link 0 for the start of an empty chain."""
     server = server_with_backup()
     server.timeout(Timer.GRACE)
     receive_no_chain_report(server, "B", release=RELEASE)

@@ -1,4 +1,12 @@
-"""While a link is applied in the background, the master stays, and answers what it can."""
+"""
+While a slow link is applied in a background thread, the master keeps its lease and serves reads.
+
+A ``founded`` cluster starts already bootstrapped. ``weather`` is the simulated network's model.
+``trusting()`` lists the servers that believe they hold the master's lease. Strategies are the
+replica's mixins; "heartbeats" renews the lease without a link. ``SHORTCUTS`` stands for all
+strategies that are only optimizations. ``CatchUp`` and ``Decided`` send a lagging server a snapshot
+or links. Tests marked ``uncounted`` run without coverage measurement.
+"""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -24,10 +32,10 @@ SLOW_COMMAND = ("INCR", "long")
 
 
 class SlowApplyCluster:
-    """A *cluster* whose *master* and followers take so many *seconds* for LONG; what they sent."""
+    """A cluster with a master, in which SLOW_COMMAND takes long to apply."""
 
     def __init__(self, *seconds: float, delay: float = 1e-4, without: tuple[str, ...] = ()) -> None:
-        """Run until there is a master."""
+        """Elect a master. *seconds* has each server's time for SLOW_COMMAND, the master's first."""
         self.message_counts = Counter[type]()
         cluster = self.cluster = SimulatedCluster(
             "ABCDE"[: len(seconds)],
@@ -50,11 +58,11 @@ class SlowApplyCluster:
         self.message_counts.clear()
 
     def sent(self, envelope: Envelope) -> None:
-        """Count *envelope*."""
+        """Count a message. The cluster calls this on its observers."""
         self.message_counts[type(envelope.message)] += 1
 
     def values(self) -> set[str]:
-        """Return what the servers have for the key of LONG."""
+        """Return the servers' values for the key of SLOW_COMMAND."""
         return {server.replica.snapshot.value.get("long") for server in self.cluster.live()}
 
 
@@ -65,17 +73,18 @@ def _seconds_for(seconds: float, updates: Iterable[Update]) -> float:
 @pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("delay", [1e-4, 0.02], ids=["near", "distant"])
-@pytest.mark.parametrize("asked", [0, -1], ids=["master", "follower"])
+@pytest.mark.parametrize("server_index", [0, -1], ids=["master", "follower"])
 @pytest.mark.parametrize("seconds", [(6,), (4, 7, 7), (7, 4, 4), (5, 4, 7, 6, 7)], ids=str)
 def test_renewals_and_reads_of_other_keys_continue_during_a_slow_link(
-    seconds: tuple[float, ...], asked: int, delay: float
+    seconds: tuple[float, ...], server_index: int, delay: float
 ) -> None:
-    """Writes wait, and so do reads of the link's keys. Nobody is sent the link a second time."""
     slow = SlowApplyCluster(*seconds, delay=delay)
-    cluster, uid = slow.cluster, slow.uids[asked]
+    cluster = slow.cluster
+    uid = slow.uids[server_index]
     slow_call = cluster.submit(uid, SLOW_COMMAND)
     cluster.run_for(0.2)
-    write, read = cluster.submit(slow.master, ("INCR", "n")), cluster.submit(uid, ("GET", "long"))
+    write = cluster.submit(slow.master, ("INCR", "n"))
+    read = cluster.submit(uid, ("GET", "long"))
 
     for step in range(30):
         other = cluster.submit(uid, ("GET", "other"))
@@ -89,7 +98,7 @@ def test_renewals_and_reads_of_other_keys_continue_during_a_slow_link(
 
 @pytest.mark.parametrize("paused", [(0,), (1, 2)], ids=["master", "followers"])
 def test_a_lease_that_runs_out_during_a_slow_link_is_regained(paused: tuple[int, ...]) -> None:
-    """To save a long link may take that long. A read waits only for the renewal."""
+    """The pause stands for the time that it can take to save such a link."""
     slow = SlowApplyCluster(9, 9, 9)
     cluster = slow.cluster
     cluster.submit(slow.master, SLOW_COMMAND)
@@ -108,9 +117,10 @@ def test_a_lease_that_runs_out_during_a_slow_link_is_regained(paused: tuple[int,
 
 
 def test_a_master_that_has_promised_a_competitor_regains_no_lease() -> None:
-    """It could not refuse, because its lease ran out while the grants were on their way."""
+    """The master had to promise, because its lease expired while the renewal was in flight."""
     slow = SlowApplyCluster(9, 9, 9)
-    cluster, (master, competitor, _) = slow.cluster, slow.uids
+    cluster = slow.cluster
+    master, competitor, _ = slow.uids
     cluster.submit(master, SLOW_COMMAND)
     cluster.run_for(0.1)
     cluster.pause(master)
@@ -126,7 +136,7 @@ def test_a_master_that_has_promised_a_competitor_regains_no_lease() -> None:
 
 @pytest.mark.parametrize("without", ["heartbeats", SHORTCUTS])
 def test_a_master_that_renews_by_links_is_not_deposed(without: str) -> None:
-    """Its lease runs out, but the others know why, and give it time for a new one."""
+    """The lease expires, but the followers know of the slow link and wait for a renewal."""
     slow = SlowApplyCluster(5, 4, 4, without=(without,))
 
     slow.cluster.submit(slow.master, SLOW_COMMAND)
@@ -136,7 +146,6 @@ def test_a_master_that_renews_by_links_is_not_deposed(without: str) -> None:
 
 
 def test_a_master_that_dies_during_a_slow_link_is_replaced() -> None:
-    """The link is applied once, and its work is not done again."""
     slow = SlowApplyCluster(3, 3, 3)
     call = slow.cluster.submit(slow.uids[1], SLOW_COMMAND)
     slow.cluster.run_for(1)
@@ -148,8 +157,9 @@ def test_a_master_that_dies_during_a_slow_link_is_replaced() -> None:
 
 
 def test_a_script_waits_for_a_slow_link_in_flight() -> None:
-    """It needs the state after that link, which a distant master would work out at once."""
-    slow, seen = SlowApplyCluster(1, 1, 1, delay=0.02), list[object]()
+    """A script needs the state after that link, which a pipelining master usually precomputes."""
+    slow = SlowApplyCluster(1, 1, 1, delay=0.02)
+    seen: list[object] = []
     cluster = slow.cluster
 
     def evaluate(_scripts: object, before: Snapshot, *_: object) -> list[Any]:
@@ -168,7 +178,6 @@ def test_a_script_waits_for_a_slow_link_in_flight() -> None:
 
 
 def test_a_server_catches_up_through_slow_links() -> None:
-    """It goes on with the rest of the message each time."""
     slow = SlowApplyCluster(0, 0, 1)
     slow.cluster.partition(slow.uids[:2], slow.uids[2:])
     for command in (SLOW_COMMAND, ("INCR", "n"), SLOW_COMMAND):
@@ -186,13 +195,12 @@ def test_a_server_catches_up_through_slow_links() -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(2))
 def test_random_runs_with_slow_links_keep_all_invariants(seed: int) -> None:
-    """Servers crash, pause and are cut off while they apply."""
     assert RandomRun(plan_with_profile("applying", seed, seconds=2.0)).play().answered > 5
 
 
 @pytest.mark.parametrize("seconds", [(9, 9, 9), (9, 6, 6), (6, 9, 9)], ids=str)
 def test_a_failover_after_a_slow_link_is_as_quick_as_any(seconds: tuple[float, ...]) -> None:
-    """The master's first message about a later link ends the patience of its followers."""
+    """Followers stop extending their timeout at the master's first message about a later link."""
     slow = SlowApplyCluster(*seconds)
     cluster = slow.cluster
     cluster.submit(slow.master, SLOW_COMMAND)

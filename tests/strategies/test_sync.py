@@ -1,4 +1,16 @@
-"""Synchronization: who is behind catches up, who is ahead helps."""
+"""
+Tests of ``Synchronization``, the strategy (replica mixin) with which a lagging server catches up.
+
+``Sync`` reports its sender's current link. A peer that is ahead replies with a snapshot in a
+``CatchUp``. The optional strategy "replay" sends the missing links instead, and "parts" sends the
+snapshot in chunks. ``votes_from`` is the first link on which a server may vote. ``Founding`` is
+link 0, which bootstraps a chain with its initial members (``founders``).
+
+``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
+and timers that it caused. An ``instance`` is a link's number. A ``founded`` cluster starts already
+bootstrapped. ``equipment`` gives single servers their own class and settings. Tests marked
+``uncounted`` run without coverage measurement.
+"""
 
 from typing import Any
 
@@ -43,7 +55,6 @@ SNAPSHOT = Snapshot(value="x")
 
 
 def test_a_server_that_joins_syncs_with_all() -> None:
-    """Everybody hears where it is, and so can help it or ask it."""
     outbox = ManualReplica(Synchronization).start()
 
     assert sent(outbox) == [("B", Sync(votes_from=0)), ("C", Sync(votes_from=0))]
@@ -51,19 +62,16 @@ def test_a_server_that_joins_syncs_with_all() -> None:
 
 
 def test_sync_reports_the_first_link_that_the_server_may_vote_on() -> None:
-    """Whoever is idle can close them."""
     outbox = ManualReplica(Synchronization, state=stored_state(votes_from=9)).start()
 
     assert sent(outbox)[0] == ("B", Sync(votes_from=9))
 
 
 def test_a_single_server_sends_no_sync() -> None:
-    """It sends nothing and plans nothing."""
     assert ManualReplica(Synchronization, servers="A").start() == Outbox()
 
 
 def test_a_server_syncs_with_one_random_peer_periodically() -> None:
-    """Over time all of them, and never the server itself."""
     server = ManualReplica(Synchronization, servers="ABCDE")
     receivers = set()
 
@@ -78,7 +86,6 @@ def test_a_server_syncs_with_one_random_peer_periodically() -> None:
 
 
 def test_servers_send_a_sync_every_sync_seconds() -> None:
-    """Ten seconds of silence, then one Sync of each server."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
 
@@ -88,11 +95,10 @@ def test_servers_send_a_sync_every_sync_seconds() -> None:
     assert sync_times == pytest.approx([0.0, 0.0, 10.0, 20.0])
 
 
-# ------------------------------------------------------------------------------- helping and asking
+# ---------------------------------------------------------------------------------- detecting a lag
 
 
 def test_a_lagging_server_is_sent_a_snapshot() -> None:
-    """It gets all that the links below ours amount to."""
     server = ManualReplica(Synchronization, state=stored_state(instance=5, snapshot=SNAPSHOT))
 
     outbox = server.receive(Sync(votes_from=0), instance=4)
@@ -102,7 +108,6 @@ def test_a_lagging_server_is_sent_a_snapshot() -> None:
 
 
 def test_a_server_ahead_is_asked_for_a_catch_up() -> None:
-    """Our own Sync, with our link in its envelope, asks for help."""
     server = ManualReplica(Synchronization, state=stored_state(instance=5))
 
     outbox = server.receive(Sync(votes_from=0), instance=6)
@@ -112,7 +117,6 @@ def test_a_server_ahead_is_asked_for_a_catch_up() -> None:
 
 
 def test_a_server_at_the_same_link_needs_nothing() -> None:
-    """Nobody is behind: silence."""
     assert ManualReplica(Synchronization).receive(Sync(votes_from=0)) == Outbox()
 
 
@@ -120,7 +124,6 @@ def test_a_server_at_the_same_link_needs_nothing() -> None:
 def test_a_request_about_a_closed_link_triggers_a_catch_up_at_once(
     message: Prepare | Accept,
 ) -> None:
-    """It need not wait for the next Sync to learn that its proposal is in vain."""
     server = ManualReplica(Synchronization, state=stored_state(instance=5, snapshot=SNAPSHOT))
 
     outbox = server.receive(message, instance=4)
@@ -138,7 +141,7 @@ def test_a_request_about_a_closed_link_triggers_a_catch_up_at_once(
     ids=type,
 )
 def test_a_late_reply_does_not_trigger_a_catch_up(message: Promise | Accepted | Nack) -> None:
-    """It was merely slow: silence."""
+    """A late reply shows only that the message was slow, not that its sender lags."""
     server = ManualReplica(Synchronization, state=stored_state(instance=5))
 
     assert server.receive(message, instance=4) == Outbox()
@@ -152,7 +155,6 @@ def test_a_late_reply_does_not_trigger_a_catch_up(message: Promise | Accepted | 
 def test_any_message_about_a_later_link_shows_that_we_are_behind(
     message: Prepare | Accepted,
 ) -> None:
-    """Its sender is asked for help."""
     server = ManualReplica(Synchronization)
 
     outbox = server.receive(message, instance=2)
@@ -162,7 +164,6 @@ def test_any_message_about_a_later_link_shows_that_we_are_behind(
 
 
 def test_requests_for_a_catch_up_are_rate_limited() -> None:
-    """However many messages show that we are behind, one question is enough for a time."""
     server = ManualReplica(Synchronization)
     message = Prepare(proposal_id=B2)
     server.receive(message, instance=2)
@@ -177,7 +178,6 @@ def test_requests_for_a_catch_up_are_rate_limited() -> None:
 
 
 def test_other_timers_do_not_make_a_server_ask_again() -> None:
-    """Only the time for an answer ends the wait for it."""
     server = ManualReplica(Synchronization)
     server.receive(Prepare(proposal_id=B2), instance=2)
 
@@ -190,7 +190,6 @@ def test_other_timers_do_not_make_a_server_ask_again() -> None:
 
 
 def test_a_catch_up_is_installed() -> None:
-    """One message brings a server to where its helper is."""
     server = ManualReplica(Synchronization)
 
     server.catch_up(9, SNAPSHOT)
@@ -200,7 +199,6 @@ def test_a_catch_up_is_installed() -> None:
 
 @pytest.mark.parametrize("instance", [1, 0])
 def test_a_late_catch_up_is_ignored(instance: int) -> None:
-    """Nobody goes back to a link that it has passed, nor starts the present one anew."""
     server = ManualReplica(Synchronization)
     server.receive(Prepare(proposal_id=B2))
 
@@ -221,7 +219,6 @@ def test_a_jump_that_is_not_plausible_is_refused() -> None:
 
 
 def test_a_catch_up_cannot_change_the_chain() -> None:
-    """It names our chain on the envelope and another link 0 inside: it is refused."""
     server = ManualReplica(Synchronization)
     other = Founding(chain_id="chain-2", machine_kind="register", founders=())
 
@@ -232,7 +229,6 @@ def test_a_catch_up_cannot_change_the_chain() -> None:
 
 
 def test_a_server_that_was_away_catches_up_when_it_returns() -> None:
-    """It greets the others and is helped within a round trip, not after the next Sync."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.crash("C")
@@ -248,7 +244,6 @@ def test_a_server_that_was_away_catches_up_when_it_returns() -> None:
 
 
 def test_an_idle_server_that_missed_a_link_learns_it_by_sync() -> None:
-    """Cut off while a link was decided, and nothing happens after: some Sync tells it."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.run_for(1.0)
@@ -262,7 +257,6 @@ def test_an_idle_server_that_missed_a_link_learns_it_by_sync() -> None:
 
 
 def test_a_proposer_that_is_behind_learns_and_then_gets_its_value_in() -> None:
-    """Its first Prepare brings the catch-up, and its value goes into the next link."""
     cluster = SimulatedCluster(strategies=WITHOUT_REPLAY, founded=True)
     cluster.start()
     cluster.run_for(1.0)
@@ -281,12 +275,10 @@ def test_a_proposer_that_is_behind_learns_and_then_gets_its_value_in() -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("missing", OPTIONAL_CATCH_UP_STRATEGIES)
 def test_a_server_that_lacks_one_catch_up_strategy_still_catches_up(missing: str) -> None:
-    """Others help in ways that it does not use itself."""
     limits = {"part_characters": 10}
     full_class = type("Has", (compose(strategy_names(master=True)),), limits)
-    reduced_class = type(
-        "Lacks", (compose(strategy_names(master=True, without=(missing,))),), limits
-    )
+    reduced_names = strategy_names(master=True, without=(missing,))
+    reduced_class = type("Lacks", (compose(reduced_names),), limits)
     cluster = SimulatedCluster(
         replica_class=full_class,
         equipment={"C": ReplicaSpec(reduced_class, Settings())},
@@ -299,7 +291,7 @@ def test_a_server_that_lacks_one_catch_up_strategy_still_catches_up(missing: str
         cluster.submit("A", ("SET", key, "a value of some length"))
         cluster.run_for(2)
     if missing == "parts":
-        # Who was started anew has no links to tell, only what they amount to.
+        # A restarted server has no recent links to replay, and must send a snapshot.
         for uid in "AB":
             cluster.crash(uid)
             cluster.restart(uid)
@@ -315,9 +307,9 @@ def test_a_server_that_lacks_one_catch_up_strategy_still_catches_up(missing: str
 
 def test_no_round_begins_within_a_batch_of_decided_links() -> None:
     """
-    Such a request would leave without its own promise, which a closed instance drops.
+    The Prepare would be sent without the server's own promise, which a decided instance drops.
 
-    Here the time of a lease is over when the server is told that its last renewal was chosen.
+    In this set-up, B's lease (``respected_bid``) has expired before the server learns of its link.
     """
     server = ManualReplica(compose(("sync", "lease", "resolution")), state=stored_state(instance=5))
     server.start()

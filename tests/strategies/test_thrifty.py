@@ -1,4 +1,9 @@
-"""Thrift: a proposer asks no more servers to accept than it takes."""
+"""
+Tests of the thrifty strategy (a replica mixin): a proposer sends its Accept only to a quorum.
+
+``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
+and timers that it caused. A ``founded`` cluster starts already bootstrapped.
+"""
 
 from tests.chain.support import ManualReplica, sent
 from tests.strategies.support import current_link_numbers, message_counts
@@ -12,7 +17,7 @@ THRIFTY = compose(("resolution", "thrifty"))
 
 
 def accept_receivers_after_promises(server: ManualReplica, *acceptors: str) -> list[str]:
-    """Let *acceptors* promise what the server asked for; return whom it asks to accept then."""
+    """Deliver promises from *acceptors*, and return the receivers of the resulting Accepts."""
     receivers: list[str] = []
     for uid in acceptors:
         promise = Promise(
@@ -23,7 +28,6 @@ def accept_receivers_after_promises(server: ManualReplica, *acceptors: str) -> l
 
 
 def test_only_servers_that_promised_get_the_accept() -> None:
-    """With this server they are a quorum; only if that is in vain, all are asked."""
     server = ManualReplica(THRIFTY, servers="ABCDE")
     server.start()
     server.write("x")
@@ -35,7 +39,7 @@ def test_only_servers_that_promised_get_the_accept() -> None:
 
 
 def test_all_get_the_accept_if_too_few_have_promised() -> None:
-    """Two promises of five may do, where four acceptances must."""
+    """With flexible quorums, phase 2 can need more servers than phase 1."""
     server = ManualReplica(with_quorums(THRIFTY, promise_size=2, accept_size=4), servers="ABCDE")
     server.start()
     server.write("x")
@@ -44,7 +48,6 @@ def test_all_get_the_accept_if_too_few_have_promised() -> None:
 
 
 def test_every_server_still_learns_the_link() -> None:
-    """From those who accepted it, with fewer requests."""
     counts = []
     for extra in ((), ("thrifty",)):
         names = strategy_names(master=False, extra=extra)

@@ -1,4 +1,21 @@
-"""Strangers: a server hears members that its configuration and its state do not name."""
+"""
+Tests of how a server treats peers that neither its configuration file nor its state lists.
+
+Such a peer may be a newer member, or show that this server bootstrapped a second chain by mistake.
+The server probes it with ``WhereAreYou``. ``IAmAt`` reports a peer's position: ``asked_in`` is the
+requester's incarnation, and ``newborn`` means that the peer has no state. The ``GREETING`` timer
+probes configured servers that are not voters.
+
+``Founding`` is link 0, which bootstraps a chain with its initial members (``founders``). The
+charter holds the members and the replicated settings (``rules``). A ``birth`` is an incarnation id,
+which changes when a server loses its disk. ``go_on_alone`` forces a new one-member cluster, which
+is called a recovery.
+
+``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
+and timers that it caused. An ``instance`` is a link's number. ``SHORTCUTS`` stands for all
+strategies that are only optimizations. A ``founded`` cluster starts already bootstrapped. Tests
+marked ``uncounted`` run without coverage measurement.
+"""
 
 from dataclasses import replace
 
@@ -24,7 +41,7 @@ EARLIER_LINK_0 = replace(LEGACY_LINK_0, chain_id="earlier")
 
 
 def cluster_grown_from_a(strategies: tuple[str, ...]) -> SimulatedCluster:
-    """Return an idle cluster that A founded alone, and that B and C have joined since."""
+    """Return an idle cluster that A bootstrapped alone, and that B and C then joined."""
     cluster = SimulatedCluster("ABC", founders="A", strategies=strategies)
     cluster.start()
     cluster.run_for(3)
@@ -51,7 +68,6 @@ def lose_disk(cluster: SimulatedCluster) -> None:
 def test_first_member_that_lost_its_disk_rejoins_the_grown_cluster(
     strategies: tuple[str, ...],
 ) -> None:
-    """Even if the others have nothing to decide."""
     cluster = cluster_grown_from_a(strategies)
 
     lose_disk(cluster)
@@ -64,7 +80,6 @@ def test_first_member_that_lost_its_disk_rejoins_the_grown_cluster(
 
 @pytest.mark.uncounted
 def test_first_member_that_hears_of_its_earlier_chain_too_late_halts() -> None:
-    """The others were down when it started. They go on, with the data."""
     cluster = cluster_grown_from_a(WITHOUT_MASTER)
     # For a while there are two chains.
     cluster.invariants.on_violation = cluster.invariants.votes.on_violation = lambda _: None
@@ -81,7 +96,7 @@ def test_first_member_that_hears_of_its_earlier_chain_too_late_halts() -> None:
 
 
 def test_second_chain_stays_stopped_after_a_restart() -> None:
-    """Containers are restarted whatever their exit code. Only an operator can revive it."""
+    """Containers are restarted whatever their exit code, so the halt must be durable."""
     save = receive_report_from_d(member_of_chain(), "ADE").save
     assert save is not None
 
@@ -104,7 +119,7 @@ def member_of_chain(servers: str = "A", founding: Founding = LEGACY_LINK_0) -> M
 def receive_report_from_d(
     server: ManualReplica, voters: str, founding: Founding = EARLIER_LINK_0
 ) -> Outbox:
-    """Let the stranger D tell of its chain and its *voters*."""
+    """Deliver a report from the unknown peer D about its chain and that chain's *voters*."""
     position_report = IAmAt(
         asked_in=server.replica.birth,
         birth="birth-of-D",
@@ -118,7 +133,7 @@ def receive_report_from_d(
 
 
 @pytest.mark.parametrize(
-    "ours, theirs, halts",
+    "own_voters, peer_voters, halts",
     [
         ("A", "AD", True),
         ("AB", "ABDEF", True),
@@ -129,29 +144,27 @@ def receive_report_from_d(
     ],
 )
 def test_only_a_minority_of_an_unknown_peers_chain_halts(
-    ours: str, theirs: str, halts: bool
+    own_voters: str, peer_voters: str, halts: bool
 ) -> None:
     """One forgotten machine must not stop a new cluster."""
-    assert (receive_report_from_d(member_of_chain(ours), theirs).halt is not None) is halts
+    assert (
+        receive_report_from_d(member_of_chain(own_voters), peer_voters).halt is not None
+    ) is halts
 
 
 def test_after_a_recovery_the_predecessor_halts_and_not_the_successor() -> None:
-    """Neither was founded by mistake, so neither gives up its votes."""
-    successor, predecessor = (
-        member_of_chain(founding=replace(LEGACY_LINK_0, succeeds="earlier")),
-        member_of_chain(),
-    )
+    """Neither chain was bootstrapped by mistake, so neither server gives up its membership."""
+    successor = member_of_chain(founding=replace(LEGACY_LINK_0, succeeds="earlier"))
+    predecessor = member_of_chain()
 
     assert receive_report_from_d(successor, "ADE").halt is None
-    assert "was given up" in (
-        receive_report_from_d(predecessor, "ADE", replace(EARLIER_LINK_0, succeeds=CHAIN_ID)).halt
-        or ""
-    )
+    outbox = receive_report_from_d(predecessor, "ADE", replace(EARLIER_LINK_0, succeeds=CHAIN_ID))
+    assert "was given up" in (outbox.halt or "")
     assert predecessor.replica.is_member
 
 
 def test_unknown_peer_is_probed_until_it_has_answered() -> None:
-    """Two strangers to each other must not trade questions for ever."""
+    """Two servers that do not know each other must not exchange probes forever."""
     server = member_of_chain()
     position_request = WhereAreYou(birth="birth-of-D", release=RELEASE)
 
@@ -167,7 +180,6 @@ def test_unknown_peer_is_probed_until_it_has_answered() -> None:
 
 @pytest.mark.parametrize("chain_id", ["another", "later"])
 def test_unknown_peer_is_probed_again_when_it_reports_another_chain(chain_id: str) -> None:
-    """Its earlier answer says nothing about that one."""
     server = member_of_chain()
     receive_report_from_d(server, "DEF")
 
@@ -178,7 +190,7 @@ def test_unknown_peer_is_probed_again_when_it_reports_another_chain(chain_id: st
 
 @pytest.mark.parametrize("link, asks", [(9, True), (5, False)])
 def test_server_that_was_away_asks_a_member_added_since(link: int, asks: bool) -> None:
-    """All the peers that it knows may be gone."""
+    """All the peers that the server knows may be gone."""
     server = member_of_chain("ABC")
 
     outbox = server.receive(WhereAreYou(birth="birth-of-D"), sender="D", instance=link)
@@ -187,7 +199,7 @@ def test_server_that_was_away_asks_a_member_added_since(link: int, asks: bool) -
 
 
 def test_a_member_that_hears_no_voter_asks_the_others_in_its_configuration() -> None:
-    """It may have been removed and added again, and know none of today's members."""
+    """The server may have been removed and added again, and know none of the current members."""
     config = replace(CLUSTER_CONFIG, members=CLUSTER_CONFIG.members[:2])
     server = ManualReplica(
         compose(TEXTBOOK), state=stored_state(snapshot=Snapshot(value=None, charter=config))
@@ -206,7 +218,7 @@ def test_a_member_that_hears_no_voter_asks_the_others_in_its_configuration() -> 
 
 
 def test_a_former_member_keeps_probing_the_others_in_its_configuration() -> None:
-    """It may have been added again, and the voters that it knows may have moved or be stale."""
+    """The server may have been added again, and its list of voters may be out of date."""
     config = replace(CLUSTER_CONFIG, members=CLUSTER_CONFIG.members[1:2])
     server = ManualReplica(
         compose(TEXTBOOK), state=stored_state(snapshot=Snapshot(value=None, charter=config))
@@ -223,7 +235,7 @@ def test_a_former_member_keeps_probing_the_others_in_its_configuration() -> None
 
 
 def test_a_pending_member_joins_even_if_its_file_lists_only_a_former_member() -> None:
-    """Only members tell a newcomer about their chain, so nobody would answer it."""
+    """Only members report their chain to a new server, so its own requests get no reply."""
     cluster = SimulatedCluster("ABC", founders="A", founded=True)
     cluster.start("A", "B")
 

@@ -1,4 +1,17 @@
-"""A chain adopts the newest machine and a quota, but only once all its members know them."""
+"""
+A chain switches to the newest state machine version and a quota once all members support them.
+
+Each server reports its release number; ``RELEASE`` is the current number. ``IAmAt`` reports a
+peer's position: ``asked_in`` is the requester's incarnation, and ``newborn`` means that the peer
+has no state. ``holds_version`` pins the chain's version. The charter holds the members and the
+replicated settings (``rules``). ``Founding`` is link 0, which bootstraps a chain with its initial
+members (``founders``). A ``birth`` is an incarnation id, which changes when a server loses its
+disk.
+
+``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
+and timers that it caused. An ``instance`` is a link's number. ``paxos.wish`` is the value that a
+server wants to propose.
+"""
 
 from dataclasses import replace
 
@@ -24,7 +37,7 @@ UPGRADING = compose(("resolution", "upgrade"))
 
 
 def member(config: Charter = VERSION_2_CONFIG) -> ManualReplica:
-    """Return a member of a chain of the second release."""
+    """Return a started member, by default of a chain at version 2."""
     state = stored_state(instance=7, snapshot=Snapshot(charter=config))
     server = ManualReplica(UPGRADING, state=state)
     server.start()
@@ -57,7 +70,7 @@ def reported_release(server: ManualReplica, chain_id: str) -> int:
 
 
 @pytest.mark.parametrize(
-    "version, value, harm",
+    "version, value, expected_warning",
     [
         (3, "\0" + "x" * 900_000, "to 1.1 MiB, over its quota of 1 MiB"),
         (3, "\U0010ffff" * 900_000, "stop all servers for about 0.0 s"),
@@ -68,23 +81,27 @@ def reported_release(server: ManualReplica, chain_id: str) -> int:
     ids=["a pickle", "random bytes", "many keys", "text", "packed already"],
 )
 def test_a_server_warns_of_what_a_switch_to_version_4_would_do(
-    version: int, value: object, harm: str | None
+    version: int, value: object, expected_warning: str | None
 ) -> None:
-    """When it starts. A member of that release would propose it, once the oldest has left."""
+    """A member that runs release 4 would propose the switch once the oldest member has left."""
     rules = Rules(sessions_max=9, machine_version=version, quota_mib=1)
     snapshot = Snapshot(value=value, charter=replace(CLUSTER_CONFIG, rules=rules))
-    settings = Settings(lease_seconds=1 if harm and "quota" in harm else 0.08)
+    settings = Settings(
+        lease_seconds=1 if expected_warning and "quota" in expected_warning else 0.08
+    )
     server = ManualReplica(
         UPGRADING, state=stored_state(instance=7, snapshot=snapshot), settings=settings
     )
 
     warning = server.start().warning
 
-    assert harm in warning if warning and harm else warning == harm
+    if warning and expected_warning:
+        assert expected_warning in warning
+    else:
+        assert warning == expected_warning
 
 
 def test_a_chain_of_the_second_release_gets_the_new_machine_and_a_quota() -> None:
-    """Each takes a link, and then the servers stop asking."""
     server = member()
 
     for _ in range(2):
@@ -102,8 +119,9 @@ def test_a_chain_of_the_second_release_gets_the_new_machine_and_a_quota() -> Non
 
 
 def test_a_chain_moves_only_as_far_as_its_oldest_member_can_follow() -> None:
-    """It goes on asking, and takes the last step when that member is upgraded too. It skips 4."""
-    server, versions = member(), []
+    """Version 4 is skipped on purpose."""
+    server = member()
+    versions = []
 
     for release in (3, 3, 4, RELEASE):
         receive_releases(server, B=RELEASE, C=release)
@@ -115,7 +133,6 @@ def test_a_chain_moves_only_as_far_as_its_oldest_member_can_follow() -> None:
 
 
 def test_one_older_member_holds_the_upgrade_back() -> None:
-    """It would not understand the links."""
     server = member()
 
     receive_releases(server, B=RELEASE, C=2)
@@ -124,7 +141,6 @@ def test_one_older_member_holds_the_upgrade_back() -> None:
 
 
 def test_a_server_that_pins_the_version_proposes_no_switch() -> None:
-    """After the operator's own switch, the remaining steps follow."""
     server = member()
     server.replica.holds_version = True
 
@@ -140,20 +156,19 @@ def test_a_server_that_pins_the_version_proposes_no_switch() -> None:
     assert quota_mib_of(server.replica.snapshot.charter) == 2048
 
 
-@pytest.mark.parametrize("holds, release", [(True, 3), (False, RELEASE)])
-def test_one_server_can_pin_the_version_for_all(holds: bool, release: int) -> None:
-    """It tells the others the release that the chain needs, and they wait for it."""
+@pytest.mark.parametrize("is_pinned, release", [(True, 3), (False, RELEASE)])
+def test_one_server_can_pin_the_version_for_all(is_pinned: bool, release: int) -> None:
+    """The server reports only the release that the chain needs, so its peers wait for it."""
     config = replace(VERSION_2_CONFIG, rules=replace(VERSION_2_SETTINGS, machine_version=3))
     server = ManualReplica(
         REPLICA_CLASS, state=stored_state(instance=7, snapshot=Snapshot(charter=config))
     )
-    server.replica.holds_version = holds
+    server.replica.holds_version = is_pinned
 
     assert reported_release(server, LEGACY_LINK_0.chain_id) == release
 
 
 def test_a_server_that_lost_its_disk_still_pins_the_version() -> None:
-    """It does not know the chain's version yet. A new chain is not held back."""
     server = ManualReplica(REPLICA_CLASS, empty_disk=True)
     server.replica.holds_version = True
 
@@ -162,7 +177,7 @@ def test_a_server_that_lost_its_disk_still_pins_the_version() -> None:
 
 
 def test_an_old_report_does_not_count() -> None:
-    """That server may have been downgraded since."""
+    """The peer may have been downgraded since its report."""
     server = member()
     receive_releases(server, B=RELEASE, C=2)
 
@@ -173,7 +188,7 @@ def test_an_old_report_does_not_count() -> None:
 
 
 def test_a_pending_member_holds_the_upgrade_back() -> None:
-    """Its release is not known."""
+    """The release of a member that has not joined yet is unknown."""
     server = member(replace(VERSION_2_CONFIG, members=(*VERSION_2_CONFIG.members, Member(uid="D"))))
 
     receive_releases(server, B=RELEASE, C=RELEASE)
@@ -187,7 +202,6 @@ def test_a_pending_member_holds_the_upgrade_back() -> None:
 def test_a_new_chain_has_the_settings_that_all_initial_members_support(
     release: int, version: int, quota_mib: int
 ) -> None:
-    """So servers of two releases can found one."""
     server = ManualReplica(REPLICA_CLASS, empty_disk=True)
     server.start()
     server.timeout(Timer.GRACE)
@@ -199,7 +213,7 @@ def test_a_new_chain_has_the_settings_that_all_initial_members_support(
 
 
 def test_a_quota_cannot_be_set_before_the_upgrade() -> None:
-    """The refusal is word for word that of the second release, because sessions remember it."""
+    """The error must match that of release 2 exactly, because replicated sessions store it."""
     setting_names = "sessions_max, machine_version, promise_size, accept_size"
 
     assert apply_charter_command(
@@ -211,7 +225,7 @@ def test_a_quota_cannot_be_set_before_the_upgrade() -> None:
 
 
 def test_a_custom_machine_never_switches_versions_automatically() -> None:
-    """A release says nothing of the versions that the other members' programs have."""
+    """A peer's release does not show which versions of a custom machine it has."""
     rules = Rules(sessions_max=9, quota_mib=1)
     state = stored_state(
         instance=7, snapshot=Snapshot(value=0, charter=replace(CLUSTER_CONFIG, rules=rules))

@@ -1,4 +1,11 @@
-"""A port behind TLS: its own connections see nothing of it, and everybody else is told why not."""
+"""
+Tests of TLS on a server's ports: flow control, timeouts, certificate checks and renewal.
+
+``TlsPort`` is an in-memory client port with a fake clock and a fake cluster: ``service.answer``
+completes the pending command with a ``Chosen`` (committed) result. A client's ``exchange`` sends
+bytes and returns what it has received. ``client_ca_file`` makes client certificates mandatory, and
+``user_ca_file`` makes them optional.
+"""
 
 import gc
 import ssl
@@ -26,18 +33,16 @@ from multipaxos.runtime.tls.connections import HANDSHAKE_SECONDS_MAX, TlsConnect
 
 @pytest.fixture
 def port(authority: CertificateAuthority) -> TlsPort:
-    """Return a port with a good certificate."""
     return TlsPort(tls_files_for(authority))
 
 
 @pytest.fixture
 def context(authority: CertificateAuthority) -> ssl.SSLContext:
-    """Return what a client uses that trusts the CA."""
+    """Return the context of a client that trusts the CA."""
     return load_ssl_context(TlsFiles(ca_file=authority.file))
 
 
 def test_a_client_is_served(port: TlsPort, context: ssl.SSLContext) -> None:
-    """It greets, writes, and gets its answer; the network carries none of it in the clear."""
     client = port.connect(context)
 
     assert client.exchange(request("PING")) == b"+PONG\r\n"
@@ -47,7 +52,6 @@ def test_a_client_is_served(port: TlsPort, context: ssl.SSLContext) -> None:
 
 
 def test_a_large_answer_arrives_whole(port: TlsPort, context: ssl.SSLContext) -> None:
-    """It takes many records of TLS."""
     client = port.connect(context)
     client.exchange(request("GET"))
 
@@ -57,7 +61,6 @@ def test_a_large_answer_arrives_whole(port: TlsPort, context: ssl.SSLContext) ->
 
 
 def test_reading_pauses_when_much_input_waits(port: TlsPort, context: ssl.SSLContext) -> None:
-    """It resumes once the input is served."""
     client = port.connect(context)
 
     client.exchange(request("GET"))
@@ -72,7 +75,7 @@ def test_reading_pauses_when_much_input_waits(port: TlsPort, context: ssl.SSLCon
 def test_serving_pauses_while_a_client_does_not_read(
     port: TlsPort, context: ssl.SSLContext
 ) -> None:
-    """Reading goes on: the client may send its whole pipeline first."""
+    """The server keeps reading, because a client may send its whole pipeline before it reads."""
     client = port.connect(context)
     client.exchange(request("PING"))
     producer = client.transport.producer
@@ -88,7 +91,6 @@ def test_serving_pauses_while_a_client_does_not_read(
 
 @pytest.mark.parametrize("sent", [request("AUTH", "secret"), b"GET / HTTP/1.1\r\n\r\n"])
 def test_a_client_without_tls_gets_an_error(port: TlsPort, sent: bytes) -> None:
-    """The error is in the port's own protocol, and later input is ignored."""
     transport = FakeTransport()
     connection = port.tls.buildProtocol(None)
     connection.makeConnection(transport)
@@ -101,7 +103,6 @@ def test_a_client_without_tls_gets_an_error(port: TlsPort, sent: bytes) -> None:
 
 
 def test_a_silent_client_is_dropped_after_the_handshake_timeout(port: TlsPort) -> None:
-    """That timeout is shorter than the idle timeout."""
     transport = FakeTransport()
     port.tls.buildProtocol(None).makeConnection(transport)
 
@@ -113,7 +114,6 @@ def test_a_silent_client_is_dropped_after_the_handshake_timeout(port: TlsPort) -
 def test_the_idle_timeout_applies_after_the_handshake(
     port: TlsPort, context: ssl.SSLContext
 ) -> None:
-    """It is the same as without TLS."""
     client = port.connect(context)
     client.exchange(request("PING") + b"*1\r\n")
 
@@ -127,7 +127,7 @@ def test_the_idle_timeout_applies_after_the_handshake(
 def test_a_connection_beyond_the_limit_gets_an_error(
     authority: CertificateAuthority, context: ssl.SSLContext
 ) -> None:
-    """It comes after the handshake, so that the client can read it."""
+    """The error follows the handshake, so that the client can read it."""
     port = TlsPort(tls_files_for(authority), connections_max=0)
 
     assert b"max number of clients" in port.connect(context).exchange()
@@ -136,7 +136,7 @@ def test_a_connection_beyond_the_limit_gets_an_error(
 def test_metrics_need_no_client_certificate(
     authority: CertificateAuthority, context: ssl.SSLContext
 ) -> None:
-    """Health checks cannot present one. A request without TLS gets an error."""
+    """Health checks cannot present a certificate."""
     port = TlsPort(tls_files_for(authority, client_ca_file=authority.file))
     subject: Any = FakeMonitor()
     http: Any = HttpPort(subject, reactor=port.clock)
@@ -156,13 +156,13 @@ def test_metrics_need_no_client_certificate(
     assert header.endswith(b"Content-Length: %d" % len(body))
 
 
-# -- who believes whom -----------------------------------------------------------------------------
+# ------------------------------------------------------------------------------- certificate checks
 
 
 def tls_error_message(
     port: TlsPort, context: ssl.SSLContext, host: str = "localhost"
 ) -> str | None:
-    """Return why a client gets no answer, in the words of the client library."""
+    """Return the client library's message for the TLS error that a request causes."""
     with pytest.raises(ssl.SSLError) as raised:
         port.connect(context, host).exchange(request("PING"))
     return describe_error(raised.value)
@@ -170,7 +170,6 @@ def tls_error_message(
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])
 def test_names_and_addresses_are_checked(port: TlsPort, context: ssl.SSLContext, host: str) -> None:
-    """Those in the certificate are good, others are not."""
     assert port.connect(context, host).exchange(request("PING")) == b"+PONG\r\n"
 
     other = "127.0.0.2" if host == "127.0.0.1" else "example.com"
@@ -179,7 +178,6 @@ def test_names_and_addresses_are_checked(port: TlsPort, context: ssl.SSLContext,
 
 
 def test_an_unknown_ca_is_refused(port: TlsPort, tmp_path: Path) -> None:
-    """The sentence says where to name it."""
     unknown_ca = CertificateAuthority(tmp_path, "stranger")
 
     message = str(tls_error_message(port, load_ssl_context(TlsFiles(ca_file=unknown_ca.file))))
@@ -191,7 +189,6 @@ def test_an_unknown_ca_is_refused(port: TlsPort, tmp_path: Path) -> None:
 def test_an_expired_certificate_is_refused(
     authority: CertificateAuthority, context: ssl.SSLContext
 ) -> None:
-    """The server has logged a warning too."""
     authority.issue("old", days=-1)
     port = TlsPort(tls_files_for(authority, "old"))
     port.certificate.check_files()
@@ -201,7 +198,6 @@ def test_an_expired_certificate_is_refused(
 
 
 def test_old_versions_of_tls_are_refused(port: TlsPort, context: ssl.SSLContext) -> None:
-    """Whatever a client's system would still allow."""
     context.set_ciphers("ALL:@SECLEVEL=0")
     with pytest.warns(DeprecationWarning, match="deprecated"):
         context.minimum_version = ssl.TLSVersion.TLSv1
@@ -216,7 +212,6 @@ def test_old_versions_of_tls_are_refused(port: TlsPort, context: ssl.SSLContext)
 def test_a_client_certificate_can_be_required_or_optional(
     authority: CertificateAuthority, tmp_path: Path, version: ssl.TLSVersion, keys: str
 ) -> None:
-    """In either case, it must be from the configured CA; other clients get an error."""
     port = TlsPort(
         tls_files_for(authority, "server", **dict.fromkeys(keys.split(), authority.file))
     )
@@ -243,7 +238,6 @@ def test_a_client_certificate_can_be_required_or_optional(
 def test_session_resumption_cannot_bypass_the_client_certificate(
     authority: CertificateAuthority, context: ssl.SSLContext, version: ssl.TLSVersion
 ) -> None:
-    """A session from a port that needs no certificate is invalid at one that does."""
     port = TlsPort(tls_files_for(authority, client_ca_file=authority.file))
     context.maximum_version = version
     port_without_client_auth = TlsConnections(
@@ -268,7 +262,6 @@ def test_session_resumption_cannot_bypass_the_client_certificate(
 def test_a_renewed_certificate_is_reloaded(
     authority: CertificateAuthority, context: ssl.SSLContext
 ) -> None:
-    """New connections get it; those that are open go on."""
     authority.issue("renewed")
     port = TlsPort(tls_files_for(authority, "renewed"))
     before = port.connect(context)
@@ -288,7 +281,6 @@ def test_a_renewed_certificate_is_reloaded(
 def test_a_broken_renewal_changes_nothing(
     authority: CertificateAuthority, context: ssl.SSLContext
 ) -> None:
-    """It is logged once, however many clients connect, and loaded when it is complete."""
     certificate, key = authority.issue("half")
     port = TlsPort(tls_files_for(authority, "half"))
     old = certificate.read_bytes()
@@ -315,7 +307,6 @@ def test_a_broken_renewal_changes_nothing(
 
 
 def test_an_expiring_certificate_is_reported_daily(authority: CertificateAuthority) -> None:
-    """Starting a month before it expires, even if no client connects."""
     authority.issue("short", days=31.5)
     warnings: list[str] = []
     days = 0.0
@@ -344,7 +335,6 @@ def test_an_expiring_certificate_is_reported_daily(authority: CertificateAuthori
 def test_a_client_uses_its_renewed_certificate(
     authority: CertificateAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It keeps the old one while the files do not match, and finds them from any directory."""
     port = TlsPort(tls_files_for(authority, client_ca_file=authority.file))
     certificate, key = authority.issue("expired", days=-1)
     new_certificate, new_key = authority.issue("renewed")
@@ -363,7 +353,6 @@ def test_a_client_uses_its_renewed_certificate(
 def test_a_client_uses_its_renewed_ca(
     port: TlsPort, authority: CertificateAuthority, tmp_path: Path
 ) -> None:
-    """It needs no restart when the cluster changes its CA."""
     trusted = CertificateAuthority(tmp_path, "former").file
     context = ReloadingTlsConnector(TlsFiles(ca_file=trusted))
     assert "unknown CA" in str(tls_error_message(port, context.ssl_context()))
@@ -379,7 +368,7 @@ def test_a_client_uses_its_renewed_ca(
 def test_a_client_may_disconnect_just_as_the_server_closes_its_connection(
     ending: str, has_begun_to_close: bool, port: TlsPort, context: ssl.SSLContext
 ) -> None:
-    """Twisted's TLS transport, unlike its TCP transport, fails if it is shut down after that."""
+    """Twisted's TLS transport, unlike TCP's, fails if it is shut down after a disconnect."""
     client = port.connect(context)
     client.exchange(request("PING"))
     (connection,) = port.service.port.connections

@@ -1,4 +1,8 @@
-"""The page on security says how to make a client's certificate: whoever types that gets in."""
+"""
+The openssl command in docs/security.md makes a client certificate that a server accepts.
+
+``blocks_in`` returns a page's code blocks. ``TlsPort`` is a server's client port, in memory.
+"""
 
 import shlex
 import shutil
@@ -21,7 +25,6 @@ from multipaxos.configuration.config import load_config
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl 3")
 def test_the_command_in_the_manual_makes_a_client_s_certificate(tmp_path: Path) -> None:
-    """With the files of a set-up, also for the strictest clients."""
     CliRunner().invoke(main, ["setup", str(tmp_path), "A=10.0.0.1,a.example.org"])
     (block,) = (
         candidate for candidate in blocks_in("docs/security.md") if "openssl" in candidate.text

@@ -1,4 +1,4 @@
-"""What is wrong with the files of TLS is said when the server starts, in a sentence."""
+"""Invalid TLS settings, certificates and keys give a clear error when a server or client starts."""
 
 from pathlib import Path
 
@@ -30,7 +30,6 @@ def startup_error(**files: Path) -> str:
 
 
 def test_tls_paths_are_relative_to_the_configuration(tmp_path: Path) -> None:
-    """Like the password file. They need not exist on a client's machine."""
     path = tmp_path / "cluster.toml"
     path.write_text(
         f'{CONFIG_PREFIX}certificate_file = "server.crt"\nca_file = "/ca.crt"\nhttps = true'
@@ -42,22 +41,23 @@ def test_tls_paths_are_relative_to_the_configuration(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "line, said",
+    "line, expected_error",
     [
         ("key_file = 7", 'tls.key_file must name a file, as in key_file = "ca.crt", not 7'),
         ('https = "yes"', "tls.https must be true or false, not 'yes'"),
         ('cert = "a"', "tls.cert is not a known key"),
     ],
 )
-def test_a_tls_configuration_error_names_the_key(tmp_path: Path, line: str, said: str) -> None:
-    """The error is raised when the file is loaded."""
+def test_a_tls_configuration_error_names_the_key(
+    tmp_path: Path, line: str, expected_error: str
+) -> None:
     path = tmp_path / "cluster.toml"
     path.write_text(CONFIG_PREFIX + line, encoding="utf-8")
 
     with pytest.raises(ConfigError) as raised:
         load_config(path)
 
-    assert said in str(raised.value)
+    assert expected_error in str(raised.value)
 
 
 @pytest.mark.parametrize(
@@ -80,7 +80,6 @@ def test_a_pem_file_with_a_bad_encoding_is_reported_with_the_cause(
 
 
 def test_a_server_needs_a_usable_certificate(tmp_path: Path) -> None:
-    """Each sentence names the file, and most of them what to do."""
     authority = CertificateAuthority(tmp_path)
     certificate, key = authority.issue("server")
     _, other_key = authority.issue("other")
@@ -107,7 +106,6 @@ def test_a_server_needs_a_usable_certificate(tmp_path: Path) -> None:
 
 
 def test_one_file_may_hold_certificate_and_key(tmp_path: Path) -> None:
-    """As some tools write it."""
     certificate, key = CertificateAuthority(tmp_path).issue("server")
     both = tmp_path / "both.pem"
     both.touch(mode=0o600)
@@ -117,7 +115,6 @@ def test_one_file_may_hold_certificate_and_key(tmp_path: Path) -> None:
 
 
 def test_inconsistent_tls_arguments_are_refused(tmp_path: Path) -> None:
-    """Nothing is sent first, least of all in clear text."""
     ca_file = CertificateAuthority(tmp_path).file
 
     with pytest.raises(BadArgumentError, match="use TLS for all servers or for none"):

@@ -1,4 +1,8 @@
-"""A slow server does not spend all its time on handshakes, and none on clients that have left."""
+"""
+Tests of the TLS handshake queue, which limits handshakes to a time slice per event loop iteration.
+
+``TlsPort`` is a server's client port, in memory and with a fake clock.
+"""
 
 import ssl
 
@@ -13,7 +17,7 @@ from multipaxos.runtime.tls.handshake_queue import TIME_SLICE_SECONDS
 
 
 class SlowPort(TlsPort):
-    """A port that needs more than a turn to answer each hello."""
+    """A port that needs more than a time slice to answer each ClientHello."""
 
     def __init__(self, authority):
         super().__init__(tls_files_for(authority))
@@ -26,7 +30,7 @@ class SlowPort(TlsPort):
         self.hello = outgoing.read()
 
     def send_client_hello(self, name, length=None):
-        """Return the connection of a client that has sent this much of its hello."""
+        """Return the connection of a client that has sent *length* bytes of its ClientHello."""
 
         def write(data):
             if not data.startswith(HANDSHAKE_FIRST_BYTE):
@@ -44,7 +48,7 @@ class SlowPort(TlsPort):
 
 @pytest.fixture
 def port(authority):
-    """Return a port whose present turn is used up."""
+    """Return a port whose current time slice is used up."""
     port = SlowPort(authority)
     port.send_client_hello("first")
     return port
@@ -81,5 +85,4 @@ def test_a_hello_in_two_parts_is_answered_once(port):
 
 
 def test_a_client_that_has_waited_is_served(port):
-    """Its handshake goes on as usual."""
     assert port.connect(port.context).exchange(request("PING")) == b"+PONG\r\n"

@@ -1,4 +1,8 @@
-"""How the options of a command and the configuration together say what it uses for TLS."""
+"""
+Tests of how command-line options, URLs and cluster.toml determine a client's TLS settings.
+
+``parse_via`` parses ``--via``, the list of servers to connect to.
+"""
 
 from pathlib import Path
 
@@ -36,7 +40,7 @@ def effective_tls_files(directory: Path, tls: str, *options: str) -> TlsFiles | 
 
 
 def test_tls_files_come_from_the_configuration(tmp_path: Path) -> None:
-    """The servers' certificate need not be on a client's machine, unless clients show one."""
+    """A client's host needs the certificate only if the servers require client certificates."""
     ca = tmp_path / "ca.crt"
 
     assert effective_tls_files(tmp_path, "") is None
@@ -53,7 +57,7 @@ def test_tls_files_come_from_the_configuration(tmp_path: Path) -> None:
 
 
 def test_a_client_presents_the_certificate_in_its_own_configuration(tmp_path: Path) -> None:
-    """That configuration does not say which CA the servers trust."""
+    """A client's configuration does not say which CA the servers trust."""
     certificate = tmp_path / "own.pem"
     certificate.touch()
 
@@ -81,7 +85,6 @@ def test_options_override_the_configuration(tmp_path: Path) -> None:
     [("rediss://a:1,b:2", True), ("redis://a:1", False), ("a:1", False), ("A,B", False)],
 )
 def test_an_address_may_ask_for_tls(addresses: str, uses_tls: bool) -> None:
-    """If it names no scheme, the configuration decides."""
     config = apply_url_settings(built_in_config(), parse_via(addresses))
 
     assert (config.tls is not None) == uses_tls
@@ -90,7 +93,7 @@ def test_an_address_may_ask_for_tls(addresses: str, uses_tls: bool) -> None:
 def test_an_error_does_not_capitalize_a_file_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A sentence begins with a capital letter; the name of a file stays as it is."""
+    """The first letter of an error is capitalized, so it must not begin with a file name."""
     monkeypatch.chdir(tmp_path)
     Path("junk").touch()
 

@@ -1,10 +1,9 @@
-"""Options of these tests."""
+"""Adds the pytest option that regenerates the golden files of the sequence diagrams."""
 
 import pytest
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Let a person rewrite the golden diagrams, to look at the difference before committing it."""
     parser.addoption(
         "--rewrite-diagrams",
         action="store_true",

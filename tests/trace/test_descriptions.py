@@ -1,4 +1,12 @@
-"""Values, links and messages in words."""
+"""
+Tests of the one-line descriptions of values, links and messages in printed protocol traces.
+
+``plain`` converts an object to its JSON form. ``text_of`` encodes bytes as the string that the
+chain stores. ``Founding`` is link 0, which bootstraps a chain with its initial members
+(``founders``). ``Nothing`` is a no-op link. A ``birth`` is an incarnation id, which changes when a
+server loses its disk. ``IAmAt`` reports a peer's position: ``asked_in`` is the requester's
+incarnation, and ``newborn`` means that the peer has no state.
+"""
 
 import pytest
 
@@ -59,7 +67,7 @@ def _updates(*commands: Command) -> Updates:
 
 
 @pytest.mark.parametrize(
-    "value, shown",
+    "value, expected",
     [
         ("plain, ünïcödé, 漢字 😀", "plain, ünïcödé, 漢字 😀"),
         ("a\tb\r\n\x00\x1b[31m", r"a\tb\r\n\x00\x1b[31m"),
@@ -68,18 +76,15 @@ def _updates(*commands: Command) -> Updates:
         ("C:\\dir", "C:\\dir"),
     ],
 )
-def test_control_characters_are_escaped(value: str, shown: str) -> None:
-    """What can be seen stays as it is; what a terminal obeys or hides becomes an escape."""
-    assert printable(value) == shown
+def test_control_characters_are_escaped(value: str, expected: str) -> None:
+    assert printable(value) == expected
 
 
 def test_an_encoded_byte_is_shown_in_hex() -> None:
-    """Where values are binary, nobody could read the characters that the chain has for them."""
     assert quoted(text_of(b"a\xff\x00")) == r'"a\xff\x00"'
 
 
 def test_long_values_are_shortened_and_say_so() -> None:
-    """A value that was cut says how long it is, so that nobody takes the part for the whole."""
     assert quoted("x" * 50, length_max=5) == '"xxxxx"... (50 characters)'
     assert quoted("...", length_max=3) == '"..."'
     assert quoted("x" * 50, length_max=None) == f'"{"x" * 50}"'
@@ -87,7 +92,7 @@ def test_long_values_are_shortened_and_say_so() -> None:
 
 
 @pytest.mark.parametrize(
-    "link, shown",
+    "link, expected",
     [
         (_updates(("SET", "hello")), '"hello"'),
         (_updates(("SET", "a"), ("GET",), ("SET", "b")), '"a", a read, "b"'),
@@ -102,9 +107,8 @@ def test_long_values_are_shortened_and_say_so() -> None:
         (Nothing(), "nothing"),
     ],
 )
-def test_links_are_described(link: object, shown: str) -> None:
-    """Each kind of link has its own words."""
-    assert describe_link(plain(link)) == shown
+def test_links_are_described(link: object, expected: str) -> None:
+    assert describe_link(plain(link)) == expected
 
 
 def _decided(number: int) -> DecidedLink:
@@ -155,32 +159,30 @@ MESSAGES: list[tuple[Message | ChainMessage, str]] = [
 ]
 
 
-@pytest.mark.parametrize("message, shown", MESSAGES)
-def test_messages_are_described(message: Message | ChainMessage, shown: str) -> None:
-    """A message is named as in the paper, with its number and what it carries."""
+@pytest.mark.parametrize("message, expected", MESSAGES)
+def test_messages_are_described(message: Message | ChainMessage, expected: str) -> None:
     described = plain(message)
     assert isinstance(described, dict)
 
-    assert describe_message(described) == shown
+    assert describe_message(described) == expected
 
 
 @pytest.mark.parametrize(
-    "result, shown", [(True, "ok"), (0, "ok 0"), (False, "not done"), (Failure("ERR no"), "ERR no")]
+    "result, expected",
+    [(True, "ok"), (0, "ok 0"), (False, "not done"), (Failure("ERR no"), "ERR no")],
 )
-def test_only_a_success_is_ok(result: Result, shown: str) -> None:
-    """A command that fails gets a link too."""
-    assert (
-        describe_outcome({"status": "ok", "result": plain(result), "link": 3}) == f"{shown}, link 3"
-    )
+def test_only_a_success_is_ok(result: Result, expected: str) -> None:
+    description = describe_outcome({"status": "ok", "result": plain(result), "link": 3})
+
+    assert description == f"{expected}, link 3"
 
 
 def test_every_message_type_has_a_test_case() -> None:
-    """Every type of message that there is stands in the test above."""
     assert {type(message) for message, _ in MESSAGES} >= {*SHARED_MESSAGES, SnapshotPart, FetchPart}
 
 
 def test_control_characters_in_proposal_ids_are_escaped() -> None:
-    """Whoever wrote the trace: a number with a foreign name in it reaches no terminal as it is."""
+    """A trace file is untrusted input, and must not control the terminal."""
     message = {"type": "Nack", "acceptor": "B", "proposal_id": "2.\x1b[2J", "promised_id": "3.\n"}
 
     assert describe_message(message) == r"Nack 2.\x1b[2J  promised 3.\n"

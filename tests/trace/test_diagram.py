@@ -1,4 +1,10 @@
-"""The diagrams of small scenarios, held against files that a person has looked at."""
+"""
+Tests of the sequence diagrams (text, Mermaid and SVG) that are drawn from protocol traces.
+
+A ``Stage`` is a simulated cluster that is driven by script commands. A scenario is a file of such
+commands: ``bug`` injects a known bug, and ``newcomers`` adds servers that are not members yet. A
+``founded`` cluster starts already bootstrapped. "I8" is the number of an invariant.
+"""
 
 import xml.etree.ElementTree as ET
 from pathlib import Path
@@ -30,7 +36,7 @@ RENDERERS = {
 
 
 def scenario_trace(name: str) -> list[TraceEvent]:
-    """Play the scenario *name* and return its trace."""
+    """Run the scenario *name* and return its trace."""
     script = (ROOT / f"src/multipaxos/instruments/scenarios/{name}.txt").read_text(encoding="utf-8")
     stage = Stage()
     for line in script.partition("\n----\n")[0].splitlines():
@@ -41,7 +47,7 @@ def scenario_trace(name: str) -> list[TraceEvent]:
 
 
 def trace_of_writes(*values: str) -> list[TraceEvent]:
-    """Return the trace of a calm run in which A is asked to set each of *values* in turn."""
+    """Return the trace of a run in which A sets each of *values* in turn."""
     cluster = SimulatedCluster(seed=1, founded=True)
     cluster.start()
     for value in values:
@@ -50,20 +56,16 @@ def trace_of_writes(*values: str) -> list[TraceEvent]:
     return cluster.trace.events
 
 
-@pytest.mark.parametrize("form", sorted(RENDERERS))
-@pytest.mark.parametrize("story", sorted(SCENARIOS))
+@pytest.mark.parametrize("extension", sorted(RENDERERS))
+@pytest.mark.parametrize("scenario", sorted(SCENARIOS))
 def test_a_diagram_matches_its_golden_file(
-    story: str, form: str, request: pytest.FixtureRequest
+    scenario: str, extension: str, request: pytest.FixtureRequest
 ) -> None:
-    """
-    The same trace gives the same drawing, byte for byte.
+    """After an intended change, run ``pytest tests/trace --rewrite-diagrams`` and review it."""
+    name = SCENARIOS[scenario]
+    golden = Path(__file__).parent / "diagrams" / f"{name}.{extension}"
 
-    After a wanted change: ``pytest tests/trace --rewrite-diagrams``, and look at the difference.
-    """
-    name = SCENARIOS[story]
-    golden = Path(__file__).parent / "diagrams" / f"{name}.{form}"
-
-    diagram = RENDERERS[form](scenario_trace(name))
+    diagram = RENDERERS[extension](scenario_trace(name))
 
     if request.config.getoption("--rewrite-diagrams", default=False):
         golden.write_text(diagram, encoding="utf-8")
@@ -71,16 +73,15 @@ def test_a_diagram_matches_its_golden_file(
 
 
 @pytest.mark.parametrize("width", [60, 80, 132])
-@pytest.mark.parametrize("story", sorted(SCENARIOS))
-def test_no_row_is_wider_than_the_terminal(story: str, width: int) -> None:
-    """A row that wraps would tear the columns apart."""
-    diagram = str(text_diagram(scenario_trace(SCENARIOS[story]), width=width))
+@pytest.mark.parametrize("scenario", sorted(SCENARIOS))
+def test_no_row_is_wider_than_the_terminal(scenario: str, width: int) -> None:
+    """A wrapped row would break the alignment of the columns."""
+    diagram = str(text_diagram(scenario_trace(SCENARIOS[scenario]), width=width))
 
     assert max(cell_len(row) for row in diagram.splitlines()) <= width
 
 
 def test_a_chosen_value_is_drawn_before_any_server_learns_it() -> None:
-    """The instant of choice is a line of its own, and nobody has resolved the link yet."""
     rows = str(text_diagram(scenario_trace("01_happy_path"))).splitlines()
 
     (chosen,) = (index for index, row in enumerate(rows) if "is chosen" in row)
@@ -91,7 +92,6 @@ def test_a_chosen_value_is_drawn_before_any_server_learns_it() -> None:
 
 
 def test_a_late_message_is_drawn_where_it_leaves_and_where_it_ends() -> None:
-    """A's request, overtaken by B's whole round, is refused for what B's round promised."""
     rows = str(text_diagram(scenario_trace("08_delayed_accept"))).splitlines()
 
     sent = next(index for index, row in enumerate(rows) if 'Accept 2.A "x" -----~2' in row)
@@ -114,7 +114,6 @@ VALUES_TO_ESCAPE = (
 
 
 def test_the_terminal_diagram_escapes_values() -> None:
-    """What a terminal would obey is drawn as an escape; wide characters keep the columns."""
     rows = str(text_diagram(trace_of_writes(*VALUES_TO_ESCAPE))).splitlines()
 
     assert all(row.isprintable() for row in rows)
@@ -125,7 +124,7 @@ def test_the_terminal_diagram_escapes_values() -> None:
 
 
 def test_mermaid_escapes_values() -> None:
-    """Its words, signs and comments come as entities: each line has one of four forms."""
+    """Characters of Mermaid's syntax may appear only as entities, written ``#code;``."""
     for line in mermaid(trace_of_writes(*VALUES_TO_ESCAPE)).splitlines()[1:]:
         head, colon, label = line.strip().partition(": ")
         if colon:
@@ -137,7 +136,6 @@ def test_mermaid_escapes_values() -> None:
 
 
 def test_svg_escapes_values() -> None:
-    """It is well-formed whatever is in a value, and holds no script."""
     tree = ET.fromstring(svg(trace_of_writes(*VALUES_TO_ESCAPE)))  # noqa: S314 - our own output
 
     kinds = {element.tag.rpartition("}")[2] for element in tree.iter()}
@@ -146,7 +144,6 @@ def test_svg_escapes_values() -> None:
 
 
 def test_an_idle_minute_collapses_to_one_line() -> None:
-    """Renewals of a lease and greetings, for a minute: one line says how many there were."""
     cluster = SimulatedCluster(seed=7, founded=True, strategies=strategy_names(master=True))
     cluster.start()
     cluster.run_for(60.0)
@@ -159,7 +156,6 @@ def test_an_idle_minute_collapses_to_one_line() -> None:
 
 
 def test_one_link_of_a_run_can_be_drawn() -> None:
-    """With its call and its answer, and without the messages of any other."""
     diagram = str(text_diagram(trace_of_writes("one", "two", "three"), link=2))
 
     assert 'set "two"' in diagram
@@ -170,7 +166,7 @@ def test_one_link_of_a_run_can_be_drawn() -> None:
 
 
 def test_a_time_range_can_be_drawn() -> None:
-    """What happened before still shows in the lifelines: a server that is down stays down."""
+    """C crashed before the range begins, so only two lifelines are drawn."""
     cluster = SimulatedCluster(seed=1, founded=True)
     cluster.start()
     cluster.run_for(1.0)
@@ -187,7 +183,7 @@ def test_a_time_range_can_be_drawn() -> None:
 
 
 def chosen_event(value: str, acceptors: list[str], proposal_id: str) -> TraceEvent:
-    """Return the instant at which *value* is chosen for link 1."""
+    """Return the event of *value* being chosen for link 1."""
     fields = {
         "instance": 1,
         "proposal_id": proposal_id,
@@ -198,7 +194,6 @@ def chosen_event(value: str, acceptors: list[str], proposal_id: str) -> TraceEve
 
 
 def test_a_second_chosen_value_is_highlighted() -> None:
-    """Another value for a link that has one; the same value again, by more servers, is none."""
     events = [
         chosen_event("x", ["A", "B"], "2.A"),
         chosen_event("x", ["B", "C"], "3.A"),
@@ -215,14 +210,12 @@ def test_a_second_chosen_value_is_highlighted() -> None:
 
 
 def test_an_empty_trace_gives_an_empty_diagram() -> None:
-    """Engines may draw whatever little they have."""
     assert str(text_diagram([])) == ""
     assert mermaid([]) == "sequenceDiagram\n"
     assert svg([]).startswith("<svg")
 
 
 def test_a_broken_invariant_is_a_line_across_the_diagram() -> None:
-    """Of a server that is wrong on purpose: where it broke, and which one."""
     stage = Stage()
     stage.perform("bug forgetful-acceptor")
     stage.perform("propose A x")
@@ -233,7 +226,7 @@ def test_a_broken_invariant_is_a_line_across_the_diagram() -> None:
 
 
 def test_a_diagram_shows_who_the_members_are() -> None:
-    """A line across says it, and the lifeline of a server that is none is dotted."""
+    """The lifeline of a non-member is dotted."""
     stage = Stage()
     for command in ("newcomers D", "propose A x", "deliver all", "remove C", "deliver all"):
         stage.perform(command)

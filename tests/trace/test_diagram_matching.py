@@ -1,4 +1,9 @@
-"""Which arrival belongs to which departure."""
+"""
+Tests of pairing each message's send event with its delivery or loss, for sequence diagrams.
+
+A match's ``sent`` and ``ended`` are indexes of events, its ``fate`` is the outcome, and ``again``
+marks a duplicate.
+"""
 
 from typing import Any
 
@@ -24,7 +29,6 @@ def event(kind: str, seconds: float = 0.0, number: int = 2, **fields: Any) -> Tr
 
 
 def test_messages_with_an_id_are_matched_by_it() -> None:
-    """Two equal messages that cross: the second departure arrives first."""
     events = [event("sent", id=1), event("sent", id=2)]
     events += [event("delivered", id=2), event("dropped", id=1, reason="lost")]
 
@@ -37,7 +41,7 @@ def test_messages_with_an_id_are_matched_by_it() -> None:
 
 
 def test_equal_messages_without_an_id_are_matched_oldest_first() -> None:
-    """On a real network nothing else is known; another number is another message."""
+    """Messages on a real network have no ids."""
     events = [event("sent"), event("sent", number=4), event("sent")]
     events += [event("delivered", number=4), event("delivered"), event("delivered")]
 
@@ -47,7 +51,6 @@ def test_equal_messages_without_an_id_are_matched_oldest_first() -> None:
 
 
 def test_a_duplicate_is_matched_to_the_same_send() -> None:
-    """It was sent once and arrives twice."""
     events = [event("sent", id=1), event("duplicated", id=1)]
     events += [event("delivered", id=1), event("delivered", id=1)]
 
@@ -60,7 +63,6 @@ def test_a_duplicate_is_matched_to_the_same_send() -> None:
 
 
 def test_messages_still_in_flight_come_last() -> None:
-    """It is on its way when the trace ends, or nobody traced its receiver."""
     events = [event("sent"), event("sent", number=4), event("delivered", number=4)]
 
     matched = match_messages(events)
@@ -72,14 +74,14 @@ def test_messages_still_in_flight_come_last() -> None:
 
 
 def test_a_delivery_without_a_send_is_kept() -> None:
-    """The trace of the receiver alone, or one that began later."""
+    """The sender may not have been traced, or its trace may have begun later."""
     (matched,) = match_messages([event("delivered")])
 
     assert (matched.sent, matched.ended) == (None, 0)
 
 
 def test_a_send_may_be_listed_after_its_delivery_in_the_same_microsecond() -> None:
-    """Two files merged by time cannot say which of two equal times came first."""
+    """Merging two trace files by time cannot order events with equal times."""
     (matched,) = match_messages([event("delivered", 1.5), event("sent", 1.5)])
 
     assert (matched.sent, matched.ended) == (1, 0)

@@ -1,8 +1,9 @@
 """
-What earlier programs traced is read, drawn, explained and judged as before.
+A protocol trace from an earlier release can still be read, drawn, explained and checked.
 
-The stored trace is one of commit d8cd3fa: A and B found a chain without C, C joins it later, and B
-loses its disk; both sit links out. Today's servers do neither.
+The trace is from commit d8cd3fa. A and B bootstrap ("found") a chain without C, C joins later, and
+B loses its disk; both then abstain from some links. Current servers neither bootstrap with a mere
+majority nor abstain in this way. ``judge`` checks a trace against the protocol's invariants.
 """
 
 from pathlib import Path
@@ -19,12 +20,10 @@ OLD_TRACE_PATH = Path(__file__).parent / "stored" / "founded_by_two.ndjson.gz"
 
 @pytest.fixture(scope="module")
 def events() -> list[TraceEvent]:
-    """Return the events of the stored trace, each of which was checked."""
     return list(read_trace(OLD_TRACE_PATH))
 
 
 def test_an_earlier_trace_is_drawn(events: list[TraceEvent]) -> None:
-    """Who sat links out is told as it was then; nobody counts as no member."""
     diagram = str(text_diagram(events))
 
     assert "founds a chain" in diagram
@@ -34,7 +33,6 @@ def test_an_earlier_trace_is_drawn(events: list[TraceEvent]) -> None:
 
 
 def test_an_earlier_trace_is_explained(events: list[TraceEvent]) -> None:
-    """A majority founds the chain, and that is no mistake there."""
     explained = explain(events)
 
     explanations = [text for text in explained.why if text is not None]
@@ -66,7 +64,6 @@ def _explanations_by_kind(
 
 
 def test_an_earlier_trace_is_checked() -> None:
-    """Its quorums were majorities, of link 0, too."""
     verdict = judge([OLD_TRACE_PATH])
 
     assert verdict.violation is None

@@ -1,4 +1,12 @@
-"""Every engine writes what the schema describes, and each kind that it describes is written."""
+"""
+Every engine writes traces that match the schema, and every event kind in the schema occurs.
+
+A trace is the recorded sequence of a cluster's protocol events. The engines are the random
+simulator, scripted scenarios (run by ``Stage``) and the model checker (``explore``). "calm",
+"rough" and "cruel" are increasing levels of injected faults, and ``find_bug`` looks up a deliberate
+bug. A ``founded`` cluster starts already bootstrapped. A ``tolerant`` cluster keeps running after
+an invariant is violated.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -24,12 +32,11 @@ SCENARIOS = sorted(
     (Path(__file__).parents[2] / "src/multipaxos/instruments/scenarios").glob("*.txt")
 )
 REAL_SERVER_KINDS = {"stopped", "datagram refused"}
-"""Kinds that only a real server writes: tests/live holds it against the schema."""
+"""Event kinds that only a real server writes. tests/live checks them against the schema."""
 
 
 @cache
 def random_run_trace(seed: int, faults: str, *, master: bool) -> Sequence[TraceEvent]:
-    """Return the trace of a whole random run."""
     run = RandomRun(
         RunPlan(seed=seed, faults=faults, master=master, seconds=60.0, founded=False, traced=True)
     )
@@ -39,12 +46,10 @@ def random_run_trace(seed: int, faults: str, *, master: bool) -> Sequence[TraceE
 
 @cache
 def scenario_trace(path: Path) -> Sequence[TraceEvent]:
-    """Return the trace of the scenario at *path*."""
     return read_scenario(path).play().events
 
 
 def event_kinds(traces: Iterable[Sequence[TraceEvent]]) -> set[str]:
-    """Return the kinds of events in *traces*."""
     return {event.kind for events in traces for event in events}
 
 
@@ -59,7 +64,6 @@ RUNS: list[Any] = [
 def test_a_simulated_run_writes_what_the_schema_describes(
     seed: int, faults: str, master: bool, tmp_path: Path
 ) -> None:
-    """Each event passes the check, and so does the file that is made of them."""
     events = random_run_trace(seed, faults, master=master)
     write_trace(tmp_path / "trace", events)
 
@@ -71,7 +75,6 @@ def test_a_simulated_run_writes_what_the_schema_describes(
 
 @pytest.mark.parametrize("path", SCENARIOS, ids=[path.stem for path in SCENARIOS])
 def test_a_scenario_writes_what_the_schema_describes(path: Path) -> None:
-    """A script's trace is of the same form as any other."""
     events = scenario_trace(path)
 
     assert list(check_trace(events)) == events
@@ -80,7 +83,6 @@ def test_a_scenario_writes_what_the_schema_describes(path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["no-phase-one", "own-value", "forgotten-promise", "changed-mind"])
 def test_an_exploration_writes_what_the_schema_describes(name: str) -> None:
-    """The way to a disaster is a trace of the same form, with a choice in it or two."""
     case = role_case({}, find_bug(name))
 
     events = case.build_trace(explore(case.model))
@@ -103,7 +105,7 @@ def trace_with_bug() -> list[TraceEvent]:
 
 
 def trace_with_corrupt_state() -> list[TraceEvent]:
-    """Return the trace of a cluster in which B holds another state than the links amount to."""
+    """Return the trace of a cluster in which B's state has diverged from the chain."""
     cluster = SimulatedCluster(founded=True, tolerant=True)
     cluster.start()
     replica = cluster.servers["B"].replica
@@ -114,7 +116,6 @@ def trace_with_corrupt_state() -> list[TraceEvent]:
 
 
 def test_each_kind_of_the_schema_occurs() -> None:
-    """Nothing is described that never happens: neither engine leaves much to the other."""
     random_kinds = event_kinds(
         random_run_trace(seed, faults, master=master) for seed, faults, master in RUNS
     )
@@ -139,7 +140,6 @@ def test_each_kind_of_the_schema_occurs() -> None:
 
 
 def test_each_fault_of_a_disk_occurs() -> None:
-    """The words that the schema has for a disk's faults are those that the simulator uses."""
     faults = {
         event.fields["fault"]
         for seed, faults, master in RUNS
@@ -151,7 +151,6 @@ def test_each_fault_of_a_disk_occurs() -> None:
 
 
 def test_each_refusal_has_a_matching_reason_and_text() -> None:
-    """A refusal says the same as data and in words: what was refused, and why."""
     refused = [
         event.fields
         for seed, faults, master in RUNS
@@ -185,14 +184,13 @@ FORGED_MESSAGE_REASONS = {
     Reason.FOUNDERS,
 }
 """
-Refusals of what honest servers of one cluster do not send, or hardly ever.
+Reasons for refusing messages that correct servers of one cluster rarely or never send.
 
-The last two happen only where an earlier program founds a chain, or founded it.
+The last two occur only in a chain that an earlier release bootstraps.
 """
 
 
 def test_a_message_keeps_its_id_from_send_to_each_delivery() -> None:
-    """What is delivered, dropped or duplicated was sent before, from and to the same servers."""
     in_flight: Counter[object] = Counter()
     sent: dict[object, object] = {}
     for event in random_run_trace(5, "cruel", master=True):
@@ -202,7 +200,8 @@ def test_a_message_keeps_its_id_from_send_to_each_delivery() -> None:
         match event.kind:
             case "sent":
                 assert number not in sent
-                sent[number], in_flight[number] = route, 1
+                sent[number] = route
+                in_flight[number] = 1
             case "duplicated":
                 in_flight[number] += 1
             case "delivered" | "dropped":
@@ -214,7 +213,7 @@ def test_a_message_keeps_its_id_from_send_to_each_delivery() -> None:
 
 
 def test_a_lease_is_traced_in_the_traces_time_base() -> None:
-    """By its own clock a server counts from the bid on; the trace says when that ends for all."""
+    """A server times its lease by its own drifting clock, hence the tolerance."""
     leases = [e for e in random_run_trace(14, "rough", master=True) if e.kind == "lease began"]
     for lease in leases:
         fields: Any = lease.fields
@@ -225,7 +224,6 @@ def test_a_lease_is_traced_in_the_traces_time_base() -> None:
 
 
 def test_each_call_returns_at_most_once() -> None:
-    """A call may be made again; it returns once, with what was asked."""
     for seed, faults, master in RUNS:
         called: dict[object, object] = {}
         returned: Counter[object] = Counter()

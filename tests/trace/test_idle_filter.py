@@ -1,4 +1,9 @@
-"""An idle cluster prints nothing, so that a write or an election stays on the screen."""
+"""
+The console trace hides lease renewals and other idle traffic, so that real events stay visible.
+
+A ``Stage`` is a simulated cluster that is driven by script commands. ``master`` enables elections,
+``automatic`` delivers messages without further commands, and ``advance`` lets time pass.
+"""
 
 import io
 
@@ -8,7 +13,7 @@ from multipaxos.trace.idle_filter import IdleTrafficFilter
 
 
 def printed_lines(*commands: str) -> list[str]:
-    """Return what three servers with a master print after these *commands*, once they are idle."""
+    """Return what three idle servers with a master print while *commands* run."""
     stage = Stage()
     for command in ("master", "automatic", "advance 5s"):
         stage.perform(command)
@@ -27,12 +32,10 @@ def printed_lines(*commands: str) -> list[str]:
 
 
 def test_an_idle_cluster_prints_nothing() -> None:
-    """Its master renews the lease twice a second, and all servers sync."""
     assert printed_lines("advance 12s") == []
 
 
 def test_a_write_is_printed_with_its_messages() -> None:
-    """Each server says what was chosen."""
     lines = printed_lines("propose A hello", "advance 2s")
 
     assert {line[0] for line in lines if '= "hello"' in line} == {"A", "B", "C"}
@@ -41,7 +44,6 @@ def test_a_write_is_printed_with_its_messages() -> None:
 
 
 def test_a_change_of_master_is_printed() -> None:
-    """Whoever was master is cut off, loses its lease, and is replaced."""
     lines = printed_lines("partition A | B C", "advance 3s", "partition A C | B", "advance 3s")
     lines += printed_lines("partition A B | C", "advance 3s")
 

@@ -1,4 +1,9 @@
-"""From the protocol's values to plain ones and back."""
+"""
+Protocol objects survive the conversion to a trace file's JSON (``plain``) and back (``unplain``).
+
+A request's outcome is ``Chosen`` (committed), ``Refused`` or ``Unknown``. ``Founding`` is link 0,
+which bootstraps a chain with its initial members (``founders``).
+"""
 
 import json
 from typing import Any
@@ -30,18 +35,16 @@ OUTCOMES = (
 
 
 def through_json(value: object) -> Any:
-    """Return the plain form of *value* as a reader of a file gets it."""
+    """Return *value* as a reader of a trace file gets it."""
     return json.loads(json.dumps(plain(value)))
 
 
 @given(st.one_of(*generators.messages.values()))
 def test_every_message_round_trips(message: Message | ChainMessage) -> None:
-    """Whoever reads a trace has the messages that were sent."""
     assert parse_message(through_json(message)) == message
 
 
 def test_the_round_trip_covers_every_message() -> None:
-    """The test above leaves no message out."""
     names = set(MESSAGES)
 
     assert {name.replace("_", "") for name in generators.messages} == {n.lower() for n in names}
@@ -51,7 +54,6 @@ def test_the_round_trip_covers_every_message() -> None:
 def test_links_outcomes_and_ids_round_trip(
     link: Any, outcome: Outcome, proposal_id: ProposalID, request_id: RequestID
 ) -> None:
-    """What stands beside the messages has its way back, too."""
     assert parse_link(through_json(link)) == link
     assert parse_outcome(through_json(outcome)) == outcome
     assert parse_proposal(through_json(proposal_id)) == proposal_id
@@ -61,7 +63,6 @@ def test_links_outcomes_and_ids_round_trip(
 
 
 def test_the_lowest_proposal_round_trips() -> None:
-    """Nothing promised is written as 0. with no server behind the dot."""
     assert parse_proposal("0.") == LOWEST
 
 
@@ -99,13 +100,11 @@ def test_the_lowest_proposal_round_trips() -> None:
     ],
 )
 def test_an_invalid_message_gives_a_clear_error(message: object) -> None:
-    """A reader of a trace that somebody edited is told what is wrong, not shown a stack."""
     with pytest.raises(ValueError, match=r" is not a "):
         parse_message(message)
 
 
 def test_a_long_value_is_truncated_in_the_error() -> None:
-    """The sentence stays one that can be read."""
     with pytest.raises(ValueError, match=r"x\.\.\. is not a proposal") as error:
         parse_proposal("x" * 10_000)
 
@@ -113,14 +112,14 @@ def test_a_long_value_is_truncated_in_the_error() -> None:
 
 
 def test_an_unsupported_type_is_an_internal_error() -> None:
-    """Whoever adds a field of a new type to a message must say how it is read."""
+    """A developer who gives a message a field of a new type must also add a parser for it."""
     with pytest.raises(AssertionError, match="no way back"):
         unplain({}, set[int])
 
 
 @pytest.mark.parametrize("kind", [Refused, Unknown])
 def test_an_outcome_is_traced_without_its_code(kind: type[Refused | Unknown]) -> None:
-    """So traces of all releases have the same outcomes, and each reads the others'."""
+    """Leaving out the error code keeps traces readable by all releases."""
     outcome = kind(reason="busy", code=Code.BUSY)
 
     assert through_json(outcome) == {"type": kind.__name__, "reason": "busy"}

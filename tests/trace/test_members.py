@@ -1,4 +1,11 @@
-"""Who votes on a link is told by the links before it, and whoever reads a trace goes by that."""
+"""
+Readers of a protocol trace derive each link's quorums from the membership changes before it.
+
+A ``Stage`` is a simulated cluster that is driven by script commands. ``newcomers`` adds servers
+that are not members yet, and ``fire`` fires a timer. ``MEMBERS ADD`` announces a member, and
+``NAME`` then admits its current incarnation as a voter. An ``instance`` is a link's number.
+``judge`` checks a trace against the protocol's invariants.
+"""
 
 from pathlib import Path
 
@@ -34,7 +41,7 @@ def events() -> list[TraceEvent]:
 
 
 def test_each_link_has_the_quorums_of_its_members(events: list[TraceEvent]) -> None:
-    """Link 0 took everybody; a change counts from the link after it."""
+    """Link 0 needs every server's vote. A change takes effect at the next link."""
     changed = [
         event.fields["instance"]
         for event in events
@@ -59,7 +66,7 @@ def test_each_link_has_the_quorums_of_its_members(events: list[TraceEvent]) -> N
 
 
 def test_a_trace_without_members_has_the_quorums_of_its_header() -> None:
-    """So had all chains once."""
+    """Early releases did not store the members in the chain."""
     assert QuorumsByLink([], "ABCD").for_link(0) == QuorumsByLink([], "ABCD").for_link(7) == ABCD
 
 
@@ -76,7 +83,7 @@ def test_traces_are_checked_by_the_members_of_each_link(
 
 
 @pytest.mark.parametrize(
-    "words, said",
+    "command, expected",
     [
         ("MEMBERS ADD 0 D d:1 d:2", "add D"),
         ("MEMBERS REPLACE 0 B D d:1 d:2", "replace B by D"),
@@ -87,6 +94,5 @@ def test_traces_are_checked_by_the_members_of_each_link(
         ("LUNCH", None),
     ],
 )
-def test_a_membership_change_is_described(words: str, said: str | None) -> None:
-    """As people would ask for it."""
-    assert describe_reconfiguration(["MULTIPAXOS", *words.split()]) == said
+def test_a_membership_change_is_described(command: str, expected: str | None) -> None:
+    assert describe_reconfiguration(["MULTIPAXOS", *command.split()]) == expected

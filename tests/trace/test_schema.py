@@ -1,4 +1,10 @@
-"""The schema of the trace: what it lets pass, and what it says of the rest."""
+"""
+Tests of validating traces against their schema, and of the errors for invalid traces.
+
+A trace is the recorded sequence of a cluster's protocol events. ``KINDS`` maps each event kind to
+its fields and their types. A trailing "?" marks an optional field, and the type "plain" allows any
+JSON value. An engine is the program that wrote the trace.
+"""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -13,7 +19,7 @@ from multipaxos.trace.file import format_line
 
 
 def header(**fields: Any) -> TraceEvent:
-    """Return the header of a trace, with these *fields* instead of the right ones."""
+    """Return a valid trace header, with *fields* overriding the defaults."""
     return TraceEvent(
         seconds=0.0,
         server="",
@@ -50,7 +56,6 @@ def events() -> list[TraceEvent]:
 
 
 def first_event_of_each_kind(events: list[TraceEvent]) -> Iterator[TraceEvent]:
-    """Yield the first event of each kind."""
     seen_kinds: set[str] = set()
     for sample in events:
         if sample.kind not in seen_kinds:
@@ -59,13 +64,11 @@ def first_event_of_each_kind(events: list[TraceEvent]) -> Iterator[TraceEvent]:
 
 
 def test_a_trace_from_an_engine_is_valid(events: list[TraceEvent]) -> None:
-    """The check yields what it has checked, unchanged and in order."""
     assert list(check_trace(iter(events))) == events
     assert len(events) > 50
 
 
 def test_no_field_may_be_missing(events: list[TraceEvent]) -> None:
-    """A reader may rely on each field of a kind, except on those that are marked."""
     for sample in first_event_of_each_kind(events):
         for name in sample.fields:
             rest = {other: value for other, value in sample.fields.items() if other != name}
@@ -77,7 +80,6 @@ def test_no_field_may_be_missing(events: list[TraceEvent]) -> None:
 
 
 def test_no_field_may_have_the_wrong_type(events: list[TraceEvent]) -> None:
-    """Where a reader expects a name, a number or a message, there is one."""
     wrong_value = object()
     for sample in first_event_of_each_kind(events):
         for name in sample.fields:
@@ -88,14 +90,13 @@ def test_no_field_may_have_the_wrong_type(events: list[TraceEvent]) -> None:
 
 
 def refusal_event(reason: str, **fields: object) -> TraceEvent:
-    """Return a refusal for *reason*."""
     message = {"type": "Prepare", "proposal_id": "1.A"}
     defaults = {"instance": 1, "text": "", "sender": "A", "message": message, "reason": reason}
     return event("refused", **{**defaults, **fields})
 
 
 @pytest.mark.parametrize(
-    "strange, sentence",
+    "invalid_event, expected_error",
     [
         (event("sung"), "'sung' is not a kind of event"),
         (event("crashed", cause="x"), "'crashed' has no field 'cause'"),
@@ -125,26 +126,25 @@ def refusal_event(reason: str, **fields: object) -> TraceEvent:
         (header(servers="ABC"), "'servers' of 'trace' is not a list of names"),
     ],
 )
-def test_an_error_names_the_problem_and_its_position(strange: TraceEvent, sentence: str) -> None:
-    """The person who has the file is told where to look."""
-    with pytest.raises(TraceError, match=f"^line 3: .*{sentence}"):
-        list(check_trace([header(), TIMER_SET, strange]))
+def test_an_error_names_the_problem_and_its_position(
+    invalid_event: TraceEvent, expected_error: str
+) -> None:
+    with pytest.raises(TraceError, match=f"^line 3: .*{expected_error}"):
+        list(check_trace([header(), TIMER_SET, invalid_event]))
 
 
 def test_a_trace_begins_with_its_header() -> None:
-    """Without its version nothing could be said of what follows."""
     with pytest.raises(TraceError, match=r"^line 1: a trace begins with an event of kind 'trace'"):
         list(check_trace([TIMER_SET]))
 
 
 def test_a_trace_is_not_empty() -> None:
-    """No run leaves nothing at all."""
     with pytest.raises(TraceError, match="the trace is empty"):
         list(check_trace([]))
 
 
 @pytest.mark.parametrize(
-    "text, sentence",
+    "text, expected_error",
     [
         ("", "the trace is empty"),
         ("{}\n", "line 1: not a trace event"),
@@ -159,13 +159,12 @@ def test_a_trace_is_not_empty() -> None:
     ],
 )
 def test_a_damaged_file_is_refused_with_its_name_and_the_line(
-    tmp_path: Path, text: str, sentence: str
+    tmp_path: Path, text: str, expected_error: str
 ) -> None:
-    """Whatever stands in the file: one error, which is a sentence."""
     path = tmp_path / "trace"
     path.write_text(text, encoding="utf-8")
 
-    with pytest.raises(TraceError, match=sentence) as error:
+    with pytest.raises(TraceError, match=expected_error) as error:
         list(read_trace(path))
 
     assert str(error.value).startswith((f"{path}, line ", f"{path}: the trace is empty"))
@@ -173,7 +172,6 @@ def test_a_damaged_file_is_refused_with_its_name_and_the_line(
 
 
 def test_events_before_the_damage_can_be_read(tmp_path: Path) -> None:
-    """A reader that wants it has it before the error comes."""
     path = tmp_path / "trace"
     path.write_text(f"{format_line(header())}\n{format_line(TIMER_SET)}\n{{", encoding="ascii")
     events_read: list[TraceEvent] = []

@@ -1,4 +1,11 @@
-"""What a driver does becomes events; events become lines."""
+"""
+Tests of trace output: an observer turns a server's actions into events, and sinks write them.
+
+``FileSink`` writes JSON lines, and ``ConsoleSink`` prints for people. ``Silence`` is the no-op
+observer. An ``instance`` is a link's number. "2.A" is server A's proposal number 2. Strategies are
+the mixins of a server's replica class. ``FOUNDED`` is the event of bootstrapping a chain. A
+``birth`` is an incarnation id, which changes when a server loses its disk.
+"""
 
 import io
 import json
@@ -67,8 +74,6 @@ def _resolved(value: str) -> Event:
 
 
 class _RecordingSink:
-    """A sink that keeps the events."""
-
     def __init__(self) -> None:
         self.events: list[TraceEvent] = []
 
@@ -80,7 +85,6 @@ class _RecordingSink:
 
 
 def _emit_every_event_kind(observer: TraceObserver) -> None:
-    """Do something of every kind."""
     observer.header("server", cluster="main", servers=["A", "B"], clock="boot", about={})
     observer.started(memory=True)
     observer.delivered(_envelope("B", "A", ACCEPT_HELLO))
@@ -103,8 +107,8 @@ def _emit_every_event_kind(observer: TraceObserver) -> None:
 
 
 def test_every_event_goes_to_every_sink() -> None:
-    """The observer tells all sinks, in order, with the clock's time and the server's name."""
-    first, second = _RecordingSink(), _RecordingSink()
+    first = _RecordingSink()
+    second = _RecordingSink()
 
     _emit_every_event_kind(TraceObserver("A", lambda: 1.5, [first, second]))
 
@@ -132,7 +136,6 @@ def test_every_event_goes_to_every_sink() -> None:
 
 
 def test_the_silent_observer_records_nothing() -> None:
-    """Without a sink nothing is made of the events."""
     silence = Silence()
     recorder = _RecordingSink()
     silence.sinks = (recorder,)
@@ -143,7 +146,6 @@ def test_the_silent_observer_records_nothing() -> None:
 
 
 def test_file_has_one_object_a_line_and_reads_back(tmp_path: Path) -> None:
-    """What the file sink writes is plain JSON, line by line, and equal to the events."""
     recorder = _RecordingSink()
     path = tmp_path / "trace"
     observer = TraceObserver("A", lambda: 1.5, [recorder, FileSink(path)])
@@ -188,7 +190,7 @@ def _header() -> TraceEvent:
 
 
 def test_file_of_an_earlier_run_is_continued(tmp_path: Path) -> None:
-    """A server that starts again appends to its trace, and takes away half a line of its death."""
+    """A restarted server first removes the partial line that its crash left behind."""
     path = tmp_path / "trace"
     halted = TraceEvent(seconds=1.0, server="A", kind="halted", fields={"reason": "\ud800"})
     for _ in range(2):
@@ -206,7 +208,7 @@ def test_file_of_an_earlier_run_is_continued(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("text", ["short", "x" * 200_000])
 def test_a_whole_event_without_its_line_end_is_kept(tmp_path: Path, text: str) -> None:
-    """Some editors take the last line end away; the next life puts it back."""
+    """Some editors remove the final newline."""
     path = tmp_path / "trace"
     halted = TraceEvent(seconds=1.0, server="A", kind="halted", fields={"reason": text})
     write_trace(path, [_header(), halted])
@@ -221,7 +223,6 @@ def test_a_whole_event_without_its_line_end_is_kept(tmp_path: Path, text: str) -
 
 @pytest.mark.parametrize("half", ["", "{", '{"time": 1' + "0" * 200_000])
 def test_a_file_with_only_half_a_line_is_started_again(tmp_path: Path, half: str) -> None:
-    """A process that was killed at its first event has left nothing to be read."""
     path = tmp_path / "trace"
     path.write_text(half)
 
@@ -231,7 +232,6 @@ def test_a_file_with_only_half_a_line_is_started_again(tmp_path: Path, half: str
 
 
 def test_a_file_that_is_no_trace_is_left_alone(tmp_path: Path) -> None:
-    """Who names the wrong file loses nothing of it."""
     path = tmp_path / "letter"
     path.write_text("Dear all")
 
@@ -242,11 +242,9 @@ def test_a_file_that_is_no_trace_is_left_alone(tmp_path: Path) -> None:
 
 
 def test_events_of_a_run_can_be_written_at_once(tmp_path: Path) -> None:
-    """A simulator has them all in memory; the file is what the sink would have written."""
     recorder = _RecordingSink()
-    _emit_every_event_kind(
-        TraceObserver("A", lambda: 1.5, [recorder, sink := FileSink(tmp_path / "one")])
-    )
+    sink = FileSink(tmp_path / "one")
+    _emit_every_event_kind(TraceObserver("A", lambda: 1.5, [recorder, sink]))
 
     write_trace(tmp_path / "two", recorder.events)
 
@@ -256,13 +254,12 @@ def test_events_of_a_run_can_be_written_at_once(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("line", ["", "1", "[]", "{}", '{"time": 1, "server": "A"}', "[" * 10**5])
 def test_malformed_lines_are_not_events(line: str) -> None:
-    """Reading a file that is no trace says so."""
     with pytest.raises(TraceError, match="not a trace event"):
         parse_line(line)
 
 
 def test_a_field_may_not_be_named_time() -> None:
-    """A field named like the event's own would be taken for it: an error in our own code."""
+    """The field would collide with the event's own timestamp."""
     event = TraceEvent(seconds=1.0, server="A", kind="x", fields={"time": 2})
     with pytest.raises(AssertionError):
         format_line(event)
@@ -270,7 +267,6 @@ def test_a_field_may_not_be_named_time() -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="/dev/full needs Linux")
 def test_full_disk_ends_the_trace_and_not_the_server(capsys: pytest.CaptureFixture[str]) -> None:
-    """What cannot be traced is told once; the server goes on."""
     sink = FileSink(Path("/dev/full"))
     event = TraceEvent(seconds=1.0, server="A", kind="halted", fields={})
 
@@ -282,7 +278,6 @@ def test_full_disk_ends_the_trace_and_not_the_server(capsys: pytest.CaptureFixtu
 
 
 def test_console_shows_traffic_and_resolutions() -> None:
-    """The console has a line for each message, refusal and resolution, and none for the rest."""
     stream = io.StringIO()
 
     _emit_every_event_kind(
@@ -300,7 +295,6 @@ def test_console_shows_traffic_and_resolutions() -> None:
 def test_a_terminal_gets_the_same_lines_as_a_pipe_but_in_colour(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """To the last character, but for the colours."""
     monkeypatch.delenv("FORCE_COLOR", raising=False)
     monkeypatch.delenv("NO_COLOR", raising=False)
     plain = io.StringIO()
@@ -317,7 +311,6 @@ def test_a_terminal_gets_the_same_lines_as_a_pipe_but_in_colour(
 
 
 def test_console_escapes_values() -> None:
-    """Neither rich's markup nor a terminal's commands in a value have any effect."""
     stream = io.StringIO()
     observer = TraceObserver("A", lambda: 0.0, [ConsoleSink(stream, on_closed=lambda _: None)])
 
@@ -329,7 +322,6 @@ def test_console_escapes_values() -> None:
 
 
 def test_console_shows_the_refused_message_and_why() -> None:
-    """A refusal names the message, its sender and the reason in words."""
     stream = io.StringIO()
     observer = TraceObserver("A", lambda: 0.0, [ConsoleSink(stream, on_closed=lambda _: None)])
     message = Accept(proposal_id=TWO_A, value=_link("x"))
@@ -351,7 +343,6 @@ def _emit_events(observer: TraceObserver, *texts: str, kind: EventKind = EventKi
 
 
 def test_repeated_traffic_is_counted() -> None:
-    """What repeats itself while nothing comes of it is printed once; then its number."""
     stream = io.StringIO()
     observer = TraceObserver("A", lambda: 0.0, [ConsoleSink(stream, on_closed=lambda _: None)])
     accept = _envelope("A", "B", Accept(proposal_id=TWO_A, value=_link("x")))
@@ -377,7 +368,6 @@ def test_repeated_traffic_is_counted() -> None:
 
 
 def test_long_repetition_is_reported_at_growing_intervals() -> None:
-    """A server that waits for hours says so now and then, ever less often."""
     stream = io.StringIO()
     times = iter(range(100_000))
     observer = TraceObserver(
@@ -397,7 +387,6 @@ def test_long_repetition_is_reported_at_growing_intervals() -> None:
 
 
 def test_file_has_every_repetition(tmp_path: Path) -> None:
-    """The trace in a file leaves nothing out."""
     path = tmp_path / "trace"
     observer = TraceObserver("A", lambda: 0.0, [FileSink(path)])
     observer.header("server", cluster="main", servers=["A"], clock="boot", about={})
@@ -409,7 +398,6 @@ def test_file_has_every_repetition(tmp_path: Path) -> None:
 
 
 def test_the_memory_of_repeated_lines_is_bounded() -> None:
-    """Ever new lines are all printed, and not all remembered."""
     stream = io.StringIO()
     observer = TraceObserver("A", lambda: 0.0, [ConsoleSink(stream, on_closed=lambda _: None)])
     for number in range(2 * REMEMBERED_LINES_MAX):
@@ -421,7 +409,6 @@ def test_the_memory_of_repeated_lines_is_bounded() -> None:
 
 @pytest.mark.parametrize("width", [60, 80])
 def test_the_strategy_list_is_wrapped_on_a_terminal(width: int) -> None:
-    """No sentence about a strategy is cut, and none is wider than the screen."""
     console = Console(file=io.StringIO(), width=width, force_terminal=True)
     description = describe_strategies(compose(strategy_names(master=True)))
 
@@ -432,7 +419,6 @@ def test_the_strategy_list_is_wrapped_on_a_terminal(width: int) -> None:
 
 
 def test_the_strategy_list_is_not_wrapped_in_a_pipe() -> None:
-    """A program that reads the output gets whole lines."""
     description = describe_strategies(compose(strategy_names(master=True)))
 
     _, *lines = [line.plain for line in strategy_lines(description, Console(file=io.StringIO()))]
@@ -448,7 +434,7 @@ def _luminance(colour: str) -> float:
 
 @pytest.mark.parametrize("style", sorted({*STYLES.values(), *UID_STYLES}))
 def test_colours_can_be_read_on_white_and_on_black(style: str) -> None:
-    """Each colour has a contrast of 4.5 to both."""
+    """WCAG requires a contrast ratio of 4.5."""
     luminance = _luminance(style.removeprefix("bold "))
 
     assert (luminance + 0.05) / 0.05 >= 4.5
@@ -462,7 +448,6 @@ class _ClosedPipe(io.StringIO):
 
 
 def test_a_broken_pipe_is_reported_once() -> None:
-    """When nobody reads any more the owner is told, once, and nothing else happens."""
     closed: list[OSError] = []
     sink = ConsoleSink(_ClosedPipe(), on_closed=closed.append)
 

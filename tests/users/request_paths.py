@@ -1,4 +1,10 @@
-"""The ways in which a command reaches a server. Some send a read of the key OWN with it."""
+"""
+The paths by which a command can reach a server, so that tests can check permissions on each.
+
+Each path is a function that sends a command and returns the replies. Some paths also send a read of
+``ALLOWED_KEY``. A client's ``ask`` sends a command and waits for the reply. ``text_of`` encodes
+bytes as the state machine's strings. The I/O worker is the server's fast path for client sockets.
+"""
 
 import json
 import select
@@ -30,17 +36,19 @@ ALLOWED_READ = (b"GET", ALLOWED_KEY)
 
 
 def send_with_request_id(client: Client, raw_command: RawCommand) -> Any:
-    """Send a command as our own client does."""
+    """Send the command with a client id and a sequence number, as the Python client does."""
     link = str(client.cluster.server.instance)
     return client.ask("MULTIPAXOS", "PROPOSE", "c", str(next(SEQUENCE)), link, *raw_command)
 
 
 def send_coalesced(client: Client, raw_command: RawCommand) -> Any:
-    """Send it with another caller's command, which is served; then alone, if it was left out."""
+    """Send the command in a batch with an allowed read, and again alone if the server says so."""
     commands = json.dumps([[*map(text_of, command)] for command in (ALLOWED_READ, raw_command)])
     reply = send_with_request_id(client, (b"MULTIPAXOS", b"TOGETHER", commands.encode()))
     assert isinstance(reply, list), "the other caller is served"
-    return [reply, send_with_request_id(client, raw_command)] if "ALONE" in reply[1] else reply
+    if "ALONE" in reply[1]:
+        return [reply, send_with_request_id(client, raw_command)]
+    return reply
 
 
 def transaction_command(*commands: RawCommand) -> RawCommand:
@@ -52,7 +60,8 @@ def transaction_command(*commands: RawCommand) -> RawCommand:
 
 
 def send_as_condition(client: Client, raw_command: RawCommand) -> Any:
-    """Guess a read's result. The time or a draw must be there, which a server adds elsewhere."""
+    """Send a read as a transaction's condition, which could be used to guess its result."""
+    # Add the timestamp or random seed that the server injects on other paths.
     complete = MACHINE.dated(tuple(map(text_of, raw_command)), NOW_MS)
     return send_with_request_id(
         client, transaction_command((b"EXPECT", b"0", *map(str.encode, complete)), ALLOWED_READ)
@@ -60,8 +69,9 @@ def send_as_condition(client: Client, raw_command: RawCommand) -> Any:
 
 
 def send_via_io_worker(client: Client, raw_command: RawCommand) -> Any:
-    """Send it when the I/O worker has the connection."""
-    port, (client_socket, server_socket) = client.cluster.server.port, socket.socketpair()
+    """Send the command while the I/O worker owns the connection."""
+    port = client.cluster.server.port
+    client_socket, server_socket = socket.socketpair()
     worker = port.io_worker = IoWorker(port)
     client.transport.getHandle = lambda: server_socket  # type: ignore[attr-defined]
 
@@ -89,10 +99,9 @@ def send_script_via_io_worker(client: Client, raw_command: RawCommand) -> Any:
 
 
 def send_via_proxy_protocol(client: Client, raw_command: RawCommand) -> Any:
-    """Send it as a proxy would that checks no rights itself."""
-    command = append_database(
-        tuple(map(text_of, raw_command)), client.connection.request_input.client_state.database
-    )
+    """Send the command as a proxy would that checks no permissions itself."""
+    database = client.connection.request_input.client_state.database
+    command = append_database(tuple(map(text_of, raw_command)), database)
     return send_as_proxy(client, Submit(1, "c", next(SEQUENCE), 0, command, is_divisible=False))
 
 

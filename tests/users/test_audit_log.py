@@ -1,4 +1,11 @@
-"""Who did what: the audit log, and administrative acts in the operator's log."""
+"""
+Tests of the audit log, which records who wrote which keys, and of logging admin commands.
+
+``ServerWithUsers`` is a one-server cluster in virtual time. A user's rights are lists of key
+prefixes, and the default password is "pw". A client's ``ask`` sends a command and returns the
+reply. ``REQUEST_PATHS`` has a function for each way to send a command, such as in a pipeline, a
+transaction or a script.
+"""
 
 import json
 import logging
@@ -26,44 +33,44 @@ AUDIT_SETTING = 'audit_file = "audit.jsonl"'
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> ServerWithUsers:
+def cluster(tmp_path: Path) -> ServerWithUsers:
     """Return a server with an audit log."""
     return ServerWithUsers(tmp_path, USERS, AUDIT_SETTING)
 
 
 def read_audit_log(
-    site: ServerWithUsers, *fields: str, name: str = "audit.jsonl"
+    cluster: ServerWithUsers, *fields: str, name: str = "audit.jsonl"
 ) -> list[tuple[Any, ...]]:
     """Return these *fields* of each line."""
-    lines = (site.directory / name).read_text().splitlines()
+    lines = (cluster.directory / name).read_text().splitlines()
     return [tuple(json.loads(line)[field] for field in fields) for line in lines]
 
 
-@pytest.mark.parametrize("way", REQUEST_PATHS)
+@pytest.mark.parametrize("request_path", REQUEST_PATHS)
 def test_each_write_gets_one_audit_line_on_every_request_path(
-    site: ServerWithUsers, way: str
+    cluster: ServerWithUsers, request_path: str
 ) -> None:
-    """It has the link in which the keys changed, and no value. Reads get none."""
-    ann = site.log_in("ann")
+    ann = cluster.log_in("ann")
 
-    REQUEST_PATHS[way](ann, (b"MSET", b'a\n"\xff', b"hunter2", "é".encode(), b"hunter2"))
+    REQUEST_PATHS[request_path](ann, (b"MSET", b'a\n"\xff', b"hunter2", "é".encode(), b"hunter2"))
 
-    link = site.server.instance - 1
-    assert read_audit_log(site, "server", "user", "address", "command", "keys", "link") == [
+    link = cluster.server.instance - 1
+    assert read_audit_log(cluster, "server", "user", "address", "command", "keys", "link") == [
         ("A", "ann", "10.0.0.5:50000", "MSET", ['a\n"\\xff', "é"], link)
     ]
-    assert "hunter2" not in (site.directory / "audit.jsonl").read_text()
+    assert "hunter2" not in (cluster.directory / "audit.jsonl").read_text()
 
 
 @pytest.mark.slow
-def test_repeated_writes_get_a_line_each(site: ServerWithUsers) -> None:
-    """In a pipeline, in a transaction, and in a script, whose writes may travel as one."""
-    ann, push = site.log_in("ann"), ("RPUSH", "q", "x")
+def test_repeated_writes_get_a_line_each(cluster: ServerWithUsers) -> None:
+    """A script's repeated writes may be merged for replication."""
+    ann = cluster.log_in("ann")
+    push = ("RPUSH", "q", "x")
 
     ann.ask_all(push, push, ("MULTI",), push, push, ("EXEC",))
     ann.ask("EVAL", "for i = 1, 2000 do redis.call('RPUSH', 'q', i) end", "0")
 
-    assert read_audit_log(site, "command", "keys") == [("RPUSH", ["q"])] * 2004
+    assert read_audit_log(cluster, "command", "keys") == [("RPUSH", ["q"])] * 2004
 
 
 LONG_WRITES: dict[str, list[tuple[str, ...]]] = {
@@ -76,41 +83,46 @@ LONG_WRITES: dict[str, list[tuple[str, ...]]] = {
 @pytest.mark.parametrize("is_proxied", [False, True])
 @pytest.mark.parametrize("kind", LONG_WRITES)
 def test_a_large_write_is_audited_in_time_slices(
-    site: ServerWithUsers, monkeypatch: pytest.MonkeyPatch, kind: str, is_proxied: bool, ending: str
+    cluster: ServerWithUsers,
+    monkeypatch: pytest.MonkeyPatch,
+    kind: str,
+    is_proxied: bool,
+    ending: str,
 ) -> None:
-    """Others are served in between. Its reply waits for the last line, and no line is lost."""
-    call_later = site.reactor.callLater
-    ann = ProxyHarness(site).connect() if is_proxied else site.connect()
+    """Other clients are served between slices, and the reply waits for the last audit line."""
+    call_later = cluster.reactor.callLater
+    ann = ProxyHarness(cluster).connect() if is_proxied else cluster.connect()
     ann.ask("AUTH", "ann", "pw")
-    bob, commands = site.log_in("bob"), LONG_WRITES[kind]
-    # Each slice is a single step, and has its own moment.
+    bob = cluster.log_in("bob")
+    commands = LONG_WRITES[kind]
+    # Make each time slice a single step, at a distinct virtual time.
     monkeypatch.setattr(time_slices, "SLICE_SECONDS", 0)
     monkeypatch.setattr(audit_log, "TIME_SLICE_SECONDS", 0)
     monkeypatch.setattr(audit_log, "BLOCK_BYTES", 0)
-    monkeypatch.setattr(site.reactor, "callLater", lambda s, *call: call_later(s or 1e-6, *call))
+    monkeypatch.setattr(cluster.reactor, "callLater", lambda s, *call: call_later(s or 1e-6, *call))
 
     ann.send(*commands)
-    site.run_until(lambda: read_audit_log(site))
+    cluster.run_until(lambda: read_audit_log(cluster))
     assert bob.ask("GET", "bob/1") is None
-    assert len(read_audit_log(site)) < 50
+    assert len(read_audit_log(cluster)) < 50
     if ending == "reply":
-        site.run_until(lambda: len(ann.read()) > len(commands))
+        cluster.run_until(lambda: len(ann.read()) > len(commands))
     elif ending == "client leaves":
         ann.connection.connectionLost()
-        site.run(1)
+        cluster.run(1)
     else:
-        site.stop("A")
+        cluster.stop("A")
 
-    assert read_audit_log(site, "command", "keys") == [("INCR", ["n"])] * 50
+    assert read_audit_log(cluster, "command", "keys") == [("INCR", ["n"])] * 50
 
 
 def test_the_log_names_a_client_that_is_dropped_for_its_memory(
-    site: ServerWithUsers, caplog: pytest.LogCaptureFixture
+    cluster: ServerWithUsers, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """One that is still sending sees only a broken connection."""
-    site.server.port.memory_budget.bytes_max = 2**19
+    """A client that is still sending sees only a broken connection, and not the error."""
+    cluster.server.port.memory_budget.bytes_max = 2**19
 
-    site.log_in("bob").send(("SET", "bob/1", "x" * 2**20))
+    cluster.log_in("bob").send(("SET", "bob/1", "x" * 2**20))
 
     assert caplog.messages[-1] == (
         "server A: disconnects a client of user bob at 10.0.0.5:50000: "
@@ -118,50 +130,50 @@ def test_the_log_names_a_client_that_is_dropped_for_its_memory(
     )
 
 
-def test_a_refused_or_aborted_write_is_not_audited(site: ServerWithUsers) -> None:
-    """That is a refused command, and a transaction whose watched key has changed."""
-    bob = site.log_in("bob")
+def test_a_refused_or_aborted_write_is_not_audited(cluster: ServerWithUsers) -> None:
+    bob = cluster.log_in("bob")
 
     bob.ask_all(("SET", "ann/1", "1"), ("WATCH", "bob/1"))
-    site.log_in("ann").ask("SET", "bob/1", "1")
+    cluster.log_in("ann").ask("SET", "bob/1", "1")
     bob.ask_all(("MULTI",), ("DEL", "bob/1"), ("EXEC",))
 
-    assert read_audit_log(site, "user", "command") == [("ann", "SET")]
+    assert read_audit_log(cluster, "user", "command") == [("ann", "SET")]
 
 
-def test_scripts_that_share_a_link_keep_their_users(site: ServerWithUsers) -> None:
-    """Each line has the keys that its script wrote, declared or not."""
-    clients = {name: site.log_in(name) for name in USERS}
+def test_scripts_that_share_a_link_keep_their_users(cluster: ServerWithUsers) -> None:
+    clients = {name: cluster.log_in(name) for name in USERS}
     for name, client in clients.items():
         client.send(wrap_in_script([(b"INCR", f"{name}/n".encode())]))
-    site.run(1)
+    cluster.run(1)
 
-    link = site.server.instance - 1
-    assert read_audit_log(site, "user", "keys", "link") == [
+    link = cluster.server.instance - 1
+    assert read_audit_log(cluster, "user", "keys", "link") == [
         ("ann", ["ann/n"], link),
         ("bob", ["bob/n"], link),
     ]
 
 
-def test_a_write_is_audited_even_if_its_client_disconnects(site: ServerWithUsers) -> None:
+def test_a_write_is_audited_even_if_its_client_disconnects(cluster: ServerWithUsers) -> None:
     """A write with an unknown outcome has no link. A script reports what it wrote in any case."""
-    plain, scripting = site.log_in("bob"), site.log_in("bob")
+    plain = cluster.log_in("bob")
+    scripting = cluster.log_in("bob")
 
     plain.send(("SET", "bob/1", "1"))
     scripting.send(wrap_in_script([(b"SET", b"bob/2", b"1")]))
-    site.reactor.advance(0)
+    cluster.reactor.advance(0)
     scripting.connection.connectionLost()
-    site.run(1)
+    cluster.run(1)
     plain.send(("SET", "bob/3", "1"))
     plain.connection.connectionLost()
 
-    lines = [(keys, link is not None) for keys, link in read_audit_log(site, "keys", "link")]
+    lines = [(keys, link is not None) for keys, link in read_audit_log(cluster, "keys", "link")]
     assert sorted(lines) == [(["bob/1"], True), (["bob/2"], True), (["bob/3"], False)]
 
 
-def test_no_line_is_lost_in_a_rotation(site: ServerWithUsers) -> None:
+def test_no_line_is_lost_in_a_rotation(cluster: ServerWithUsers) -> None:
     """The server needs no signal, whether the file is moved or truncated."""
-    bob, path = site.log_in("bob"), site.directory / "audit.jsonl"
+    bob = cluster.log_in("bob")
+    path = cluster.directory / "audit.jsonl"
 
     bob.ask("SET", "bob/1", "1")
     path.rename(path.with_name("moved"))
@@ -170,16 +182,18 @@ def test_no_line_is_lost_in_a_rotation(site: ServerWithUsers) -> None:
     path.write_bytes(b"")
     bob.ask("SET", "bob/3", "1")
 
-    files = [read_audit_log(site, "keys", name=name) for name in ("moved", "copied", "audit.jsonl")]
+    files = [
+        read_audit_log(cluster, "keys", name=name) for name in ("moved", "copied", "audit.jsonl")
+    ]
     assert files == [[(["bob/1"],)], [(["bob/2"],)], [(["bob/3"],)]]
     assert path.stat().st_mode & 0o007 == 0
 
 
 def test_an_audit_log_that_fails_stops_no_write(
-    site: ServerWithUsers, caplog: pytest.LogCaptureFixture
+    cluster: ServerWithUsers, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The operator's log says so once, and later how many lines were lost."""
-    bob, path = site.log_in("bob"), site.directory / "audit.jsonl"
+    bob = cluster.log_in("bob")
+    path = cluster.directory / "audit.jsonl"
     path.unlink()
     path.mkdir()
 
@@ -187,23 +201,25 @@ def test_an_audit_log_that_fails_stops_no_write(
     path.rmdir()
     bob.ask("DEL", "bob/n")
 
-    assert (replies, read_audit_log(site, "command")) == ([1, 2, 3], [("DEL",)])
+    assert (replies, read_audit_log(cluster, "command")) == ([1, 2, 3], [("DEL",)])
     assert [line for line in caplog.messages if "audit.jsonl" in line] == [
         f"server A: cannot write {path}: Is a directory",
         f"server A: writes {path} again; lines lost: 3",
     ]
 
 
-def test_a_full_disk_leaves_only_whole_lines(site: ServerWithUsers) -> None:
+def test_a_full_disk_leaves_only_whole_lines(cluster: ServerWithUsers) -> None:
     """A program that reads the file would stop at a line that is cut off."""
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
 
     def record(key: str) -> None:
         outcome = Chosen(link=1, result=None)
-        site.server.port.audit_log.record_script_writes(ConnectionState(), [("DEL", key)], outcome)
+        cluster.server.port.audit_log.record_script_writes(
+            ConnectionState(), [("DEL", key)], outcome
+        )
 
     record("before")
-    size = (site.directory / "audit.jsonl").stat().st_size
+    size = (cluster.directory / "audit.jsonl").stat().st_size
     resource.setrlimit(resource.RLIMIT_FSIZE, (size + 10, limits[1]))
     try:
         record("cut off")
@@ -211,20 +227,19 @@ def test_a_full_disk_leaves_only_whole_lines(site: ServerWithUsers) -> None:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
     record("after")
 
-    assert read_audit_log(site, "keys") == [(["before"],), (["after"],)]
+    assert read_audit_log(cluster, "keys") == [(["before"],), (["after"],)]
 
 
 def test_a_server_does_not_start_without_its_audit_log(tmp_path: Path) -> None:
-    """The error names the setting."""
     with pytest.raises(ConfigError, match=r"audit_file: cannot write .*: No such file"):
         ServerWithUsers(tmp_path, USERS, 'audit_file = "missing/audit.jsonl"')
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "way, act",
+    "request_path, admin_command",
     [
-        *((way, "FLUSHALL") for way in REQUEST_PATHS),
+        *((request_path, "FLUSHALL") for request_path in REQUEST_PATHS),
         ("with an id", "MULTIPAXOS MEMBERS REMOVE 0 B"),
         ("alone", "MULTIPAXOS RULES SET 0 quota_mib 5"),
         ("alone", "MULTIPAXOS HANDOVER A"),
@@ -234,14 +249,13 @@ def test_a_server_does_not_start_without_its_audit_log(tmp_path: Path) -> None:
     ],
 )
 def test_the_log_says_who_sent_an_administrative_command(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, way: str, act: str
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, request_path: str, admin_command: str
 ) -> None:
-    """That needs no audit log."""
-    with ServerWithUsers(tmp_path, USERS) as site, caplog.at_level(logging.INFO):
-        ann = site.log_in("ann")
+    with ServerWithUsers(tmp_path, USERS) as cluster, caplog.at_level(logging.INFO):
+        ann = cluster.log_in("ann")
         ann.ask("SET", "key", "value")
 
-        REQUEST_PATHS[way](ann, tuple(act.encode().split()))
+        REQUEST_PATHS[request_path](ann, tuple(admin_command.encode().split()))
 
     admin_lines = [line for line in caplog.messages if "asks for" in line]
-    assert admin_lines == [f"server A: ann at 10.0.0.5:50000 asks for {act}"]
+    assert admin_lines == [f"server A: ann at 10.0.0.5:50000 asks for {admin_command}"]

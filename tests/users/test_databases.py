@@ -1,4 +1,11 @@
-"""A user's prefixes apply in the databases that the file lists, and by default only in 0."""
+"""
+A user may use only the Redis databases that the users' file lists, by default only database 0.
+
+The user "earlier" has no such list, as in the files of earlier releases. ``ServerWithUsers`` is a
+one-server cluster in virtual time. A user's rights are lists of key prefixes, and the default
+password is "pw". A client's ``ask`` sends a command and returns the reply. ``REQUEST_PATHS`` has a
+function for each way to send a command, such as in a pipeline, a transaction or a script.
+"""
 
 import json
 from collections.abc import Iterator
@@ -21,21 +28,19 @@ DATABASE_1_DENIED = "NOPERM user earlier lacks the right to use database 1"
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[ServerWithUsers]:
+def cluster(tmp_path: Path) -> Iterator[ServerWithUsers]:
     """Yield a server with a key in database 0, and one in database 1."""
-    with ServerWithUsers(tmp_path, USERS, 'audit_file = "audit"') as site:
-        site.log_in("owner").ask_all(("SET", "k", "0"), ("SELECT", "1"), ("SET", "k", "secret"))
-        yield site
+    with ServerWithUsers(tmp_path, USERS, 'audit_file = "audit"') as cluster:
+        cluster.log_in("owner").ask_all(("SET", "k", "0"), ("SELECT", "1"), ("SET", "k", "secret"))
+        yield cluster
 
 
-def keys_per_database(site: ServerWithUsers) -> dict[int, int]:
-    """Return the number of keys in each database."""
-    return key_counts(site.server.replica.snapshot.value)
+def keys_per_database(cluster: ServerWithUsers) -> dict[int, int]:
+    return key_counts(cluster.server.replica.snapshot.value)
 
 
-def test_a_user_without_a_database_list_can_use_only_database_0(site: ServerWithUsers) -> None:
-    """Not even with the right to all keys."""
-    client = site.log_in("earlier")
+def test_a_user_without_a_database_list_can_use_only_database_0(cluster: ServerWithUsers) -> None:
+    client = cluster.log_in("earlier")
     client.ask("MULTIPAXOS", "BACKUP")
 
     for line in ("SELECT 1", "EVAL redis.call('select',1) 0", "MULTIPAXOS HISTORY 9"):
@@ -47,10 +52,11 @@ def test_a_user_without_a_database_list_can_use_only_database_0(site: ServerWith
 
 
 def test_a_new_login_cannot_watch_or_probe_keys_in_the_selected_database(
-    site: ServerWithUsers,
+    cluster: ServerWithUsers,
 ) -> None:
-    """It stays in its database, as in Redis."""
-    client, guess = site.log_in("owner"), transaction_command((b"WATCHED", b"k", b"secret"))
+    """As in Redis, AUTH does not change the connection's database."""
+    client = cluster.log_in("owner")
+    guess = transaction_command((b"WATCHED", b"k", b"secret"))
     client.ask("SELECT", "1")
     assert send_with_request_id(client, guess)[1] == "[]"
 
@@ -61,9 +67,9 @@ def test_a_new_login_cannot_watch_or_probe_keys_in_the_selected_database(
         assert DATABASE_1_DENIED in client.ask(*line.split())
 
 
-def test_flushall_clears_no_database_that_its_user_lacks(site: ServerWithUsers) -> None:
-    """For a user with one database it clears that, as it always did."""
-    earlier, two = site.log_in("earlier"), site.log_in("two")
+def test_flushall_clears_no_database_that_its_user_lacks(cluster: ServerWithUsers) -> None:
+    earlier = cluster.log_in("earlier")
+    two = cluster.log_in("two")
     two.ask("SELECT", "1")
 
     for request_path, send in REQUEST_PATHS.items():
@@ -71,35 +77,32 @@ def test_flushall_clears_no_database_that_its_user_lacks(site: ServerWithUsers) 
         send(earlier, (b"FLUSHALL",))
 
         assert "use database 0" in repr(send(two, (b"FLUSHALL",))), request_path
-        assert keys_per_database(site) == {1: 1}, request_path
+        assert keys_per_database(cluster) == {1: 1}, request_path
 
 
-def test_channels_belong_to_no_database(site: ServerWithUsers) -> None:
-    """Only the prefixes count for them."""
-    subscriber = site.log_in("earlier")
+def test_channels_belong_to_no_database(cluster: ServerWithUsers) -> None:
+    subscriber = cluster.log_in("earlier")
     subscriber.ask("SUBSCRIBE", "news")
 
-    site.log_in("two").ask_all(("SELECT", "2"), ("PUBLISH", "news", "hello"))
+    cluster.log_in("two").ask_all(("SELECT", "2"), ("PUBLISH", "news", "hello"))
 
-    site.run_until(lambda: subscriber.read()[-1] == ["message", "news", "hello"])
+    cluster.run_until(lambda: subscriber.read()[-1] == ["message", "news", "hello"])
 
 
-def test_a_user_who_loses_a_database_is_disconnected(site: ServerWithUsers) -> None:
-    """As with any right."""
-    client_state = site.log_in("two").connection.request_input.client_state
+def test_a_user_who_loses_a_database_is_disconnected(cluster: ServerWithUsers) -> None:
+    client_state = cluster.log_in("two").connection.request_input.client_state
 
-    site.replace_users(USERS | {"two": make_user(write=("",), databases=(2,))})
+    cluster.replace_users(USERS | {"two": make_user(write=("",), databases=(2,))})
 
     assert client_state.is_revoked
 
 
-def test_the_audit_log_and_info_name_the_databases(site: ServerWithUsers) -> None:
-    """A command that touches two has a line for each."""
-    client = site.log_in("two")
+def test_the_audit_log_and_info_name_the_databases(cluster: ServerWithUsers) -> None:
+    client = cluster.log_in("two")
     client.ask_all(("SELECT", "1"), ("EXPIRE", "k", "99"), ("MOVE", "k", "2"))
     client.ask("EVAL", "redis.call('flushdb') redis.call('select', 2) redis.call('incr', 'n')", "0")
 
-    lines = [*map(json.loads, (site.directory / "audit").read_text().splitlines())]
+    lines = [*map(json.loads, (cluster.directory / "audit").read_text().splitlines())]
 
     assert [(line["command"], line["database"], *line["keys"]) for line in lines] == [
         *[("SET", 0, "k"), ("SET", 1, "k"), ("EXPIRE", 1, "k"), ("MOVE", 1, "k")],
@@ -110,7 +113,7 @@ def test_the_audit_log_and_info_name_the_databases(site: ServerWithUsers) -> Non
 
 
 def test_a_file_names_databases_only_where_they_are_not_the_default() -> None:
-    """So an earlier release reads it, and finds the same digest."""
+    """An earlier release must be able to read the file, and compute the same digest."""
     users = USERS | {"none": User(databases=())}
 
     assert parse_users(format_users_file(users)) == users
@@ -119,6 +122,5 @@ def test_a_file_names_databases_only_where_they_are_not_the_default() -> None:
 
 @pytest.mark.parametrize("value", ["1", "[16]", "[-1]", '["1"]', "[true]", '""', "[1.0]"])
 def test_invalid_database_numbers_are_refused(value: str) -> None:
-    """The error shows the right form."""
     with pytest.raises(ConfigError, match=r"users\.ann\.databases must list numbers from 0 to 15"):
         parse_users(f"[users.ann]\ndatabases = {value}")

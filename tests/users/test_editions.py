@@ -1,4 +1,9 @@
-"""A hand edit of the newest users' file wins, even if it restores what an earlier file had."""
+"""
+A manual edit of the newest users' file wins, even if it restores an earlier file's content.
+
+The users' file defines accounts and permissions, and servers replicate its newest edition
+(version). The stamp is the version line that the command-line tool writes into the file.
+"""
 
 from multipaxos.configuration.user_editions import edition_of, with_new_stamp
 
@@ -7,7 +12,6 @@ CAROL = '[users.carol]\nwrite = ["c"]\n'
 
 
 def test_removing_the_newest_user_by_hand_revokes_that_user() -> None:
-    """Neither the file with that user nor the earlier one then replaces the edit."""
     first = with_new_stamp(ANN, old_text="", now_milliseconds=1)
     second = with_new_stamp(first + CAROL, old_text=first, now_milliseconds=2)
     shared = edition_of(second).superseding(edition_of(first).file)

@@ -1,4 +1,12 @@
-"""The newest users' file reaches all servers through the chain, and an older one never wins."""
+"""
+The newest users' file reaches all servers through the chain, and an older file never wins.
+
+The users' file defines accounts and permissions. Its edition (version) comes from the stamp, a
+first line that the command-line tool writes. The user "leaver" is in ``OLD_FILE`` but not in
+``NEW_FILE``. The charter is the replicated cluster configuration, which includes the users.
+``go_on_alone`` forces a new one-member cluster, which is called a recovery. ``Cluster`` runs real
+servers in virtual time, and "ABC" means the servers A, B and C.
+"""
 
 import json
 import os
@@ -39,7 +47,7 @@ class ClusterWithUserFiles(Cluster):
     """Three servers, each with a users' file of its own."""
 
     def __init__(self, folder: Path, texts: dict[str, str], **more: Any) -> None:
-        """Start them with these *texts*, which are kept in *folder*."""
+        """Start the servers. *texts* maps server uids to the content of their users' files."""
         self.folder = folder
         for uids, text in texts.items():
             self.write_file(uids, text)
@@ -60,7 +68,7 @@ class ClusterWithUserFiles(Cluster):
             os.utime(path, ns=(modified_at * 10**6,) * 2)
 
     def write_and_reload(self, uids: str, text: str, **when: int) -> None:
-        """Copy a file to the hosts *uids*, and wait for as long as the manual says."""
+        """Copy a file to the hosts *uids*, and wait for the documented reload time."""
         self.write_file(uids, text, **when)
         self.run(RELOAD_SECONDS)
 
@@ -77,7 +85,6 @@ class ClusterWithUserFiles(Cluster):
 @pytest.mark.slow
 @pytest.mark.parametrize("storage", ["log", "sqlite", "json"])
 def test_a_file_at_one_server_revokes_a_user_everywhere(tmp_path: Path, storage: str) -> None:
-    """Open connections end. A server with the old file knows better after a restart, too."""
     cluster = ClusterWithUserFiles(
         tmp_path, {"ABC": OLD_FILE}, directory=tmp_path / "state", options={"storage": storage}
     )
@@ -97,7 +104,6 @@ def test_a_file_at_one_server_revokes_a_user_everywhere(tmp_path: Path, storage:
     "old", [OLD_FILE, handwritten_file("leaver")], ids=["stamped", "unstamped"]
 )
 def test_a_restored_old_file_is_ignored_and_reported(tmp_path: Path, old: str) -> None:
-    """An earlier release installs an old folder on all hosts."""
     cluster = ClusterWithUserFiles(tmp_path, {"ABC": old})
     cluster.write_and_reload("ABC", cli_written_file(old))
 
@@ -124,7 +130,7 @@ def test_a_new_chain_takes_the_newest_file(tmp_path: Path, old: str, stale: str)
 
 
 def test_the_newest_unversioned_file_wins_at_the_upgrade(tmp_path: Path) -> None:
-    """Until the switch, an earlier release may return, so each server uses only its own file."""
+    """Before version 9, a downgrade is still possible, so each server uses only its own file."""
     cluster = ClusterWithUserFiles(tmp_path, {}, version=8)
     cluster.stop("ABC")
     cluster.write_file("AC", handwritten_file("leaver"))
@@ -144,10 +150,10 @@ def test_the_newest_unversioned_file_wins_at_the_upgrade(tmp_path: Path) -> None
     "stamp", ["", OLD_FILE.partition("\n")[0] + "\n"], ids=["unstamped", "stamped"]
 )
 def test_an_edit_by_hand_takes_effect_whatever_the_clock_says(tmp_path: Path, stamp: str) -> None:
-    """So does the next change by the command."""
     cluster = ClusterWithUserFiles(tmp_path, {"ABC": OLD_FILE})
 
-    cluster.write_and_reload("C", edited := stamp + handwritten_file("new"), modified_at=0)
+    edited = stamp + handwritten_file("new")
+    cluster.write_and_reload("C", edited, modified_at=0)
 
     assert (cluster.servers_accepting("leaver"), cluster.servers_accepting("new")) == ("", "ABC")
     cluster.write_and_reload("A", cli_written_file(edited, now_ms=NOW_MS + 1))
@@ -168,7 +174,6 @@ def test_a_server_without_a_majority_takes_a_new_file_and_shares_it_later(tmp_pa
 
 
 def test_a_recovery_keeps_the_users(tmp_path: Path) -> None:
-    """The survivor's own file is old."""
     cluster = ClusterWithUserFiles(tmp_path, {"AB": OLD_FILE, "C": NEW_FILE})
     cluster.stop("BC")
 
@@ -179,20 +184,17 @@ def test_a_recovery_keeps_the_users(tmp_path: Path) -> None:
 
 
 def test_users_are_replicated_with_a_custom_state_machine_too(tmp_path: Path) -> None:
-    """Its version says nothing of their releases."""
+    """A custom machine's version does not show which releases the servers run."""
     options = {"state": "tests.chain.test_quota:Log"}
 
-    assert (
-        ClusterWithUserFiles(
-            tmp_path, {"AB": OLD_FILE, "C": NEW_FILE}, options=options
-        ).servers_accepting("leaver")
-        == ""
-    )
+    cluster = ClusterWithUserFiles(tmp_path, {"AB": OLD_FILE, "C": NEW_FILE}, options=options)
+
+    assert cluster.servers_accepting("leaver") == ""
 
 
 @pytest.mark.slow
 def test_a_long_file_reaches_a_server_without_state(tmp_path: Path) -> None:
-    """It fits in no datagram."""
+    """The file is too large for a datagram."""
     many = {"admin": ADMIN, "many": User(read=tuple(f"{n:0100}" for n in range(2000)))}
     large_file = with_new_stamp(format_users_file(many), old_text=OLD_FILE, now_milliseconds=NOW_MS)
     cluster = ClusterWithUserFiles(tmp_path, {"AB": large_file, "C": OLD_FILE})
@@ -205,7 +207,6 @@ def test_a_long_file_reaches_a_server_without_state(tmp_path: Path) -> None:
 
 
 def test_password_hashes_never_leak_and_no_client_can_set_users(tmp_path: Path) -> None:
-    """An administrator may neither read nor write the users' file through a server."""
     cluster = ClusterWithUserFiles(tmp_path, {"AB": OLD_FILE, "C": NEW_FILE}, is_traced=True)
     arguments = (
         "USERS",
@@ -216,7 +217,8 @@ def test_password_hashes_never_leak_and_no_client_can_set_users(tmp_path: Path) 
         OLD_FILE,
     )
 
-    history, status = (cluster.as_admin("MULTIPAXOS", *w) for w in (("HISTORY", 999), ("STATUS",)))
+    history = cluster.as_admin("MULTIPAXOS", "HISTORY", 999)
+    status = cluster.as_admin("MULTIPAXOS", "STATUS")
     backup = b"".join(backup_chunks(cluster.server.replica, 10**6)).decode()
     for prefix in (["MULTIPAXOS"], ["MULTIPAXOS", "PROPOSE", "c", 1, 0, "MULTIPAXOS"]):
         assert cluster.as_admin(*prefix, *arguments).startswith("-ERR")
@@ -234,23 +236,22 @@ def test_password_hashes_never_leak_and_no_client_can_set_users(tmp_path: Path) 
 def test_any_order_of_files_and_faults_ends_with_the_newest_everywhere(
     tmp_path: Path, seed: int
 ) -> None:
-    """Two files with one number are among them. Once a majority has had one, none goes back."""
+    """Pairs of files share an edition number, so that their digests must break the tie."""
     rng = Random(seed)
     texts = [cli_written_file("", f"user{n}", now_ms=NOW_MS + n // 2) for n in range(8)]
     texts.sort(key=lambda text: (edition_of(text).file.number, edition_of(text).file.digest))
     rank_by_digest = {edition_of(text).file.digest: rank for rank, text in enumerate(texts)}
-    cluster, installed_ranks, shared = (
-        ClusterWithUserFiles(tmp_path, {"ABC": texts[0]}, seed=seed),
-        dict[str, int](),
-        0,
-    )
+    cluster = ClusterWithUserFiles(tmp_path, {"ABC": texts[0]}, seed=seed)
+    installed_ranks = dict[str, int]()
+    shared = 0
 
     for step in range(2, len(texts)):
         uid = rng.choice("ABC")
         cluster.cut_off = {*rng.sample("ABC", rng.randrange(2))}
         installed_ranks[uid] = rng.randrange(step + 1)
         cluster.write_and_reload(uid, texts[installed_ranks[uid]])
-        cluster.stop(restarted := rng.choice("ABC"))
+        restarted = rng.choice("ABC")
+        cluster.stop(restarted)
         cluster.start(restarted)
         charters = [server.replica.snapshot.charter for server in cluster.servers.values()]
         newest = max(
@@ -276,7 +277,6 @@ def test_any_order_of_files_and_faults_ends_with_the_newest_everywhere(
 def test_a_right_that_was_granted_by_hand_can_be_revoked_by_hand(
     tmp_path: Path, stamp: str, granted_at: str, is_stopped: bool
 ) -> None:
-    """The file is then as it was before. Hosts that still have the grant do not bring it back."""
     cluster = ClusterWithUserFiles(tmp_path, {"ABC": stamp + handwritten_file()})
     cluster.write_and_reload(
         granted_at, stamp + handwritten_file("guest"), modified_at=NOW_MS + 10**7

@@ -1,8 +1,14 @@
 """
-Every declared command, by every way in, as a user who lacks the right.
+Tries every declared command, on every request path, as a user who lacks the permission.
 
-The commands come from their declarations, so a new one is tried without being named here. Which
-arguments are keys is read from the usage line anew, not asked of the code under test.
+The commands come from their declarations, so a new command is covered automatically. The tests find
+the key arguments from the usage line, independently of the code under test.
+
+``ServerWithUsers`` is a one-server cluster in virtual time. A user's rights are lists of key
+prefixes, and the default password is "pw". A client's ``ask`` sends a command and returns the
+reply. ``REQUEST_PATHS`` has a function for each way to send a command, such as in a pipeline, a
+transaction or a script. ``MACHINE`` is the Redis-like state machine. Its ``dated`` injects the
+timestamp or random seed that a command needs, and ``text_of`` encodes bytes as its strings.
 """
 
 from collections.abc import Iterator
@@ -37,9 +43,10 @@ from multipaxos.machines.keyspace.databases import DATABASES
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import text_of
 
-READ_ONLY_KEY, FORBIDDEN_KEY = b"shared/key", b"bob/key"
+READ_ONLY_KEY = b"shared/key"
+FORBIDDEN_KEY = b"bob/key"
 SECRETS = ("bob/unnamed", "bob's value", "the only value")
-"""No request of ann or of nobody contains these, so no reply to them may."""
+"""The users "ann" and "nobody" never send these, so no reply to them may contain them."""
 USERS = {
     "ann": make_user(write=("ann/",), read=("shared/",), admin=True, databases=(0, 1)),
     "elsewhere": make_user(write=("",), databases=(2,)),
@@ -50,7 +57,7 @@ USERS = {
 MACHINE_COMMANDS = sorted(COMMANDS.keys() - COMMAND_TABLE.keys())
 
 
-def store_secrets(site: ServerWithUsers) -> None:
+def store_secrets(cluster: ServerWithUsers) -> None:
     """Store what must stay hidden, and unchanged."""
     values = (
         FORBIDDEN_KEY,
@@ -64,29 +71,31 @@ def store_secrets(site: ServerWithUsers) -> None:
         SECRETS[2],
     )
     setup_command = ("MSET", *values)
-    assert site.log_in("owner").ask_all(setup_command, ("SELECT", "1"), setup_command) == ["OK"] * 3
+    assert (
+        cluster.log_in("owner").ask_all(setup_command, ("SELECT", "1"), setup_command) == ["OK"] * 3
+    )
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerWithUsers]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerWithUsers]:
     """Yield a server whose state no test may change."""
-    with ServerWithUsers(tmp_path_factory.mktemp("denied"), USERS) as site:
-        store_secrets(site)
-        yield site
+    with ServerWithUsers(tmp_path_factory.mktemp("denied"), USERS) as cluster:
+        store_secrets(cluster)
+        yield cluster
 
 
 @pytest.fixture(scope="module")
-def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerWithUsers]:
+def writable_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerWithUsers]:
     """Yield a server for commands that are allowed."""
-    with ServerWithUsers(tmp_path_factory.mktemp("allowed"), USERS) as site:
-        yield site
+    with ServerWithUsers(tmp_path_factory.mktemp("allowed"), USERS) as cluster:
+        yield cluster
 
 
 # ----------------------------------------------------------------------------------------- commands
 
 
 class AllowedKeyGenerator(RedisCommandGenerator):
-    """Draws commands on the key OWN, and listings of what is not ann's."""
+    """Generates commands on ALLOWED_KEY, and patterns that reach beyond ann's keys."""
 
     @override
     def _argument(self, syntax: CommandParser, name: str) -> bytes:
@@ -102,19 +111,20 @@ class AllowedKeyGenerator(RedisCommandGenerator):
 
 
 def is_valid(arguments: RawCommand) -> bool:
-    """Tell whether the machine would take the command."""
+    """Return whether the state machine would accept the command."""
     return MACHINE.refusal(MACHINE.dated(tuple(map(text_of, arguments)), NOW_MS)) is None
 
 
 def forbidden_commands(name: str) -> list[RawCommand]:
     """Return forms of the command *name* that ann may not run: each key in turn is not hers."""
-    generator, declaration = AllowedKeyGenerator(Random(name), COMMANDS), COMMANDS[name]
+    generator = AllowedKeyGenerator(Random(name), COMMANDS)
+    declaration = COMMANDS[name]
     generated = [*filter(is_valid, (generator.command(name) for _ in range(40)))]
     variants: dict[object, RawCommand] = {}
     for arguments in generated:
         key_indexes = [index for index, argument in enumerate(arguments) if argument == ALLOWED_KEY]
         if {*MACHINE.keys(tuple(map(text_of, arguments)))} - {ALLOWED_KEY.decode()}:
-            continue  # An odd word stands for a key.
+            continue  # The generator put some other argument in a key's position.
         if not key_indexes and declaration.form.first_key is None:
             variants[arguments[1:3] if declaration.is_read else ()] = arguments
         for index in key_indexes:
@@ -125,13 +135,12 @@ def forbidden_commands(name: str) -> list[RawCommand]:
 
 
 def request_paths_for(name: str) -> dict[str, RequestPath]:
-    """Return the ways that the command *name* can take."""
     return REQUEST_PATHS | READ_ONLY_PATHS if COMMANDS[name].is_read else REQUEST_PATHS
 
 
-def replicated_state(site: ServerWithUsers) -> object:
-    """Return the data, the members and the rules."""
-    replica = site.server.replica
+def replicated_state(cluster: ServerWithUsers) -> object:
+    """Return the chain id, the data, and the charter (members and replicated settings)."""
+    replica = cluster.server.replica
     return replica.chain_id, replica.snapshot.value, replica.snapshot.charter
 
 
@@ -141,10 +150,10 @@ def replicated_state(site: ServerWithUsers) -> object:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MACHINE_COMMANDS)
 def test_a_command_without_permission_changes_and_reveals_nothing(
-    site: ServerWithUsers, name: str
+    cluster: ServerWithUsers, name: str
 ) -> None:
-    """The reply is NOPERM, and names the key or the prefix that the user lacks."""
-    before, ann = replicated_state(site), site.log_in("ann")
+    before = replicated_state(cluster)
+    ann = cluster.log_in("ann")
     verb = "read" if COMMANDS[name].is_read else "write"
 
     for number, arguments in enumerate(forbidden_commands(name), len(name)):
@@ -160,11 +169,10 @@ def test_a_command_without_permission_changes_and_reveals_nothing(
         for request_path, send in request_paths_for(name).items():
             reply = repr(send(ann, arguments)).replace("\\", "")
 
-            assert f"NOPERM user ann lacks the right to {verb} {key or 'all keys'}" in reply, (
-                request_path
-            )
+            expected = f"NOPERM user ann lacks the right to {verb} {key or 'all keys'}"
+            assert expected in reply, request_path
             assert not any(secret in reply for secret in SECRETS), (request_path, arguments)
-            assert replicated_state(site) == before, (request_path, arguments)
+            assert replicated_state(cluster) == before, (request_path, arguments)
 
 
 @pytest.mark.slow
@@ -172,38 +180,37 @@ def test_a_command_without_permission_changes_and_reveals_nothing(
     "name", [name for name in MACHINE_COMMANDS if not COMMANDS[name].publishes]
 )
 def test_permission_for_all_keys_applies_only_in_the_users_databases(
-    site: ServerWithUsers, name: str
+    cluster: ServerWithUsers, name: str
 ) -> None:
-    """Even if the connection is in another: as it begins, or as the user before has left it."""
+    """A connection can be in a forbidden database by default, or from its previous user."""
     database, user_name = ("1", "earlier") if len(name) % 2 else ("0", "elsewhere")
-    before, client, arguments = (
-        replicated_state(site),
-        site.log_in("owner"),
-        forbidden_commands(name)[0],
-    )
+    before = replicated_state(cluster)
+    client = cluster.log_in("owner")
+    arguments = forbidden_commands(name)[0]
     client.ask_all(("SELECT", database), ("AUTH", user_name, "pw"))
 
     for request_path, send in request_paths_for(name).items():
-        if request_path != "together":  # Its other caller would be refused too.
+        if request_path != "together":  # The other command in that batch would be refused too.
             reply = repr(send(client, arguments))
 
-            assert f"NOPERM user {user_name} lacks the right to use database {database}" in reply, (
-                request_path
-            )
+            expected = f"NOPERM user {user_name} lacks the right to use database {database}"
+            assert expected in reply, request_path
             assert not any(secret in reply for secret in SECRETS), (request_path, arguments)
-            assert replicated_state(site) == before, (request_path, arguments)
+            assert replicated_state(cluster) == before, (request_path, arguments)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MACHINE_COMMANDS)
-def test_the_same_requests_succeed_with_permission(playground: ServerWithUsers, name: str) -> None:
-    """So the refusals above come from the rights, and not from the form of the requests."""
+def test_the_same_requests_succeed_with_permission(
+    writable_cluster: ServerWithUsers, name: str
+) -> None:
+    """The other tests' requests must fail for lack of permission, not for their form."""
     arguments = forbidden_commands(name)[0]
     allowed_command = tuple(
         ALLOWED_KEY if argument in (FORBIDDEN_KEY, READ_ONLY_KEY) else argument
         for argument in arguments
     )
-    client = playground.log_in("owner" if allowed_command == arguments else "ann")
+    client = writable_cluster.log_in("owner" if allowed_command == arguments else "ann")
     client.ask("SELECT", str(len(name) % 2))
 
     for request_path, send in request_paths_for(name).items():
@@ -212,10 +219,12 @@ def test_the_same_requests_succeed_with_permission(playground: ServerWithUsers, 
 
 @pytest.mark.slow
 def test_an_allowed_command_neither_reads_nor_writes_other_keys() -> None:
-    """A command reaches no key beyond what its declaration says, which the check relies on."""
-    rights, rng = Rights("ann", read=("a", "q"), write=("a", "q")), Random(0)
+    """The permission check relies on each command touching only the keys that it declares."""
+    rights = Rights("ann", read=("a", "q"), write=("a", "q"))
+    rng = Random(0)
     other_entries = Map({text_of(key): "bob's value" for key in KEYS if key[:1] not in b"aq"})
-    generator, tried = RedisCommandGenerator(rng, COMMANDS), set[str]()
+    generator = RedisCommandGenerator(rng, COMMANDS)
+    tried = set[str]()
     own_state = Map[str, Any]()
     for name in [*MACHINE_COMMANDS] * 40:
         command: Command = MACHINE.dated(tuple(map(text_of, generator.command(name))), NOW_MS)
@@ -240,30 +249,30 @@ SAMPLE_ARGUMENTS = {
     "uid": "A",
     "argument": "",
 }
-"""What stands for an argument of a command outside the state machine; any other is 1."""
+"""Values for the arguments of commands outside the state machine. The default is 1."""
 
 
 @pytest.mark.parametrize(
     "usage", [entry.form.usage for rows in COMMAND_TABLE.values() for entry in rows.values()]
 )
 def test_server_commands_without_permission_change_and_reveal_nothing(
-    site: ServerWithUsers, usage: str
+    cluster: ServerWithUsers, usage: str
 ) -> None:
-    """Those that need more than a login are refused, alone and in a transaction."""
     _, name, (parts,) = parse_usage(usage)
-    needed = [name, *(one.replace("numkeys", "0").split("|")[0] for one in required_names(parts))]
+    required = [part.replace("numkeys", "0").split("|")[0] for part in required_names(parts)]
     arguments = " ".join(
-        SAMPLE_ARGUMENTS.get(each, "1") if each.islower() else each for each in needed
+        SAMPLE_ARGUMENTS.get(token, "1") if token.islower() else token
+        for token in (name, *required)
     ).split()
-    entry = next(one for one in COMMAND_TABLE[arguments[0]].values() if one.form.usage == usage)
-    before = replicated_state(site)
+    entry = next(row for row in COMMAND_TABLE[arguments[0]].values() if row.form.usage == usage)
+    before = replicated_state(cluster)
 
     for commands in ([tuple(arguments)], [("MULTI",), tuple(arguments), ("EXEC",)]):
-        nobody = site.log_in("nobody")
+        nobody = cluster.log_in("nobody")
         nobody.send(*commands)
-        site.run(0.1)
+        cluster.run(0.1)
         reply = repr(nobody.read())
 
-        assert not any(each in reply for each in SECRETS)
-        assert replicated_state(site) == before
+        assert not any(secret in reply for secret in SECRETS)
+        assert replicated_state(cluster) == before
         assert "NOPERM" in reply or entry.required_rights is ANY_USER

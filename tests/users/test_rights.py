@@ -1,4 +1,12 @@
-"""What users may do beyond single commands: listings, watches, retries and administration."""
+"""
+Tests of permissions for key listings, scripts, watches, retries and administration.
+
+``ServerWithUsers`` is a one-server cluster in virtual time. A user's rights are lists of key
+prefixes, and the default password is "pw". A client's ``ask`` sends a command and returns the
+reply. The keyless value is the one that GET and SET use without a key. ``MULTIPAXOS WATCH`` streams
+changes. ``MULTIPAXOS PROPOSE`` sends a command with a client id and a sequence number, so that
+retries are deduplicated.
+"""
 
 import json
 from pathlib import Path
@@ -27,15 +35,14 @@ NOPERM_PREFIX = "-NOPERM user ann lacks the right to"
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> ServerWithUsers:
-    """Return a server with USERS."""
+def cluster(tmp_path: Path) -> ServerWithUsers:
     return ServerWithUsers(tmp_path, USERS)
 
 
-def test_a_listing_must_stay_within_a_prefix(site: ServerWithUsers) -> None:
-    """What counts is the pattern up to its first wildcard."""
-    ann = site.log_in("ann")
-    site.log_in("owner").ask("MSET", "ann/1", "a", "anna", "b", "shared/1", "c")
+def test_a_listing_must_stay_within_a_prefix(cluster: ServerWithUsers) -> None:
+    """A pattern is checked by the part before its first wildcard."""
+    ann = cluster.log_in("ann")
+    cluster.log_in("owner").ask("MSET", "ann/1", "a", "anna", "b", "shared/1", "c")
 
     assert ann.ask_all(("KEYS", "ann/*"), ("KEYS", r"a\nn/?"), ("GETPREFIX", "shared/")) == [
         ["ann/1"],
@@ -47,9 +54,9 @@ def test_a_listing_must_stay_within_a_prefix(site: ServerWithUsers) -> None:
     assert ann.ask("SCAN", "0", "TYPE", "ann/") == f"{NOPERM_PREFIX} read all keys"
 
 
-def test_prefixes_and_refusals_work_for_any_bytes(site: ServerWithUsers) -> None:
-    """A key cannot break out of its error's line."""
-    ann = site.log_in("ann")
+def test_prefixes_and_refusals_work_for_any_bytes(cluster: ServerWithUsers) -> None:
+    """A key must not inject a line break into the error reply."""
+    ann = cluster.log_in("ann")
 
     assert ann.ask("SET", "é/".encode() + b"\xff\0", b"\xfe") == "OK"
     assert ann.ask("GET", b"\xc3\r\n+OK") == f"{NOPERM_PREFIX} read the key '\\xc3\\r\\n+OK'"
@@ -57,25 +64,26 @@ def test_prefixes_and_refusals_work_for_any_bytes(site: ServerWithUsers) -> None
 
 @pytest.mark.parametrize("command", [("GET",), ("SET", "ann/x"), ("CAS", "ann/x", "ann/y")])
 def test_the_keyless_value_needs_permission_for_all_keys(
-    site: ServerWithUsers, command: tuple[str, ...]
+    cluster: ServerWithUsers, command: tuple[str, ...]
 ) -> None:
-    """Its value is not mistaken for a key."""
-    assert site.log_in("ann").ask(*command).endswith("all keys")
+    assert cluster.log_in("ann").ask(*command).endswith("all keys")
 
 
-def test_the_status_hides_the_keyless_value_from_a_restricted_user(site: ServerWithUsers) -> None:
-    """Everything else in it is for every user."""
-    site.log_in("owner").ask("SET", "the only value")
+def test_the_status_hides_the_keyless_value_from_a_restricted_user(
+    cluster: ServerWithUsers,
+) -> None:
+    cluster.log_in("owner").ask("SET", "the only value")
 
-    statuses = [json.loads(site.log_in(n).ask("MULTIPAXOS", "STATUS")) for n in ("ann", "reader")]
+    statuses = [
+        json.loads(cluster.log_in(n).ask("MULTIPAXOS", "STATUS")) for n in ("ann", "reader")
+    ]
 
     assert [status["value"] for status in statuses] == ["(hidden)", "the only value"]
-    assert statuses[0]["users"] == site.server.logins.digest
+    assert statuses[0]["users"] == cluster.server.logins.digest
 
 
-def test_a_refused_command_aborts_its_transaction(site: ServerWithUsers) -> None:
-    """As in Redis, none of it runs."""
-    ann = site.log_in("ann")
+def test_a_refused_command_aborts_its_transaction(cluster: ServerWithUsers) -> None:
+    ann = cluster.log_in("ann")
 
     *_, end = ann.ask_all(("MULTI",), ("SET", "ann/1", "1"), ("SET", "bob/1", "1"), ("EXEC",))
 
@@ -83,14 +91,15 @@ def test_a_refused_command_aborts_its_transaction(site: ServerWithUsers) -> None
     assert ann.ask("GET", "ann/1") is None
 
 
-def test_scripts_of_two_users_in_one_batch_keep_their_rights(site: ServerWithUsers) -> None:
+def test_scripts_of_two_users_in_one_batch_keep_their_rights(cluster: ServerWithUsers) -> None:
     """A declared key is checked before the script runs, and any other when it is used."""
-    ann, bob = site.log_in("ann"), site.log_in("bob")
+    ann = cluster.log_in("ann")
+    bob = cluster.log_in("bob")
     script = ("EVAL", "return redis.call('INCR', 'bob/n')", "0")
 
     for client in (bob, ann, bob):
         client.send(script)
-    site.run(1)
+    cluster.run(1)
 
     assert bob.read()[1:] == [1, 2]
     assert ann.read()[1].startswith(f"{NOPERM_PREFIX} write the key 'bob/n'")
@@ -99,22 +108,24 @@ def test_scripts_of_two_users_in_one_batch_keep_their_rights(site: ServerWithUse
 
 @pytest.mark.parametrize("name, keyless", [("ann", []), ("reader", [[None, '"the only value"']])])
 def test_the_value_without_a_key_reaches_only_watchers_who_read_all(
-    site: ServerWithUsers, name: str, keyless: list[Any]
+    cluster: ServerWithUsers, name: str, keyless: list[Any]
 ) -> None:
-    """A watch of any prefix would report it."""
-    watcher, owner = site.log_in(name), site.log_in("owner")
+    """Without this check, a watch of any prefix would report the keyless value."""
+    watcher = cluster.log_in(name)
+    owner = cluster.log_in("owner")
 
     assert watcher.ask("MULTIPAXOS", "WATCH", "0", "0", "PREFIX", "ann/") == "OK"
     owner.ask_all(("SET", "the only value"), ("MSET", "anna", "1", "ann/1", "2"), ("DEL", "ann/1"))
-    site.run(2)
+    cluster.run(2)
 
     changes = [push[3:] for push in watcher.read() if push[0] == "change"]
     assert changes == [*keyless, ["ann/1", '"2"'], ["ann/1", "null"]]
 
 
-def test_a_watch_needs_the_right_to_all_that_it_covers(site: ServerWithUsers) -> None:
-    """Otherwise it would be silent about some keys. The WATCH of a transaction needs it, too."""
-    ann, watch = site.log_in("ann"), ("MULTIPAXOS", "WATCH", "0", "0")
+def test_a_watch_needs_the_right_to_all_that_it_covers(cluster: ServerWithUsers) -> None:
+    """Otherwise the watch would silently omit some keys."""
+    ann = cluster.log_in("ann")
+    watch = ("MULTIPAXOS", "WATCH", "0", "0")
 
     assert (
         ann.ask(*watch, "a")
@@ -125,27 +136,28 @@ def test_a_watch_needs_the_right_to_all_that_it_covers(site: ServerWithUsers) ->
     assert ann.ask(*watch) == ann.ask(*watch, "PREFIX", "") == f"{NOPERM_PREFIX} read all keys"
 
 
-def test_a_user_may_write_only_its_own_session_lease_keys(site: ServerWithUsers) -> None:
-    """Whoever could delete another's anchor could free its locks."""
-    ann = site.log_in("ann")
+def test_a_user_may_write_only_its_own_session_lease_keys(cluster: ServerWithUsers) -> None:
+    """Deleting another user's session lease would release that user's locks."""
+    ann = cluster.log_in("ann")
 
     assert ann.ask("SET", "#session/ann/1", "anchor") == "OK"
     for key in ("#session/bob/1", "#session/anna/1", "#session/1"):
         assert ann.ask("DEL", key) == f"{NOPERM_PREFIX} write the key '{key}'"
-    assert site.log_in("reader").ask("SET", "#session/reader/1", "1").startswith("-NOPERM")
+    assert cluster.log_in("reader").ask("SET", "#session/reader/1", "1").startswith("-NOPERM")
 
 
-def test_a_cached_result_is_returned_only_to_its_user(site: ServerWithUsers) -> None:
-    """Another user's request with the same id is a new request, and a retry is none."""
-    site.log_in("owner").ask("MSET", "ann/1", "ann's", "bob/1", "bob's", "default/1", "default's")
+def test_a_cached_result_is_returned_only_to_its_user(cluster: ServerWithUsers) -> None:
+    cluster.log_in("owner").ask(
+        "MSET", "ann/1", "ann's", "bob/1", "bob's", "default/1", "default's"
+    )
 
     def getdel(name: str, client: str = "c") -> Any:
-        return site.log_in(name).ask(
+        return cluster.log_in(name).ask(
             "MULTIPAXOS", "PROPOSE", client, "1", "0", "GETDEL", f"{name}/1"
         )
 
     first = getdel("ann")
-    history = json.loads(site.log_in("reader").ask("MULTIPAXOS", "HISTORY", "1"))
+    history = json.loads(cluster.log_in("reader").ask("MULTIPAXOS", "HISTORY", "1"))
     stored_client_id = "user:" + json.dumps(history).partition("user:")[2][:32]
 
     assert [first[1], getdel("bob")[1], getdel("default")[1]] == [
@@ -158,14 +170,13 @@ def test_a_cached_result_is_returned_only_to_its_user(site: ServerWithUsers) -> 
     assert getdel("default", stored_client_id).startswith("-NOPERM")
 
 
-def test_a_retry_is_not_applied_again_after_a_change_of_rights(site: ServerWithUsers) -> None:
-    """The chain knows the client under the same name."""
+def test_a_retry_is_not_applied_again_after_a_change_of_rights(cluster: ServerWithUsers) -> None:
     request = ("MULTIPAXOS", "PROPOSE", "c", "1", "0", "INCR", "ann/n")
-    first = site.log_in("ann").ask(*request)
+    first = cluster.log_in("ann").ask(*request)
 
-    site.replace_users({"ann": make_user(write=("",), admin=True)})
+    cluster.replace_users({"ann": make_user(write=("",), admin=True)})
 
-    assert site.log_in("ann").ask(*request) == first
+    assert cluster.log_in("ann").ask(*request) == first
 
 
 ADMIN_COMMANDS = [
@@ -180,26 +191,24 @@ ADMIN_COMMANDS = [
 READ_ALL_COMMANDS = ["MULTIPAXOS HISTORY 1", "MULTIPAXOS BACKUP", "MULTIPAXOS BACKUP STALE"]
 
 
-def test_administration_and_backups_are_separate_rights(site: ServerWithUsers) -> None:
-    """An administrator reads no key, and a backup job removes no member."""
+def test_administration_and_backups_are_separate_rights(cluster: ServerWithUsers) -> None:
     for command in ADMIN_COMMANDS + READ_ALL_COMMANDS:
-        replies = {name: site.log_in(name).ask(*command.split()) for name in USERS}
+        replies = {name: cluster.log_in(name).ask(*command.split()) for name in USERS}
 
         allowed = {name for name, reply in replies.items() if "NOPERM" not in repr(reply)}
-        assert allowed == ({"reader", "owner"} if command in READ_ALL_COMMANDS else {"operator"}), (
-            command
-        )
+        expected = {"reader", "owner"} if command in READ_ALL_COMMANDS else {"operator"}
+        assert allowed == expected, command
 
 
 def test_a_command_that_declares_no_right_needs_all(
-    site: ServerWithUsers, monkeypatch: pytest.MonkeyPatch
+    cluster: ServerWithUsers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever forgets to think of rights has opened nothing."""
+    """A forgotten declaration must fail closed."""
     table = CommandTable()
     table.register("NOVELTY")(local_command)
     monkeypatch.setitem(COMMAND_TABLE, "NOVELTY", table["NOVELTY"])
 
-    assert all(site.log_in(name).ask("NOVELTY").startswith("-NOPERM") for name in USERS)
+    assert all(cluster.log_in(name).ask("NOVELTY").startswith("-NOPERM") for name in USERS)
 
 
 @pytest.mark.parametrize(
@@ -214,8 +223,8 @@ def test_a_command_that_declares_no_right_needs_all(
 def test_a_new_command_gets_its_rights_from_its_usage(
     monkeypatch: pytest.MonkeyPatch, usage: str, allowed: str, refused: str
 ) -> None:
-    """It needs no further line."""
-    declarations, name = Declarations(), usage.split(maxsplit=1)[0]
+    declarations = Declarations()
+    name = usage.split(maxsplit=1)[0]
     declarations.writes(usage)(lambda *_: None)
     monkeypatch.setitem(Dictionary.commands, name, declarations[name])
     monkeypatch.setitem(Dictionary.forms, name, declarations[name].form)
@@ -226,7 +235,7 @@ def test_a_new_command_gets_its_rights_from_its_usage(
 
 
 class Ledger(StateMachine):
-    """A user's machine, whose TRANSACTION is no pipeline."""
+    """A custom state machine whose TRANSACTION is unrelated to the built-in command."""
 
     kind = "ledger"
     forms: ClassVar = {
@@ -244,9 +253,8 @@ class Ledger(StateMachine):
 
 
 def test_a_custom_machine_is_checked_by_its_declared_key_positions(tmp_path: Path) -> None:
-    """A command that names no key needs the right to all."""
-    with ServerWithUsers(tmp_path, USERS, state=f"{__name__}:Ledger") as site:
-        ann = site.log_in("ann")
+    with ServerWithUsers(tmp_path, USERS, state=f"{__name__}:Ledger") as cluster:
+        ann = cluster.log_in("ann")
 
         assert ann.ask("BALANCE", "shared/1") == 2
         assert ann.ask("BALANCE", "bob/1") == f"{NOPERM_PREFIX} read the key 'bob/1'"

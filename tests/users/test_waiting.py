@@ -1,4 +1,11 @@
-"""Channels go by the same prefixes as keys, and a wait lasts no longer than its user's rights."""
+"""
+Tests of permissions for Pub/Sub and blocking commands. Channels use the same prefixes as keys.
+
+``ServerWithUsers`` is a one-server cluster in virtual time. A user's rights are lists of key
+prefixes, and the default password is "pw". A client's ``ask`` sends a command and returns the
+reply. ``REQUEST_PATHS`` has a function for each way to send a command, such as in a pipeline, a
+transaction or a script.
+"""
 
 import json
 from pathlib import Path
@@ -17,115 +24,117 @@ CHANNEL_COMMANDS = [
     for usage in (entry.form.usage for entry in rows.values())
     if ("channel" in usage or name == "PSUBSCRIBE") and "UNSUBSCRIBE" not in name
 ]
-"""The commands outside the state machine that name a channel to learn something of it."""
+"""The commands that subscribe to a channel or query it."""
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> ServerWithUsers:
+def cluster(tmp_path: Path) -> ServerWithUsers:
     """Return a server with an audit log."""
     return ServerWithUsers(tmp_path, USERS, 'audit_file = "audit.jsonl"')
 
 
-def read_audit_log(site: ServerWithUsers) -> list[tuple[str, str, list[str]]]:
-    """Return who wrote what."""
-    lines = map(json.loads, (site.directory / "audit.jsonl").read_text().splitlines())
+def read_audit_log(cluster: ServerWithUsers) -> list[tuple[str, str, list[str]]]:
+    """Return the user, command and keys of each audit line."""
+    lines = map(json.loads, (cluster.directory / "audit.jsonl").read_text().splitlines())
     return [(line["user"], line["command"], line["keys"]) for line in lines]
 
 
 @pytest.mark.parametrize("command", CHANNEL_COMMANDS)
-def test_a_channel_needs_the_right_to_read(site: ServerWithUsers, command: str) -> None:
-    """One name too many refuses the whole command."""
-    ann = site.log_in("ann")
+def test_a_channel_needs_the_right_to_read(cluster: ServerWithUsers, command: str) -> None:
+    ann = cluster.log_in("ann")
 
     refused = ann.ask(*command.split(), "ann/news", "bob/news")
 
     assert refused.startswith("-NOPERM user ann lacks the right to read")
-    assert not site.server.port.channels
+    assert not cluster.server.port.channels
     assert "shared/news" in ann.ask(*command.split(), "shared/news")
 
 
-def test_a_wildcard_subscription_delivers_only_readable_channels(site: ServerWithUsers) -> None:
-    """Sentinel's clients subscribe to these with any user. The rights of the moment count."""
-    ann, demoted, owner = site.log_in("ann"), site.log_in("owner"), site.log_in("owner")
+def test_a_wildcard_subscription_delivers_only_readable_channels(cluster: ServerWithUsers) -> None:
+    """Sentinel clients subscribe to such patterns as any user, so each delivery is checked."""
+    ann = cluster.log_in("ann")
+    demoted = cluster.log_in("owner")
+    owner = cluster.log_in("owner")
     ann.ask_all(("PSUBSCRIBE", "*"), ("PSUBSCRIBE", "[-+b]*"), ("SUBSCRIBE", "+secret"))
     demoted.ask_all(("HELLO", "3"), ("SUBSCRIBE", "bob/news"), ("AUTH", "ann", "pw"))
-    ann.replies, demoted.replies = [], []
+    ann.replies = []
+    demoted.replies = []
 
     counts = [owner.ask("PUBLISH", name, "x") for name in ("bob/news", "+secret", "shared/news")]
-    site.run(0.1)
+    cluster.run(0.1)
 
     assert counts == [0, 0, 1]
     assert (ann.read(), demoted.read()) == ([["pmessage", "*", "shared/news", "x"]], [])
 
 
-def test_pubsub_shows_only_what_may_be_read(site: ServerWithUsers) -> None:
+def test_pubsub_shows_only_what_may_be_read(cluster: ServerWithUsers) -> None:
     """The names of channels are as secret as those of keys."""
-    site.log_in("owner").send(("SUBSCRIBE", "bob/a", "ann/a"), ("PSUBSCRIBE", "bob/*", "ann/*"))
+    cluster.log_in("owner").send(("SUBSCRIBE", "bob/a", "ann/a"), ("PSUBSCRIBE", "bob/*", "ann/*"))
 
-    replies = site.log_in("ann").ask_all(("PUBSUB", "CHANNELS"), ("PUBSUB", "NUMPAT"))
+    replies = cluster.log_in("ann").ask_all(("PUBSUB", "CHANNELS"), ("PUBSUB", "NUMPAT"))
 
     assert replies == [["ann/a"], 1]
 
 
-def test_a_message_needs_the_right_to_write_and_is_audited(site: ServerWithUsers) -> None:
-    """By every way. The log has its channel, and not its text."""
-    subscriber = site.log_in("owner")
+def test_a_message_needs_the_right_to_write_and_is_audited(cluster: ServerWithUsers) -> None:
+    subscriber = cluster.log_in("owner")
     subscriber.ask("PSUBSCRIBE", "*")
 
     for send in REQUEST_PATHS.values():
-        assert "NOPERM" in repr(send(site.log_in("ann"), (b"PUBLISH", b"shared/news", b"x")))
-        send(site.log_in("ann"), (b"PUBLISH", b"ann/news", b"x"))
-    site.run(0.1)
+        assert "NOPERM" in repr(send(cluster.log_in("ann"), (b"PUBLISH", b"shared/news", b"x")))
+        send(cluster.log_in("ann"), (b"PUBLISH", b"ann/news", b"x"))
+    cluster.run(0.1)
 
     assert subscriber.read()[1:] == [["pmessage", "*", "ann/news", "x"]] * len(REQUEST_PATHS)
-    assert read_audit_log(site) == [("ann", "PUBLISH", ["ann/news"])] * len(REQUEST_PATHS)
+    assert read_audit_log(cluster) == [("ann", "PUBLISH", ["ann/news"])] * len(REQUEST_PATHS)
 
 
-def test_a_pop_is_audited_and_a_wait_is_not(site: ServerWithUsers) -> None:
+def test_a_pop_is_audited_and_a_wait_is_not(cluster: ServerWithUsers) -> None:
     """A worker that polls an empty queue would fill the log."""
-    ann = site.log_in("ann")
+    ann = cluster.log_in("ann")
 
     assert ann.ask("BLPOP", "ann/q", "0.1") is None
     ann.send(("BLPOP", "ann/q", "0"))
-    site.log_in("owner").ask("RPUSH", "ann/q", "x")
-    site.run(0.1)
+    cluster.log_in("owner").ask("RPUSH", "ann/q", "x")
+    cluster.run(0.1)
 
-    assert read_audit_log(site) == [("owner", "RPUSH", ["ann/q"]), ("ann", "BLPOP", ["ann/q"])]
+    assert read_audit_log(cluster) == [("owner", "RPUSH", ["ann/q"]), ("ann", "BLPOP", ["ann/q"])]
 
 
 def test_a_revoked_users_blocked_and_subscribed_connections_are_closed(
-    site: ServerWithUsers,
+    cluster: ServerWithUsers,
 ) -> None:
-    """It gets neither an element nor a message."""
-    waiter, subscriber = site.log_in("ann"), site.log_in("ann")
+    waiter = cluster.log_in("ann")
+    subscriber = cluster.log_in("ann")
     waiter.send(("BLPOP", "ann/q", "0"))
     subscriber.ask("SUBSCRIBE", "ann/news")
 
-    site.replace_users({"owner": USERS["owner"]})
-    owner = site.log_in("owner")
+    cluster.replace_users({"owner": USERS["owner"]})
+    owner = cluster.log_in("owner")
     replies = owner.ask_all(("RPUSH", "ann/q", "x"), ("PUBLISH", "ann/news", "x"))
-    site.run(0.1)
+    cluster.run(0.1)
 
     assert (replies, owner.ask("LLEN", "ann/q")) == ([1, 0], 1)
     assert waiter.transport.closed == subscriber.transport.closed == "after writing"
 
 
 @pytest.mark.slow
-def test_a_user_cannot_use_up_the_patterns_of_others(site: ServerWithUsers) -> None:
-    """The limit counts all connections of one user, and frees what they give up."""
-    first, second = site.log_in("ann"), site.log_in("ann")
+def test_a_user_cannot_use_up_the_patterns_of_others(cluster: ServerWithUsers) -> None:
+    first = cluster.log_in("ann")
+    second = cluster.log_in("ann")
     first.send(*(("PSUBSCRIBE", f"ann/{number}") for number in range(PATTERNS_MAX)))
-    site.run(0.1)
+    cluster.run(0.1)
 
     assert second.ask("PSUBSCRIBE", "ann/more").startswith("-REFUSED a user has at most 1024")
-    assert site.log_in("owner").ask("PSUBSCRIBE", "bob/*") == ["psubscribe", "bob/*", 1]
+    assert cluster.log_in("owner").ask("PSUBSCRIBE", "bob/*") == ["psubscribe", "bob/*", 1]
     first.connection.connectionLost()
     assert second.ask("PSUBSCRIBE", "ann/more") == ["psubscribe", "ann/more", 1]
 
 
-def test_a_user_s_patterns_are_limited_by_what_they_cost_to_match(site: ServerWithUsers) -> None:
-    """What follows a star is tried at each place of a channel, while all deliveries wait."""
-    ann, tail = site.log_in("ann"), "a?" * 100
+def test_a_user_s_patterns_are_limited_by_what_they_cost_to_match(cluster: ServerWithUsers) -> None:
+    """The part after a star is tried at each position in a channel's name, blocking deliveries."""
+    ann = cluster.log_in("ann")
+    tail = "a?" * 100
     fitting = SEARCHED_CHARACTERS_MAX // len(tail)
 
     replies = [ann.ask("PSUBSCRIBE", f"ann/{number}*{tail}") for number in range(fitting + 1)]

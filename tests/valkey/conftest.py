@@ -1,4 +1,4 @@
-"""What the tests of keepers share."""
+"""Fixtures for testing keepers, which supervise Valkey and store its writes in the cluster."""
 
 import asyncio
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ from multipaxos.valkey import term
 
 @pytest.fixture
 def world() -> Iterator[KeeperSimulation]:
-    """Yield an empty cluster."""
+    """Yield a simulation with an empty cluster and no keepers yet."""
     world = KeeperSimulation()
     yield world
     world.close()

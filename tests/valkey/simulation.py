@@ -1,4 +1,10 @@
-"""Real keepers in virtual time, with models of the cluster and of Valkey."""
+"""
+Runs real keepers in virtual time, with models of the cluster and of Valkey.
+
+A keeper supervises one Valkey process and stores its replication stream as a log in the cluster's
+keys. The primary's output gate holds each reply until the writes before it are stored. Standbys
+replay the log, and take over when the primary fails.
+"""
 
 import asyncio
 import selectors
@@ -46,7 +52,6 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         super().__init__(selector)
 
     def time(self) -> float:
-        """Return the virtual time."""
         return self.now
 
     def _skip(self, seconds: float) -> list[Any]:
@@ -64,14 +69,13 @@ class FakeClusterClient:
         """The chance that a write's outcome is unknown. It is then applied now, later or never."""
 
     async def connect(self) -> Any:
-        """Return the client."""
         return self
 
     async def _member_list(self) -> Any:
         return await self._call(lambda: SimpleNamespace(chain=self.simulation.chain), 1)
 
     async def status(self, timeout_seconds: float) -> dict[str, Any]:
-        """Return the quota and the size."""
+        """Return the quota and how much of it is used."""
         simulation = self.simulation
         return await self._call(
             lambda: {
@@ -82,27 +86,23 @@ class FakeClusterClient:
         )
 
     async def exists(self, *keys: bytes, timeout_seconds: float) -> int:
-        """Count."""
         return await self._call(
             lambda: sum(key in self.simulation.keys for key in keys), timeout_seconds
         )
 
     async def get_many(self, *keys: bytes, timeout_seconds: float) -> Any:
-        """Read."""
         return await self._call(lambda: [*map(self.simulation.keys.get, keys)], timeout_seconds)
 
     async def set(self, key: bytes, value: bytes, timeout_seconds: float) -> None:
-        """Write."""
         await self.transaction({}, ("SET", key, value), timeout_seconds=timeout_seconds)
 
     async def delete(self, key: bytes, timeout_seconds: float) -> None:
-        """Delete."""
         await self.transaction({}, ("DEL", key), timeout_seconds=timeout_seconds)
 
     async def transaction(
         self, watched: Mapping[bytes, Any], *commands: Sequence[Any], timeout_seconds: float
     ) -> Any:
-        """Write conditionally."""
+        """Apply *commands* if the *watched* keys still have the given values."""
         simulation = self.simulation
         if not self.is_partitioned and simulation.rng.random() < self.unknown_outcome_probability:
             delay = simulation.rng.choice([0, 0.05, 1, 10**6])
@@ -121,7 +121,7 @@ class FakeClusterClient:
 
 
 class ModelValkey:
-    """A dict. Each line of its stream is a transaction, such as ``a=1 b=2``; ``a=`` deletes."""
+    """Valkey as a dict. Each line of its stream is a transaction: ``a=1 b=`` sets a, deletes b."""
 
     POISON = "poison"
     """A replica cannot apply a write to this key."""
@@ -131,20 +131,23 @@ class ModelValkey:
     def __init__(self) -> None:
         self.keys: dict[str, str] = {}
         self.is_primary = self.is_busy = False
-        self.unresponsive_seconds, self.seconds_of_writes = 0, 0.0
+        self.unresponsive_seconds = 0
+        self.seconds_of_writes = 0.0
         self.values = {
             "maxmemory": "0",
             "maxmemory-policy": "allkeys-lru",
             "maxmemory-clients": "5%",
             "min-replicas-to-write": "0",
         }
-        self.is_open_to_all, self.script_permissions = True, dict[bytes, Any]()
-        self._offset, self._partial_line = -1, b""
+        self.is_open_to_all = True
+        self.script_permissions = dict[bytes, Any]()
+        self._offset = -1
+        self._partial_line = b""
         self._stream = asyncio.StreamReader()
 
     @property
     def is_full(self) -> bool:
-        """Whether it would refuse growth."""
+        """Whether Valkey would refuse writes that need more memory."""
         return self.values["maxmemory"] == "1"
 
     def write(self, **values: object) -> None:
@@ -153,7 +156,6 @@ class ModelValkey:
         self._apply(line)
         self._stream.feed_data(line)
 
-    # ruff: disable[D102] - the class Valkey describes them
     async def prepare(self) -> None:
         pass
 
@@ -191,7 +193,8 @@ class ModelValkey:
     async def dump(self) -> RdbDownload:
         await asyncio.sleep(HOP_SECONDS)
         reader = asyncio.StreamReader()
-        reader.feed_data(file := _encode_transaction(self.keys))
+        file = _encode_transaction(self.keys)
+        reader.feed_data(file)
         return RdbDownload(_replication_connection(reader), size=len(file), offset=self._offset)
 
     async def check_rdb(self, file: RdbFile) -> None:
@@ -216,8 +219,6 @@ class ModelValkey:
     async def changed_notifications(self) -> None:
         pass
 
-    # ruff: enable[D102]
-
     def _apply(self, line: bytes) -> None:
         self._offset += len(line)
         changed = self.keys | dict(pair.split("=") for pair in line.decode().split())
@@ -234,10 +235,11 @@ def _replication_connection(reader: asyncio.StreamReader) -> ReplicationConnecti
 
 
 class KeeperHost:
-    """A keeper that starts a new Valkey whenever it has given one up."""
+    """A host with a keeper, which starts a new Valkey whenever it discards the previous Valkey."""
 
     def __init__(self, simulation: "KeeperSimulation") -> None:
-        self.cluster_client, self.log_lines = FakeClusterClient(simulation), list[str]()
+        self.cluster_client = FakeClusterClient(simulation)
+        self.log_lines = list[str]()
         self._endpoint = PrimaryEndpoint(host="host", port=next(simulation.ports))
         self.port = KeeperPort(
             self._endpoint, tls_context=Any, watch_socket=bool, timeout_seconds=TIMEOUT_SECONDS
@@ -250,20 +252,20 @@ class KeeperHost:
 
     @property
     def is_primary(self) -> bool:
-        """Whether it believes that it is."""
+        """Whether the keeper believes that it is the primary."""
         return self.port.gate is not None
 
     def send_request(self, **values: object) -> list[dict[str, str]]:
-        """Write *values*, or only read. The list gets all keys when the client gets its reply."""
+        """Write *values*, if any. Return a list that gets Valkey's data once the reply is sent."""
         assert self.port.gate is not None
         if values:
             self.valkey.write(**values)
-        replies, keys = list[dict[str, str]](), self.valkey.keys
+        replies = list[dict[str, str]]()
+        keys = self.valkey.keys
         self.port.gate.hold(lambda _: replies.append(keys), b"reply")
         return replies
 
     def info_event(self, _event: str, text: str, **_: object) -> None:
-        """Keep a line of its log."""
         self.log_lines.append(text)
 
     warning_event = info_event
@@ -280,26 +282,29 @@ class KeeperSimulation:
     """The cluster's keys, and the hosts. The caller must call :meth:`close`."""
 
     def __init__(self, seed: int = 0) -> None:
-        self.loop, self.rng = VirtualLoop(), Random(seed)
+        self.loop = VirtualLoop()
+        self.rng = Random(seed)
         self.keys: dict[bytes, bytes] = {}
-        self.quota_mib, self.chain, self.uses_lease = 2048, "first", False
+        self.quota_mib = 2048
+        self.chain = "first"
+        self.uses_lease = False
         self.ports = count(1)
         self.hosts: list[KeeperHost] = []
 
     @property
     def log_head(self) -> LogHead:
-        """The stored head."""
         return decode_head(self.keys.get(KEYS.head), KEYS.head) or LogHead()
 
     def start_host(self) -> KeeperHost:
-        """Return a new host, once it is the primary or could become that."""
-        self.hosts.append(host := KeeperHost(self))
+        """Return a new host, once it is the primary or a ready standby."""
+        host = KeeperHost(self)
+        self.hosts.append(host)
         self.run_until(lambda: host.keeper.standby and host.keeper.standby.is_ready)
         self.run(FAILOVER_SECONDS + 0.3)
         return host
 
     def kill(self, host: KeeperHost) -> None:
-        """End *host* without another word to the cluster."""
+        """Crash *host*, so that it sends nothing more to the cluster."""
         host.cluster_client.is_partitioned = True
         host.port.lead(None)
         host.task.cancel()
@@ -342,13 +347,15 @@ class KeeperSimulation:
         self.loop.close()
 
     def apply(self, watched: Mapping[bytes, Any], commands: Sequence[Sequence[Any]]) -> Any:
-        """Run a transaction. Keys with an expiry may use half the reserve."""
+        """Run a transaction. A write with a TTL may exceed the quota by half."""
         if any(self.keys.get(key) != value for key, value in watched.items()):
             return None
-        after, quota_factor = dict(self.keys), 1.0
+        after = dict(self.keys)
+        quota_factor = 1.0
         for name, *arguments in commands:
             if name == "SET":
-                after[arguments[0]], quota_factor = arguments[1], 1.5 if "EX" in arguments else 1.0
+                after[arguments[0]] = arguments[1]
+                quota_factor = 1.5 if "EX" in arguments else 1.0
             else:
                 for key in arguments:
                     after.pop(key, None)
@@ -364,5 +371,5 @@ class KeeperSimulation:
 
 
 def quota_bytes(keys: Mapping[bytes, bytes]) -> int:
-    """Return what *keys* count towards the quota."""
+    """Return how many bytes of the quota *keys* use."""
     return quota_cost(sum(map(len, keys.values())), keys=len(keys))
