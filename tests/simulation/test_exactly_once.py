@@ -1,4 +1,13 @@
-"""A request is applied once, however often and wherever its client asks: counted, not believed."""
+"""
+A request is applied at most once, however often and at whichever server its client retries.
+
+Servers detect retries with a bounded table of client sessions. The simulated clients increment
+counters, so a duplicate shows in the total.
+
+In a ``RunPlan``, ``chances`` sets the fault probabilities. The fault levels rise from "none"
+through "calm" and "rough" to "cruel". In the simulator, ``founded`` skips the bootstrap,
+``trusting()`` lists the lease holders, and ``hurry`` fires a timer early.
+"""
 
 import pytest
 
@@ -22,7 +31,7 @@ COUNTERS = "tests.simulation.machines:Counters"
 
 
 def count_increments(run: RandomRun) -> tuple[int, int, int]:
-    """Return how many increments were acknowledged, how many were made, and how many there are."""
+    """Return the numbers of acknowledged, submitted and applied increments."""
     calls = [call for call in run.cluster.calls.values() if call.command[0] == "INCR"]
     acknowledged = sum(isinstance(call.outcome, Chosen) for call in calls)
     counters = run.cluster.invariants.applied.model.prefixes[-1].value
@@ -32,11 +41,7 @@ def count_increments(run: RandomRun) -> tuple[int, int, int]:
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 @pytest.mark.parametrize("sessions", [None, 3], ids=["all remembered", "three remembered"])
 def test_a_counter_matches_the_acknowledged_increments(master: bool, sessions: int | None) -> None:
-    """
-    The sum is that of the acknowledged increments, and of some whose clients were told nothing.
-
-    Servers are killed, cut off and paused, and clocks drift; clients retry through other servers.
-    """
+    """An increment whose client got no reply may or may not have been applied."""
     retried = unknown = 0
     for seed in range(7):
         plan = RunPlan(
@@ -66,7 +71,6 @@ def test_a_counter_matches_the_acknowledged_increments(master: bool, sessions: i
     "kind", [FaultKind.CRASH, FaultKind.PAUSE, FaultKind.PARTITION, FaultKind.CLOCK]
 )
 def test_a_failover_applies_nothing_twice(kind: FaultKind) -> None:
-    """One kind of fault at a time, often: each takes mastership away, or endangers it."""
     disrupted_requests = 0
     for seed in range(2):
         fault_plan = FaultPlan(network=ROUGH, probabilities={kind: 0.4}, clock_error=0.9)
@@ -80,15 +84,15 @@ def test_a_failover_applies_nothing_twice(kind: FaultKind) -> None:
         assert acknowledged <= applied <= submitted
         disrupted_requests += result.answered_elsewhere + result.unknown
 
-    # A clock that errs within what is allowed leaves no client without its answer.
+    # Clock drift within the allowed bound disrupts no request.
     assert disrupted_requests > 0 or kind is FaultKind.CLOCK
 
 
-# -------------------------------------------------------------------------------- by hand
+# ------------------------------------------------------------------------------- scripted scenarios
 
 
 def cluster_of_three(*, bug: str | None = None, sessions_max: int = 256) -> SimulatedCluster:
-    """Return a founded cluster of a dictionary, with A as master."""
+    """Return a running key-value cluster with A as master."""
     cluster = SimulatedCluster(
         founded=True,
         machine=Dictionary(),
@@ -104,7 +108,7 @@ def cluster_of_three(*, bug: str | None = None, sessions_max: int = 256) -> Simu
 
 
 def increment_and_crash_before_reply(cluster: SimulatedCluster) -> ClientCall:
-    """Have ann ask A to increment n: it is chosen, and A dies before it can tell her."""
+    """Let the client ann increment n at A, which crashes between the decision and its reply."""
     call = cluster.submit("A", INCREMENT, client="ann")
     chosen = cluster.run_until(
         lambda: call.request_id in cluster.invariants.applied.model.applied_requests,
@@ -117,7 +121,7 @@ def increment_and_crash_before_reply(cluster: SimulatedCluster) -> ClientCall:
 
 
 def retry_after_failover(bug: str | None) -> tuple[SimulatedCluster, ClientCall]:
-    """Let bob increment n through B, and then ann ask B again for what A was asked."""
+    """Let bob increment n at B after A's crash, and then let ann retry her increment at B."""
     cluster = cluster_of_three(bug=bug)
     call = increment_and_crash_before_reply(cluster)
     cluster.submit("B", INCREMENT, client="bob")
@@ -128,7 +132,6 @@ def retry_after_failover(bug: str | None) -> tuple[SimulatedCluster, ClientCall]
 
 
 def test_a_retry_through_another_server_returns_the_original_result() -> None:
-    """Ann's was the first: she is told 1, though n is 2 by then."""
     cluster, call = retry_after_failover(None)
 
     assert call.result == 1
@@ -137,13 +140,12 @@ def test_a_retry_through_another_server_returns_the_original_result() -> None:
 
 
 def test_a_retry_that_is_applied_again_is_caught() -> None:
-    """I9, at the link that holds it for the second time."""
     with pytest.raises(InvariantViolation, match=r"I9 AppliedOnce at link \d+: "):
         retry_after_failover("retry-without-id")
 
 
 def retry_after_session_eviction(bug: str | None) -> tuple[SimulatedCluster, ClientCall]:
-    """Let three others write before ann asks again, where the chain remembers two clients."""
+    """Let three other clients write before ann retries, with room for only two sessions."""
     cluster = cluster_of_three(bug=bug, sessions_max=2)
     call = increment_and_crash_before_reply(cluster)
     for name in ("bob", "cid", "dan"):
@@ -155,7 +157,7 @@ def retry_after_session_eviction(bug: str | None) -> tuple[SimulatedCluster, Cli
 
 
 def test_a_retry_whose_session_was_evicted_is_not_applied() -> None:
-    """Its client said when it asked first, so the chain knows what it may have forgotten."""
+    """A retry carries the age of its first attempt, so servers know it may be a duplicate."""
     cluster, call = retry_after_session_eviction(None)
 
     assert isinstance(call.outcome, Unknown)
@@ -165,7 +167,6 @@ def test_a_retry_whose_session_was_evicted_is_not_applied() -> None:
 
 
 def test_a_server_that_resets_the_age_of_a_retry_is_caught_applying_it_twice() -> None:
-    """I9: the bug is in what the server makes of the age, and nowhere else."""
     with pytest.raises(
         InvariantViolation, match=r"request ann/1 was applied in link \d+ and is applied again"
     ):
@@ -173,7 +174,6 @@ def test_a_server_that_resets_the_age_of_a_retry_is_caught_applying_it_twice() -
 
 
 def test_a_new_request_is_applied_although_sessions_were_evicted() -> None:
-    """Who heard of the newest link is taken for as young as that."""
     cluster = cluster_of_three(sessions_max=2)
     for number, name in enumerate(("ann", "bob", "cid", "dan", "ann")):
         call = cluster.submit("A", INCREMENT, client=name, sequence=1 + number // 4)

@@ -1,4 +1,8 @@
-"""Keys that end: locks that clients take for a while, under every fault and wrong clocks."""
+"""
+Keys never expire early: simulated clients take locks with TTLs under faults and clock drift.
+
+In a ``RunPlan``, ``variety`` seeds a randomized (swarm) configuration.
+"""
 
 from collections import defaultdict
 from dataclasses import dataclass, replace
@@ -18,7 +22,7 @@ TTL_SECONDS_MAX = 8.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockPlan(RunPlan):
-    """A run whose clients do nothing but take locks; nobody gives one back."""
+    """A run whose clients only acquire locks, and never release them."""
 
     state: str = "dictionary"
 
@@ -36,10 +40,10 @@ class LockPlan(RunPlan):
 
 
 class LockRun(RandomRun):
-    """Asks at its end whether a lock ever had two holders."""
+    """Checks at the end that no lock ever had two holders."""
 
     acquisitions = 0
-    """It stays so in a run that ends early, because an old copy of a disk got past the alarm."""
+    """Stays 0 if the run ends early because of an undetected disk rollback."""
 
     @override
     def _check_results(self) -> None:
@@ -57,7 +61,6 @@ class LockRun(RandomRun):
 
 @pytest.mark.parametrize("master", [False, True])
 def test_no_lock_has_two_holders(master: bool) -> None:
-    """Whoever took one has it for as long as was asked, counted from the call; then others can."""
     acquisitions = 0
     for seed in range(1, 7):
         plan = LockPlan(

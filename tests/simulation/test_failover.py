@@ -1,4 +1,10 @@
-"""Failover: how long nobody is answered after a master has died, in virtual time."""
+"""
+Failover time: how long writes stall after the master crashes, in simulated time.
+
+Without the "heartbeats" feature, the master renews its lease by proposing a ``NewMaster`` link.
+
+In the simulator, ``trusting()`` lists the lease holders.
+"""
 
 from functools import partial
 
@@ -11,11 +17,11 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
 WITHOUT_HEARTBEATS = strategy_names(master=True, without=["heartbeats"])
 ELECTION_MARGIN_SECONDS = 0.1
-"""What a few rounds may take, and a duel, beyond the wait for the end of the lease."""
+"""The time allowed after the lease expires, for a few Paxos rounds and dueling proposers."""
 
 
 def seconds_until_answered(cluster: SimulatedCluster, master: PeerID) -> float:
-    """Kill *master*, ask all others to write, and return when the first of them is done."""
+    """Crash *master*, write at all other servers, and return the time until the first reply."""
     cluster.crash(master)
     died_at = cluster.time.now
     calls = [cluster.submit(uid, ("SET", uid)) for uid in cluster.uids if uid != master]
@@ -24,17 +30,15 @@ def seconds_until_answered(cluster: SimulatedCluster, master: PeerID) -> float:
 
 
 def has_master(cluster: SimulatedCluster) -> bool:
-    """Tell whether a server trusts its lease."""
     return bool(cluster.trusting())
 
 
 def is_not_renewing(cluster: SimulatedCluster) -> bool:
-    """Tell whether no bid for mastership is on its way."""
     return not is_renewing(cluster)
 
 
 def is_renewing(cluster: SimulatedCluster) -> bool:
-    """Tell whether a bid for mastership is on its way to another server."""
+    """Return whether a message that carries a lease renewal is in flight."""
     return any(
         isinstance(getattr(envelope.message, "value", None), NewMaster)
         for envelope in cluster.network.under_way()
@@ -42,7 +46,7 @@ def is_renewing(cluster: SimulatedCluster) -> bool:
 
 
 def test_writes_resume_as_soon_as_a_dead_masters_lease_expires() -> None:
-    """One survivor asks a little before another's respect ends: it need not ask again."""
+    """A Prepare may arrive just before a peer's lease timer expires, and must need no retry."""
     for seed in range(60):
         cluster, master = cluster_with_master(seed)
         cluster.run_for(1.0 + seed / 60)
@@ -53,7 +57,7 @@ def test_writes_resume_as_soon_as_a_dead_masters_lease_expires() -> None:
 
 
 def test_a_crash_during_lease_renewal_does_not_delay_failover() -> None:
-    """The survivors find its bid accepted and must choose it, but its time is over by then."""
+    """The survivors must choose the accepted renewal, but its lease has expired by then."""
     for seed in range(20):
         cluster, master = cluster_with_master(seed, strategies=WITHOUT_HEARTBEATS)
         assert cluster.run_until(partial(is_not_renewing, cluster), limit_seconds=1.0)

@@ -1,4 +1,11 @@
-"""The chances of a run: drawn from its seed by level, printable, switched off part by part."""
+"""
+Fault plans: the fault probabilities of a simulated run, generated from a seed and a level.
+
+A network's ``detour`` is the probability of an extra delay, and its ``law`` is the distribution of
+delays. A bridge is a partition in which one server still reaches both sides.
+
+The fault levels rise from "none" through "calm" and "rough" to "cruel".
+"""
 
 from pathlib import Path
 
@@ -19,20 +26,17 @@ SEEDS = range(200)
 
 
 def test_level_none_has_a_constant_delay() -> None:
-    """Level none: nothing is drawn."""
     assert random_fault_plan(1, "none") == FaultPlan(network=NONE)
     assert NONE.delay_seconds_min == NONE.delay_seconds_max
 
 
 def test_level_calm_has_random_delays_and_no_faults() -> None:
-    """Only the small delays are drawn."""
     assert random_fault_plan(1, "calm") == FaultPlan(network=CALM)
     assert (CALM.loss, CALM.duplication, CALM.detour) == (0, 0, 0)
 
 
 @pytest.mark.parametrize("level", ["rough", "cruel"])
 def test_every_fault_is_enabled_by_some_seeds_but_not_all(level: str) -> None:
-    """So that runs differ in kind; cruel ones have more of everything."""
     plans = [random_fault_plan(seed, level) for seed in SEEDS]
 
     for kind in FaultKind:
@@ -48,7 +52,6 @@ def test_every_fault_is_enabled_by_some_seeds_but_not_all(level: str) -> None:
 
 
 def test_level_cruel_has_more_faults_than_level_rough() -> None:
-    """On the average over many seeds."""
 
     def total_probability(level: str) -> float:
         return sum(sum(random_fault_plan(seed, level).probabilities.values()) for seed in SEEDS)
@@ -58,7 +61,6 @@ def test_level_cruel_has_more_faults_than_level_rough() -> None:
 
 @pytest.mark.parametrize("level", FAULT_LEVELS)
 def test_a_plan_is_described_before_the_run(level: str) -> None:
-    """Whatever can happen is in them, with the chance that is used."""
     plan = random_fault_plan(7, level)
 
     description = "\n".join(plan.describe())
@@ -71,14 +73,12 @@ def test_a_plan_is_described_before_the_run(level: str) -> None:
 
 
 def test_printed_probabilities_are_exact() -> None:
-    """A chance has no more digits than are shown."""
     for seed in SEEDS:
         for probability in random_fault_plan(seed, "cruel").probabilities.values():
             assert probability == round(probability, 3)
 
 
 def test_switching_off_all_switchable_faults_leaves_a_reliable_network() -> None:
-    """Each part on its own changes nothing else."""
     plan = next(
         plan
         for plan in (random_fault_plan(seed, "cruel") for seed in SEEDS)
@@ -96,10 +96,11 @@ def test_switching_off_all_switchable_faults_leaves_a_reliable_network() -> None
 
 
 def test_a_shorter_fault_schedule_is_a_prefix_of_a_longer_one() -> None:
-    """Numbers stay what they are when a run is shortened."""
+    """Faults must keep their numbers when a failing run is shortened."""
     plan = random_fault_plan(3, "cruel")
 
-    long, short = generate_faults(3, plan, 60.0), generate_faults(3, plan, 20.5)
+    long = generate_faults(3, plan, 60.0)
+    short = generate_faults(3, plan, 20.5)
 
     assert short == long[: len(short)]
     assert [fault.number for fault in long] == list(range(1, len(long) + 1))
@@ -108,7 +109,6 @@ def test_a_shorter_fault_schedule_is_a_prefix_of_a_longer_one() -> None:
 
 
 def test_fault_kinds_are_sampled_independently() -> None:
-    """Without one kind, all others happen as before."""
     plan = FaultPlan(probabilities=dict.fromkeys(FaultKind, 0.2))
     fewer = FaultPlan(probabilities=dict.fromkeys([FaultKind.CRASH, FaultKind.PAUSE], 0.2))
 
@@ -120,7 +120,6 @@ def test_fault_kinds_are_sampled_independently() -> None:
 
 
 def test_fault_probabilities_are_per_second() -> None:
-    """One in ten, over a thousand seconds."""
     plan = FaultPlan(probabilities={FaultKind.CRASH: 0.1})
 
     assert 70 < len(generate_faults(1, plan, 1000.0)) < 130
@@ -128,7 +127,6 @@ def test_fault_probabilities_are_per_second() -> None:
 
 @pytest.mark.parametrize("servers", range(1, 10))
 def test_a_fault_fits_clusters_of_every_size(servers: int) -> None:
-    """It names servers that exist, and two different ones where it needs two."""
     uids = tuple("ABCDEFGHI"[:servers])
     targets = set()
     for fault in generate_faults(1, FaultPlan(probabilities=dict.fromkeys(FaultKind, 0.5)), 100.0):
@@ -146,7 +144,6 @@ def test_a_fault_fits_clusters_of_every_size(servers: int) -> None:
 
 
 def test_the_reference_lists_every_level_and_every_fault_probability() -> None:
-    """A person reads there what the words of a plan mean."""
     page = Path(__file__).parents[2] / "docs/reference/simulation.md"
     rows = [
         [cell.strip(" `%") for cell in line.split("|")[1:-1]]

@@ -1,4 +1,16 @@
-"""Focused runs: one part of the protocol is kept busy and disturbed, so that its mistakes show."""
+"""
+Fault profiles: simulated runs that concentrate load and faults on one part of the protocol.
+
+A campaign is a batch of random runs. The audit checks each step against the specification.
+Invariants are numbered: I7 (only chosen values are learned), I9 (applied once), I10 (one lease
+holder) and I12 (progress). A network's ``hindrances`` are its faults per message type, and
+``detour`` is the probability of an extra delay.
+
+In a ``RunPlan``, ``focus`` is the fault profile. A campaign does not vary its ``settled`` options.
+The fault levels rise from "none" through "calm" and "rough" to "cruel". In the simulator,
+``founded`` skips the bootstrap and ``weather`` is the network model. A birth is a server's
+incarnation id and ``paxos.wish`` is the value that a server wants to propose.
+"""
 
 from dataclasses import replace
 from random import Random
@@ -30,7 +42,7 @@ ON_FIRST_ACCEPT = TriggerCondition(Trigger.ACCEPTS, count=1, targets_source=True
 
 
 def plan_with_profile(profile: str, seed: int, **changes: object) -> RunPlan:
-    """Return a run with *profile*, as a campaign would play it."""
+    """Return the plan that a campaign would use for *profile*."""
     arguments = {
         "master": True,
         "founded": True,
@@ -50,7 +62,7 @@ def violated_invariant(plan: RunPlan) -> str | None:
 
 
 def brief_fault(kind: FaultKind) -> Fault:
-    """Return a fault that is aimed at AIM, strikes at once, and lasts a millisecond."""
+    """Return a fault that ON_FIRST_ACCEPT triggers without delay, and that lasts a millisecond."""
     fault = random_fault(
         Random(1), at=0.0, kind=kind, outage_seconds_max=1.0, condition=ON_FIRST_ACCEPT
     )
@@ -72,7 +84,6 @@ def brief_fault(kind: FaultKind) -> Fault:
 def test_a_fault_profile_exposes_an_injected_bug_without_an_audit(
     name: str, focus: str, invariant: str, first_seed: int
 ) -> None:
-    """No audit is needed to see it, and the same run without the mistake passes."""
     injected_bug = INJECTED_BUGS[name]
     plans = (
         plan_with_profile(focus, seed, bug=injected_bug.bug)
@@ -90,7 +101,6 @@ def test_a_fault_profile_exposes_an_injected_bug_without_an_audit(
 @pytest.mark.uncounted
 @pytest.mark.parametrize("name", ["fast path learns a stale vote", "promise taken for a vote"])
 def test_an_ordinary_campaign_finds_a_stale_vote_that_is_learned(name: str) -> None:
-    """Its first generation has the runs for that; without the mistake, the failing one passes."""
     runs = all_runs(CampaignPlan(seed=1, runs=FIRST_GENERATION_SIZE, has_service=False))
     plans = [run.plan for run in runs if run.plan.fault_plan().stale_vote_probability]
 
@@ -101,7 +111,6 @@ def test_an_ordinary_campaign_finds_a_stale_vote_that_is_learned(name: str) -> N
 
 
 def test_servers_without_a_master_save_slow_links_in_the_background() -> None:
-    """They do so while they apply one, and when they have learned it; I7 holds meanwhile."""
     have_learned = set()
 
     def record_slow_save(original: Method, driver: Driver, save: Save) -> bool:
@@ -116,7 +125,6 @@ def test_servers_without_a_master_save_slow_links_in_the_background() -> None:
 
 
 def test_a_campaign_assigns_fault_profiles_unless_length_or_level_is_fixed() -> None:
-    """Elections and windows need a master. A fixed length or level means no focus."""
     plan = CampaignPlan(seed=1, runs=200, has_service=False)
     with_profile = [run.plan for run in all_runs(plan) if run.plan.focus is not None]
 
@@ -135,7 +143,6 @@ def test_a_campaign_assigns_fault_profiles_unless_length_or_level_is_fixed() -> 
 
 
 def test_a_fault_profile_is_described_and_its_faults_can_be_switched_off() -> None:
-    """So a failing run can be repeated and shrunk. An unknown focus is refused."""
     plan = plan_with_profile("rounds", 1)
     no_faults = MessageFaults(
         loss=0.0, duplication=0.0, detour=0.0, congested_fraction=0.0, detour_seconds_max=0.05
@@ -152,7 +159,6 @@ def test_a_fault_profile_is_described_and_its_faults_can_be_switched_off() -> No
 
 
 def test_congestion_delays_all_messages_of_one_type_together() -> None:
-    """Both promises arrive late, at one instant; the other messages take their usual time."""
     congestion = MessageFaults(
         loss=0.0, duplication=0.0, detour=0.0, congested_fraction=1.0, detour_seconds_max=0.5
     )
@@ -177,7 +183,6 @@ def test_congestion_delays_all_messages_of_one_type_together() -> None:
 
 
 def test_old_votes_arrive_again_when_another_round_begins() -> None:
-    """A restarts without having heard them, and gets them ahead of any new promise."""
     cluster = SimulatedCluster(strategies=strategy_names(master=False), founded=True, weather=NONE)
     cluster.watch(DelayedDuplicates(cluster, delay_seconds_max=0.0, until=9.0))
     cluster.start()
@@ -197,7 +202,6 @@ def test_old_votes_arrive_again_when_another_round_begins() -> None:
 
 
 def test_a_server_restarts_after_a_crash_in_a_much_later_save() -> None:
-    """The server is back although it died long after the fault should have ended."""
     cluster = SimulatedCluster(founded=True)
     nemesis = Nemesis(cluster, [brief_fault(FaultKind.CRASH_IN_SAVE)])
     cluster.start()
@@ -212,7 +216,6 @@ def test_a_server_restarts_after_a_crash_in_a_much_later_save() -> None:
 
 
 def test_a_triggered_disk_rollback_undoes_only_the_last_votes() -> None:
-    """The server comes back at the link on which it has voted, and its peers tell it so."""
     cluster = SimulatedCluster(founded=True)
     nemesis = Nemesis(cluster, [brief_fault(FaultKind.LOST_DISK)])
     cluster.start()

@@ -1,4 +1,9 @@
-"""The storages of real servers, on files that lose what was not synced."""
+"""
+Crash safety of the real storage code, on a simulated file system that loses unsynced writes.
+
+The fault levels rise from "none" through "calm" and "rough" to "cruel". In the simulator,
+``disk.life`` counts how often a disk's state was discarded. A birth is a server's incarnation id.
+"""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -25,16 +30,14 @@ SECOND = DurableState(birth="b", instance=2)
 WRITTEN_FRACTIONS = [
     (step - 1) / len(FAULTY_OPERATION_NUMBERS) for step in FAULTY_OPERATION_NUMBERS
 ]
-"""One for each step of a save."""
+"""For each file operation of a save, the ``written_fraction`` that makes the fault occur there."""
 
 
 def register_storage(files: SimulatedFileSystem, uid: str) -> Storage:
-    """Return the storage of a server that keeps a register."""
     return json_storage(files, uid, machine=Register(), sessions_max=9)
 
 
 def outbox_with_save(state: DurableState) -> Outbox:
-    """Return what an event leaves that saves *state*."""
     return Outbox(save=Save(state=state))
 
 
@@ -48,7 +51,8 @@ def save_and_crash(
     storage.load()
     storage.save(Save(state=FIRST))
     disk.in_flight_outbox = outbox_with_save(SECOND)
-    disk.crash_point, disk.written_fraction = CrashPoint.IN_SAVE, written_fraction
+    disk.crash_point = CrashPoint.IN_SAVE
+    disk.written_fraction = written_fraction
     try:
         storage.save(Save(state=SECOND))
     except SimulatedCrash:
@@ -57,22 +61,20 @@ def save_and_crash(
     return disk
 
 
-@pytest.mark.parametrize("amount", WRITTEN_FRACTIONS)
-@pytest.mark.parametrize("kept", [0.0, 0.3, 0.6, 0.99])
+@pytest.mark.parametrize("written_fraction", WRITTEN_FRACTIONS)
+@pytest.mark.parametrize("surviving_fraction", [0.0, 0.3, 0.6, 0.99])
 def test_a_power_cut_at_any_step_leaves_the_old_state_or_the_new_one(
-    amount: float, kept: float
+    written_fraction: float, surviving_fraction: float
 ) -> None:
-    """However much of what was not synced has reached the platter."""
-    disk = save_and_crash(amount)
+    disk = save_and_crash(written_fraction)
     last_saved = disk.state
 
-    disk.lose_power(kept)
+    disk.lose_power(surviving_fraction)
 
     assert disk.open().load() in ([SECOND] if last_saved == SECOND else [FIRST, SECOND])
 
 
 def test_both_the_old_and_the_new_state_occur() -> None:
-    """The steps lie before and after the point of no return."""
     loaded_instances = set()
     for written_fraction in WRITTEN_FRACTIONS:
         disk = save_and_crash(written_fraction)
@@ -84,10 +86,10 @@ def test_both_the_old_and_the_new_state_occur() -> None:
     assert loaded_instances == {1, 2}
 
 
-@pytest.mark.parametrize("amount", WRITTEN_FRACTIONS)
-def test_a_loaded_state_survives_a_power_cut(amount: float) -> None:
-    """It may be the state of a save that was killed: it is made durable before it is trusted."""
-    disk = save_and_crash(amount)
+@pytest.mark.parametrize("written_fraction", WRITTEN_FRACTIONS)
+def test_a_loaded_state_survives_a_power_cut(written_fraction: float) -> None:
+    """A loaded state may come from an interrupted save, so loading must make it durable."""
+    disk = save_and_crash(written_fraction)
     storage = disk.open()
     loaded = storage.load()
     storage.close()
@@ -97,18 +99,15 @@ def test_a_loaded_state_survives_a_power_cut(amount: float) -> None:
     assert disk.open().load() == loaded
 
 
-@pytest.mark.parametrize("amount", WRITTEN_FRACTIONS)
-def test_a_failed_write_raises_and_leaves_either_state(amount: float) -> None:
-    """An error of the disk at any step: the server stops, and returns from what is there."""
+@pytest.mark.parametrize("written_fraction", WRITTEN_FRACTIONS)
+def test_a_failed_write_raises_and_leaves_either_state(written_fraction: float) -> None:
     disk = FileDisk("A", register_storage)
     storage = disk.open()
     storage.load()
     storage.save(Save(state=FIRST))
-    disk.in_flight_outbox, disk.fails_next_save, disk.written_fraction = (
-        outbox_with_save(SECOND),
-        True,
-        amount,
-    )
+    disk.in_flight_outbox = outbox_with_save(SECOND)
+    disk.fails_next_save = True
+    disk.written_fraction = written_fraction
     try:
         storage.save(Save(state=SECOND))
     except StorageError as error:
@@ -118,16 +117,16 @@ def test_a_failed_write_raises_and_leaves_either_state(amount: float) -> None:
     assert disk.open().load() in (FIRST, SECOND)
 
 
-@pytest.mark.parametrize("amount", WRITTEN_FRACTIONS)
-def test_a_disk_that_breaks_just_before_a_save_keeps_the_old_state(amount: float) -> None:
-    """A disk that breaks while its server stands still in a save leaves the old state there."""
+@pytest.mark.parametrize("written_fraction", WRITTEN_FRACTIONS)
+def test_a_disk_that_breaks_just_before_a_save_keeps_the_old_state(written_fraction: float) -> None:
     disk = FileDisk("A", register_storage)
     storage = disk.open()
     storage.load()
     storage.save(Save(state=FIRST))
 
     def break_disk() -> None:
-        disk.fails_next_save, disk.written_fraction = True, amount
+        disk.fails_next_save = True
+        disk.written_fraction = written_fraction
 
     disk.before_next_save = break_disk
     with pytest.raises(StorageError):
@@ -137,18 +136,16 @@ def test_a_disk_that_breaks_just_before_a_save_keeps_the_old_state(amount: float
     assert disk.open().load() == FIRST
 
 
-@pytest.mark.parametrize("amount", WRITTEN_FRACTIONS)
-def test_a_state_loaded_after_a_failed_write_survives_a_power_cut(amount: float) -> None:
-    """No later sync repairs one that failed: what is found is written anew before it is trusted."""
+@pytest.mark.parametrize("written_fraction", WRITTEN_FRACTIONS)
+def test_a_state_loaded_after_a_failed_write_survives_a_power_cut(written_fraction: float) -> None:
+    """A later fsync does not repair a failed fsync, so loading must rewrite the state."""
     disk = FileDisk("A", register_storage)
     storage = disk.open()
     storage.load()
     storage.save(Save(state=FIRST))
-    disk.in_flight_outbox, disk.fails_next_save, disk.written_fraction = (
-        outbox_with_save(SECOND),
-        True,
-        amount,
-    )
+    disk.in_flight_outbox = outbox_with_save(SECOND)
+    disk.fails_next_save = True
+    disk.written_fraction = written_fraction
     with suppress(StorageError):
         storage.save(Save(state=SECOND))
     storage.close()
@@ -162,7 +159,6 @@ def test_a_state_loaded_after_a_failed_write_survives_a_power_cut(amount: float)
 
 
 def test_a_full_disk_keeps_what_it_had() -> None:
-    """The sentence is the one that a real server prints."""
     disk = FileDisk("A", register_storage)
     storage = disk.open()
     storage.load()
@@ -178,7 +174,6 @@ def test_a_full_disk_keeps_what_it_had() -> None:
 
 
 def test_a_wiped_disk_has_no_file() -> None:
-    """Nothing is left to load."""
     disk = save_and_crash(0.99)
 
     disk.wipe()
@@ -188,15 +183,14 @@ def test_a_wiped_disk_has_no_file() -> None:
 
 
 class WithoutDirectorySync(SimulatedFileSystem):
-    """Files that a storage forgets to sync: as if it had not asked."""
+    """Ignores directory syncs, as if the storage had omitted them."""
 
     @override
     def sync_directory(self, directory: Path) -> None:
-        """Leave the names in the cache."""
+        """Leave the directory entries unsynced."""
 
 
 def test_a_storage_that_does_not_sync_the_directory_is_caught() -> None:
-    """I8: its save returns, but a power cut would take back what it renamed."""
     disk = FileDisk("A", register_storage)
     disk.files = WithoutDirectorySync()
     storage = disk.open()
@@ -217,7 +211,6 @@ class RenamesBeforeSync(JsonStorage):
 
 
 def test_a_storage_that_renames_before_it_syncs_is_left_with_a_torn_file() -> None:
-    """Who loads it is told that it is damaged: it is not taken for a missing one."""
 
     def make_storage(files: Any, uid: str) -> Storage:
         return RenamesBeforeSync(
@@ -255,7 +248,6 @@ def test_a_storage_that_renames_before_it_syncs_is_left_with_a_torn_file() -> No
 def test_no_fault_breaks_an_invariant_on_real_storage(
     storage: str, master: bool, state: str
 ) -> None:
-    """Whole runs on a real storage, with every fault of its files."""
     lost = 0
     for seed in range(4):
         plan = RunPlan(
@@ -279,7 +271,6 @@ def test_no_fault_breaks_an_invariant_on_real_storage(
 
 
 def test_the_storage_does_not_change_what_happens() -> None:
-    """Without faults, the model and the real storage give the same trace."""
     traces = []
     for storage in ("simulated", "json", "log"):
         plan = RunPlan(seed=1, faults="calm", storage=storage, traced=True, seconds=20)

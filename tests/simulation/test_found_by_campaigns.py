@@ -1,4 +1,8 @@
-"""Runs in which a campaign found a fault, as it printed them."""
+"""
+Regression tests: simulated runs that failed in a campaign (a batch of random runs).
+
+In a ``RunPlan``, ``focus`` is the fault profile. In the simulator, ``founded`` skips the bootstrap.
+"""
 
 from click.testing import CliRunner
 
@@ -7,7 +11,7 @@ from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 
 
 def test_a_read_that_a_proxy_retried_may_take_effect_at_its_first_attempt() -> None:
-    """A paused server answered the first try of a WATCH after another server got the second."""
+    """A paused server answers the first attempt of a WATCH after another server got the retry."""
     plan = RunPlan(
         seed=17, master=True, focus="proxy", state="dictionary", founded=True, seconds=2, rate=30
     )
@@ -16,7 +20,7 @@ def test_a_read_that_a_proxy_retried_may_take_effect_at_its_first_attempt() -> N
 
 
 def test_an_absolute_time_may_be_proposed_as_a_duration() -> None:
-    """A server that has not joined yet does that, and the judge took it for an invented write."""
+    """A server converts the time until it has joined. The checker must still match the write."""
     command = (
         "simulate --seed 326649341 --servers 2 --seconds 0.4 --faults calm --elect-master "
         "--without reads --state-machine dictionary --clients 1 --rate 100 --variety 322920143 "

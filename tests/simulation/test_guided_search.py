@@ -1,4 +1,12 @@
-"""A campaign looks where it has seldom been: rare situations, and runs that take after others."""
+"""
+Coverage-guided search in a campaign (a batch of random simulated runs).
+
+Runs are planned in generations. Some copy their options from a run of an earlier generation that
+reached a rare protocol state.
+
+In a ``RunPlan``, ``variety`` seeds a randomized (swarm) configuration. The fault levels rise from
+"none" through "calm" and "rough" to "cruel".
+"""
 
 import json
 from itertools import chain
@@ -24,19 +32,18 @@ UNUSUAL_PLAN = RunPlan(seed=0, servers=5, faults="cruel", variety=7, sessions=2,
 
 
 def copied_fields(plan: RunPlan) -> list[tuple[object, ...]]:
-    """Return what of *plan* another run may have, group by group."""
+    """Return the groups of values that a guided run may copy from *plan*."""
     return [tuple(getattr(plan, name) for name in names) for names in COPIED_FIELD_GROUPS]
 
 
 def search_with_one_run(number: int = 3) -> GuidedSearch:
-    """Return a search that knows one run, of that *number*, and one situation."""
+    """Return a search that has recorded a single run, which reached RARE_STATE."""
     search = GuidedSearch()
     search.record_run(number, UNUSUAL_PLAN, [RARE_STATE], messages=100)
     return search
 
 
 def test_half_of_the_runs_resemble_one_that_reached_a_rare_state() -> None:
-    """In all traits but a few; requests and faults are their own."""
     search = search_with_one_run()
     numbers = range(FIRST_GENERATION_SIZE, 300)
     guided = [PLAN.plan_run(number, search) for number in numbers]
@@ -49,11 +56,8 @@ def test_half_of_the_runs_resemble_one_that_reached_a_rare_state() -> None:
         )
         for run in guided
     ]
-    assert (
-        0.35
-        < sum(count >= len(COPIED_FIELD_GROUPS) - 3 for count in matching_groups) / len(guided)
-        < 0.65
-    )
+    similar_runs = sum(count >= len(COPIED_FIELD_GROUPS) - 3 for count in matching_groups)
+    assert 0.35 < similar_runs / len(guided) < 0.65
     assert [run.plan.seed for run in guided] == [run.plan.seed for run in unguided]
     for run in guided:
         combination = Combination(
@@ -63,7 +67,7 @@ def test_half_of_the_runs_resemble_one_that_reached_a_rare_state() -> None:
 
 
 def test_a_run_is_guided_only_by_earlier_generations() -> None:
-    """So it does not matter which of the runs that are played together is done first."""
+    """The search must not depend on the order in which parallel runs finish."""
     late = search_with_one_run(number=FIRST_GENERATION_SIZE)
 
     first, *later = PLAN.generations(late)
@@ -74,7 +78,6 @@ def test_a_run_is_guided_only_by_earlier_generations() -> None:
 
 
 def test_generations_follow_one_another_without_a_gap() -> None:
-    """Also where a campaign goes on in the midst of one, and ends in the midst of another."""
     numbers = [[run.number for run in runs] for runs in PLAN.generations(GuidedSearch(), first=30)]
 
     assert list(chain.from_iterable(numbers)) == list(range(30, 300))
@@ -82,7 +85,6 @@ def test_generations_follow_one_another_without_a_gap() -> None:
 
 
 def test_rarer_states_guide_more_runs() -> None:
-    """One run came to one situation, many to another: they lead as many runs."""
     search = search_with_one_run()
     for number in range(4, 4 + EXAMPLES_MAX + 5):
         plan = RunPlan(seed=0, servers=1)
@@ -97,7 +99,7 @@ def test_rarer_states_guide_more_runs() -> None:
 
 
 def test_long_runs_do_not_guide_the_search() -> None:
-    """It counts, and its like would take the time of many others."""
+    """Copies of a long run would take the time of many other runs."""
     search = GuidedSearch()
     search.record_run(3, UNUSUAL_PLAN, [RARE_STATE], messages=MESSAGES_MAX + 1)
 
@@ -108,7 +110,6 @@ def test_long_runs_do_not_guide_the_search() -> None:
 
 
 def test_a_search_resumes_from_json() -> None:
-    """It leads the same runs as one that was never interrupted."""
     search = search_with_one_run()
 
     restored = GuidedSearch.from_json(json.loads(json.dumps(search.to_json())))

@@ -1,4 +1,4 @@
-"""``simulate`` finds a state machine that behaves differently in another process."""
+"""``multipaxos simulate`` detects a user's state machine that depends on ``PYTHONHASHSEED``."""
 
 import os
 from pathlib import Path
@@ -50,7 +50,7 @@ class Crashing(Sorted):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "words, said",
+    "arguments, expected",
     [
         ("Sorted", "the machine does the same under 8"),
         ("Result", "'aisle' or 'window'|'window' or 'aisle'"),
@@ -61,17 +61,16 @@ class Crashing(Sorted):
     ],
 )
 def test_a_dependence_on_the_hash_seed_fails(
-    words: str, said: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    arguments: str, expected: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A choice between two keys is enough. A check that cannot finish fails too."""
     (tmp_path / "seat_machines.py").write_text(MACHINES)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setenv("SIMULATOR", str(os.getpid()))
 
     result = CliRunner().invoke(
-        simulate, f"--seed 1 --seconds 3 --state-machine seat_machines:{words}"
+        simulate, f"--seed 1 --seconds 3 --state-machine seat_machines:{arguments}"
     )
 
     printed = " ".join(result.output.split())
-    assert any(alternative in printed for alternative in said.split("|"))
-    assert result.exit_code == (words != "Sorted")
+    assert any(alternative in printed for alternative in expected.split("|"))
+    assert result.exit_code == (arguments != "Sorted")

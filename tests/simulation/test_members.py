@@ -1,4 +1,15 @@
-"""Members that change while a cluster runs, and servers that are wrong about who they are."""
+"""
+Membership changes and disk rollbacks (restarts from an old disk image) in simulated clusters.
+
+``founders`` are the initial members, and ``spares`` are servers that can be added. A result's
+``old_copies`` counts the rollbacks, and ``harm`` is a violation that a rollback caused.
+
+In a ``RunPlan``, ``focus`` is the fault profile, ``variety`` seeds a randomized (swarm)
+configuration, and ``inherited`` means that an older release created the chain. The fault levels
+rise from "none" through "calm" and "rough" to "cruel". In the simulator, ``founded`` skips the
+bootstrap and ``weather`` is the network model. The charter is the replicated membership and
+settings, the founding is link 0, and a birth is a server's incarnation id.
+"""
 
 from dataclasses import replace
 
@@ -16,14 +27,13 @@ from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 
 
 def voters_known_to(cluster: SimulatedCluster, uid: str) -> tuple[str, ...]:
-    """Return who votes, as far as *uid* knows."""
     membership = cluster.servers[uid].replica.snapshot.charter
     assert membership is not None
     return membership.voters
 
 
 def change_members(cluster: SimulatedCluster, uid: str, *command: str) -> bool:
-    """Ask *uid* for a change of the members; return whether it was made."""
+    """Submit a membership change at *uid*, and return whether it succeeded."""
     membership = cluster.servers[uid].replica.snapshot.charter
     assert membership is not None
     verb, *arguments = command
@@ -33,7 +43,7 @@ def change_members(cluster: SimulatedCluster, uid: str, *command: str) -> bool:
 
 
 def test_a_server_that_nobody_else_lists_bootstraps_no_chain() -> None:
-    """A server that is to be added later may be there before the chain is."""
+    """A server that will be added later may start before the cluster has bootstrapped."""
     for seed in range(12):
         cluster = SimulatedCluster(
             "ABCE", founders="ABC", seed=seed, weather=NetworkModel(loss=0.3), traced=False
@@ -51,7 +61,6 @@ def test_a_server_that_nobody_else_lists_bootstraps_no_chain() -> None:
 
 
 def test_a_cluster_can_shrink_to_one_member_and_grow_again() -> None:
-    """With nobody to ask for news, a member asks nobody; once there is somebody, it does."""
     cluster = SimulatedCluster("AB", founded=True)
     cluster.start()
     assert change_members(cluster, "A", "REMOVE", "B")
@@ -73,7 +82,6 @@ def test_a_cluster_can_shrink_to_one_member_and_grow_again() -> None:
     ids=str,
 )
 def test_a_faulty_disk_is_not_rolled_back(fault: dict[str, object]) -> None:
-    """Its file is lost, and nothing comes in its place."""
     cluster = SimulatedCluster(founded=True, strategies=strategy_names(master=False))
     cluster.start()
     rollbacks = DiskRollbacks(cluster)
@@ -89,7 +97,6 @@ def test_a_faulty_disk_is_not_rolled_back(fault: dict[str, object]) -> None:
 
 @pytest.mark.parametrize("inherited", [False, True], ids=["new", "of an older version"])
 def test_no_fault_breaks_an_invariant_while_the_members_change(inherited: bool) -> None:
-    """Members are added, replaced and removed; in the end every request is answered."""
     configurations = 0
     for seed in range(6):
         plan = RunPlan(
@@ -112,7 +119,7 @@ def test_no_fault_breaks_an_invariant_while_the_members_change(inherited: bool) 
 
 @pytest.mark.parametrize("removed", ["B", "AB"])
 def test_a_removed_server_without_a_disk_does_not_catch_up(removed: str) -> None:
-    """It gets no data, even if its configuration lists a member. I12 excuses it."""
+    """A removed server gets no data, so the progress check must exempt it."""
     run = RandomRun(RunPlan(seed=1, servers=2, spares=1, faults="calm", founded=True, seconds=0))
     cluster = run.cluster
     cluster.start()
@@ -136,7 +143,7 @@ def test_a_removed_server_without_a_disk_does_not_catch_up(removed: str) -> None
 def test_no_removal_leaves_a_lost_disk_in_a_cluster_of_two(
     seed: int, variety: int, state: str
 ) -> None:
-    """The real command refuses it, and no cluster of two survives a lost disk."""
+    """Two servers cannot survive a lost disk, so the real command refuses such a removal."""
     busy = RunPlan(seed=seed, seconds=4.0, clients=6, rate=40.0, state=state, master=True)
     plan = replace(busy, variety=variety, focus="windows", founded=True, spares=1)
 
@@ -144,7 +151,7 @@ def test_no_removal_leaves_a_lost_disk_in_a_cluster_of_two(
 
 
 def test_a_rollback_to_an_earlier_incarnation_explains_a_forgotten_promise() -> None:
-    """A copy may have forgotten more than the disk that it replaces ever held."""
+    """The old image may lack more votes than the disk that it replaces ever held."""
     cluster = SimulatedCluster(founded=True)
     rollbacks = DiskRollbacks(cluster)
     for uid in cluster.servers:
@@ -155,7 +162,8 @@ def test_a_rollback_to_an_earlier_incarnation_explains_a_forgotten_promise() -> 
     for number in range(3):
         cluster.submit("B", ("SET", str(number)))
         cluster.run_for(1.0)
-    last_instance, disk = cluster.servers["A"].replica.instance, cluster.servers["A"].disk
+    last_instance = cluster.servers["A"].replica.instance
+    disk = cluster.servers["A"].disk
     cluster.crash("A")
     newest = disk.recent_images[-1]
     disk.recent_images[-1] = newest._replace(state=replace(newest.state, birth="later", instance=1))
@@ -170,9 +178,10 @@ def test_a_rollback_to_an_earlier_incarnation_explains_a_forgotten_promise() -> 
 
 
 def test_the_rollback_of_a_sole_member_counts_as_undetected_at_its_first_vote() -> None:
-    """It needs nobody else, so it breaks a rule before it has saved or sent anything."""
+    """A sole member can violate an invariant before it has saved or sent anything."""
     run = RandomRun(RunPlan(seed=1, servers=1, faults="none", founded=True, seconds=6.0))
-    cluster, rollbacks = run.cluster, run.nemesis.rollbacks
+    cluster = run.cluster
+    rollbacks = run.nemesis.rollbacks
     rollbacks.save_image("A")
 
     def roll_back() -> None:

@@ -1,4 +1,13 @@
-"""Each kind of fault really happens, and really does what it says."""
+"""
+The simulator's nemesis injects each kind of fault, and repairs it afterwards.
+
+A fault's ``selector`` picks its target server. ``wires`` holds the blocked network paths. A bridge
+is a partition in which one server still reaches both sides.
+
+In a ``RunPlan``, ``chances`` sets the fault probabilities. In the simulator, ``founded`` skips the
+bootstrap and ``disk.life`` counts how often a disk's state was discarded. The charter is the
+replicated membership and settings.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -34,25 +43,24 @@ IS_TRACE_EVENT_OF_FAULT: Mapping[FaultKind, Callable[[TraceEvent], bool]] = {
     FaultKind.BRIDGE: lambda event: event.kind == "wires",
     FaultKind.CLOCK: lambda event: event.kind == "clock rate",
 }
-"""What each kind leaves in a trace."""
+"""For each kind of fault, a predicate for the trace event that it causes."""
 
 
 @pytest.mark.parametrize("kind", FaultKind)
 def test_a_fault_of_each_kind_happens_and_breaks_nothing(kind: FaultKind) -> None:
-    """It is counted, seen in the trace, and mended: every request is answered in the end."""
     fault_plan = FaultPlan(probabilities={kind: 0.3}, clock_error=1.0)
 
-    # A majority may be down for most of a run, which then shows too little.
+    # A majority may be down for most of a run, so take the first run with enough replies.
     plans = (RunPlan(seed=n, seconds=30, rate=3.0, chances=fault_plan, traced=True) for n in (1, 2))
     results = ((run, run.play()) for run in map(RandomRun, plans))
-    run, result = next(pair for pair in results if pair[1].answered > 40)
+    run, result = next((run, result) for run, result in results if result.answered > 40)
 
     assert result.happened[kind] > 3
     assert sum(map(IS_TRACE_EVENT_OF_FAULT[kind], run.cluster.trace.events)) > 1
 
 
 def make_fault(kind: FaultKind, **details: Any) -> Fault:
-    """Return a fault at 1 s that befalls B of A, B, C for 5 s."""
+    """Return a fault that starts at 1 s, lasts 5 s, and targets B among A, B and C."""
     fields: dict[str, Any] = {
         "number": 1,
         "at": 1.0,
@@ -68,7 +76,7 @@ def make_fault(kind: FaultKind, **details: Any) -> Fault:
 def start_cluster_with_faults(
     *faults: Fault, clock_error: float = 0.0
 ) -> tuple[SimulatedCluster, Nemesis]:
-    """Return a cluster at link 1 whose nemesis has begun."""
+    """Return a running cluster and its started nemesis."""
     cluster = SimulatedCluster(founded=True)
     nemesis = Nemesis(cluster, faults, clock_error=clock_error)
     cluster.start()
@@ -87,7 +95,6 @@ def start_cluster_with_faults(
 def test_network_paths_are_blocked_and_then_healed(
     kind: FaultKind, blocked: set[tuple[str, str]]
 ) -> None:
-    """Around B; from B to one other; between the two that B still reaches."""
     cluster, _ = start_cluster_with_faults(make_fault(kind))
 
     cluster.run_for(2)
@@ -98,7 +105,6 @@ def test_network_paths_are_blocked_and_then_healed(
 
 
 def test_healing_one_partition_does_not_heal_another() -> None:
-    """Each is mended after its own time."""
     cluster, _ = start_cluster_with_faults(
         make_fault(FaultKind.PARTITION, seconds=9.0),
         make_fault(FaultKind.ONE_WAY, number=2, selector=2, seconds=2.0),
@@ -110,7 +116,6 @@ def test_healing_one_partition_does_not_heal_another() -> None:
 
 
 def test_only_a_minority_of_disks_is_ever_lost() -> None:
-    """The cluster promises to survive one of three: the second loss does not happen."""
     cluster, nemesis = start_cluster_with_faults(
         make_fault(FaultKind.LOST_DISK),
         make_fault(FaultKind.LOST_DISK, number=2, selector=2, at=1.5),
@@ -123,7 +128,7 @@ def test_only_a_minority_of_disks_is_ever_lost() -> None:
 
 
 def test_disk_losses_before_bootstrap_respect_the_initial_quorum_sizes() -> None:
-    """Where four of five must promise, two without a memory would stop the chain for good."""
+    """With a phase 1 quorum of four out of five, two lost disks would stop the chain forever."""
     strategies = strategy_names(master=False, extra=("flexible-quorums",))
     cluster = SimulatedCluster("ABCDE", replica_class=compose(strategies))
     disk_losses = [
@@ -140,7 +145,7 @@ def test_disk_losses_before_bootstrap_respect_the_initial_quorum_sizes() -> None
 
 
 def test_the_only_configured_server_may_lose_its_disk() -> None:
-    """Its configuration names no later member, but these must keep it from founding again."""
+    """A's configuration lists only A, but the added members must prevent a second bootstrap."""
     cluster = SimulatedCluster("ABC", founders="A", founded=True)
     cluster.start()
     for uid in "BC":
@@ -164,7 +169,6 @@ def test_the_only_configured_server_may_lose_its_disk() -> None:
 
 
 def test_a_server_that_is_down_cannot_crash() -> None:
-    """What did not happen is not counted."""
     cluster, nemesis = start_cluster_with_faults(
         make_fault(FaultKind.CRASH), make_fault(FaultKind.CRASH, number=2, at=2.0)
     )
@@ -178,7 +182,6 @@ def test_a_server_that_is_down_cannot_crash() -> None:
 
 
 def test_a_power_cut_ends_all_processes_at_once() -> None:
-    """All return after a while, from their disks."""
     cluster, _ = start_cluster_with_faults(make_fault(FaultKind.POWER_CUT))
 
     cluster.run_for(2)
@@ -189,7 +192,6 @@ def test_a_power_cut_ends_all_processes_at_once() -> None:
 
 
 def test_a_clock_changes_its_rate_within_the_error() -> None:
-    """From the slowest, at an amount of zero, to the fastest."""
     for magnitude, rate in ((0.0, 0.99), (0.5, 1.0), (1.0, 1.01)):
         cluster, _ = start_cluster_with_faults(
             make_fault(FaultKind.CLOCK, magnitude=magnitude), clock_error=0.01
@@ -199,7 +201,6 @@ def test_a_clock_changes_its_rate_within_the_error() -> None:
 
 
 def test_stopping_the_nemesis_repairs_every_fault() -> None:
-    """All servers run, all wires are whole, all disks have room."""
     everything = FaultPlan(probabilities=dict.fromkeys(FaultKind, 0.5), clock_error=0.01)
     cluster, nemesis = start_cluster_with_faults(
         *generate_faults(1, everything, 20.0), clock_error=0.01
@@ -217,25 +218,24 @@ def test_stopping_the_nemesis_repairs_every_fault() -> None:
     assert Counter(nemesis.fault_counts) == before
 
 
-@pytest.mark.parametrize("gone", [PermanentFailure.DEAD, PermanentFailure.CUT_OFF])
+@pytest.mark.parametrize("failure", [PermanentFailure.DEAD, PermanentFailure.CUT_OFF])
 def test_the_majority_makes_progress_when_a_minority_fails_permanently(
-    gone: PermanentFailure,
+    failure: PermanentFailure,
 ) -> None:
-    """Of three servers one is dead, or reaches nobody, for good."""
     cluster, nemesis = start_cluster_with_faults()
     cluster.run_for(1)
 
-    nemesis.stop(gone)
+    nemesis.stop(failure)
     call = cluster.submit("C", ("SET", "x"))
 
     assert cluster.run_until(lambda: call.answered, limit_seconds=20)
     assert (len(cluster.live()), len(cluster.network.wires.blocked)) == (
-        (2, 0) if gone is PermanentFailure.DEAD else (3, 4)
+        (2, 0) if failure is PermanentFailure.DEAD else (3, 4)
     )
 
 
 def test_the_server_that_fails_permanently_is_the_one_that_lost_its_disk() -> None:
-    """With a sound one gone and a forgetful one left, nobody could answer."""
+    """If another server failed, only one server could vote, and there would be no quorum."""
     cluster, nemesis = start_cluster_with_faults(make_fault(FaultKind.LOST_DISK, seconds=100.0))
     cluster.run_for(2)
 

@@ -1,4 +1,11 @@
-"""The simulated network: every fault of UDP, from one generator; and the postman's hand."""
+"""
+The simulated network: seeded loss, duplication, reordering, partitions and manual delivery.
+
+``CALM`` is a fault-free network, and ``CRUEL`` is a very faulty network. ``postal`` is the observer
+of drops and duplicates, and ``wires`` holds the blocked paths.
+
+In the simulator, ``weather`` is the network model.
+"""
 
 import pytest
 
@@ -16,33 +23,29 @@ from multipaxos.instruments.simulation.network import (
 
 
 class DeliveryRecorder:
-    """Takes in what the network delivers, and notes what it tells."""
+    """Records the numbers of the delivered, lost and duplicated messages."""
 
     def __init__(self) -> None:
-        """Begin with nothing; *down* servers take nothing."""
         self.arrived: list[int] = []
         self.lost: list[tuple[int, str]] = []
         self.duplicates: list[int] = []
         self.down: tuple[str, ...] = ()
 
     def deliver(self, envelope: Envelope) -> bool:
-        """Take *envelope* in, unless its receiver is down."""
         if envelope.receiver in self.down:
             return False
         self.arrived.append(envelope.instance)
         return True
 
     def dropped(self, envelope: Envelope, reason: str) -> None:
-        """Note a loss."""
         self.lost.append((envelope.instance, reason))
 
     def duplicated(self, envelope: Envelope) -> None:
-        """Note a double."""
         self.duplicates.append(envelope.instance)
 
 
 def make_envelope(number: int, sender: str = "A", receiver: str = "B") -> Envelope:
-    """Return an envelope that *number* tells from others."""
+    """Return an envelope that can be identified by *number*."""
     return Envelope(
         cluster="c",
         chain_id="",
@@ -54,8 +57,8 @@ def make_envelope(number: int, sender: str = "A", receiver: str = "B") -> Envelo
 
 
 def manual_network(recorder: DeliveryRecorder) -> ManualNetwork:
-    """Return a manual network that delivers to *recorder*."""
-    time, deliver = VirtualTime(), recorder.deliver
+    time = VirtualTime()
+    deliver = recorder.deliver
     return ManualNetwork(
         SimulatedNetwork(time, seed="", weather=NetworkModel(), deliver=deliver, postal=recorder),
         id,
@@ -65,8 +68,9 @@ def manual_network(recorder: DeliveryRecorder) -> ManualNetwork:
 def send_messages(
     conditions: NetworkModel, *, seed: int = 1, count: int = 1000
 ) -> DeliveryRecorder:
-    """Send *count* letters, one a millisecond, in *conditions*, and wait for all."""
-    time, recorder = VirtualTime(), DeliveryRecorder()
+    """Send *count* messages, one per millisecond, and run until none is in flight."""
+    time = VirtualTime()
+    recorder = DeliveryRecorder()
     network = SimulatedNetwork(
         time, seed=str(seed), weather=conditions, deliver=recorder.deliver, postal=recorder
     )
@@ -79,7 +83,6 @@ def send_messages(
 
 
 def test_a_fault_free_network_delivers_everything_once() -> None:
-    """Nothing is lost and nothing doubled; only neighbours may overtake each other."""
     recorder = send_messages(CALM)
 
     assert sorted(recorder.arrived) == list(range(1000))
@@ -88,7 +91,6 @@ def test_a_fault_free_network_delivers_everything_once() -> None:
 
 
 def test_a_faulty_network_loses_duplicates_and_reorders() -> None:
-    """A fifth each, about, and every loss and double is told."""
     recorder = send_messages(CRUEL)
 
     assert 120 < len(recorder.lost) < 280
@@ -99,7 +101,6 @@ def test_a_faulty_network_loses_duplicates_and_reorders() -> None:
 
 
 def test_the_same_seed_loses_the_same_messages() -> None:
-    """Chance comes from the injected generator only."""
     assert send_messages(CRUEL, seed=3).arrived == send_messages(CRUEL, seed=3).arrived
     assert send_messages(CRUEL, seed=3).arrived != send_messages(CRUEL, seed=4).arrived
 
@@ -107,8 +108,8 @@ def test_the_same_seed_loses_the_same_messages() -> None:
 def make_network(
     conditions: NetworkModel,
 ) -> tuple[VirtualTime, DeliveryRecorder, SimulatedNetwork[Envelope]]:
-    """Return a network with its time and its office."""
-    time, recorder = VirtualTime(), DeliveryRecorder()
+    time = VirtualTime()
+    recorder = DeliveryRecorder()
     network = SimulatedNetwork(
         time, seed="1", weather=conditions, deliver=recorder.deliver, postal=recorder
     )
@@ -116,7 +117,6 @@ def make_network(
 
 
 def test_a_blocked_pair_is_blocked_one_way() -> None:
-    """What A sends is lost, what B sends arrives."""
     time, recorder, network = make_network(CALM)
     network.wires.block("A", "B")
 
@@ -129,7 +129,6 @@ def test_a_blocked_pair_is_blocked_one_way() -> None:
 
 
 def test_a_partition_drops_messages_in_flight() -> None:
-    """A letter meets the partition at its arrival too."""
     time, recorder, network = make_network(CALM)
     network.send(make_envelope(1))
 
@@ -144,7 +143,6 @@ def test_a_partition_drops_messages_in_flight() -> None:
 
 
 def test_a_partial_partition_leaves_both_sides_connected_to_a_third_server() -> None:
-    """A and C do not reach each other; both reach B."""
     time, recorder, network = make_network(CALM)
     network.wires.cut("A", "C")
     pairs = [("A", "C"), ("C", "A"), ("A", "B"), ("B", "A"), ("B", "C"), ("C", "B")]
@@ -157,7 +155,6 @@ def test_a_partial_partition_leaves_both_sides_connected_to_a_third_server() -> 
 
 
 def test_a_message_to_a_server_that_is_down_is_lost() -> None:
-    """It is not kept for the server's return."""
     time, recorder, network = make_network(CALM)
     recorder.down = ("B",)
     network.send(make_envelope(1))
@@ -170,7 +167,6 @@ def test_a_message_to_a_server_that_is_down_is_lost() -> None:
 
 
 def test_messages_are_delivered_dropped_and_duplicated_by_name() -> None:
-    """Nothing moves by itself; of equal names the oldest is meant."""
     recorder = DeliveryRecorder()
     manual = manual_network(recorder)
     for number in (1, 2, 3):
@@ -188,7 +184,6 @@ def test_messages_are_delivered_dropped_and_duplicated_by_name() -> None:
 
 
 def test_an_unknown_name_gives_the_list_of_held_messages() -> None:
-    """The person at the post learns what is in flight."""
     recorder = DeliveryRecorder()
     manual = manual_network(recorder)
     manual.held.append(make_envelope(1))
@@ -198,7 +193,6 @@ def test_an_unknown_name_gives_the_list_of_held_messages() -> None:
 
 
 def test_manual_delivery_respects_partitions() -> None:
-    """What it keeps back stays held."""
     recorder = DeliveryRecorder()
     network = SimulatedNetwork(
         VirtualTime(), seed="", weather=NetworkModel(), deliver=recorder.deliver, postal=recorder

@@ -1,4 +1,16 @@
-"""Runs with an operator: every step completes, and the faults that only an operator meets show."""
+"""
+Simulated runs with an operator, who adds, moves, wipes, recovers and restores servers.
+
+A drill restores a backup as a separate copy of the cluster. A campaign is a batch of random runs.
+Invariants are numbered: I1 (agreement), I8 (saved before sent), I12 (progress) and I23 (all members
+get the newest users file). The injected bugs are defined in injected_bugs.py; in their names,
+"founding" is bootstrap and "alarm" is the disk rollback detector.
+
+In a ``RunPlan``, ``variety`` seeds a randomized (swarm) configuration. A campaign does not vary its
+``settled`` options. The fault levels rise from "none" through "calm" and "rough" to "cruel". In the
+simulator, ``founded`` skips the bootstrap, ``put_back`` rolls a disk back, and ``disk.life`` counts
+how often a disk's state was discarded. A birth is a server's incarnation id.
+"""
 
 from dataclasses import dataclass, replace
 
@@ -27,12 +39,12 @@ SMALL_LINKS_SWARM_SEED = next(
     for number in range(100)
     if "link_bytes_max" in RunPlan(seed=0, variety=number).swarm.limits
 )
-"""A variety in which links are short."""
+"""A swarm seed that lowers the size limit of links."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class ScriptedOperatorPlan(RunPlan):
-    """A calm run in which one server grows to three, and the operator then takes these *kinds*."""
+    """A fault-free run in which the operator grows one server to three, then performs *kinds*."""
 
     kinds: tuple[StepKind, ...] = ()
     servers: int = 1
@@ -54,8 +66,8 @@ class ScriptedOperatorPlan(RunPlan):
 
 @pytest.mark.parametrize("kind", StepKind)
 def test_each_operator_step_completes_and_leaves_a_working_cluster(kind: StepKind) -> None:
-    """With any majority, after all servers were restarted."""
-    plan = ScriptedOperatorPlan(seed=1, kinds=(StepKind.STOP,) * (kind is StepKind.START) + (kind,))
+    kinds: tuple[StepKind, ...] = (StepKind.STOP, kind) if kind is StepKind.START else (kind,)
+    plan = ScriptedOperatorPlan(seed=1, kinds=kinds)
 
     result = build_run(replace(plan, kinds=(*plan.kinds, StepKind.MAJORITY))).play()
 
@@ -64,7 +76,7 @@ def test_each_operator_step_completes_and_leaves_a_working_cluster(kind: StepKin
 
 
 def test_a_restore_drill_stays_partitioned_when_the_faults_end() -> None:
-    """A copy that reaches the real servers before it has begun halts, as it should."""
+    """A restored copy would rightly halt if it reached the real servers before it had started."""
     plan = RunPlan(seed=337066040, servers=2, spares=2, operations=True, founded=True)
     steps = (2000023, 2000026, 2000027, 2000030)
     plan = replace(plan, faults="calm", seconds=59, kept_faults=steps, kept_requests=())
@@ -75,7 +87,7 @@ def test_a_restore_drill_stays_partitioned_when_the_faults_end() -> None:
 
 
 def test_a_restored_chain_claims_no_decision_on_a_link_that_it_skipped() -> None:
-    """The founder's proposal decided link 0, and not the one before the backup's."""
+    """The bootstrap proposal decided link 0, not the link that precedes the backup's position."""
     plan = ScriptedOperatorPlan(
         seed=1, kinds=(StepKind.RESTORE,), master=True, without=("master",), seconds=20
     )
@@ -84,7 +96,7 @@ def test_a_restored_chain_claims_no_decision_on_a_link_that_it_skipped() -> None
 
 
 @pytest.mark.parametrize(
-    "mistake, plan, words",
+    "bug_name, plan, error_pattern",
     [
         (
             "recovery is not saved",
@@ -127,20 +139,20 @@ def test_a_restored_chain_claims_no_decision_on_a_link_that_it_skipped() -> None
     ],
 )
 def test_a_bug_that_only_operator_steps_trigger_is_found(
-    mistake: str, plan: RunPlan, words: str
+    bug_name: str, plan: RunPlan, error_pattern: str
 ) -> None:
-    """Most were real faults, which campaigns without an operator could not find."""
+    """Most of these were real bugs that campaigns without an operator could not find."""
 
     def run_seeds() -> None:
         for seed in range(plan.seed, plan.seed + 12):
             build_run(replace(plan, seed=seed)).play()
 
-    with INJECTED_BUGS[mistake].injected(), pytest.raises(InvariantViolation, match=words):
+    with INJECTED_BUGS[bug_name].injected(), pytest.raises(InvariantViolation, match=error_pattern):
         run_seeds()
 
 
 def test_completing_a_bootstrap_for_other_initial_members_is_caught() -> None:
-    """Wiped former members found a chain, each with another list of servers."""
+    """Wiped former members try to bootstrap a chain, each with a different list of servers."""
     plan = RunPlan(seed=2, spares=2, operations=True, faults="calm", rate=0.5)
 
     with INJECTED_BUGS["any founding is finished"].injected():
@@ -149,7 +161,7 @@ def test_completing_a_bootstrap_for_other_initial_members_is_caught() -> None:
 
 
 def test_an_accidental_second_chain_halts_and_its_server_rejoins() -> None:
-    """A founder that hears nobody in time founds again; the cluster's own chain loses nothing."""
+    """A wiped initial member bootstraps again if it reaches no peer in time."""
     run = build_run(ScriptedOperatorPlan(seed=1, rate=2.0))
     cluster = run.cluster
 
@@ -168,17 +180,18 @@ def test_an_accidental_second_chain_halts_and_its_server_rejoins() -> None:
     assert cluster.servers["A"].disk.life == 3  # It was wiped twice, and gave up its vote once.
 
 
-@pytest.mark.parametrize("servers, stays_a_copy", [(3, True), (1, False)])
+@pytest.mark.parametrize("servers, keeps_old_state", [(3, True), (1, False)])
 def test_a_spare_server_with_an_undetected_disk_rollback_can_be_added(
-    servers: int, stays_a_copy: bool
+    servers: int, keeps_old_state: bool
 ) -> None:
-    """It may keep that state only if the others can decide without it, should the alarm ring."""
+    """The spare may keep its state only if the other servers have a quorum without it."""
     undetected_rollbacks = []
     for seed in range(6):
         run = build_run(
             ScriptedOperatorPlan(seed=seed, servers=servers, spares=1, founded=True, seconds=3.0)
         )
-        cluster, spare = run.cluster, run.plan.uids[-1]
+        cluster = run.cluster
+        spare = run.plan.uids[-1]
         state = cluster.servers["A"].disk.state
         assert state is not None
         cluster.put_back(spare, replace(state, birth="earlier"))
@@ -187,11 +200,11 @@ def test_a_spare_server_with_an_undetected_disk_rollback_can_be_added(
 
         assert cluster.servers[spare].replica.is_member
         undetected_rollbacks.append(cluster.servers[spare].disk.has_undetected_rollback)
-    assert any(undetected_rollbacks) == stays_a_copy
+    assert any(undetected_rollbacks) == keeps_old_state
 
 
 def test_a_server_rolled_back_to_a_replaced_incarnation_halts_and_rejoins_empty() -> None:
-    """Its witnesses have restarted. It finds its place taken, and tells the operator."""
+    """The peers restart too, so that they cannot detect the rollback."""
     run = build_run(ScriptedOperatorPlan(seed=1, servers=3, spares=0, founded=True, seconds=10.0))
     cluster = run.cluster
     disk_image = cluster.servers["A"].disk.recent_images[-1]
@@ -219,9 +232,9 @@ def test_a_server_rolled_back_to_a_replaced_incarnation_halts_and_rejoins_empty(
 def test_no_reconfiguration_makes_a_majority_depend_on_a_rolled_back_disk(
     servers: int, is_permitted: bool
 ) -> None:
-    """The operator who changes the members at random asks first, too."""
     run = RandomRun(RunPlan(seed=1, servers=servers, spares=1, founded=True))
-    state, spare = run.cluster.servers["A"].disk.state, run.plan.uids[-1]
+    state = run.cluster.servers["A"].disk.state
+    spare = run.plan.uids[-1]
     assert state is not None
     run.cluster.put_back(spare, replace(state, birth="earlier"))
 
@@ -232,14 +245,13 @@ def test_no_reconfiguration_makes_a_majority_depend_on_a_rolled_back_disk(
 
 @pytest.mark.parametrize("seed, master", [(1, False), (2, True)])
 def test_random_operator_steps_break_no_invariant_under_faults(seed: int, master: bool) -> None:
-    """On the real storage, codec and address book."""
     plan = RunPlan(seed=seed, master=master, spares=2, storage="log", operations=True, seconds=20)
 
     assert build_run(plan).play().steps_taken
 
 
 def test_a_run_with_an_operator_is_deterministic_and_needs_no_real_components() -> None:
-    """The real messenger draws marks of its own, which must not show."""
+    """The real peer transport generates random nonces, which must not affect the trace."""
     plan = RunPlan(seed=3, spares=1, operations=True, seconds=10, traced=True)
     runs = [build_run(plan), build_run(plan), RandomRun(plan)]
 
@@ -250,7 +262,6 @@ def test_a_run_with_an_operator_is_deterministic_and_needs_no_real_components() 
 
 
 def test_kept_faults_also_selects_operator_steps() -> None:
-    """So a failing run shrinks to the steps that matter."""
     plan = RunPlan(seed=1, operations=True)
     second = plan.step_schedule()[1]
 
@@ -259,13 +270,11 @@ def test_kept_faults_also_selects_operator_steps() -> None:
 
 
 def test_an_operator_needs_a_cluster_that_makes_progress() -> None:
-    """No step would ever complete."""
     with pytest.raises(PlanError, match="an operator needs"):
         RunPlan(seed=1, operations=True, without=("sync",))
 
 
 def test_campaigns_include_operator_runs_unless_the_storage_is_fixed() -> None:
-    """Such runs have real storage and spare servers."""
     plans = [run.plan for run in all_runs(CampaignPlan(seed=1, runs=200)) if run.plan.operations]
     fixed_storage = CampaignPlan(seed=1, runs=200, settled=frozenset({"storage"}))
 
@@ -275,7 +284,6 @@ def test_campaigns_include_operator_runs_unless_the_storage_is_fixed() -> None:
 
 
 def test_every_minimal_majority_is_sampled() -> None:
-    """Progress is not always demanded of the same servers."""
     cluster = SimulatedCluster("ABC", founded=True)
 
     majorities = {"".join(random_minimal_quorum(cluster, cluster.rng)) for _ in range(20)}
@@ -284,7 +292,6 @@ def test_every_minimal_majority_is_sampled() -> None:
 
 
 def test_a_majority_is_counted_in_the_latest_membership() -> None:
-    """A has missed the removal of C, but the two are a majority no more."""
     cluster = SimulatedCluster("ABC", founded=True)
     cluster.start("B", "C")
     cluster.submit("B", (MULTIPAXOS, "MEMBERS", "REMOVE", "0", "C"))
@@ -295,7 +302,7 @@ def test_a_majority_is_counted_in_the_latest_membership() -> None:
 
 
 def test_links_chosen_in_one_save_are_checked_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A lone server that admits another chooses two at once. I13 would blame the wrong link."""
+    """A sole member that admits a server chooses two links at once."""
     numbers: list[int] = []
     monkeypatch.setattr(
         ChainTimeChecker, "check_chosen", lambda _, number, *__, **___: numbers.append(number)

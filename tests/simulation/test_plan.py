@@ -1,4 +1,10 @@
-"""The plan of a run: plain data, refused with a sentence, repeated by one command."""
+"""
+``RunPlan``, the input of a simulated run: its validation, schedules and command line.
+
+``kept_faults`` and ``kept_requests`` select by number from what the seed generates.
+
+In the simulator, ``founded`` skips the bootstrap.
+"""
 
 import pickle
 from dataclasses import replace
@@ -10,7 +16,7 @@ from multipaxos.instruments.simulation.plan import PlanError, RunPlan, parse_num
 
 
 @pytest.mark.parametrize(
-    "wrong, sentence",
+    "invalid_fields, error_pattern",
     [
         ({"servers": 0}, "1 to 9 servers, not 0"),
         ({"servers": 10}, "1 to 9 servers, not 10"),
@@ -25,21 +31,19 @@ from multipaxos.instruments.simulation.plan import PlanError, RunPlan, parse_num
         ({"switched_off": ("rain",)}, "one of loss, duplication, detour"),
     ],
 )
-def test_an_invalid_plan_is_refused(wrong: dict[str, Any], sentence: str) -> None:
-    """With a sentence that says what would do."""
-    with pytest.raises(PlanError, match=sentence):
-        replace(RunPlan(seed=1), **wrong)
+def test_an_invalid_plan_is_refused(invalid_fields: dict[str, Any], error_pattern: str) -> None:
+    with pytest.raises(PlanError, match=error_pattern):
+        replace(RunPlan(seed=1), **invalid_fields)
 
 
 def test_a_plan_can_be_pickled() -> None:
-    """A campaign hands plans to its workers."""
+    """Plans are sent to worker processes."""
     plan = RunPlan(seed=1, kept_faults=(1, 2), switched_off=("loss",))
 
     assert pickle.loads(pickle.dumps(plan)) == plan  # noqa: S301 - our own
 
 
 def test_the_command_line_includes_every_non_default_option() -> None:
-    """And always what a reader wants to see."""
     plan = RunPlan(seed=7)
     assert plan.command_line() == (
         "multipaxos simulate --seed 7 --servers 3 --seconds 60 --faults rough"
@@ -69,21 +73,19 @@ def test_the_command_line_includes_every_non_default_option() -> None:
 
 @pytest.mark.parametrize("text", ["none", "1", "1-3", "1-3,7,9-10", "12"])
 def test_number_ranges_round_trip(text: str) -> None:
-    """As spans."""
     assert render_numbers(parse_numbers(text)) == text
 
 
 @pytest.mark.parametrize("text", ["", "a", "1-", "-1", "1,,2", "1-99999999999", "²"])
 def test_malformed_number_lists_are_refused(text: str) -> None:
-    """Also one that would not fit into memory."""
     with pytest.raises(PlanError):
         parse_numbers(text)
 
 
 def test_only_the_kept_faults_and_requests_happen() -> None:
-    """By number; the rest is as the seed drew it."""
     plan = RunPlan(seed=3)
-    faults, requests = plan.fault_schedule(), plan.request_schedule()
+    faults = plan.fault_schedule()
+    requests = plan.request_schedule()
 
     kept = replace(plan, kept_faults=(2, 4), kept_requests=(5,))
 
@@ -92,7 +94,6 @@ def test_only_the_kept_faults_and_requests_happen() -> None:
 
 
 def test_requests_come_at_the_rate_that_was_asked_for() -> None:
-    """In total, whatever the number of clients; reads and writes."""
     requests = RunPlan(seed=1, rate=5.0, seconds=200).request_schedule()
 
     assert 900 < len(requests) < 1100
@@ -103,7 +104,6 @@ def test_requests_come_at_the_rate_that_was_asked_for() -> None:
 
 
 def test_request_times_do_not_depend_on_the_state_machine() -> None:
-    """The clients, their servers and their patience are the seed's, not the machine's."""
     plan = RunPlan(seed=5, rate=2.0)
 
     register, dictionary = (
@@ -115,7 +115,6 @@ def test_request_times_do_not_depend_on_the_state_machine() -> None:
 
 
 def test_a_plan_names_its_state_machine() -> None:
-    """In the command that repeats it, too; what cannot be asked anything cannot be run."""
     plan = RunPlan(seed=1, state="dictionary", sessions=3)
 
     assert " --state-machine dictionary --sessions 3" in plan.command_line()

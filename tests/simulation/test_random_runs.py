@@ -1,4 +1,12 @@
-"""Random runs of whole clusters: every invariant after every event, then progress in peace."""
+"""
+Random simulated runs check safety after every event, and progress once the faults stop.
+
+A strategy is a mixin that adds one protocol feature to the replica.
+
+In a ``RunPlan``, ``variety`` seeds a randomized (swarm) configuration and ``chances`` sets the
+fault probabilities. The fault levels rise from "none" through "calm" and "rough" to "cruel". In the
+simulator, ``founded`` skips the bootstrap and ``weather`` is the network model.
+"""
 
 from collections import Counter
 
@@ -21,11 +29,7 @@ from multipaxos.machines.keyed_machine import COMMANDS
 @pytest.mark.parametrize("faults", ["rough", "cruel"])
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 def test_no_fault_breaks_an_invariant(faults: str, master: bool) -> None:
-    """
-    Crashes, lost disks, pauses, partitions, failing disks and drifting clocks break nothing.
-
-    Each kind of fault must have happened: a test of nothing would pass as well.
-    """
+    """Every kind of fault must occur, or the test could pass vacuously."""
     fault_counts: Counter[str] = Counter()
     answered = 0
 
@@ -43,7 +47,6 @@ def test_no_fault_breaks_an_invariant(faults: str, master: bool) -> None:
 def test_no_fault_breaks_an_invariant_with_any_state_machine(
     state: str, sessions: int | None
 ) -> None:
-    """Whatever is replicated, and however many clients the chain remembers."""
     answered = answered_elsewhere = local_reads = 0
 
     for seed in range(7):
@@ -69,7 +72,6 @@ def test_no_fault_breaks_an_invariant_with_any_state_machine(
 @pytest.mark.parametrize("servers", [1, 2, 4, 5])
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 def test_every_size_of_cluster_keeps_the_invariants(servers: int, master: bool) -> None:
-    """Majorities of one, two, four and five are no less safe than those of three."""
     for seed in range(2):
         RandomRun(RunPlan(seed=seed, servers=servers, master=master, seconds=40)).play()
 
@@ -77,7 +79,6 @@ def test_every_size_of_cluster_keeps_the_invariants(servers: int, master: bool) 
 @pytest.mark.parametrize("sizes", [(4, 2), (2, 4)], ids=str)
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 def test_flexible_quorums_keep_the_invariants(sizes: tuple[int, int], master: bool) -> None:
-    """Servers, faults and judges count the same quorums: nobody who forgot votes too early."""
     promise_size, accept_size = sizes
     for seed in range(2):
         plan = RunPlan(seed=seed, servers=5, master=master, faults="cruel", seconds=40)
@@ -88,7 +89,6 @@ def test_flexible_quorums_keep_the_invariants(sizes: tuple[int, int], master: bo
 
 @pytest.mark.parametrize("without", ["forwarding", "sync", "reads"])
 def test_a_strategy_that_is_left_out_is_not_needed_for_safety(without: str) -> None:
-    """Without the one that brings news, not every request need be answered."""
     for seed in range(3):
         plan = RunPlan(seed=seed, faults="cruel", master=True, without=(without,), seconds=30)
         RandomRun(plan).play()
@@ -103,7 +103,6 @@ def test_a_strategy_that_is_left_out_is_not_needed_for_safety(without: str) -> N
 def test_a_strategy_that_is_added_keeps_the_invariants(
     extra: tuple[str, ...], master: bool
 ) -> None:
-    """Alone and together, with masters and without; and on some of the servers only."""
     for seed in range(4):
         plan = RunPlan(
             seed=seed,
@@ -118,7 +117,6 @@ def test_a_strategy_that_is_added_keeps_the_invariants(
 
 
 def test_many_requests_in_a_short_time_are_all_answered() -> None:
-    """Six clients that hardly pause, with a master: every call is answered, each applied once."""
     plan = RunPlan(seed=1, master=True, faults="calm", clients=6, rate=150.0, seconds=8)
 
     result = RandomRun(plan).play()
@@ -128,7 +126,6 @@ def test_many_requests_in_a_short_time_are_all_answered() -> None:
 
 
 def test_without_faults_nobody_waits_long() -> None:
-    """In calm weather, with one client, every request is answered within a few round trips."""
     run = RandomRun(RunPlan(seed=1, founded=True, faults="calm", clients=1))
 
     run.play()
@@ -142,14 +139,13 @@ def test_without_faults_nobody_waits_long() -> None:
     assert max(waits) < 0.02
 
 
-@pytest.mark.parametrize("gone", [PermanentFailure.DEAD, PermanentFailure.CUT_OFF])
+@pytest.mark.parametrize("failure", [PermanentFailure.DEAD, PermanentFailure.CUT_OFF])
 def test_every_request_is_answered_although_a_minority_fails_permanently(
-    gone: PermanentFailure,
+    failure: PermanentFailure,
 ) -> None:
-    """I12 is demanded of the majority that healed."""
     for seed in range(4):
         fault_plan = FaultPlan(
-            network=CALM, probabilities=dict.fromkeys(FaultKind, 0.05), permanent_failure=gone
+            network=CALM, probabilities=dict.fromkeys(FaultKind, 0.05), permanent_failure=failure
         )
         run = RandomRun(RunPlan(seed=seed, servers=5, seconds=20, chances=fault_plan))
         run.play()
@@ -157,7 +153,6 @@ def test_every_request_is_answered_although_a_minority_fails_permanently(
 
 
 def test_a_majority_that_never_heals_breaks_progress() -> None:
-    """I12: the check itself can fail, and names the requests."""
     run = RandomRun(RunPlan(seed=1, faults="calm", seconds=10, founded=True))
     run.cluster.time.call_at(5.0, lambda: run.cluster.partition("A", "B", "C"))
     run.nemesis.stop = lambda *_: None  # type: ignore[method-assign]
@@ -169,29 +164,24 @@ def test_a_majority_that_never_heals_breaks_progress() -> None:
 
 
 class CountingObserver:
-    """Counts two things, and overrides nothing else."""
+    """Counts deliveries, saves and drops, and omits the other observer methods."""
 
     def __init__(self) -> None:
-        """Begin at zero."""
         self.seen: Counter[str] = Counter()
 
     def delivered(self, envelope: Envelope) -> None:
-        """Count an arrival."""
         self.seen[type(envelope.message).__name__] += 1
 
     def saved(self, outbox: Outbox) -> None:
-        """Count a save."""
         assert outbox.save is not None
         self.seen["saves"] += 1
 
     def dropped(self, _envelope: Envelope, reason: str) -> None:
-        """Count a loss."""
         self.seen[f"{reason}"] += 1
 
 
 @pytest.mark.parametrize("traced", [False, True])
 def test_observers_see_a_run_with_a_trace_and_without_one(traced: bool) -> None:
-    """And change nothing of it."""
     counts = CountingObserver()
     plan = RunPlan(seed=4, seconds=20, traced=traced)
 
@@ -206,7 +196,7 @@ def test_observers_see_a_run_with_a_trace_and_without_one(traced: bool) -> None:
 
 
 def test_an_exception_in_a_command_fails_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A server would go on, and no invariant would show it."""
+    """A real server would continue, and no invariant would reveal the exception."""
     for declaration in COMMANDS.values():
         monkeypatch.setattr(declaration, "function", lambda *_: 1 / 0)
 

@@ -1,4 +1,11 @@
-"""Reads enter simulated servers as they enter real ones, so campaigns find the stale ones."""
+"""
+A campaign (a batch of random simulated runs) finds injected bugs that cause stale reads.
+
+Each bug in injected_bugs.py that is used here violates a named rule of spec/rules.py, which says
+when a master may answer a read locally ("alone").
+
+In a ``RunPlan``, ``focus`` is the fault profile.
+"""
 
 import pytest
 from tests.simulation.campaigns import all_runs
@@ -10,19 +17,18 @@ from multipaxos.instruments.simulation.random_run import RandomRun
 
 
 @pytest.mark.parametrize(
-    "mistake, rule",
+    "bug_name, rule",
     [
         ("read at once without the clock", "lease-runs"),
         ("read past a FLUSHDB", "wait-for-own-links"),
         ("long read at once", "own-office"),
     ],
 )
-def test_a_campaign_finds_a_stale_read_in_its_first_runs(mistake: str, rule: str) -> None:
-    """The same run without the mistake passes."""
+def test_a_campaign_finds_a_stale_read_in_its_first_runs(bug_name: str, rule: str) -> None:
     runs = all_runs(CampaignPlan(seed=2, runs=FIRST_GENERATION_SIZE, has_service=False))
     plans = [run.plan for run in runs if run.plan.focus == "reads"]
 
-    with INJECTED_BUGS[mistake].injected():
+    with INJECTED_BUGS[bug_name].injected():
         plan, violation = next(
             (candidate, violated)
             for candidate in plans

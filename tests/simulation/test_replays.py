@@ -1,4 +1,9 @@
-"""Messages that somebody recorded and sends again, be it much later, break no invariant."""
+"""
+Replay attacks in the simulator: recorded messages that are sent again break no invariant.
+
+In a ``RunPlan``, ``chances`` sets the fault probabilities. The fault levels rise from "none"
+through "calm" and "rough" to "cruel".
+"""
 
 from dataclasses import replace
 
@@ -22,11 +27,7 @@ def with_replays(plan: RunPlan) -> RunPlan:
 
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 def test_old_messages_break_no_invariant(*, master: bool) -> None:
-    """
-    Not even where servers crash, lose their disks and are cut off meanwhile.
-
-    A seal does not say when it was made. So what was true once may be said again at any time.
-    """
+    """Encrypted messages carry no timestamp, so an attacker can replay them at any time."""
     plans = [RunPlan(seed=seed, master=master, faults="cruel", seconds=25) for seed in range(3)]
 
     results = [RandomRun(with_replays(plan)).play() for plan in plans]
@@ -38,7 +39,6 @@ def test_old_messages_break_no_invariant(*, master: bool) -> None:
 def test_a_replay_may_be_almost_as_old_as_the_run(
     switched_off: tuple[str, ...], *, is_late: bool
 ) -> None:
-    """Without replays, the calm network delivers each message within milliseconds."""
     plan = RunPlan(seed=1, faults="calm", seconds=10, traced=True, switched_off=switched_off)
     run = RandomRun(with_replays(plan))
 
@@ -54,7 +54,6 @@ def test_a_replay_may_be_almost_as_old_as_the_run(
 
 
 def test_replayed_lease_renewals_of_a_dead_master_do_not_prevent_an_election() -> None:
-    """The others must elect a master, although the dead one's last request keeps coming."""
     plan = with_replays(RunPlan(seed=1, faults="calm", master=True, seconds=5, rate=0.2))
 
     violation = RandomRun(replace(plan, bug="renewal-granted-again")).violation()

@@ -1,7 +1,11 @@
 """
-Bugs that need the one right order of events: played by hand, as a person would show them.
+The invariant checkers catch injected bugs that need one exact, scripted order of events.
 
-That random runs find the bugs, tests/simulation/test_bugs_found.py says.
+test_bugs_found.py checks that random runs find the bugs too. A strategy is a mixin that adds one
+protocol feature to the replica.
+
+In a ``RunPlan``, ``chances`` sets the fault probabilities. In the simulator, ``founded`` skips the
+bootstrap, ``trusting()`` lists the lease holders, and ``hurry`` fires a timer early.
 """
 
 from collections.abc import Sequence
@@ -24,7 +28,7 @@ from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.speed.express import Express
 
 SLOW_NETWORK = NetworkModel(loss=0.02, detour=0.3, detour_seconds_max=1.5)
-"""A network in which news may be more than a second late."""
+"""A network that delays 30 % of the messages by up to 1.5 seconds."""
 
 
 def cluster_with_bug(
@@ -34,7 +38,7 @@ def cluster_with_bug(
     machine: StateMachine | None = None,
     without: Sequence[str] = (),
 ) -> SimulatedCluster:
-    """Return a cluster of masters that all have *bug*, before it starts."""
+    """Return an unstarted cluster that elects a master, and whose servers all have *bug*."""
     replica_class = compose_with(strategy_names(master=True, without=without), bug)
     return SimulatedCluster(
         founded=True, manual=manual, replica_class=replica_class, machine=machine
@@ -50,8 +54,8 @@ def deliver(cluster: SimulatedCluster, *messages: str) -> None:
 
 
 def learn_of_the_election_late(bug: str | None) -> None:
-    """Let the news of A's election reach A a second later than B and C, and then nothing more."""
-    # B and C can know before A only where acceptances are told to all.
+    """Let A learn of its election 0.9 s later than B and C, and then partition it."""
+    # Without "brevity", acceptances are broadcast, so B and C can learn before A.
     cluster = cluster_with_bug(bug, manual=True, without=["brevity"])
     cluster.start()
     cluster.manual.held.clear()
@@ -67,7 +71,6 @@ def learn_of_the_election_late(bug: str | None) -> None:
 
 
 def test_a_lease_timed_from_learning_the_election_is_caught() -> None:
-    """I10: two masters at one instant, when the news of an election was late."""
     with pytest.raises(InvariantViolation, match=r"I10 OneReader: A and [BC]"):
         learn_of_the_election_late("lease-from-learning")
 
@@ -75,7 +78,7 @@ def test_a_lease_timed_from_learning_the_election_is_caught() -> None:
 
 
 def elect_a_and_write(cluster: SimulatedCluster, *, write: Command = ("SET", "x")) -> None:
-    """Let A become master, and have x written through it."""
+    """Start the cluster, elect A, and submit *write* at A."""
     cluster.start()
     cluster.run_for(0.01)
     cluster.hurry("A", Timer.ELECTION)
@@ -96,7 +99,6 @@ def restart_all_but_a(bug: str | None) -> None:
 
 
 def test_forgetting_the_masters_lease_at_a_restart_is_caught() -> None:
-    """I10: after a restart nobody bids, or helps a rival, for one full lease."""
     with pytest.raises(InvariantViolation, match=r"I10 OneReader: A and [BC]"):
         restart_all_but_a("lease-not-waited-out")
 
@@ -112,7 +114,6 @@ def partition_master_before_renewal(bug: str | None) -> None:
 
 
 def test_a_lease_extended_by_an_unanswered_renewal_is_caught() -> None:
-    """I10: a renewal that nobody hears of extends nothing."""
     with pytest.raises(InvariantViolation, match=r"I10 OneReader: A and [BC]"):
         partition_master_before_renewal("lease-from-asking")
 
@@ -120,7 +121,7 @@ def test_a_lease_extended_by_an_unanswered_renewal_is_caught() -> None:
 
 
 def read_from_a_paused_master(bug: str | None) -> tuple[Operation, ...]:
-    """Pause A, the master; have y written through the next one; ask A; let it go on and answer."""
+    """Read at a paused master after its successor's write. Return the stale operations."""
     cluster = cluster_with_bug(bug)
     elect_a_and_write(cluster)
     cluster.pause("A")
@@ -137,7 +138,6 @@ def read_from_a_paused_master(bug: str | None) -> tuple[Operation, ...]:
 
 
 def test_a_read_that_does_not_recheck_the_lease_is_caught() -> None:
-    """I11: a master that was paused must not answer with what was overwritten meanwhile."""
     (stale,) = read_from_a_paused_master("no-second-look")
 
     assert (stale.command, stale.result) == (("GET",), "x")
@@ -145,11 +145,7 @@ def test_a_read_that_does_not_recheck_the_lease_is_caught() -> None:
 
 
 def read_keys_from_a_slow_master(bug: str | None) -> tuple[Operation, ...]:
-    """
-    Let the clock of A, the master, fall behind; have a key added through the next one; ask both.
-
-    A was paused while its lease ended, and looks at its clock only before it reads.
-    """
+    """Like ``read_from_a_paused_master``, but with several keys and a slow clock at the master."""
     cluster = cluster_with_bug(bug, machine=Dictionary())
     elect_a_and_write(cluster, write=("MSET", "k", "1", "l", "x"))
     cluster.set_clock_rate("A", 0.99)
@@ -170,7 +166,6 @@ def read_keys_from_a_slow_master(bug: str | None) -> tuple[Operation, ...]:
 
 
 def test_a_stale_read_of_several_keys_is_caught() -> None:
-    """I11, for a dictionary: with clocks that drift apart, and a pause between look and read."""
     (stale,) = read_keys_from_a_slow_master("no-second-look")
 
     assert (stale.command[0], stale.result) == ("MGET", ("1", "x", None))
@@ -178,7 +173,7 @@ def test_a_stale_read_of_several_keys_is_caught() -> None:
 
 
 class ForgetsToSave(Express):
-    """The fast path, with a mistake: it lets votes leave that are not on disk."""
+    """The fast path with a bug: it sends votes before they are on disk."""
 
     @override
     def _save_vote(self) -> None:
@@ -186,7 +181,6 @@ class ForgetsToSave(Express):
 
 
 def test_an_unsaved_vote_on_the_fast_path_is_caught() -> None:
-    """I8, from the first write on; and by the twin of every server in tests/strategies."""
     correct_class = compose_with(strategy_names(master=True), None)
     buggy_class = type("WrongReplicatedValue", (ForgetsToSave, correct_class), {})
     cluster = SimulatedCluster(founded=True, replica_class=buggy_class)
@@ -199,7 +193,6 @@ def test_an_unsaved_vote_on_the_fast_path_is_caught() -> None:
 
 
 def test_a_violation_says_what_happened_where_and_to_whom() -> None:
-    """The message names the invariant, the link, the servers and the values."""
     with pytest.raises(InvariantViolation) as caught:
         RandomRun(RunPlan(seed=0, bug="resolved-at-once")).play()
 
@@ -209,7 +202,6 @@ def test_a_violation_says_what_happened_where_and_to_whom() -> None:
 
 
 def test_correct_servers_pass_under_the_same_faults() -> None:
-    """Crashes, partitions, lost disks and late news by themselves violate nothing."""
     faults = (
         {FaultKind.CRASH: 0.5, FaultKind.PARTITION: 0.2},
         {FaultKind.LOST_DISK: 0.25},

@@ -1,4 +1,14 @@
-"""Redis clients at real servers and proxies. test_bugs_found.py plants the classic mistakes."""
+"""
+Simulated runs in which Redis clients use the real server and proxy code.
+
+Thresholds are size and time constants that a run lowers to reach rare code paths. A campaign is a
+batch of random runs. Invariants are numbered: I9 (applied once), I11 (linearizable), I15 (each
+element is popped once), I16 (subscribers miss nothing), I17 (no client waits forever) and I18 (a
+proxy hides failures). test_bugs_found.py covers the classic Paxos bugs.
+
+In a ``RunPlan``, ``focus`` is the fault profile and ``inherited`` means that an older release
+created the chain. The fault levels rise from "none" through "calm" and "rough" to "cruel".
+"""
 
 import ast
 import gc
@@ -55,12 +65,11 @@ pytestmark = pytest.mark.uncounted
 
 
 def short_plan(profile: str, seed: int, **changes: object) -> RunPlan:
-    """Return a run of a second."""
+    """Return the plan of a one-second run with the fault profile *profile*."""
     return plan_with_profile(profile, seed, **{"seconds": 1.0, **changes})
 
 
 def generate_operations(seeds: range) -> list[Any]:
-    """Return the visits of some runs."""
     return [
         operation
         for seed in seeds
@@ -69,7 +78,7 @@ def generate_operations(seeds: range) -> list[Any]:
 
 
 def test_the_workload_covers_every_command_and_operation_kind() -> None:
-    """The workload names none of them, so a new one joins by being declared."""
+    """The workload is generated from the command declarations, so it includes new commands."""
     operations = generate_operations(range(25))
 
     sent = {
@@ -90,7 +99,7 @@ def test_the_workload_covers_every_command_and_operation_kind() -> None:
 
 
 def test_each_threshold_can_be_patched_and_is_restored() -> None:
-    """A name that has moved would otherwise leave its rare path untried."""
+    """If a constant has moved, its rare code path would silently go untested."""
     lowered = {
         **THRESHOLDS,
         **{name: choices for limit in LIMITS for name, choices in limit.values.items()},
@@ -119,7 +128,7 @@ def test_no_threshold_is_the_default_of_an_argument() -> None:
 
 
 def transcripts() -> str:
-    """Play a run of each focus, and return what their clients have sent and got."""
+    """Run each workload profile, and return the clients' requests and replies."""
     lines = []
     for seed, profile in enumerate(WORKLOAD_PROFILES):
         run = RandomRun(short_plan(profile, seed, master=seed % 3 > 0))
@@ -131,7 +140,7 @@ def transcripts() -> str:
 
 
 def test_runs_pass_and_are_deterministic_across_processes() -> None:
-    """A server draws random names, keeps connections in a set, and reads the time of day."""
+    """A server generates random ids, keeps connections in a set, and reads the wall clock."""
     program = "from tests.simulation.test_service import transcripts; print(transcripts())"
 
     subprocess_output = subprocess.check_output(
@@ -145,17 +154,16 @@ def test_runs_pass_and_are_deterministic_across_processes() -> None:
 
 
 @pytest.mark.parametrize(
-    "gone",
+    "failure",
     [
         PermanentFailure.CANNOT_SEND,
         PermanentFailure.CANNOT_RECEIVE,
         PermanentFailure.PARTLY_CUT_OFF,
     ],
 )
-def test_no_client_stays_blocked_behind_a_one_way_partition(gone: PermanentFailure) -> None:
-    """All that there was for them has arrived, and no element is lost."""
+def test_no_client_stays_blocked_behind_a_one_way_partition(failure: PermanentFailure) -> None:
     plans = (short_plan("waiting", seed) for seed in range(99))
-    run = RandomRun(next(plan for plan in plans if plan.fault_plan().permanent_failure is gone))
+    run = RandomRun(next(plan for plan in plans if plan.fault_plan().permanent_failure is failure))
 
     result = run.play()
 
@@ -185,9 +193,12 @@ def without_deletions(original: Method, *arguments: Any) -> Any:
 
 
 def rename_last_entry(original: Method, *arguments: Any) -> Any:
-    """Put the last entry of a part of a backup under another name."""
+    """Change the key of the last entry in a backup chunk."""
     chunk = original(*arguments)
-    return chunk and [*chunk[:-1], (f"{chunk[-1][0]}!", chunk[-1][1])]
+    if not chunk:
+        return chunk
+    last_entry = chunk[-1]
+    return [*chunk[:-1], (f"{last_entry[0]}!", last_entry[1])]
 
 
 def back_up_without_waiting(original: Method, _link: int, *arguments: Any, **options: Any) -> Any:
@@ -196,12 +207,11 @@ def back_up_without_waiting(original: Method, _link: int, *arguments: Any, **opt
 
 
 def first_page_by_name(original: Method, separators: list[Any], sought: Any, *lowest: int) -> Any:
-    """Look for every name in the first page. The search by position stays right."""
+    """Look up every sort key in the B-tree's first page. Lookups by position stay correct."""
     return 1 if isinstance(sought, str) else original(separators, sought, *lowest)
 
 
 def raise_internal_error(*_: object) -> None:
-    """Meet a bug."""
     raise ZeroDivisionError
 
 
@@ -271,12 +281,11 @@ INJECTED_BUGS: dict[str, tuple[Callable[[], Any], str, int, str]] = {
         "I18 .* has their messages",
     ),
 }
-"""How each is planted; a focus and a seed that show it; and what the judge then says."""
+"""For each bug: its patcher, a fault profile, the first seed to try, and the expected violation."""
 
 
 @pytest.mark.parametrize("name", INJECTED_BUGS)
 def test_a_bug_injected_into_the_service_is_found(name: str) -> None:
-    """The same run without the mistake passes."""
     inject_bug, profile, first_seed, expected_pattern = INJECTED_BUGS[name]
     plans = (short_plan(profile, seed) for seed in range(first_seed, first_seed + 40))
 
@@ -289,7 +298,6 @@ def test_a_bug_injected_into_the_service_is_found(name: str) -> None:
 
 
 def test_a_read_that_finds_the_wrong_page_by_position_ends() -> None:
-    """Otherwise it would read that page for ever, and the run would never end."""
     inject_bug = method_patcher(tree, "bisect_right", lambda *_: 1)
 
     with inject_bug(), pytest.raises(AssertionError, match="the leaf has no record"):
@@ -297,7 +305,7 @@ def test_a_read_that_finds_the_wrong_page_by_position_ends() -> None:
 
 
 def test_an_internal_error_fails_the_run() -> None:
-    """A real server would contain it, and so hide it."""
+    """A real server would catch the exception, which would hide the bug."""
     with (
         method_patcher(RequestSubmitter, "submit_pipeline", raise_internal_error)(),
         pytest.raises(ZeroDivisionError),
@@ -306,7 +314,6 @@ def test_an_internal_error_fails_the_run() -> None:
 
 
 def test_a_failing_run_shrinks_to_a_few_calls() -> None:
-    """They are shown with their replies."""
     plan = short_plan("scripts", 1, faults="calm", seconds=0.5)
 
     with INJECTED_BUGS["half a transaction"][0]():
@@ -326,10 +333,10 @@ def test_a_failing_run_shrinks_to_a_few_calls() -> None:
 def test_a_blocking_read_in_newer_syntax_may_time_out_before_an_upgrade(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The proxy waits for data before it asks the state machine, which would refuse the syntax."""
+    """The proxy waits for data before it calls the state machine, which would refuse the syntax."""
     plans = (short_plan("service", seed, faults="calm") for seed in range(99))
-    plan = next(one for one in plans if one.first_version is not None)
-    monkeypatch.setattr(RunPlan, "first_version", 7)  # Plans draw only the latest versions.
+    plan = next(candidate for candidate in plans if candidate.first_version is not None)
+    monkeypatch.setattr(RunPlan, "first_version", 7)  # Plans choose only recent versions.
     requests = (
         b"XGROUP CREATE x g $ MKSTREAM",
         b"XGROUP CREATECONSUMER x g c",
@@ -340,7 +347,7 @@ def test_a_blocking_read_in_newer_syntax_may_time_out_before_an_upgrade(
         at=0.5,
         command=("wait",),
         timeout_seconds=inf,
-        pipelines=tuple((tuple(one.split()),) for one in requests),
+        pipelines=tuple((tuple(request.split()),) for request in requests),
         is_proxied=True,
     )
 
@@ -353,7 +360,7 @@ def test_a_blocking_read_in_newer_syntax_may_time_out_before_an_upgrade(
 
 
 def test_the_checker_recognizes_a_binary_read_sent_before_bootstrap() -> None:
-    """The link holds it in an older form, so it was taken for a read that a server made alone."""
+    """The link holds the read in an older encoding, so it could be mistaken for a local read."""
     plan = RunPlan(seed=1, servers=2, state="dictionary", focus="service", faults="none", seconds=1)
     operation = ClientOperation(
         number=1,
@@ -368,7 +375,7 @@ def test_the_checker_recognizes_a_binary_read_sent_before_bootstrap() -> None:
 
 
 def test_the_checker_recognizes_a_write_sent_before_bootstrap_without_a_size_limit() -> None:
-    """The first release did not know the limit on values, so the server leaves it out."""
+    """The first release had no limit on value sizes, so the server omits it from the command."""
     seed = next(
         number for number in range(99) if any(map(lowers_value_size, choose_thresholds(number)[1]))
     )
@@ -388,7 +395,6 @@ def test_the_checker_recognizes_a_write_sent_before_bootstrap_without_a_size_lim
 
 
 def lowers_value_size(limit: Limit) -> bool:
-    """Tell whether *limit* lowers the size of values."""
     return limit.value_bytes_max < VALUE_LIMIT_DEFAULT
 
 
@@ -405,13 +411,11 @@ def test_a_finished_run_is_not_kept_in_memory() -> None:
 
 
 def test_a_transcript_shows_the_faults_and_marks_the_wrong_reply() -> None:
-    """Calls that use other keys are left out."""
     inject_bug, profile, seed, _ = INJECTED_BUGS["scripts are not cached"]
     with inject_bug():
         runs = (RandomRun(short_plan(profile, run_seed)) for run_seed in range(seed, seed + 40))
-        run, violation = next(
-            result for result in ((run, run.violation()) for run in runs) if result[1]
-        )
+        results = ((run, run.violation()) for run in runs)
+        run, violation = next(result for result in results if result[1])
     assert run.redis is not None
     run.nemesis.log_fault("a last one")
 
@@ -423,14 +427,12 @@ def test_a_transcript_shows_the_faults_and_marks_the_wrong_reply() -> None:
 
 
 def test_lost_replies_can_be_switched_off() -> None:
-    """So a failing run can be shrunk. A calm run has none."""
     assert "lost replies" in str(plan_with_profile("proxy", 1).fault_plan().describe())
     for change in ({"switched_off": ("lost-replies",)}, {"faults": "calm"}):
         assert not plan_with_profile("proxy", 1, **change).fault_plan().lost_reply_probability
 
 
 def test_campaigns_have_redis_clients_unless_an_option_prevents_it() -> None:
-    """Without a way to the master, their requests would wait for ever."""
     campaign = CampaignPlan(seed=1, runs=60)
     plans = [run.plan for run in all_runs(campaign) if run.plan.has_redis_clients]
 
@@ -445,7 +447,6 @@ def test_campaigns_have_redis_clients_unless_an_option_prevents_it() -> None:
 
 
 def test_other_machines_and_chains_get_the_usual_clients() -> None:
-    """The user may name a register, or a chain of the first release."""
     for change in ({"state": "register"}, {"inherited": True}):
         run = RandomRun(short_plan("collections", 1, seconds=0.3, **change))
 

@@ -1,4 +1,9 @@
-"""Shrinking: a smaller run that violates the same invariant, found with bounded effort."""
+"""
+Shrinking reduces a failing simulated run to a smaller run that violates the same invariant.
+
+In a ``RunPlan``, ``focus`` is the fault profile. The fault levels rise from "none" through "calm"
+and "rough" to "cruel".
+"""
 
 from collections.abc import Callable
 from random import Random
@@ -18,12 +23,11 @@ VIOLATION = InvariantViolation(AGREEMENT, 1, "A and B")
 def fails_if(
     condition: Callable[[RunPlan], bool], name: str = AGREEMENT
 ) -> Callable[[RunPlan], InvariantViolation | None]:
-    """Return what plays a plan by looking at it."""
+    """Return a fake runner that reports a violation for each plan that meets *condition*."""
     return lambda plan: InvariantViolation(name, 1, "") if condition(plan) else None
 
 
 def shrink(plan: RunPlan, violation: InvariantViolation, **options: Any) -> RunPlan:
-    """Return the smallest plan that is found."""
     return Shrinker(plan, violation.name, **options).shrink()
 
 
@@ -36,7 +40,7 @@ def fault_and_request_numbers(plan: RunPlan) -> tuple[set[int], set[int]]:
 
 
 def test_shrinking_keeps_only_what_the_violation_needs() -> None:
-    """Two faults of many, one request, few seconds, and three servers although two would fail."""
+    """Shrinking stops at three servers, although two would also fail."""
     plan = RunPlan(seed=1, faults="cruel", servers=5, clients=6)
     smallest = shrink(
         plan,
@@ -58,7 +62,6 @@ def test_shrinking_keeps_only_what_the_violation_needs() -> None:
 
 
 def test_a_timing_dependent_violation_is_shrunk() -> None:
-    """It needs two requests of different kinds, and then shows with one timing in five."""
     plan = RunPlan(seed=1, state="dictionary", focus="service", seconds=1, rate=100)
 
     def reproduces(candidate: RunPlan) -> bool:
@@ -69,7 +72,7 @@ def test_a_timing_dependent_violation_is_shrunk() -> None:
 
 
 def test_a_smaller_run_that_raises_an_exception_is_rejected() -> None:
-    """A strategy of somebody's own may name a server that a smaller cluster lacks."""
+    """A user's protocol extension may refer to a server that a smaller cluster lacks."""
 
     def run_plan(candidate: RunPlan) -> InvariantViolation | None:
         if candidate.servers < 3:
@@ -80,7 +83,6 @@ def test_a_smaller_run_that_raises_an_exception_is_rejected() -> None:
 
 
 def test_a_smaller_run_that_violates_another_invariant_is_rejected() -> None:
-    """A smaller run that breaks something else tells nothing of this one."""
     plan = RunPlan(seed=1)
 
     smallest = shrink(
@@ -96,7 +98,6 @@ def test_a_smaller_run_that_violates_another_invariant_is_rejected() -> None:
 
 @pytest.mark.parametrize("attempts_max", [0, 1, 17])
 def test_the_number_of_attempts_is_bounded(attempts_max: int) -> None:
-    """However much could still be left out; who waits is told of each attempt."""
     tried_plans: list[RunPlan] = []
     reported_attempts: list[int] = []
 
@@ -117,7 +118,6 @@ def test_the_number_of_attempts_is_bounded(attempts_max: int) -> None:
 
 
 def test_a_real_violation_shrinks_to_a_readable_run() -> None:
-    """The shrunk run violates the same invariant, each time that it is played."""
     plan = RunPlan(seed=4, bug="forgotten-promise", faults="rough")
     seeds = (RunPlan(seed=seed, bug="forgotten-promise") for seed in range(30))
     plan, violation = next((p, v) for p in seeds if (v := find_violation(p)) is not None)

@@ -1,4 +1,13 @@
-"""Varied runs: tight limits, servers that differ, faults that wait for their moment."""
+"""
+Swarm testing: simulated runs with randomized limits, per-server features and triggered faults.
+
+A strategy is a mixin that adds one protocol feature to the replica. A triggered fault waits for a
+protocol event instead of a fixed time. A campaign is a batch of random runs.
+
+In a ``RunPlan``, ``variety`` seeds a randomized (swarm) configuration and ``chances`` sets the
+fault probabilities. A campaign does not vary its ``settled`` options. The fault levels rise from
+"none" through "calm" and "rough" to "cruel". In the simulator, ``founded`` skips the bootstrap.
+"""
 
 from dataclasses import fields, replace
 from hashlib import sha256
@@ -52,7 +61,6 @@ def digest(plan: RunPlan) -> str:
 
 
 def test_the_swarm_seed_determines_the_run() -> None:
-    """Its number stands for all that is out of the ordinary."""
     plan = replace(SWARM_PLAN, seconds=3)
 
     assert digest(plan) == digest(plan) != digest(replace(plan, variety=6))
@@ -60,7 +68,6 @@ def test_the_swarm_seed_determines_the_run() -> None:
 
 
 def test_servers_of_a_swarm_run_differ() -> None:
-    """In strategies, in settings, and in when they start first."""
     configs = [random_swarm_config(number, "ABC", STRATEGIES) for number in range(40)]
 
     assert any(
@@ -77,12 +84,11 @@ def test_servers_of_a_swarm_run_differ() -> None:
         for server in config.servers.values()
         for name in server.missing_strategies
     }
-    # The fast path goes with any of them.
+    # The fast path ("express") is dropped together with any strategy that it covers.
     assert lacking == set(STRATEGIES) - {*INDISPENSABLE, *LIVENESS_STRATEGIES, "express"}
 
 
 def test_pipelining_does_not_change_which_other_strategies_are_omitted() -> None:
-    """Servers lack a master or brevity as often as if there were no pipelining."""
     for number in range(40):
         usual, serial = (
             random_swarm_config(number, "ABC", strategies)
@@ -96,7 +102,7 @@ def test_pipelining_does_not_change_which_other_strategies_are_omitted() -> None
 
 
 def test_a_servers_configuration_does_not_depend_on_the_cluster_size() -> None:
-    """So a run can be made smaller."""
+    """Shrinking a failing run removes servers, which must not change the remaining servers."""
     for number in range(10):
         few, many = (random_swarm_config(number, uids, STRATEGIES) for uids in ("ABC", "ABCDE"))
         assert [many.servers[uid] for uid in "ABC"] == [few.servers[uid] for uid in "ABC"]
@@ -104,7 +110,7 @@ def test_a_servers_configuration_does_not_depend_on_the_cluster_size() -> None:
 
 
 def test_one_more_strategy_or_setting_changes_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A variety keeps its meaning when the protocol grows."""
+    """A swarm seed must keep its meaning when the protocol is extended."""
     before = [random_swarm_config(number, "ABC", STRATEGIES) for number in range(20)]
     monkeypatch.setitem(SETTING_CHOICES, "compare_seconds", (1.0,))
 
@@ -122,7 +128,6 @@ def test_one_more_strategy_or_setting_changes_nothing_else(monkeypatch: pytest.M
 
 
 def test_a_fault_speedup_fits_the_faults_of_a_long_run_into_a_short_one() -> None:
-    """They come earlier and end sooner by the same factor."""
     number = next(
         n for n in range(99) if random_swarm_config(n, "ABC", STRATEGIES).fault_speedup == 8
     )
@@ -137,7 +142,6 @@ def test_a_fault_speedup_fits_the_faults_of_a_long_run_into_a_short_one() -> Non
 
 
 def test_delayed_duplicates_arrive_long_after_their_originals() -> None:
-    """They are faults: a calm run has none, nor has one without duplication."""
     number = next(
         n
         for n in range(99)
@@ -160,7 +164,7 @@ def test_delayed_duplicates_arrive_long_after_their_originals() -> None:
 
 
 def test_an_old_duplicate_arrives_just_before_a_similar_new_message() -> None:
-    """B's promise of 2.A for link 1 comes again while A waits for that of link 2."""
+    """B's promise for link 1 arrives again while A waits for the promise for link 2."""
     cluster = SimulatedCluster("AB", founded=True)
     cluster.watch(DelayedDuplicates(cluster, delay_seconds_max=0.0, until=9.0))
     cluster.start()
@@ -178,7 +182,6 @@ def test_an_old_duplicate_arrives_just_before_a_similar_new_message() -> None:
 
 
 def test_each_server_is_built_from_its_swarm_configuration() -> None:
-    """From its own strategies, with its own settings, and the limits of all."""
     run = RandomRun(replace(SWARM_PLAN, seconds=1))
     run.play()
 
@@ -192,56 +195,46 @@ def test_each_server_is_built_from_its_swarm_configuration() -> None:
 
 
 def test_a_swarm_configuration_is_described() -> None:
-    """Who reads of a violation sees what was out of the ordinary."""
     configs = [random_swarm_config(number, "AB", STRATEGIES) for number in range(20)]
 
     labels = {line.partition(":")[0] for config in configs for line in config.describe(STRATEGIES)}
-    servers, clients = {"server A", "server B"}, {"patience", "listeners", "echoes"}
-    assert (
-        labels
-        == {"limits", "quorums", "hasty", "entries", "tempo", "stragglers"} | servers | clients
-    )
+    # "hasty" is short timeouts, "tempo" the fault speedup, and "stragglers" delayed duplicates.
+    general = {"limits", "quorums", "hasty", "entries", "tempo", "stragglers"}
+    servers = {"server A", "server B"}
+    # These stand for retry intervals, reads after writes, and late retries.
+    clients = {"patience", "listeners", "echoes"}
+    assert labels == general | servers | clients
 
 
 def test_a_swarm_varies_latency_preloaded_keys_and_retry_intervals() -> None:
-    """A message may take long; a dictionary is not empty; whoever waits asks on soon."""
     configs = list(
         enumerate(random_swarm_config(number, "ABC", STRATEGIES) for number in range(99))
     )
+    latency_max = max(FIELD_CHOICES["latency_seconds"][1])
+    keys_max = max(FIELD_CHOICES["extra_keys"][1])
+    retry_factor_min = min(FIELD_CHOICES["retry_interval_factor"][1])
     high_latency_seed = next(
-        number
-        for number, config in configs
-        if config.latency_seconds == max(FIELD_CHOICES["latency_seconds"][1])
+        seed for seed, config in configs if config.latency_seconds == latency_max
     )
-    many_keys_seed = next(
-        number
-        for number, config in configs
-        if config.extra_keys == max(FIELD_CHOICES["extra_keys"][1])
-    )
+    many_keys_seed = next(seed for seed, config in configs if config.extra_keys == keys_max)
     fast_retry_seed = next(
-        number
-        for number, config in configs
-        if config.retry_interval_factor == min(FIELD_CHOICES["retry_interval_factor"][1])
+        seed for seed, config in configs if config.retry_interval_factor == retry_factor_min
     )
     usual = replace(SWARM_PLAN, variety=None, state="dictionary", founded=True)
 
     for level, is_bootstrapped, delay_min in (
         ("none", True, NONE.delay_seconds_min),
-        ("calm", True, max(FIELD_CHOICES["latency_seconds"][1])),
-        ("calm", False, max(FIELD_CHOICES["latency_seconds"][1])),
-        ("rough", True, max(FIELD_CHOICES["latency_seconds"][1])),
-        ("rough", False, max(FIELD_CHOICES["latency_seconds"][1])),
+        ("calm", True, latency_max),
+        ("calm", False, latency_max),
+        ("rough", True, latency_max),
+        ("rough", False, latency_max),
     ):
         plan = replace(
             usual, variety=high_latency_seed, faults=level, founded=is_bootstrapped
         ).fault_plan()
         assert plan.network.delay_seconds_min == delay_min
     first, *others = replace(usual, variety=many_keys_seed).request_schedule()
-    assert (first.number, first.command[0], len(first.command)) == (
-        0,
-        "MSET",
-        1 + 2 * max(FIELD_CHOICES["extra_keys"][1]),
-    )
+    assert (first.number, first.command[0], len(first.command)) == (0, "MSET", 1 + 2 * keys_max)
     assert [request.number for request in others] == [
         request.number for request in usual.request_schedule()
     ]
@@ -249,13 +242,10 @@ def test_a_swarm_varies_latency_preloaded_keys_and_retry_intervals() -> None:
         replace(usual, variety=many_keys_seed, state="register").request_schedule()[0].number == 1
     )
     for request in replace(usual, variety=fast_retry_seed).request_schedule():
-        assert request.retry_seconds <= min(FIELD_CHOICES["retry_interval_factor"][1]) * max(
-            RETRY_SECONDS
-        )
+        assert request.retry_seconds <= retry_factor_min * max(RETRY_SECONDS)
 
 
 def test_rounds_overlap_when_timeouts_are_short() -> None:
-    """They give rounds up before the answers come, and then hear that they have won."""
     configs = [(number, random_swarm_config(number, "ABC", STRATEGIES)) for number in range(99)]
     short_timeout_seeds = [n for n, config in configs if config.timeout_overrides]
     usual = replace(SWARM_PLAN, without=("master",), faults="calm", founded=True, clients=6)
@@ -276,7 +266,7 @@ def test_rounds_overlap_when_timeouts_are_short() -> None:
 
 
 def test_larger_accept_quorums_are_generated_only_with_forwarding() -> None:
-    """Beside a master whose lease all respect, nobody else gets such a quorum."""
+    """During a master's lease, no other server could gather such a quorum for its own clients."""
     plans = [
         RunPlan(seed=1, variety=n, founded=True, master=True, without=without)
         for n in range(60)
@@ -293,11 +283,10 @@ def test_larger_accept_quorums_are_generated_only_with_forwarding() -> None:
         )
 
 
-@pytest.mark.parametrize("hits", [True, False])
-def test_a_triggered_fault_waits_for_its_trigger(hits: bool) -> None:
-    """It strikes whose moment it is, or somebody else, so many seconds later."""
+@pytest.mark.parametrize("targets_source", [True, False])
+def test_a_triggered_fault_waits_for_its_trigger(targets_source: bool) -> None:
     cluster = SimulatedCluster(founded=True)
-    condition = TriggerCondition(Trigger.IS_MASTER, count=2, targets_source=hits)
+    condition = TriggerCondition(Trigger.IS_MASTER, count=2, targets_source=targets_source)
     crash = random_fault(
         Random(1), at=0.25, kind=FaultKind.CRASH, outage_seconds_max=9, condition=condition
     )
@@ -310,16 +299,14 @@ def test_a_triggered_fault_waits_for_its_trigger(hits: bool) -> None:
     assert len(cluster.live()) == 3
     cluster.run_for(0.1)
 
-    assert {*"ABC"} - {server.uid for server in cluster.live()} == {"B" if hits else "C"}
+    assert {*"ABC"} - {server.uid for server in cluster.live()} == {"B" if targets_source else "C"}
 
 
 def test_no_fault_is_triggered_during_bootstrap() -> None:
-    """Founders that die before they saved anything may leave no chain; what follows is of use."""
+    """If the initial members crash before their first save, there may be no chain to test."""
     triggered: list[int] = []
-    cluster, condition = (
-        SimulatedCluster(),
-        TriggerCondition(Trigger.ASKS_FOR_PROMISES, count=1, targets_source=True),
-    )
+    cluster = SimulatedCluster()
+    condition = TriggerCondition(Trigger.ASKS_FOR_PROMISES, count=1, targets_source=True)
     servers = cluster.servers
     cluster.watch(
         TriggerWatcher(
@@ -337,7 +324,6 @@ def test_no_fault_is_triggered_during_bootstrap() -> None:
 
 
 def test_a_repeating_trigger_fires_a_bounded_number_of_times() -> None:
-    """Every so many times, but not for ever; another one strikes once."""
     once, again = (
         TriggerCondition(Trigger.BIDS, count=3, targets_source=True, repeats=again)
         for again in (False, True)
@@ -348,7 +334,6 @@ def test_a_repeating_trigger_fires_a_bounded_number_of_times() -> None:
 
 
 def test_flexible_quorums_intersect_at_every_cluster_size() -> None:
-    """In any chain: whoever founds one is still there for the quorums after link 0."""
     plans = [
         RunPlan(seed=1, variety=number, servers=servers, founded=is_bootstrapped)
         for number in range(20)
@@ -367,9 +352,8 @@ def test_flexible_quorums_intersect_at_every_cluster_size() -> None:
 
 
 def test_every_trigger_occurs_in_some_run() -> None:
-    """Whatever a fault may wait for, happens."""
     triggered: set[Trigger] = set()
-    # Only impatient servers take over a link before its proposer retransmits.
+    # Only with a short timeout does a server take over a link before its proposer retransmits.
     fast_takeover = replace(SWARM_PLAN, variety=None, settings=Settings(takeover_seconds=0.01))
     plans = [replace(fast_takeover, seed=number, master=False) for number in range(10)]
     plans += [replace(SWARM_PLAN, seed=n, variety=n, master=n % 3 > 0) for n in range(10, 50)]
@@ -391,7 +375,6 @@ def test_every_trigger_occurs_in_some_run() -> None:
 
 
 def test_most_campaign_runs_have_a_swarm_seed_unless_it_is_fixed() -> None:
-    """What an option says holds in each run."""
     plan = CampaignPlan(seed=1, runs=100, settled=frozenset({"focus"}))
     swarm_plans = [run.plan for run in all_runs(plan) if run.plan.variety is not None]
 
@@ -405,7 +388,6 @@ def test_most_campaign_runs_have_a_swarm_seed_unless_it_is_fixed() -> None:
 
 
 def test_a_server_that_never_catches_up_breaks_progress() -> None:
-    """I12: who is there learns what was chosen, also where nobody waits for it."""
     run = RandomRun(RunPlan(seed=1, faults="calm", seconds=5, founded=True))
     run.cluster.time.call_at(1.0, lambda: run.cluster.partition("AB", "C"))
     run.nemesis.stop = lambda *_: None  # type: ignore[method-assign]
@@ -415,5 +397,4 @@ def test_a_server_that_never_catches_up_breaks_progress() -> None:
 
 
 def test_every_randomized_setting_exists() -> None:
-    """A setting that is renamed is renamed there, too."""
     assert set(SETTING_CHOICES) <= {field.name for field in fields(Settings)}

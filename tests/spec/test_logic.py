@@ -1,4 +1,10 @@
-"""The solver reads Python as Python runs it, or refuses to read it."""
+"""
+spec/logic.py translates Python into Z3 formulas with the same meaning, or rejects it.
+
+The functions that take a ``World`` (the specification's global state) are inputs to the translator.
+Their assertions are preconditions, and their return values are the claims to prove. The fields of
+``Server`` and ``Link`` serve only as sample data.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +28,6 @@ def a_field_changes_for_one_object(_: World, s: Server, t: Server, v: Link) -> b
 
 
 def a_set_changes_by_one_element(_: World, s: Server, v: Link, w: Link) -> bool:
-    """Add and discard."""
     assert v != w
     s.rounds = set()
     s.rounds.add((v, NONE))
@@ -32,7 +37,7 @@ def a_set_changes_by_one_element(_: World, s: Server, v: Link, w: Link) -> bool:
 
 
 def an_if_guards_its_effects(_: World, s: Server, v: Link) -> bool:
-    """They happen exactly if its condition holds."""
+    """The body takes effect exactly if the condition holds."""
     s.proposed = set()
     if v.is_decided:
         s.proposed.add(v)
@@ -40,7 +45,6 @@ def an_if_guards_its_effects(_: World, s: Server, v: Link) -> bool:
 
 
 def a_comprehension_filters(_: World, s: Server, v: Link) -> bool:
-    """Filter with a comprehension."""
     early = {w for w in s.proposed if 0 < w.place <= 2}
     return (v in early) == (v in s.proposed and v.place in (1, 2))
 
@@ -51,13 +55,13 @@ def one_link_is_the_parent_of_all(_: World) -> bool:
 
 
 def any_implies_all(_: World, s: Server) -> bool:
-    """Claim of all what is known of one."""
+    """Claim that all links are decided, just because one link is."""
     assert any(v.is_decided for v in s.proposed)
     return all(v.is_decided for v in s.proposed)
 
 
 def is_valid(claim: Callable[..., bool]) -> bool:
-    """Tell whether the solver proves *claim*."""
+    """Return whether the solver proves *claim*."""
     logic = Logic(rules)
     formula = logic.call_with_any(claim)
     return solve([*(condition for _, condition in logic.conditions), z3.Not(formula)]) is None
@@ -73,36 +77,33 @@ def is_valid(claim: Callable[..., bool]) -> bool:
     ],
 )
 def test_what_is_true_in_python_is_proved(claim: Callable[..., bool]) -> None:
-    """For any objects whatever."""
     assert is_valid(claim)
 
 
 @pytest.mark.parametrize("claim", [one_link_is_the_parent_of_all, any_implies_all])
 def test_a_claim_that_may_be_false_is_not_proved(claim: Callable[..., bool]) -> None:
-    """The solver finds a world in which it is."""
     assert not is_valid(claim)
 
 
 def with_a_loop(_: World, s: Server) -> None:
-    """Loop, which would run once."""
+    """Symbolic execution would run the loop's body only once."""
     for v in s.proposed:
         v.is_decided = True
 
 
 def with_an_early_return(_: World, v: Link) -> Any:
-    """Return early, which would always happen."""
+    """Symbolic execution would always take the early return."""
     if v.is_decided:
         return v.is_proposed
     return v.is_decided
 
 
 def with_identity(_: World, v: Link) -> bool:
-    """Test identity, which would compare formulas."""
+    """Symbolic execution would compare the formulas instead of their values."""
     return v is v.parent
 
 
 @pytest.mark.parametrize("function", [with_a_loop, with_an_early_return, with_identity])
 def test_unsupported_python_syntax_is_refused(function: Callable[..., Any]) -> None:
-    """Nothing is proved of it."""
     with pytest.raises(SyntaxError):
         Logic(rules).call_with_any(function)

@@ -1,4 +1,8 @@
-"""The learner's proof: the page's argument holds, and each weakened rule has a bad run."""
+"""
+The single-decree Paxos proof in docs/why-safe.md matches what spec/one_value.py proves.
+
+Dropping any one rule of the protocol must yield a counterexample.
+"""
 
 import inspect
 import re
@@ -16,14 +20,12 @@ PROOF_OUTPUT, WEAKENED_OUTPUT = re.findall(r"```text one-value\n(.*?)```", PAGE,
 
 
 def test_the_manuals_safety_argument_is_proved(capsys: pytest.CaptureFixture[str]) -> None:
-    """The page argues the claims that the solver proves, and names the rules that it uses."""
     assert (one_value.main([]), capsys.readouterr().out) == (0, PROOF_OUTPUT)
     assert re.findall(r"\*\*\d\. (.*?)\*\*", PAGE) == list(one_value.CLAIMS)
     assert [rule for rule in one_value.RULES if f"(`{rule}`)" not in PAGE] == []
 
 
 def test_a_rule_can_be_switched_off(capsys: pytest.CaptureFixture[str]) -> None:
-    """As the page shows."""
     code = one_value.main(["--without", "respect-promise"])
 
     assert (code, capsys.readouterr().out) == (1, WEAKENED_OUTPUT)
@@ -31,19 +33,17 @@ def test_a_rule_can_be_switched_off(capsys: pytest.CaptureFixture[str]) -> None:
 
 @pytest.mark.parametrize("rule", one_value.RULES)
 def test_without_any_one_rule_two_values_are_chosen(rule: str) -> None:
-    """In a run from the very start."""
     assert re.findall(r"(\w) counts as chosen", counterexample(rule)) in (["x", "y"], ["y", "x"])
 
 
 def test_with_all_rules_no_run_chooses_two_values() -> None:
-    """So the runs above are due to the missing rule."""
     assert "no run of 3 servers and 3 rounds" in counterexample()
 
 
 def test_a_change_of_the_rules_file_reaches_the_proof_and_the_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The page's exercise: a proposer that takes any reported value fails in the third round."""
+    """In the page's exercise, a proposer that adopts any reported value fails in round three."""
     (deleted_code,) = re.findall(r"delete the words\s`(.*?)`", PAGE)
     changed = tmp_path / "rules.py"
     changed.write_text(inspect.getsource(rules).replace(deleted_code, ""), encoding="utf-8")

@@ -1,4 +1,10 @@
-"""The rules in spec/ are safe for every size, and that proof is not empty."""
+"""
+Z3 proves the protocol in spec/ safe for every cluster size, and the proof is not vacuous.
+
+A step is a state transition, and a rule is a named precondition of steps. A claim is a predicate in
+spec/invariants.py; ``is_founded`` describes the initial state. ``say`` and ``suppose`` translate a
+claim into a formula.
+"""
 
 import inspect
 
@@ -12,7 +18,6 @@ RULES_AND_STEPS = [(rule, step) for step in proof.STEPS for rule in proof.rules_
 
 
 def test_every_obligation_is_proved() -> None:
-    """The invariants hold at the founding, each step keeps them, and the theorems follow."""
     verdicts = {name: proof.is_proved(facts) for name, facts in proof.obligations()}
 
     assert [name for name, is_proved in verdicts.items() if not is_proved] == []
@@ -20,7 +25,6 @@ def test_every_obligation_is_proved() -> None:
 
 
 def test_every_claim_is_assumed_or_proved() -> None:
-    """None is forgotten, and none is both."""
     claims = [
         name
         for name, function in inspect.getmembers(invariants, inspect.isfunction)
@@ -31,7 +35,6 @@ def test_every_claim_is_assumed_or_proved() -> None:
 
 
 def test_the_initial_state_is_satisfiable() -> None:
-    """The assumptions do not contradict each other, with several servers and links."""
     spec = proof.small_world(2, 3, 3)
     spec.logic.reset()
 
@@ -40,25 +43,22 @@ def test_the_initial_state_is_satisfiable() -> None:
 
 @pytest.mark.parametrize("step", proof.STEPS)
 def test_each_steps_preconditions_are_satisfiable(step: str) -> None:
-    """Its conditions contradict neither each other nor the invariants."""
     assert proof.is_possible(step)
 
 
 @pytest.mark.parametrize("rule, step", [*RULES_AND_STEPS, ("quorums_overlap", "propose")])
 def test_each_rule_is_needed_in_every_step_that_uses_it(rule: str, step: str) -> None:
-    """Without it, the solver finds a world in which the step breaks a claim."""
     assert proof.broken_without(rule, step) in proof.ARGUMENT
 
 
 def test_each_rule_has_a_description() -> None:
-    """A breach quotes it."""
     assert {rule for rule, _ in RULES_AND_STEPS} == rules.RULES.keys()
 
 
 def test_the_lease_proof_fails_with_half_the_clock_drift_margin(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The proof reads the service's own formula: with a margin for one clock only, it fails."""
+    """The proof reads the service's own formula, which must allow for two drifting clocks."""
     half = property(lambda settings: settings.lease_seconds * (1 - settings.clock_rate_error))
     monkeypatch.setattr(Settings, "held_lease_seconds", half)
     spec = proof.Specification()
@@ -69,13 +69,12 @@ def test_the_lease_proof_fails_with_half_the_clock_drift_margin(
 
 
 def test_a_circular_argument_is_refused() -> None:
-    """After a step, an invariant may rest only on those that are proved before it."""
+    """After a step, an invariant may rely only on invariants that are proved before it."""
     with pytest.raises(AssertionError, match="circle"):
         proof.Specification().facts("tenure'", "agreement")
 
 
 def test_a_solver_timeout_raises_an_error() -> None:
-    """That is neither a proof nor a model."""
     spec = proof.Specification()
 
     with pytest.raises(TimeoutError):

@@ -1,4 +1,11 @@
-"""The specification beside real runs: its steps are all taken, and its claims are true."""
+"""
+Simulated runs take every step of the specification in spec/, and satisfy its predicates.
+
+The refinement checker maps the servers' actions to those steps. The "windows" profile keeps several
+links in flight, so that some get ``early`` (pipelined) votes.
+
+In a ``RunPlan``, ``focus`` is the fault profile. In the simulator, ``founded`` skips the bootstrap.
+"""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -19,14 +26,13 @@ PIPELINING_PLAN = RunPlan(seed=1, master=True, focus="windows", seconds=6, spare
 
 
 def refinement_checker(run: RandomRun) -> ServiceRefinementChecker:
-    """Return what has followed the chain of *run*."""
+    """Return the checker of the current chain of *run*."""
     cluster = run.cluster
     assert cluster.audit is not None
     return cluster.audit.spec_checker("A", cluster.chains.current.name)
 
 
 def test_random_runs_take_every_step_of_the_specification(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So no step is out of reach, and no check is dead code."""
     taken: Counter[str] = Counter()
 
     def counting_wrapper(name: str) -> Any:
@@ -50,17 +56,15 @@ def test_random_runs_take_every_step_of_the_specification(monkeypatch: pytest.Mo
 
 
 def test_what_is_assumed_and_proved_is_true_after_a_run(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Python evaluates the claims here, so this tests both the solver's reading and the labels."""
+    """Python evaluates the predicates here, which cross-checks their translation for the solver."""
     runs = (
         RandomRun(replace(PIPELINING_PLAN, seed=seed, seconds=2, founded=True))
         for seed in range(10)
     )
     checkers = (refinement_checker(run) for run in runs if run.play().links)
     checker = next(candidate for candidate in checkers if any(v.early for v in candidate.chain))
-    links, servers = (
-        [checker.chain[0], *checker.chain[0].descendants()],
-        [*checker.servers.values()],
-    )
+    links = [checker.chain[0], *checker.chain[0].descendants()]
+    servers = [*checker.servers.values()]
     sizes = range(len(servers) + 1)
     domains: dict[object, Iterable[object]] = {
         invariants.Link: links,  # type: ignore[attr-defined]

@@ -1,4 +1,12 @@
-"""Strategies of somebody's own, for runs that name them."""
+"""
+Sample user-defined strategies (mixins of the replica), which tests load as ``module:Class``.
+
+Many are invalid on purpose. ``Strategy(inside=...)`` places a mixin after the named strategy in the
+method resolution order. ``whose_turn`` returns the server that should propose. The explorer is the
+model checker.
+
+The founding is link 0.
+"""
 
 from typing import Any, ClassVar
 
@@ -20,7 +28,6 @@ class Favourite(BaseReplicatedValue):
     strategy = Strategy(needs=("forwarding",))
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with trust in C."""
         super().__init__(**arguments)
         self.prefers_c = True
 
@@ -39,7 +46,6 @@ class Unhurried(BaseReplicatedValue):
     """Lets an update wait for a while, so that others may share its link."""
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with nothing waiting."""
         super().__init__(**arguments)
         self.has_waited = False
 
@@ -90,7 +96,7 @@ class Nameless(BaseReplicatedValue):
     strategy: ClassVar = "nameless"  # type: ignore[assignment]
 
 
-class Silent(BaseReplicatedValue):  # noqa: D101 - this is what is wrong with it
+class Silent(BaseReplicatedValue):  # Invalid on purpose: it has no docstring.
     pass
 
 
@@ -98,14 +104,13 @@ class Broken(BaseReplicatedValue):
     """Cannot be made."""
 
     def __init__(self) -> None:
-        """Take nothing, where all arguments must be handed on."""
+        """Omit the keyword arguments that a strategy must pass on."""
 
 
 class Hoarder(BaseReplicatedValue):
     """Keeps something that the explorer cannot copy."""
 
     def __init__(self, **arguments: Any) -> None:
-        """Keep it."""
         super().__init__(**arguments)
         self.hoard = object()
 

@@ -1,4 +1,10 @@
-"""A user's strategy with two messages and a timer of its own."""
+"""
+A sample user-defined strategy (a mixin of the replica) with its own messages and timer.
+
+Like Raft's pre-vote, it polls the peers before it starts a round.
+
+``paxos.wish`` is the value that a server wants to propose.
+"""
 
 from dataclasses import dataclass
 from typing import Any
@@ -57,7 +63,8 @@ class PreVoting(BaseReplicatedValue):
 
     def timeout_pre_vote(self) -> None:
         """Begin the round anyway: the others may lack this strategy."""
-        is_pre_voting, self.willing = self.willing is not None, None
+        is_pre_voting = self.willing is not None
+        self.willing = None
         if is_pre_voting and self.may_propose():
             super().start_round()
 

@@ -1,4 +1,8 @@
-"""What tests of strategies look for in a simulated cluster."""
+"""
+Helpers that start and inspect simulated clusters, for tests of strategies (replica mixins).
+
+In the simulator, ``founded`` skips the bootstrap and ``trusting()`` lists the lease holders.
+"""
 
 from collections import Counter
 
@@ -26,7 +30,7 @@ def trace_events(
 
 
 def message_type(event: TraceEvent) -> str:
-    """Return the kind of the message that a traffic event is about."""
+    """Return the type name of the message in a network event."""
     message = event.fields["message"]
     assert isinstance(message, dict)
     return str(message["type"])
@@ -35,14 +39,14 @@ def message_type(event: TraceEvent) -> str:
 def message_counts(
     cluster: SimulatedCluster, *, server: PeerID | None = None, since: float = 0.0
 ) -> Counter[str]:
-    """Count the messages that left, by kind."""
+    """Count the sent messages by type."""
     return Counter(
         message_type(event) for event in trace_events(cluster, "sent", server=server, since=since)
     )
 
 
 def link_of_call(call: ClientCall) -> int:
-    """Return the link that holds what *call* asked for."""
+    """Return the number of the link that contains the request of *call*."""
     assert isinstance(call.outcome, Chosen), f"{call} was not chosen"
     return call.outcome.link
 
@@ -59,7 +63,7 @@ def current_link_numbers(cluster: SimulatedCluster) -> list[int]:
 
 
 def master_of(cluster: SimulatedCluster) -> PeerID:
-    """Return the one server that trusts its lease now."""
+    """Return the only server that holds a lease now."""
     (master,) = cluster.trusting()
     return master
 
@@ -67,7 +71,7 @@ def master_of(cluster: SimulatedCluster) -> PeerID:
 def cluster_with_master(
     seed: int = 0, servers: str = "ABC", strategies: tuple[str, ...] = WITH_MASTER
 ) -> tuple[SimulatedCluster, PeerID]:
-    """Start a cluster that has a chain already, and run it until it has a master."""
+    """Start a cluster, and run it until it has a master."""
     cluster = SimulatedCluster(tuple(servers), seed=seed, strategies=strategies, founded=True)
     cluster.start()
     assert cluster.run_until(lambda: bool(cluster.trusting()), limit_seconds=5.0)

@@ -1,4 +1,11 @@
-"""Batching: a link takes all that waits, in order, up to a bound."""
+"""
+The "batching" strategy (a mixin of the replica) packs queued client requests into one link.
+
+The requests ("updates") keep their order. The size limit adapts to how long recent links took.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. ``paxos.wish`` is the value that a server wants to propose.
+"""
 
 import pytest
 from tests.chain.support import ManualReplica, link_of, read, request, write
@@ -13,7 +20,7 @@ BATCHING = compose(("batching", "resolution"))
 
 
 def server_with_queued_writes(*values: str) -> ManualReplica:
-    """Return a server whose link 1 is under way, and at which a client for each value waits."""
+    """Return a server with link 1 in flight, and a queued write for each of *values*."""
     server = ManualReplica(BATCHING)
     server.start()
     server.write("first", client="first")
@@ -23,7 +30,7 @@ def server_with_queued_writes(*values: str) -> ManualReplica:
 
 
 def next_batch(server: ManualReplica) -> Updates:
-    """Decide the link under way, and return what is proposed for the next."""
+    """Decide the link in flight, and return the value proposed for the next link."""
     server.decide(link_of(write("first", client="first")))
     proposed = server.replica.paxos.wish
     assert isinstance(proposed, Updates)
@@ -31,7 +38,6 @@ def next_batch(server: ManualReplica) -> Updates:
 
 
 def test_all_queued_updates_go_into_the_next_link() -> None:
-    """The oldest first: whoever asked earlier is not applied later."""
     server = server_with_queued_writes("a", "b", "c")
 
     batch = next_batch(server)
@@ -40,7 +46,6 @@ def test_all_queued_updates_go_into_the_next_link() -> None:
 
 
 def test_a_lone_update_is_proposed_at_once() -> None:
-    """Where nothing is under way, what comes in is proposed at once, alone."""
     server = ManualReplica(BATCHING)
     server.start()
 
@@ -50,14 +55,13 @@ def test_a_lone_update_is_proposed_at_once() -> None:
 
 
 def test_a_link_in_flight_takes_no_more_updates() -> None:
-    """Its value may be accepted somewhere: a number stands for one value."""
+    """The value may already be accepted, and a proposal number must have only one value."""
     server = server_with_queued_writes("a")
 
     assert server.replica.paxos.wish == link_of(write("first", client="first"))
 
 
 def test_updates_that_arrive_together_share_a_link() -> None:
-    """Also where nothing was under way."""
     server = ManualReplica(BATCHING)
     server.start()
 
@@ -72,7 +76,6 @@ def test_updates_that_arrive_together_share_a_link() -> None:
 
 
 def test_reads_that_go_through_the_chain_are_batched_too() -> None:
-    """They are applied in their place."""
     server = server_with_queued_writes("a")
     server.read(client="reader")
 
@@ -80,7 +83,6 @@ def test_reads_that_go_through_the_chain_are_batched_too() -> None:
 
 
 def test_a_batch_of_small_updates_is_limited_in_size() -> None:
-    """Each counts for what it takes on the wire; the rest goes into the link after it."""
     server = server_with_queued_writes()
     for number in range(DATAGRAM_CHARACTERS // 50):
         update = write("x", client=f"client-{number}")
@@ -94,7 +96,7 @@ def test_a_batch_of_small_updates_is_limited_in_size() -> None:
 
 
 def test_a_link_is_limited_in_characters() -> None:
-    """So that a request to accept mostly is one datagram."""
+    """An Accept should usually fit in one datagram."""
     third = "x" * (DATAGRAM_CHARACTERS // 3)
     server = server_with_queued_writes(third, third, third, third)
 
@@ -102,14 +104,13 @@ def test_a_link_is_limited_in_characters() -> None:
 
 
 def test_an_oversized_update_gets_its_own_link() -> None:
-    """It must get through; whoever waits behind it comes next."""
     server = server_with_queued_writes("x" * (DATAGRAM_CHARACTERS + 1), "small")
 
     assert len(next_batch(server).updates) == 1
 
 
 def sizes_of_links(*seconds: float) -> list[int]:
-    """Return how many of 900 waiting values of 4 KiB go into links that take so many *seconds*."""
+    """Queue 900 writes of 4 KiB, and return the batch sizes if the links take *seconds*."""
     server = server_with_queued_writes(*["x" * 4096] * 900)
     links = [next_batch(server)]
     for link_seconds in seconds:
@@ -120,20 +121,18 @@ def sizes_of_links(*seconds: float) -> list[int]:
 
 
 def test_links_grow_under_load_up_to_a_limit() -> None:
-    """Otherwise a cluster writes one datagram in a round trip."""
+    """With a fixed size, throughput would be one datagram per round trip."""
     batch_size_max = LINK_CHARACTERS_MAX // write("x" * 4096).characters
 
     assert sizes_of_links(0.04, 0.04, 0.04, 0.04) == [11, 44, 176, batch_size_max, batch_size_max]
 
 
 def test_links_stay_as_small_as_a_slow_network_needs() -> None:
-    """A link that took twice its time is followed by one of half its size."""
     assert sizes_of_links(0.04, 0.04, 0.5, 0.25) == [11, 44, 176, 88, 88]
 
 
 @pytest.mark.parametrize("seconds", [2.0, 60.0])
 def test_links_start_small_again_after_a_retransmission_or_a_pause(seconds: float) -> None:
-    """What the network carried before says nothing about now."""
     assert sizes_of_links(0.04, 0.04, seconds) == [11, 44, 176, 11]
 
 
@@ -143,7 +142,6 @@ def test_links_stay_in_a_datagram_where_tcp_would_endanger_the_lease() -> None:
 
 
 def test_a_bid_for_mastership_is_not_mixed_with_updates() -> None:
-    """Another strategy's link stays what it is."""
     server = ManualReplica(compose(("master", "batching", "resolution")))
     server.start()
     server.write("first", client="first")
@@ -158,7 +156,6 @@ def test_a_bid_for_mastership_is_not_mixed_with_updates() -> None:
 
 @pytest.mark.uncounted
 def test_a_hundred_clients_of_a_master_need_few_links() -> None:
-    """While one link is under way the next one fills; every update is in one of them."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.1)
     since = cluster.time.now

@@ -1,4 +1,13 @@
-"""Brevity: an acceptance goes to its proposer alone, by number, and that tells what was decided."""
+"""
+The "brevity" strategy (a mixin of the replica) makes the proposer the distinguished learner.
+
+Acceptors reply only to the proposer, and omit the value. The proposer piggybacks the chosen
+proposal id on its next message, as ``decided_by``. If ``Timer.TELL`` fires first, it sends a
+``Sync`` (a position report) for that purpose.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. The founding is link 0.
+"""
 
 import pytest
 from tests.chain.support import (
@@ -42,7 +51,7 @@ def receive_with_decided_by(
     instance: int = 2,
     chain_id: str = CHAIN_ID,
 ) -> Outbox:
-    """Deliver *message* of B, which says by what the link before *instance* was decided."""
+    """Deliver *message* from B, with the proposal id that decided the link before *instance*."""
     server.replica.receive(
         Envelope(
             cluster="test",
@@ -64,7 +73,7 @@ SYNC = Sync(votes_from=0)
 
 
 def test_an_acceptance_goes_to_its_proposer_alone_and_without_the_value() -> None:
-    """The proposer knows what it asked for, and counts for all (Paxos Made Simple, 2.3)."""
+    """See Paxos Made Simple, 2.3."""
     outbox = started_server().receive(Accept(proposal_id=FIRST_PROPOSAL_OF_B, value=X))
 
     assert sent(outbox) == [
@@ -73,7 +82,6 @@ def test_an_acceptance_goes_to_its_proposer_alone_and_without_the_value() -> Non
 
 
 def test_the_proposer_counts_its_own_acceptance_and_tells_nobody() -> None:
-    """There is nothing that the others could do with it."""
     server = started_server()
     server.write("x")
     promise = Promise(acceptor="B", proposal_id=A2, accepted_id=LOWEST, accepted_value=None)
@@ -86,12 +94,11 @@ def test_the_proposer_counts_its_own_acceptance_and_tells_nobody() -> None:
     assert server.replica.snapshot.value == "x"
 
 
-# -------------------------------------------------------------------------------------------- hints
+# ------------------------------------------------------------------------- learning from decided_by
 
 
 @pytest.mark.parametrize("message", [SYNC, Prepare(proposal_id=B3)])
 def test_an_acceptor_learns_the_link_from_the_chosen_proposal_id(message: Sync | Prepare) -> None:
-    """Any message about the next link will do; then it is taken for itself."""
     server = started_server()
     server.write("x", client="x")
     server.receive(Accept(proposal_id=FIRST_PROPOSAL_OF_B, value=X))
@@ -107,7 +114,6 @@ def test_an_acceptor_learns_the_link_from_the_chosen_proposal_id(message: Sync |
 
 
 def test_one_message_decides_a_link_and_asks_for_the_next() -> None:
-    """That is how a master's links follow each other: one message a link to each server."""
     server = started_server()
     server.receive(Accept(proposal_id=FIRST_PROPOSAL_OF_B, value=X))
 
@@ -120,7 +126,6 @@ def test_one_message_decides_a_link_and_asks_for_the_next() -> None:
 
 @pytest.mark.parametrize("decided_by", [A3, B3, None])
 def test_an_acceptor_of_another_proposal_asks_for_the_link(decided_by: ProposalID | None) -> None:
-    """The number means nothing to it, and what it accepted itself may be something else."""
     server = started_server()
     server.receive(Accept(proposal_id=FIRST_PROPOSAL_OF_B, value=X))
 
@@ -131,7 +136,6 @@ def test_an_acceptor_of_another_proposal_asks_for_the_link(decided_by: ProposalI
 
 
 def test_a_server_without_an_acceptance_asks_for_the_link() -> None:
-    """The request was lost on its way."""
     server = started_server()
 
     outbox = receive_with_decided_by(server, FIRST_PROPOSAL_OF_B, SYNC)
@@ -142,7 +146,7 @@ def test_a_server_without_an_acceptance_asks_for_the_link() -> None:
 
 @pytest.mark.parametrize("instance", [1, 3])
 def test_decided_by_applies_only_to_the_previous_link(instance: int) -> None:
-    """Numbers begin anew in each link: the same one stands for something else there."""
+    """Proposal numbers restart in each link, so the same number may stand for another value."""
     server = started_server()
     server.receive(Accept(proposal_id=FIRST_PROPOSAL_OF_B, value=X))
 
@@ -153,10 +157,10 @@ def test_decided_by_applies_only_to_the_previous_link(instance: int) -> None:
 
 def test_decided_by_from_another_chain_decides_nothing() -> None:
     """
-    Before link 0 is known, nothing else tells chains apart.
+    Before link 0 is known, only the chain id distinguishes chains.
 
-    B has lost its memory: it founded one chain in its earlier life, and another in this one, and
-    used the same number in both.
+    B has lost its disk. It bootstrapped one chain before that and another chain afterwards, with
+    the same proposal number.
     """
     founding = Founding(chain_id="chain-2", machine_kind="register", founders=INITIAL_MEMBERS)
     acceptor = AcceptorState(
@@ -164,7 +168,8 @@ def test_decided_by_from_another_chain_decides_nothing() -> None:
     )
     state = stored_state(instance=0, founding=None, acceptor=acceptor)
 
-    in_first_chain, in_second_chain = started_server(state=state), started_server(state=state)
+    in_first_chain = started_server(state=state)
+    in_second_chain = started_server(state=state)
     receive_with_decided_by(in_first_chain, FIRST_PROPOSAL_OF_B, SYNC, instance=1)
     receive_with_decided_by(
         in_second_chain, FIRST_PROPOSAL_OF_B, SYNC, instance=1, chain_id="chain-2"
@@ -175,11 +180,11 @@ def test_decided_by_from_another_chain_decides_nothing() -> None:
     assert (in_second_chain.replica.instance, in_second_chain.replica.founding) == (1, founding)
 
 
-# ---------------------------------------------------------------------------------------- telling
+# ----------------------------------------------------------------------------- announcing decisions
 
 
 def server_after_deciding() -> tuple[ManualReplica, Outbox]:
-    """Let the server decide a link of its own; return what followed."""
+    """Let a server get its own proposal chosen. Return the server and its last outbox."""
     server = started_server()
     server.write("x")
     server.receive(Promise(acceptor="B", proposal_id=A2, accepted_id=LOWEST, accepted_value=None))
@@ -187,7 +192,7 @@ def server_after_deciding() -> tuple[ManualReplica, Outbox]:
 
 
 def sent_syncs(outbox: Outbox) -> list[tuple[str, ProposalID | None]]:
-    """Return who is greeted in *outbox*, and what each is told of the link before."""
+    """Return the receiver and the ``decided_by`` of each Sync in *outbox*."""
     return [
         (envelope.receiver, envelope.decided_by)
         for envelope in outbox.send
@@ -196,7 +201,7 @@ def sent_syncs(outbox: Outbox) -> list[tuple[str, ProposalID | None]]:
 
 
 def test_the_decision_is_announced_after_a_short_delay() -> None:
-    """A millisecond later most often there is a next request, and no message is spent."""
+    """Under load, the next Accept follows within the delay, which saves a message."""
     server, outbox = server_after_deciding()
 
     announcement = server.timeout(Timer.TELL)
@@ -208,7 +213,7 @@ def test_the_decision_is_announced_after_a_short_delay() -> None:
 
 
 def test_a_proposer_recognizes_its_proposal_id_after_decoding() -> None:
-    """A uid from the network equals the server's own, but is another object."""
+    """A decoded server id equals the server's own id, but is a different object."""
     server = started_server()
     server.write("x")
     decoded = ProposalID(2, type("Decoded", (str,), {})("A"))
@@ -220,7 +225,6 @@ def test_a_proposer_recognizes_its_proposal_id_after_decoding() -> None:
 
 
 def test_the_next_accept_announces_the_decision() -> None:
-    """What waited for the moment waits no more."""
     server, _ = server_after_deciding()
     server.write("y", client="other")
 
@@ -235,7 +239,6 @@ def test_the_next_accept_announces_the_decision() -> None:
 
 
 def test_the_decision_is_announced_at_once_to_the_server_whose_client_waits() -> None:
-    """Its own server answers it, once that knows. The others may hear with the next link."""
     server = started_server()
     server.receive(Forward(updates=(write("x"),)))
     server.receive(Promise(acceptor="B", proposal_id=A2, accepted_id=LOWEST, accepted_value=None))
@@ -248,7 +251,6 @@ def test_the_decision_is_announced_at_once_to_the_server_whose_client_waits() ->
 
 
 def test_no_timer_runs_if_clients_wait_at_all_other_servers() -> None:
-    """Nobody is left to be told."""
     server = started_server(servers=("A", "B"))
     server.receive(Forward(updates=(write("x"),)))
     server.receive(Promise(acceptor="B", proposal_id=A2, accepted_id=LOWEST, accepted_value=None))
@@ -260,7 +262,6 @@ def test_no_timer_runs_if_clients_wait_at_all_other_servers() -> None:
 
 
 def test_only_the_proposer_announces_a_decision() -> None:
-    """Whoever learns from a hint spreads no news."""
     server = started_server()
     server.receive(Accept(proposal_id=FIRST_PROPOSAL_OF_B, value=X))
 
@@ -271,7 +272,6 @@ def test_only_the_proposer_announces_a_decision() -> None:
 
 
 def test_a_link_learned_by_catch_up_sends_no_decided_by() -> None:
-    """After a catch-up nobody here knows which proposal it was."""
     server, _ = server_after_deciding()
     server.catch_up(9, server.replica.snapshot)
 
@@ -281,7 +281,6 @@ def test_a_link_learned_by_catch_up_sends_no_decided_by() -> None:
 
 
 def test_a_stale_announcement_timer_sends_nothing() -> None:
-    """The link that it was about is not the newest any more."""
     server, _ = server_after_deciding()
     server.decide(Nothing())
 
@@ -293,7 +292,6 @@ def test_a_stale_announcement_timer_sends_nothing() -> None:
 
 @pytest.mark.parametrize("servers", ["ABC", "ABCDE"])
 def test_a_link_takes_a_message_to_each_server_and_one_back(servers: str) -> None:
-    """2(n - 1) messages a link, whoever the value is for, while one follows the other."""
     cluster, master = cluster_with_master(servers=servers)
     cluster.run_for(0.1)
     since = cluster.time.now
@@ -312,7 +310,6 @@ def test_a_link_takes_a_message_to_each_server_and_one_back(servers: str) -> Non
 
 
 def test_a_follower_that_missed_the_accept_still_learns_the_link() -> None:
-    """It hears of a number that means nothing to it, and asks."""
     cluster, master = cluster_with_master()
     (lagging, _) = other_uids(cluster, master)
     cluster.run_for(0.1)
@@ -330,7 +327,8 @@ def test_a_follower_that_missed_the_accept_still_learns_the_link() -> None:
 def test_a_masters_vote_counts_only_for_its_own_link(monkeypatch: pytest.MonkeyPatch) -> None:
     """A master uses the same number in every link, so an old vote would fit the next Accept."""
     monkeypatch.setattr(WITH_BREVITY, "master", "B")
-    server, masters_proposal_id = started_server(), ProposalID(1, "B")
+    server = started_server()
+    masters_proposal_id = ProposalID(1, "B")
     server.receive(Accepted(acceptor="B", proposal_id=masters_proposal_id, value=None))
     server.catch_up(2, server.replica.snapshot)
 

@@ -1,4 +1,10 @@
-"""Wrong on purpose: what is told of each bug, and how it is woven in."""
+"""
+The catalogue of deliberate bugs, which teach the protocol and test the checkers.
+
+A bug is injected as a mixin of the replica (like the regular features, the strategies), as changed
+Paxos roles or quorums, or by a patch (``plant``). ``culprit`` is the faulty code, ``met`` says
+where the bug occurs in practice, and ``shortest`` lists its shortest counterexamples.
+"""
 
 import pytest
 
@@ -10,7 +16,7 @@ from multipaxos.instruments.cli.bugs import bug_source
 from multipaxos.instruments.invariants.names import ALL_RULES
 
 LINES_MAX = 35
-"""A mistake is a few lines; what is longer hides it."""
+"""Longer code would hide the mistake from the reader."""
 
 WITHOUT_MASTER = strategy_names(master=False)
 ALL_BUGS = [pytest.param(bug, id=bug.name) for bug in BUGS.values()]
@@ -18,7 +24,6 @@ ALL_BUGS = [pytest.param(bug, id=bug.name) for bug in BUGS.values()]
 
 @pytest.mark.parametrize("bug", ALL_BUGS)
 def test_every_bug_has_a_full_description(bug: Bug) -> None:
-    """The mistake, the rule that it breaks, and where one meets it."""
     assert bug.summary.endswith(".")
     assert len(bug.summary) <= 50
     for text in (bug.mistake, bug.rule, bug.met):
@@ -31,7 +36,6 @@ def test_every_bug_has_a_full_description(bug: Bug) -> None:
 
 @pytest.mark.parametrize("bug", ALL_BUGS)
 def test_a_bug_is_a_few_lines_in_one_place(bug: Bug) -> None:
-    """It is a mixin, a variant of the roles, other quorums or a change to a port; never two."""
     injection_points = [
         part for part in (bug.roles, bug.mixin, bug.quorums, bug.plant) if part is not None
     ]
@@ -43,7 +47,6 @@ def test_a_bug_is_a_few_lines_in_one_place(bug: Bug) -> None:
 
 @pytest.mark.parametrize("bug", ALL_BUGS)
 def test_the_model_checker_or_the_simulator_finds_each_bug(bug: Bug) -> None:
-    """Where one cannot, a sentence says why."""
     assert bug.commands
     for reason in (bug.not_explored, bug.not_simulated):
         assert not reason or reason.endswith(".")
@@ -52,13 +55,12 @@ def test_the_model_checker_or_the_simulator_finds_each_bug(bug: Bug) -> None:
 
 @pytest.mark.parametrize("bug", ALL_BUGS)
 def test_a_bug_changes_only_its_own_part(bug: Bug) -> None:
-    """All strategies are there as ever; the bug's mixin comes outermost."""
     names = strategy_names(master=bug.master, extra=bug.needs)
-    correct_class, buggy_class = compose(names), compose_with(names, bug.name)
+    correct_class = compose(names)
+    buggy_class = compose_with(names, bug.name)
 
-    generated_classes = {buggy_class, buggy_class.__mro__[1], buggy_class.__mro__[2]} - {
-        *correct_class.__mro__
-    }
+    outermost_classes = {buggy_class, buggy_class.__mro__[1], buggy_class.__mro__[2]}
+    generated_classes = outermost_classes - set(correct_class.__mro__)
     layers = [
         layer for layer in buggy_class.__mro__ if layer not in {*generated_classes, bug.mixin}
     ]
@@ -68,7 +70,6 @@ def test_a_bug_changes_only_its_own_part(bug: Bug) -> None:
 
 
 def test_the_quorums_of_a_bug_are_used() -> None:
-    """They refuse no sizes, as the right ones do."""
     buggy_class = compose_with(WITHOUT_MASTER, "half-is-enough")
 
     quorums = throwaway_server(buggy_class, "ABCD").usual_quorums
@@ -78,7 +79,6 @@ def test_the_quorums_of_a_bug_are_used() -> None:
 
 
 def test_an_unknown_bug_is_refused_with_a_suggestion() -> None:
-    """A slip of the pen is no correct run."""
     with pytest.raises(UnknownBugError, match="there is no bug called 'own-valeu'; did you mean"):
         find_bug("own-valeu")
     with pytest.raises(UnknownBugError):
@@ -114,5 +114,4 @@ CLASSIC_MISTAKES = {
 
 @pytest.mark.parametrize("mistake", CLASSIC_MISTAKES)
 def test_every_classic_mistake_can_be_switched_on(mistake: str) -> None:
-    """The mistakes that everybody makes once, each under its name."""
     assert set(CLASSIC_MISTAKES[mistake]) <= set(BUGS)

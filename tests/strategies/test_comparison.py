@@ -1,4 +1,10 @@
-"""Comparison: a server whose state differs from that of the others finds it out."""
+"""
+The "comparison" strategy (a mixin of the replica) detects diverged states by their digests.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap. The charter is
+the replicated membership and settings.
+"""
 
 from dataclasses import replace
 
@@ -37,20 +43,19 @@ def started_server() -> ManualReplica:
 
 
 def receive_digest(server: ManualReplica, sender: str, instance: int, digest: int) -> Outbox:
-    """Let *sender* say what its state's digest is before *instance*."""
+    """Deliver the digest of the state that *sender* had before link *instance*."""
     return server.receive(Sync(votes_from=0, digest=(instance, digest)), sender=sender)
 
 
 def link_and_digest(server: ManualReplica) -> tuple[int, int]:
-    """Return the server's own digest, with its link."""
     return server.replica.instance, server.replica.snapshot.digest
 
 
 def test_a_server_sends_its_digest_periodically() -> None:
-    """Only if there is news."""
     server = started_server()
 
-    first, second = server.timeout(Timer.COMPARE), server.timeout(Timer.COMPARE)
+    first = server.timeout(Timer.COMPARE)
+    second = server.timeout(Timer.COMPARE)
 
     message = Sync(votes_from=0, digest=link_and_digest(server))
     assert sent(first) == [("B", message), ("C", message)]
@@ -59,7 +64,7 @@ def test_a_server_sends_its_digest_periodically() -> None:
 
 
 def test_under_a_master_digests_are_sent_when_idle_too() -> None:
-    """No renewal is a link, and a restart may have replayed the links to another state."""
+    """Lease renewals add no links, and a restart may have replayed the log to a different state."""
     server = ManualReplica(
         COMPARING, state=stored_state(snapshot=replace(SNAPSHOT_WITH_MEMBERS, master=MASTER_B))
     )
@@ -72,7 +77,6 @@ def test_under_a_master_digests_are_sent_when_idle_too() -> None:
 
 
 def test_equal_digests_cause_nothing() -> None:
-    """Nor are those of links that this server does not know, or knows no more."""
     server = started_server()
     instance, digest = link_and_digest(server)
 
@@ -82,7 +86,7 @@ def test_equal_digests_cause_nothing() -> None:
 
 
 def test_a_server_that_differs_from_one_peer_broadcasts_its_digest() -> None:
-    """One of the two is wrong; a third one shows which."""
+    """A third server is needed to show which of the two is wrong."""
     server = started_server()
     instance, _ = link_and_digest(server)
 
@@ -96,14 +100,13 @@ def test_a_server_that_differs_from_one_peer_broadcasts_its_digest() -> None:
     assert sent(receive_digest(server, "B", instance, 7)) == []
 
 
-@pytest.mark.parametrize("other, halts", [(7, True), (8, False)], ids=["alike", "apart"])
-def test_a_server_that_differs_from_a_quorum_halts(other: int, halts: bool) -> None:
-    """As long as its members agree with each other."""
+@pytest.mark.parametrize("digest_of_c, halts", [(7, True), (8, False)], ids=["alike", "apart"])
+def test_a_server_that_differs_from_a_quorum_halts(digest_of_c: int, halts: bool) -> None:
     server = started_server()
     instance, _ = link_and_digest(server)
     receive_digest(server, "B", instance, 7)
 
-    outbox = receive_digest(server, "C", instance, other)
+    outbox = receive_digest(server, "C", instance, digest_of_c)
 
     assert (outbox.halt is not None) == halts
     if outbox.halt is not None:
@@ -111,7 +114,6 @@ def test_a_server_that_differs_from_a_quorum_halts(other: int, halts: bool) -> N
 
 
 def test_a_catch_up_resets_the_digests() -> None:
-    """Those before it belong to other links."""
     server = ManualReplica(
         compose(("comparison", "sync")), state=stored_state(snapshot=SNAPSHOT_WITH_MEMBERS)
     )
@@ -123,7 +125,7 @@ def test_a_catch_up_resets_the_digests() -> None:
 
 
 def test_a_chain_without_members_has_no_digests() -> None:
-    """Its servers may be of an older version, and refuse what they do not know."""
+    """Such a chain may have servers of an older release, which reject unknown fields."""
     server = ManualReplica(COMPARING)
     server.start()
     server.decide(link_of(write("x")))
@@ -132,7 +134,6 @@ def test_a_chain_without_members_has_no_digests() -> None:
 
 
 def test_a_server_whose_memory_is_faulty_stops_within_seconds() -> None:
-    """The others go on."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True, tolerant=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))

@@ -1,4 +1,14 @@
-"""Courtesy: quick servers speak to plain ones as the textbook does."""
+"""
+The "courtesy" strategy (a mixin of the replica) keeps optimized servers compatible.
+
+With the "brevity" strategy, acceptors reply only to the proposer, and omit the value. A peer that
+runs textbook Paxos (``speaks_plainly``) needs every acceptance in full.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap, ``equipment``
+configures individual servers, and ``trusting()`` lists the lease holders. ``SHORTCUTS`` stands for
+all optimizations of textbook Paxos.
+"""
 
 import pytest
 from tests.chain.support import FIRST_PROPOSAL_OF_B, ManualReplica, link_of, sent, write
@@ -22,7 +32,7 @@ B2 = ProposalID(2, "B")
 def receive_accepted(
     server: ManualReplica, accepted: Accepted, decided_by: ProposalID | None
 ) -> None:
-    """Deliver *accepted*, in which its acceptor says by what the link before was decided."""
+    """Deliver *accepted*, with the proposal id that decided the previous link."""
     server.replica.receive(
         Envelope(
             cluster="test",
@@ -38,7 +48,7 @@ def receive_accepted(
 
 
 def test_a_newly_detected_textbook_peer_gets_the_acceptance_that_it_missed() -> None:
-    """Once. Without it, its clients would wait for the next link."""
+    """Without the acceptance, the peer's clients would wait for the next link."""
     server = ManualReplica(compose(("courtesy", "brevity")))
     server.start()
     server.receive(Accept(proposal_id=B2, value=X))
@@ -51,17 +61,16 @@ def test_a_newly_detected_textbook_peer_gets_the_acceptance_that_it_missed() -> 
 
 
 @pytest.mark.parametrize(
-    "told, value, decided_by",
+    "receivers, value, decided_by",
     [
-        (["B", "C"], X, None),  # a plain server
-        (["B"], None, None),  # a quick one that has just started
-        (["B"], X, B2),  # a quick one, courteous itself
+        (["B", "C"], X, None),  # a textbook server
+        (["B"], None, None),  # an optimized server that has just started
+        (["B"], X, B2),  # an optimized server that itself sends full acceptances
     ],
 )
 def test_a_textbook_peer_gets_full_acceptances(
-    told: list[str], value: object, decided_by: ProposalID | None
+    receivers: list[str], value: object, decided_by: ProposalID | None
 ) -> None:
-    """All others learn from the proposer."""
     server = ManualReplica(compose(("courtesy", "brevity")))
     server.start()
     receive_accepted(
@@ -70,19 +79,18 @@ def test_a_textbook_peer_gets_full_acceptances(
 
     outbox = server.receive(Accept(proposal_id=B2, value=X))
 
-    assert [uid for uid, _ in sent(outbox)] == told
-    if "C" in told:
+    assert [uid for uid, _ in sent(outbox)] == receivers
+    if "C" in receivers:
         assert ("C", Accepted(acceptor="A", proposal_id=B2, value=X)) in sent(outbox)
 
 
 @pytest.mark.slow
 @pytest.mark.uncounted
-@pytest.mark.parametrize("plain", ["C", "BC", "A", "AB"])
-def test_textbook_and_optimized_servers_work_together(plain: str) -> None:
-    """A write takes a few round trips, whoever is asked and whoever leads."""
+@pytest.mark.parametrize("textbook_uids", ["C", "BC", "A", "AB"])
+def test_textbook_and_optimized_servers_work_together(textbook_uids: str) -> None:
     replica_specs = {
         uid: ReplicaSpec(TEXTBOOK_MASTER if uid == "A" else TEXTBOOK_REPLICA, Settings())
-        for uid in plain
+        for uid in textbook_uids
     }
     cluster = SimulatedCluster(
         replica_class=OPTIMIZED_REPLICA, equipment=replica_specs, founded=True, seed=4
@@ -104,9 +112,10 @@ def test_textbook_and_optimized_servers_work_together(plain: str) -> None:
 
 def test_optimized_servers_count_a_textbook_proposers_votes_themselves() -> None:
     """
-    It announces no decision, and of five votes its own and one more are too few.
+    A textbook proposer announces no decision, and two votes out of five are no quorum.
 
-    They would learn each link from a snapshot, which answers no read that the link held.
+    Without the other votes, servers would learn each link from a snapshot, which cannot answer the
+    reads in that link.
     """
     replica_specs = {"A": ReplicaSpec(TEXTBOOK_REPLICA, Settings())}
     cluster = SimulatedCluster(
@@ -140,7 +149,7 @@ def test_optimized_servers_count_a_textbook_proposers_votes_themselves() -> None
 def test_the_brevity_strategy_always_enables_the_courtesy_strategy(
     strategies: tuple[str, ...],
 ) -> None:
-    """Otherwise a proposer without brevity could not count the votes of these servers."""
+    """A proposer without brevity could not otherwise count the votes of these servers."""
     replica_specs = {"A": ReplicaSpec(TEXTBOOK_REPLICA, Settings())}
     cluster = SimulatedCluster(
         "ABCDE", strategies=strategies, equipment=replica_specs, founded=True
@@ -154,7 +163,6 @@ def test_the_brevity_strategy_always_enables_the_courtesy_strategy(
 
 
 def test_no_peer_counts_as_textbook_by_default() -> None:
-    """A strategy of your own may ask, also in a server without courtesy."""
     server = ManualReplica(SpeedHooks)
 
     assert isinstance(server.replica, SpeedHooks)

@@ -1,4 +1,12 @@
-"""What a strategy of somebody's own may do."""
+"""
+The timers, helper methods and guards for user-defined strategies (mixins of the replica).
+
+The sample strategy ``Unhurried`` delays proposals until its timer ``LATER`` fires. ``take_later``
+queues a message for the server itself, and ``become_stranger`` makes the server give up its vote.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. ``SHORTCUTS`` stands for all optimizations of textbook Paxos.
+"""
 
 import copy
 import pickle
@@ -15,7 +23,6 @@ from multipaxos.composition import SHORTCUTS, compose, strategy_names
 
 
 def test_a_strategy_may_have_its_own_timers() -> None:
-    """Under any name that is not taken."""
     server = ManualReplica(compose(("tests.strategies.own:Unhurried", "resolution")))
     server.start()
 
@@ -26,7 +33,6 @@ def test_a_strategy_may_have_its_own_timers() -> None:
 
 
 def test_a_custom_timer_can_be_cancelled() -> None:
-    """As any other."""
     server = ManualReplica(Unhurried)
 
     server.replica.cancel_timer(LATER)
@@ -35,7 +41,6 @@ def test_a_custom_timer_can_be_cancelled() -> None:
 
 
 def test_a_timer_is_known_by_its_name() -> None:
-    """Also after it was copied; and ours are no others than before."""
     assert Timer("later") is LATER
     assert LATER == "later"
     assert copy.deepcopy(LATER) == pickle.loads(pickle.dumps(LATER)) == LATER  # noqa: S301 - our own
@@ -44,7 +49,6 @@ def test_a_timer_is_known_by_its_name() -> None:
 
 
 def test_take_later_delivers_a_message_in_the_same_event() -> None:
-    """As if this server had sent it to itself; a plain server can, too."""
     replica = ManualReplica(compose(strategy_names(master=False, without=[SHORTCUTS]))).replica
 
     replica.take_later(Prepare(proposal_id=FIRST_PROPOSAL_OF_B))
@@ -54,7 +58,7 @@ def test_take_later_delivers_a_message_in_the_same_event() -> None:
 
 
 def test_a_server_that_may_not_propose_refuses_to_start_a_round() -> None:
-    """Nothing is sent, because its own promise would not be saved."""
+    """The server's own promise would not be saved."""
     server = ManualReplica(compose(()))
     server.replica.become_stranger()
 
@@ -65,7 +69,7 @@ def test_a_server_that_may_not_propose_refuses_to_start_a_round() -> None:
 
 
 def test_a_server_refuses_to_send_an_accept_under_another_servers_proposal_id() -> None:
-    """That number may already stand for another value."""
+    """The proposal id may already stand for another value."""
     accept = Accept(proposal_id=ProposalID(2, "B"), value=Nothing())
 
     with pytest.raises(StrategyError, match=r"a foreign proposal, 2\.B"):

@@ -1,4 +1,15 @@
-"""The way back when a majority is gone for good: the best survivor goes on alone."""
+"""
+Disaster recovery after the loss of a majority, like etcd's ``--force-new-cluster``.
+
+``go_on_alone`` makes a survivor the sole member of a successor chain, whose link numbers start at
+the current time in microseconds. Servers of the old chain must halt when they learn of it.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap and
+``equipment`` configures individual servers. The charter is the replicated membership and settings,
+the founding is link 0, and a birth is a server's incarnation id. ``SHORTCUTS`` stands for all
+optimizations of textbook Paxos.
+"""
 
 from dataclasses import replace
 
@@ -18,15 +29,15 @@ OBSOLETE_CHAIN_MESSAGE = "was given up: an operator has recovered or restored"
 
 
 def execute(cluster: SimulatedCluster, uid: str, *command: str) -> Outcome | None:
-    """Ask *uid*, and give it ten seconds."""
+    """Submit *command* at *uid*, and return its outcome after ten seconds."""
     call = cluster.submit(uid, command)
     cluster.run_for(10)
     return call.outcome
 
 
 @pytest.fixture
-def survived() -> SimulatedCluster:
-    """Return a cluster of which A alone is left; it was started again, and then went on alone."""
+def recovered() -> SimulatedCluster:
+    """Return a cluster in which B and C are down, and A has restarted and forced a new cluster."""
     cluster = SimulatedCluster("ABC")
     cluster.start()
     cluster.run_for(10)
@@ -43,8 +54,8 @@ def survived() -> SimulatedCluster:
 def force_new_cluster(
     cluster: SimulatedCluster, uid: str, now_microseconds: int = NOW_MICROSECONDS
 ) -> None:
-    """Tell *uid* that the others are gone."""
-    # What comes now breaks the invariants of one chain on purpose.
+    """Make *uid* the sole member of a new chain."""
+    # Recovery deliberately violates the invariants of a single chain.
     cluster.invariants.on_violation = lambda _: None
     driver = cluster.servers[uid].driver
     assert driver is not None
@@ -52,20 +63,18 @@ def force_new_cluster(
     driver.run(driver.replica.go_on_alone)
 
 
-def test_the_survivor_keeps_all_its_data(survived: SimulatedCluster) -> None:
-    """What it had accepted stays, link numbers jump forward, and it survives its own restart."""
-    survived.run_for(1)
+def test_the_survivor_keeps_all_its_data(recovered: SimulatedCluster) -> None:
+    recovered.run_for(1)
 
-    assert execute(survived, "A", "GET") == Chosen(link=NOW_MICROSECONDS + 1, result="y")
-    survived.crash("A")
-    survived.start("A")
-    assert execute(survived, "A", "GET") == Chosen(link=NOW_MICROSECONDS + 2, result="y")
+    assert execute(recovered, "A", "GET") == Chosen(link=NOW_MICROSECONDS + 1, result="y")
+    recovered.crash("A")
+    recovered.start("A")
+    assert execute(recovered, "A", "GET") == Chosen(link=NOW_MICROSECONDS + 2, result="y")
 
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.uncounted
 def test_the_survivor_recovers_in_the_middle_of_a_round(seed: int) -> None:
-    """It was, or was not, master, and asks others in vain when it is told that they are gone."""
     cluster = SimulatedCluster("ABC", strategies=strategy_names(master=True), seed=seed)
     cluster.start()
     cluster.run_for(10)
@@ -81,21 +90,23 @@ def test_the_survivor_recovers_in_the_middle_of_a_round(seed: int) -> None:
     assert outcome.result == "x"
 
 
-def test_a_server_of_the_old_chain_halts_and_says_how_to_rejoin(survived: SimulatedCluster) -> None:
-    """Two of them could decide by themselves, and there would be two chains."""
-    survived.start("B")
-    survived.run_for(5)
+def test_a_server_of_the_old_chain_halts_and_says_how_to_rejoin(
+    recovered: SimulatedCluster,
+) -> None:
+    """Two old servers would form a quorum, and there would be two active chains."""
+    recovered.start("B")
+    recovered.run_for(5)
 
-    halt_reason = survived.servers["B"].halted
+    halt_reason = recovered.servers["B"].halted
     assert halt_reason is not None
-    assert f"as chain {survived.servers['A'].replica.chain_id}" in halt_reason
+    assert f"as chain {recovered.servers['A'].replica.chain_id}" in halt_reason
     assert "move its state file to a safe place" in halt_reason
     assert "multipaxos members add B" in halt_reason
 
 
 @pytest.mark.parametrize("without", [(), (SHORTCUTS,)], ids=["usual", "plain"])
 def test_a_majority_that_returns_halts_and_keeps_its_state(without: tuple[str, ...]) -> None:
-    """It could decide by itself, and whatever it acknowledged would be lost."""
+    """The old majority could decide links, and the writes that it acknowledged would be lost."""
     other_replica_class = compose(strategy_names(master=False, without=without))
     replica_specs = dict.fromkeys("BC", ReplicaSpec(other_replica_class, Settings()))
     cluster = SimulatedCluster("ABC", founded=True, equipment=replica_specs)
@@ -114,7 +125,6 @@ def test_a_majority_that_returns_halts_and_keeps_its_state(without: tuple[str, .
 
 
 def test_members_wrongly_declared_lost_halt_when_the_network_heals() -> None:
-    """A was cut off and told that it is alone, while B and C went on deciding links."""
     cluster = SimulatedCluster("ABC", founded=True)
     cluster.start()
     cluster.partition("A", "BC")
@@ -127,9 +137,9 @@ def test_members_wrongly_declared_lost_halt_when_the_network_heals() -> None:
     assert [cluster.servers[uid].up for uid in "ABC"] == [True, False, False]
 
 
-@pytest.mark.parametrize("theirs", ["earlier", "copy-0123456789.a"])
-def test_a_chain_is_not_superseded_by_its_predecessor_or_by_a_copy(theirs: str) -> None:
-    """A quorum has got its old disks back, or is being used for a drill."""
+@pytest.mark.parametrize("peer_chain_id", ["earlier", "copy-0123456789.a"])
+def test_a_chain_is_not_superseded_by_its_predecessor_or_by_a_copy(peer_chain_id: str) -> None:
+    """A quorum may have been restarted from old disks, or from a backup to rehearse a restore."""
     founding = replace(LEGACY_LINK_0, succeeds="earlier")
     server = ManualReplica(
         compose(strategy_names(master=False)), state=stored_state(founding=founding, instance=9)
@@ -140,17 +150,16 @@ def test_a_chain_is_not_superseded_by_its_predecessor_or_by_a_copy(theirs: str) 
         newborn=False,
         may_have_voted_on=3,
         founders=(),
-        founding=replace(LEGACY_LINK_0, chain_id=theirs),
+        founding=replace(LEGACY_LINK_0, chain_id=peer_chain_id),
     )
-    server.receive(OtherChain(), chain_id=theirs)
+    server.receive(OtherChain(), chain_id=peer_chain_id)
     for uid in "BC":
-        server.receive(position_report, sender=uid, chain_id=theirs)
+        server.receive(position_report, sender=uid, chain_id=peer_chain_id)
 
     assert server.timeout(Timer.DOUBT).halt is None
 
 
 def test_other_survivors_stop_and_new_servers_find_the_new_chain() -> None:
-    """Of five, A and C are left. A goes on; C must not lead newcomers to a chain that is over."""
     cluster = SimulatedCluster("ABCDE")
     cluster.start()
     cluster.run_for(10)
@@ -170,7 +179,7 @@ def test_other_survivors_stop_and_new_servers_find_the_new_chain() -> None:
 
 
 def test_a_removed_server_does_not_give_new_servers_its_stale_chain() -> None:
-    """It would keep to an old chain whoever asks it first, after a disaster that it missed."""
+    """A removed server may have missed a recovery, and would lead new servers to the old chain."""
     cluster = SimulatedCluster("ABC")
     cluster.start()
     cluster.run_for(10)
@@ -187,7 +196,6 @@ def test_a_removed_server_does_not_give_new_servers_its_stale_chain() -> None:
 
 
 def test_a_server_added_to_a_single_server_cluster_catches_up() -> None:
-    """It had nobody to tell before; a newcomer that missed links hears of it all the same."""
     cluster = SimulatedCluster("AB", founders="A")
     cluster.start("A")
     cluster.run_for(5)
@@ -208,25 +216,25 @@ def test_a_server_added_to_a_single_server_cluster_catches_up() -> None:
     assert cluster.servers["A"].replica.instance == cluster.servers["B"].replica.instance
 
 
-def test_old_server_stops_after_two_recoveries(survived: SimulatedCluster) -> None:
+def test_old_server_stops_after_two_recoveries(recovered: SimulatedCluster) -> None:
     """The newest chain does not name B's as its predecessor, but they have the same origin."""
-    force_new_cluster(survived, "A", NOW_MICROSECONDS + 10**6)
+    force_new_cluster(recovered, "A", NOW_MICROSECONDS + 10**6)
 
-    survived.start("B")
-    survived.run_for(5)
+    recovered.start("B")
+    recovered.run_for(5)
 
-    assert OBSOLETE_CHAIN_MESSAGE in (survived.servers["B"].halted or "")
+    assert OBSOLETE_CHAIN_MESSAGE in (recovered.servers["B"].halted or "")
 
 
-def test_the_earlier_of_two_recoveries_halts(survived: SimulatedCluster) -> None:
-    """Each is its chain's only member, so only their configurations tell them of each other."""
-    survived.crash("A")
-    survived.start("B")
-    force_new_cluster(survived, "B", NOW_MICROSECONDS + 10**6)
-    survived.run_for(5)
+def test_the_earlier_of_two_recoveries_halts(recovered: SimulatedCluster) -> None:
+    """Each server is its chain's only member, and knows the other only from its configuration."""
+    recovered.crash("A")
+    recovered.start("B")
+    force_new_cluster(recovered, "B", NOW_MICROSECONDS + 10**6)
+    recovered.run_for(5)
 
-    survived.start("A")
-    survived.run_for(5)
+    recovered.start("A")
+    recovered.run_for(5)
 
-    assert OBSOLETE_CHAIN_MESSAGE in (survived.servers["A"].halted or "")
-    assert isinstance(execute(survived, "B", "SET", "z"), Chosen)
+    assert OBSOLETE_CHAIN_MESSAGE in (recovered.servers["A"].halted or "")
+    assert isinstance(execute(recovered, "B", "SET", "z"), Chosen)

@@ -1,4 +1,16 @@
-"""Expiry: links tell how much time has passed, and keys whose time is over are removed."""
+"""
+The "expiry" strategy (a mixin of the replica) removes expired keys through the chain.
+
+Links record the elapsed time (``passed``), so all servers expire a key at the same link. ``TIE a
+anchor ...`` attaches the key ``a`` to the lease key ``anchor``, as with etcd's leases.
+``machine.ends`` scans a state for its expiring keys. Large collections are stored in pages, which
+are freed gradually.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap. The charter is
+the replicated membership and settings ("rules") and ``paxos.wish`` is the value that a server wants
+to propose.
+"""
 
 from dataclasses import replace
 from random import Random
@@ -28,7 +40,7 @@ from multipaxos.strategies import expiry
 
 
 def running_cluster(*, master: bool = False, seed: int = 1) -> SimulatedCluster:
-    """Return three servers that keep texts by key, and have a master if they are to."""
+    """Return a running key-value cluster of three servers."""
     cluster = SimulatedCluster(
         seed=seed,
         strategies=WITH_MASTER if master else WITHOUT_MASTER,
@@ -41,7 +53,7 @@ def running_cluster(*, master: bool = False, seed: int = 1) -> SimulatedCluster:
 
 
 def execute(cluster: SimulatedCluster, uid: str, command_line: str) -> ClientCall:
-    """Have a client ask *uid* for the command in *command_line*, and wait for the answer."""
+    """Submit *command_line* at *uid*, and wait for the reply."""
     call = cluster.submit(uid, tuple(command_line.split()))
     assert cluster.run_until(lambda: call.answered, limit_seconds=60)
     return call
@@ -56,7 +68,6 @@ def expiry_commands(cluster: SimulatedCluster) -> list[Command]:
 
 @pytest.mark.parametrize("master", [False, True])
 def test_keys_are_removed_when_they_expire(master: bool) -> None:
-    """Once, soon, and together; on all servers, though nobody asks for them."""
     cluster = running_cluster(master=master)
     execute(cluster, "A", "SET a 1 PX 2000")
     execute(cluster, "B", "SET b 2 PX 2000")
@@ -74,7 +85,6 @@ def test_keys_are_removed_when_they_expire(master: bool) -> None:
 
 @pytest.mark.parametrize("end", ["PEXPIRE anchor 100", "DEL anchor"])
 def test_attached_keys_are_removed_after_their_lease_key(end: str) -> None:
-    """Servers find the ties again after a restart. A key that was set since stays."""
     cluster = running_cluster()
     for command in ("MSET a 1 b 2", "SET anchor x EX 60", "TIE a anchor 1", "TIE b anchor 2"):
         execute(cluster, "A", command)
@@ -93,7 +103,6 @@ def test_attached_keys_are_removed_after_their_lease_key(end: str) -> None:
 
 @pytest.mark.parametrize("master", [False, True])
 def test_an_attached_key_follows_a_lease_key_that_was_recreated_in_time(master: bool) -> None:
-    """The removal that finds it there changes nothing, and is not proposed again."""
     cluster = running_cluster(master=master)
     for command in ("SET a 1", "SET anchor x EX 60", "TIE a anchor 1"):
         execute(cluster, "A", command)
@@ -112,7 +121,6 @@ def test_an_attached_key_follows_a_lease_key_that_was_recreated_in_time(master: 
 
 @pytest.mark.parametrize("master", [False, True])
 def test_one_removal_follows_another_at_once(master: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """When more keys expire at the same instant than one link removes."""
     monkeypatch.setattr(expiry, "REMOVALS_PER_LINK_MAX", 1)
     cluster = running_cluster(master=master)
     execute(cluster, "A", "SET anchor x EX 60")
@@ -127,7 +135,7 @@ def test_one_removal_follows_another_at_once(master: bool, monkeypatch: pytest.M
 
 
 def test_deleting_a_lease_key_drops_its_attached_keys_from_the_index() -> None:
-    """Or each session that ends would leave the names of its keys in memory."""
+    """Each expired lease would otherwise leak the names of its keys."""
     cluster = running_cluster()
     for command in ("MSET a 1 b 2", "SET anchor x EX 60", "TIE a anchor 1"):
         execute(cluster, "A", command)
@@ -144,8 +152,9 @@ def test_deleting_a_lease_key_drops_its_attached_keys_from_the_index() -> None:
 def test_the_expiry_index_is_built_before_the_server_starts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """At the start its ports are open, and its peers expect answers."""
-    cluster, start = running_cluster(), expiry.Expiring.start
+    """Once the server starts, its ports are open and its peers expect prompt replies."""
+    cluster = running_cluster()
+    start = expiry.Expiring.start
     execute(cluster, "A", "SET k v EX 100")
     cluster.crash("A")
 
@@ -160,7 +169,7 @@ def test_the_expiry_index_is_built_before_the_server_starts(
 
 
 def make_links_slow(cluster: SimulatedCluster, seconds: float, patch: pytest.MonkeyPatch) -> None:
-    """Have each link applied in the background, and its keys tracked there."""
+    """Make the servers apply each link, and index its keys, in the background."""
     patch.setattr(expiry, "INLINE_INDEX_KEYS_MAX", 0)
     for server in cluster.live():
         server.replica.background = SimulatedApplyThread(server, lambda _: seconds)
@@ -169,7 +178,6 @@ def make_links_slow(cluster: SimulatedCluster, seconds: float, patch: pytest.Mon
 def test_the_keys_of_a_slow_link_are_tracked_in_a_copy_of_the_index(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The server's loop only switches to it, and the keys expire as usual."""
     cluster = running_cluster(master=True)
     make_links_slow(cluster, 0.2, monkeypatch)
     before = vars(cluster.servers["A"].replica)["_expiries"]
@@ -192,14 +200,14 @@ WRITES = (
 @pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(2))
-@pytest.mark.parametrize("are_long", [False, True])
+@pytest.mark.parametrize("has_slow_links", [False, True])
 def test_the_expiry_index_matches_a_full_scan_after_random_writes(
-    seed: int, are_long: bool, monkeypatch: pytest.MonkeyPatch
+    seed: int, has_slow_links: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Once the due keys are removed, they know what a look at the whole state would find."""
-    cluster, rng = running_cluster(master=seed % 2 == 0, seed=seed), Random(seed)
+    cluster = running_cluster(master=seed % 2 == 0, seed=seed)
+    rng = Random(seed)
     uid = "A" if seed % 2 else master_of(cluster)
-    if are_long:
+    if has_slow_links:
         make_links_slow(cluster, 0.001, monkeypatch)
     for _ in range(100):
         for write in rng.choice(WRITES).format(*rng.sample("abc", 2)).split("; "):
@@ -213,7 +221,7 @@ def test_the_expiry_index_matches_a_full_scan_after_random_writes(
 
 
 def test_links_record_the_time_while_keys_can_expire() -> None:
-    """Though nobody writes: what has passed since the last link ends with its server."""
+    """A crash loses the time that has elapsed since the last link."""
     cluster = running_cluster()
     execute(cluster, "A", "SET a 1 EX 60")
     cluster.run_for(40.0)
@@ -231,7 +239,6 @@ def test_links_record_the_time_while_keys_can_expire() -> None:
 
 
 def test_a_key_whose_ttl_was_cleared_is_not_removed() -> None:
-    """Or that was deleted, or set anew; and the next end is awaited."""
     cluster = running_cluster()
     for command in (
         *("SET a 1 PX 1000", "PERSIST a"),
@@ -248,7 +255,6 @@ def test_a_key_whose_ttl_was_cleared_is_not_removed() -> None:
 
 
 def test_if_the_leader_is_dead_another_server_removes_expired_keys() -> None:
-    """The members are in one order; whoever waits long enough does it."""
     cluster = running_cluster()
     execute(cluster, "B", "SET a 1 PX 1000")
     cluster.crash("A")
@@ -259,7 +265,6 @@ def test_if_the_leader_is_dead_another_server_removes_expired_keys() -> None:
 
 
 def test_a_master_removes_expired_keys_before_it_reads(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever reads after the end does not find the key, though no timer has run."""
     monkeypatch.setattr(expiry, "REMOVAL_DELAY_SECONDS", 10.0)
     cluster = running_cluster(master=True)
     master = master_of(cluster)
@@ -275,7 +280,7 @@ def test_a_master_removes_expired_keys_before_it_reads(monkeypatch: pytest.Monke
 
 
 def test_an_expired_key_stays_readable_until_a_link_removes_it() -> None:
-    """Another server could still find it: the time of a read stops before the next end."""
+    """Another server could still return the key, so a read's time stops before the next expiry."""
     cluster = running_cluster(master=True)
     master = master_of(cluster)
     execute(cluster, master, "SET a 1 PX 500")
@@ -284,7 +289,8 @@ def test_an_expired_key_stays_readable_until_a_link_removes_it() -> None:
     cluster.run_for(0.55)
     replica = cluster.servers[master].replica
 
-    state, time = replica.snapshot.value, replica.time_to_read_at()
+    state = replica.snapshot.value
+    time = replica.time_to_read_at()
 
     assert replica.machine.at(time).apply(state, ("GET", "a"))[1] == "1"
 
@@ -295,7 +301,7 @@ def test_an_expired_key_stays_readable_until_a_link_removes_it() -> None:
 def test_an_idle_chain_frees_the_pages_of_a_collection(
     end: str, master: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise the quota could refuse the very write that would free them. Then it rests."""
+    """The quota could otherwise refuse the very write that would free the pages."""
     monkeypatch.setattr(page_store, "PAGES_FREED_PER_WRITE", 2)
     cluster = running_cluster(master=master)
     execute(cluster, "A", "RPUSH list" + " x" * 1000)
@@ -310,7 +316,6 @@ def test_an_idle_chain_frees_the_pages_of_a_collection(
 
 
 def test_pages_are_freed_after_a_restart_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing but the state tells that some are left."""
     monkeypatch.setattr(page_store, "PAGES_FREED_PER_WRITE", 1)
     cluster = running_cluster()
     execute(cluster, "A", "RPUSH list" + " x" * 1000)
@@ -326,7 +331,6 @@ def test_pages_are_freed_after_a_restart_too(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_many_keys_are_removed_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One link after the other, without a pause; and former ends are forgotten."""
     monkeypatch.setattr(expiry, "REMOVALS_PER_LINK_MAX", 2)
     monkeypatch.setattr(expiry_index, "BUCKET_SIZE_MAX", 2)
     cluster = running_cluster()
@@ -335,9 +339,8 @@ def test_many_keys_are_removed_in_batches(monkeypatch: pytest.MonkeyPatch) -> No
     index_sizes = []
     for seconds in range(2, 12):
         execute(cluster, "A", f"EXPIRE k0 {seconds}")
-        index_sizes.append(
-            sum(map(len, vars(cluster.servers["A"].replica)["_expiries"].databases[0].buckets))
-        )
+        index = vars(cluster.servers["A"].replica)["_expiries"].databases[0]
+        index_sizes.append(sum(map(len, index.buckets)))
 
     cluster.run_for(1.2)
 
@@ -347,7 +350,6 @@ def test_many_keys_are_removed_in_batches(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_a_restarted_server_knows_all_expiry_times() -> None:
-    """From its own disk, or from those who help it."""
     cluster = running_cluster()
     execute(cluster, "A", "SET a 1 PX 3000")
     cluster.crash("A")
@@ -362,7 +364,7 @@ def test_a_restarted_server_knows_all_expiry_times() -> None:
 
 
 def test_a_catch_up_that_removes_the_master_adds_no_time() -> None:
-    """The successor proposes at once, and must count from the catch-up (NeverEarly, I13)."""
+    """The server proposes at once. It must count from the catch-up, or keys would expire early."""
     machine = find_machine("dictionary")
     config = replace(
         CLUSTER_CONFIG, rules=replace(CLUSTER_CONFIG.rules, machine_version=machine.version)
@@ -389,7 +391,7 @@ def test_a_catch_up_that_removes_the_master_adds_no_time() -> None:
 def test_time_passes_between_restarts(
     master: bool, is_orderly: bool, run_seconds: float, runs: int
 ) -> None:
-    """An orderly stop loses next to nothing, and a crash only the time since the last record."""
+    """An orderly stop loses almost no time, and a crash only the time since the last link."""
     cluster = SimulatedCluster(
         "A",
         strategies=WITH_MASTER if master else WITHOUT_MASTER,
@@ -413,7 +415,7 @@ def test_time_passes_between_restarts(
 
 
 def test_no_time_passes_for_a_server_that_has_not_started() -> None:
-    """It serves scripts while it asks whether its disk is old. Its uptime is not the chain's."""
+    """A server runs scripts while it checks for a disk rollback, but its uptime must not count."""
     state = stored_state(snapshot=Snapshot(charter=CLUSTER_CONFIG, time=5))
     server = ManualReplica(compose(("expiry",)), state=state, machine=find_machine("dictionary"))
 

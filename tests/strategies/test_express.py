@@ -1,4 +1,13 @@
-"""The fast path leaves what the strategies would: the same state, save, messages and timers."""
+"""
+The fast path (``Express``) has the same effects as the general code that it bypasses.
+
+The general code consists of strategies, which are mixins of the replica. ``DifferentialDriver``
+also gives each event to a reference replica without the fast path, and compares the states and the
+outboxes (saves, messages, replies and timers). ``has_open_window`` enables pipelining.
+
+The fault levels rise from "none" through "calm" and "rough" to "cruel". In the simulator,
+``founded`` skips the bootstrap and ``weather`` is the network model.
+"""
 
 import inspect
 import re
@@ -49,9 +58,9 @@ FAST_PATH_ATTRIBUTES |= {
     "take_outbox",
     "roles",
 }
-"""What the twin lacks: the fast path's state, and what this test and the audit have replaced."""
+"""What the reference lacks: the fast path's state, and what this test and the checkers patch."""
 UNCOMPARED_ATTRIBUTES = {"_durable", "_keys_by_link", "rng", "outbox"}
-"""What may differ between events, and shows in what comes of them."""
+"""Attributes that may differ between events. Only their effects are compared."""
 NESTED_STATE_TYPES = (PaxosInstance, IncomingSnapshot, OutgoingSnapshot)
 MUTABLE_TYPES = (dict, set, list, deque, Random, Outbox)
 
@@ -60,15 +69,14 @@ def copy_without_fast_path(replica: BaseReplicatedValue) -> BaseReplicatedValue:
     """Return a server in the same state, without the fast path."""
     server: type = type(replica)
     reference = object.__new__(class_without_express(server))
-    vars(reference).update(
-        copy_attributes(replica), _precomputed=(None, None, None)
-    )  # It applies links itself.
-    reference.paxos.__class__ = (
-        reference.roles
-    )  # The audit knows only which link the original is at.
+    # Clear the cached result, so that the reference applies links itself.
+    vars(reference).update(copy_attributes(replica), _precomputed=(None, None, None))
+    # Remove the checker's instrumentation, which tracks only the original's current link.
+    reference.paxos.__class__ = reference.roles
     if vars(replica).get("_fast_path_id") and vars(replica)["_is_own_vote_uncounted"]:
-        # The fast path counts a follower's own vote only when it steps aside.
-        number, link = reference.paxos.state.accepted_id, reference.paxos.state.accepted_value
+        # The fast path counts a follower's own vote only when it falls back to the general code.
+        number = reference.paxos.state.accepted_id
+        link = reference.paxos.state.accepted_value
         reference.paxos.receive_accepted(
             Accepted(acceptor=reference.uid, proposal_id=number, value=link)
         )
@@ -76,7 +84,7 @@ def copy_without_fast_path(replica: BaseReplicatedValue) -> BaseReplicatedValue:
 
 
 def copy_attributes(source: object) -> dict[str, Any]:
-    """Return what *source* knows, with copies of all that it may change in place."""
+    """Return the attributes of *source*, with copies of the mutable values."""
     copies: dict[str, Any] = {}
     for name, value in vars(source).items():
         if isinstance(value, NESTED_STATE_TYPES):
@@ -95,12 +103,12 @@ def copy_attributes(source: object) -> dict[str, Any]:
 
 @cache
 def class_without_express(server: type[BaseReplicatedValue]) -> type[BaseReplicatedValue]:
-    """Return *server* with all its strategies but one, and with what a run has changed."""
+    """Return the class *server* without the fast path, but with the run's overrides."""
     names = [name for name in strategy_names_in(server) if name != "express"]
     changed = {
         name: item
         for layer in reversed(server.__mro__)
-        if layer.__doc__ is None  # It is woven.
+        if layer.__doc__ is None  # Only generated classes have no docstring.
         for name, item in vars(layer).items()
         if not name.startswith("_")
     }
@@ -108,21 +116,21 @@ def class_without_express(server: type[BaseReplicatedValue]) -> type[BaseReplica
 
 
 def comparable(value: object) -> object:
-    """Return what is to be compared of *value*: order counts in a dict, too."""
+    """Return *value* in a form whose equality also covers the order of a dict."""
     if isinstance(value, NESTED_STATE_TYPES):
         return {name: comparable(item) for name, item in vars(value).items()}
     return list(value.items()) if isinstance(value, dict) else value
 
 
 def without_machines(outbox: Outbox) -> Outbox:
-    """Return *outbox* without its machines: they cannot be compared."""
+    """Return *outbox* in a canonical order, without timers and the incomparable state machines."""
     changes: Any = [
         change._replace(machine=None)  # type: ignore[arg-type]
         if isinstance(change, AppliedCommands)
         else change
         for change in outbox.changes
     ]
-    # The fast path casts its own vote at once, the strategies last: a grant may come between.
+    # The fast path votes first and the strategies vote last, so a lease may begin in between.
     events = sorted(outbox.events, key=lambda event: event.kind is EventKind.LEASE_BEGAN)
     # So the vote that it sends to a learner may also come before the event's other messages.
     send = sorted(outbox.send, key=lambda envelope: _is_own_vote(envelope.message))
@@ -134,7 +142,7 @@ def _is_own_vote(message: object) -> bool:
 
 
 class DifferentialDriver(Driver):
-    """Gives each event to a twin as well, and compares what comes of it, and what both know."""
+    """Also gives each event to a reference replica, and compares the outboxes and states."""
 
     event_counts: ClassVar[Counter[str]] = Counter()
 
@@ -148,10 +156,11 @@ class DifferentialDriver(Driver):
 
     @override
     def receive(self, *envelopes: Envelope) -> None:
-        """Let some messages wait for others, with which they are one event."""
+        """Buffer some messages, so that several arrive in one event."""
         self.buffered += envelopes
         if len(self.buffered) >= next(self.batch_sizes):
-            batch, self.buffered = self.buffered, []
+            batch = self.buffered
+            self.buffered = []
             super().receive(*batch)
 
     @override
@@ -160,12 +169,12 @@ class DifferentialDriver(Driver):
         super().run(event, *arguments)
 
     def bind_to_reference(self, item: Any) -> Any:
-        """Return the twin's method for one of the server; anything else as it is."""
+        """Map a method of the replica to the reference's method. Return other values unchanged."""
         is_replica_method = getattr(item, "__self__", None) is self.replica
         return getattr(self.reference, item.__name__) if is_replica_method else item
 
     def timers_changed(self, outbox: Outbox) -> list[tuple[Timer, float | None]]:
-        """Return the changes of timers in order, but no cancellation of one that does not run."""
+        """Return the timer changes in order, except cancellations of inactive timers."""
         changes = outbox.timers.items()
         return [
             (timer, seconds)
@@ -174,36 +183,35 @@ class DifferentialDriver(Driver):
         ]
 
     def take_outbox(self) -> Outbox:
-        """Return the server's outbox, if the twin has the same."""
+        """Return the replica's outbox, after asserting that the reference behaves identically."""
         event, arguments = self.event
         took_fast_path = vars(self.replica).get("_finish_outbox") is not None
         outbox = type(self.replica).take_outbox(self.replica)
         self.reference.now = self.replica.now
         self.bind_to_reference(event)(*map(self.bind_to_reference, arguments))
         expected = self.reference.take_outbox()
-        name = (
-            getattr(arguments[0], "__name__", "")
-            if event.__name__ == "_for_each"
-            else event.__name__
-        )
+        name = event.__name__
+        if name == "_for_each":
+            name = getattr(arguments[0], "__name__", "")
         DifferentialDriver.event_counts[f"{name}{', short' if took_fast_path else ''}"] += 1
 
         assert self.timers_changed(outbox) == self.timers_changed(expected)
         assert without_machines(outbox) == without_machines(expected)
-        # Nothing checks again whether the fast path is open, so each step must keep it so.
+        # The fast path does not recheck its preconditions, so each step must preserve them.
         express: Any = self.replica
         assert express._fast_path_id == express._fast_path_id_if_steady()  # noqa: SLF001
-        # The next event finds both with the same objects: somebody may ask for identity.
-        reference, self.reference = self.reference, copy_without_fast_path(self.replica)
-        actual_state, expected_state = vars(self.reference), vars(reference)
+        # Start the next event with shared objects, because the code may compare by identity.
+        reference = self.reference
+        self.reference = copy_without_fast_path(self.replica)
+        actual_state = vars(self.reference)
+        expected_state = vars(reference)
         assert (
             actual_state.keys() - FAST_PATH_ATTRIBUTES
             == expected_state.keys() - FAST_PATH_ATTRIBUTES
         )
         for name in expected_state.keys() - FAST_PATH_ATTRIBUTES - UNCOMPARED_ATTRIBUTES:
-            assert actual_state[name] is expected_state[name] or comparable(
-                actual_state[name]
-            ) == comparable(expected_state[name]), name
+            if actual_state[name] is not expected_state[name]:
+                assert comparable(actual_state[name]) == comparable(expected_state[name]), name
         assert self.replica.durable == reference.durable
         return outbox
 
@@ -222,17 +230,16 @@ class DifferentialDriver(Driver):
 )
 @pytest.mark.uncounted
 def test_the_fast_path_behaves_like_the_strategies(plan: RunPlan) -> None:
-    """After each event of a random run: what it sends, saves and answers, and all it knows."""
     DifferentialDriver.event_counts.clear()
 
     RandomRun(plan, driver_class=DifferentialDriver).play()
 
-    # It is no comparison of one with itself.
+    # The comparison is vacuous unless events took the fast ("short") path.
     assert DifferentialDriver.event_counts["receive, short"] > (0 if plan.faults == "cruel" else 20)
 
 
 def test_a_steady_master_counts_votes_on_the_fast_path() -> None:
-    """The strategies would do the same, so only the speed shows if the fast path is closed."""
+    """The strategies give the same results, so a disabled fast path would only show as slowness."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.1)
     cluster.submit(master, ("SET", "x"))
@@ -246,10 +253,11 @@ def test_a_steady_master_counts_votes_on_the_fast_path() -> None:
 
 
 def test_a_late_vote_costs_a_steady_master_no_work() -> None:
-    """With three servers, each link has one. That event ends without the strategies."""
+    """With three servers, every link has a late vote."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.1)
-    replica, peer = cluster.servers[master].replica, other_uids(cluster, master)[0]
+    replica = cluster.servers[master].replica
+    peer = other_uids(cluster, master)[0]
     late = Envelope(
         cluster=replica.membership.cluster,
         chain_id=replica.chain_id,
@@ -266,7 +274,6 @@ def test_a_late_vote_costs_a_steady_master_no_work() -> None:
 
 
 def test_a_write_at_a_follower_stays_on_the_fast_path() -> None:
-    """It is forwarded, proposed, voted for, counted and announced without the strategies."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.2)  # By then the election is saved everywhere.
     cluster.network.weather = NetworkModel(delay_seconds_min=0.001, delay_seconds_max=0.001)
@@ -287,10 +294,10 @@ def test_a_write_at_a_follower_stays_on_the_fast_path() -> None:
 def test_the_fast_path_counts_only_votes_for_the_link_in_flight(
     number: int, *, has_proposed: bool
 ) -> None:
-    """A vote under another number, or for a link that it has not proposed, decides nothing."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.1)
-    replica, peer = cluster.servers[master].replica, other_uids(cluster, master)[0]
+    replica = cluster.servers[master].replica
+    peer = other_uids(cluster, master)[0]
     if has_proposed:
         replica.propose_update(RequestID("client", 1), ("SET", "x"))
         replica.take_outbox()
@@ -302,10 +309,11 @@ def test_the_fast_path_counts_only_votes_for_the_link_in_flight(
 
 
 def test_an_event_leaves_the_fast_path_once_it_has_cast_a_vote() -> None:
-    """That vote is not saved yet. Here it helps to decide, so not even the Accept may go first."""
+    """The unsaved vote helps to decide the link, so not even the Accept may precede the save."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.1)
-    replica, peer = cluster.servers[master].replica, other_uids(cluster, master)[0]
+    replica = cluster.servers[master].replica
+    peer = other_uids(cluster, master)[0]
     update = Update(request_id=RequestID("client", 1), command=("SET", "x"), since=replica.instance)
     vote = Accepted(acceptor=peer, proposal_id=ProposalID(1, master), value=None)
 
@@ -319,7 +327,6 @@ def test_an_event_leaves_the_fast_path_once_it_has_cast_a_vote() -> None:
 
 
 def test_the_fast_path_refuses_a_write_when_the_queue_is_full() -> None:
-    """The strategies take the requests one by one."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.1)
     replica = cluster.servers[master].replica
@@ -334,7 +341,6 @@ def test_the_fast_path_refuses_a_write_when_the_queue_is_full() -> None:
 
 
 def test_a_follower_on_the_fast_path_answers_a_retry_without_forwarding_it() -> None:
-    """It knows the outcome."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.2)
     follower = other_uids(cluster, master)[0]
@@ -351,7 +357,6 @@ def test_a_follower_on_the_fast_path_answers_a_retry_without_forwarding_it() -> 
 
 
 def test_an_idle_master_proposes_a_settings_change_at_once() -> None:
-    """The fast path leaves it to the strategies, which must not wait for another event."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.1)
     replica = cluster.servers[master].replica
@@ -365,7 +370,6 @@ def test_an_idle_master_proposes_a_settings_change_at_once() -> None:
 
 @pytest.mark.parametrize("is_counted", [False, True])
 def test_an_untraced_master_records_only_what_metrics_count(*, is_counted: bool) -> None:
-    """It proposes, counts and answers all the same."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.1)
     replica = cluster.servers[master].replica
@@ -390,9 +394,9 @@ def test_an_untraced_master_records_only_what_metrics_count(*, is_counted: bool)
     assert [event.kind for event in decided.events] == ["resolved"] * is_counted
 
 
-@pytest.mark.parametrize("is_rivals", [False, True])
-def test_a_follower_learns_its_value_only_if_its_number_won(*, is_rivals: bool) -> None:
-    """A rival's value may have won the link, while this server still respects the master."""
+@pytest.mark.parametrize("competitor_wins", [False, True])
+def test_a_follower_learns_its_value_only_if_its_number_won(*, competitor_wins: bool) -> None:
+    """A competing value may win the link while the follower still honours the master's lease."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.1)
     master_replica = cluster.servers[master].replica
@@ -403,16 +407,15 @@ def test_a_follower_learns_its_value_only_if_its_number_won(*, is_rivals: bool) 
     follower = cluster.servers[request.receiver].replica
     follower.receive(request)
     follower.take_outbox()
-    (rival,) = other_uids(cluster, master, request.receiver)
-    winner = ProposalID(2, rival) if is_rivals else ProposalID(1, master)
+    (competitor,) = other_uids(cluster, master, request.receiver)
+    winner = ProposalID(2, competitor) if competitor_wins else ProposalID(1, master)
 
     follower.receive(replace(request, instance=request.instance + 1, decided_by=winner))
 
-    assert follower.snapshot.value == (None if is_rivals else "x")
+    assert follower.snapshot.value == (None if competitor_wins else "x")
 
 
 def test_the_fast_path_covers_all_default_strategies() -> None:
-    """And for no other: what it extends is what it needs, and what a server of masters has."""
     extended = [name for name in strategy_names_in(Express) if name != "express"]
 
     assert tuple(extended) == Express.strategy.needs
@@ -421,7 +424,7 @@ def test_the_fast_path_covers_all_default_strategies() -> None:
 
 @pytest.mark.parametrize("name", Express.strategy.needs)
 def test_the_fast_path_is_dropped_with_any_strategy_it_covers(name: str) -> None:
-    """Otherwise it would bring back what was left out."""
+    """The fast path would otherwise bring back the omitted strategy's behaviour."""
     if STRATEGIES[name].strategy.is_removable:
         assert "express" not in strategy_names(master=True, without=(name,))
 
@@ -436,7 +439,6 @@ def private_names(*layers: type) -> set[str]:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("strategy", Express.__bases__, ids=lambda mixin: mixin.strategy.name)
 def test_the_fast_path_uses_nothing_private_of_another_strategy(strategy: type) -> None:
-    """A strategy says by ``is_steady`` when the fast path is closed, and keeps its own state."""
     shared = private_names(*SpeedHooks.__mro__[:-1])
 
     assert private_names(Express) & private_names(strategy) <= shared
@@ -451,7 +453,7 @@ class OverridesReceive(BaseReplicatedValue):
 
 
 def test_the_fast_path_is_disabled_if_a_custom_strategy_overrides_an_event() -> None:
-    """The fast path relies on what it found after the last event."""
+    """The fast path relies on conditions that it checked after the previous event."""
     server = type("Server", (OverridesReceive, compose(strategy_names(master=True))), {})
     cluster = SimulatedCluster(founded=True, replica_class=server)
     cluster.start()

@@ -1,4 +1,12 @@
-"""Fixed order: the first live server proposes, and the others forward to it."""
+"""
+The "fixed-order" strategy (a mixin of the replica) picks a leader without elections.
+
+The first live server proposes, and the other servers forward requests to it.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap. The charter is
+the replicated membership and settings and a bid is a proposal to become or stay master.
+"""
 
 import pytest
 from tests.chain.support import CLUSTER_CONFIG, ManualReplica, request, sent, stored_state, write
@@ -18,22 +26,22 @@ SNAPSHOT_WITH_MEMBERS = Snapshot(charter=CLUSTER_CONFIG)
 
 
 def started_server(uid: str, *, snapshot: Snapshot = SNAPSHOT_WITH_MEMBERS) -> ManualReplica:
-    """Return a member of a chain whose servers take turns."""
+    """Return a started member that uses the fixed order."""
     server = ManualReplica(ORDERED, uid=uid, state=stored_state(uid, snapshot=snapshot))
     server.start()
     return server
 
 
 def test_the_first_server_proposes_and_the_others_forward_to_it() -> None:
-    """Nobody was elected, and no lease runs."""
-    first, second = started_server("A"), started_server("B")
+    first = started_server("A")
+    second = started_server("B")
 
     assert {uid for uid, _ in sent(first.write("x"), Prepare)} == {"B", "C"}
     assert sent(second.write("y")) == [("A", Forward(updates=(write("y"),)))]
 
 
 def test_a_leader_that_does_nothing_is_skipped_until_it_votes() -> None:
-    """A word of it is not enough: it may be there, and sit links out."""
+    """Other messages are not enough, because a server may be up but unable to vote."""
     second = started_server("B")
     second.write("x")
 
@@ -51,7 +59,7 @@ def test_a_leader_that_does_nothing_is_skipped_until_it_votes() -> None:
 
 
 def test_a_server_that_asks_to_be_admitted_is_skipped_at_once() -> None:
-    """It has lost its memory. Who would wait for it to propose would wait for ever."""
+    """A server that asks for admission has lost its disk, and cannot propose."""
     second = started_server("B")
     admission = Update(
         request_id=request(1, "new-life"),
@@ -65,7 +73,6 @@ def test_a_server_that_asks_to_be_admitted_is_skipped_at_once() -> None:
 
 
 def test_a_master_takes_precedence_over_the_fixed_order() -> None:
-    """Leases say who proposes then."""
     master = NewMaster(uid="C", lease_seconds=1.0, bid="bid")
     second = started_server("B", snapshot=Snapshot(charter=CLUSTER_CONFIG, master=master))
 
@@ -74,7 +81,6 @@ def test_a_master_takes_precedence_over_the_fixed_order() -> None:
 
 
 def test_bootstrap_works_with_a_fixed_order() -> None:
-    """Before link 0 there is nobody whose turn it is."""
     cluster = SimulatedCluster(strategies=STRATEGY_NAMES)
     cluster.start()
     call = cluster.submit("C", ("SET", "x"))
@@ -85,7 +91,6 @@ def test_bootstrap_works_with_a_fixed_order() -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(5))
 def test_five_clients_at_once_cause_no_dueling_proposers(seed: int) -> None:
-    """Without an order, servers that propose at the same time refuse each other."""
     cluster = SimulatedCluster("ABC", seed=seed, strategies=STRATEGY_NAMES, founded=True)
     cluster.start()
     calls = [cluster.submit("ABC"[n % 3], ("SET", f"v{n}")) for n in range(5)]
@@ -97,7 +102,6 @@ def test_five_clients_at_once_cause_no_dueling_proposers(seed: int) -> None:
 
 
 def test_the_next_server_takes_over_and_hands_back() -> None:
-    """The first crashes, and comes back without its memory: it leads again when it is named."""
     cluster = SimulatedCluster("ABC", strategies=STRATEGY_NAMES, founded=True)
     cluster.start()
     cluster.crash("A")

@@ -1,4 +1,12 @@
-"""Flexible quorums: two acceptances decide, and all servers but one must promise."""
+"""
+The "flexible-quorums" strategy (a mixin of the replica) bootstraps with Flexible Paxos.
+
+Two acceptances decide a link, and all servers but one must promise. A quorum size of 0 means a
+majority.
+
+In the simulator, ``founded`` skips the bootstrap. The charter is the replicated membership and
+settings ("rules").
+"""
 
 import pytest
 from tests.strategies.support import current_link_numbers
@@ -17,7 +25,6 @@ STRATEGY_NAMES = strategy_names(master=False, extra=("flexible-quorums",))
 def test_the_first_link_sets_the_quorum_sizes(
     servers: str, sizes: tuple[int, int], founded: bool
 ) -> None:
-    """They are rules of the chain; 0 stands for majorities."""
     cluster = SimulatedCluster(tuple(servers), strategies=STRATEGY_NAMES, founded=founded)
     cluster.start()
     cluster.run_for(3.0)
@@ -29,7 +36,6 @@ def test_the_first_link_sets_the_quorum_sizes(
 
 
 def test_servers_without_the_strategy_use_the_chains_quorum_sizes() -> None:
-    """The chain tells them: all count alike, whoever founded it."""
     cluster = SimulatedCluster("ABCDE", strategies=STRATEGY_NAMES, founded=True)
     cluster.replica_class = compose(strategy_names(master=False))
     cluster.start()
@@ -38,7 +44,6 @@ def test_servers_without_the_strategy_use_the_chains_quorum_sizes() -> None:
 
 
 def test_changed_quorum_sizes_take_effect() -> None:
-    """As multipaxos rules changes it: 0 makes it a majority."""
     cluster = SimulatedCluster("ABCDE", strategies=STRATEGY_NAMES, founded=True)
     cluster.start()
     for since, rule in enumerate(("accept_size", "promise_size")):

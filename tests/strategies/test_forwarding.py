@@ -1,4 +1,14 @@
-"""Forwarding: a server that must not propose hands its clients' updates to the master."""
+"""
+The "forwarding" strategy (a mixin of the replica) sends a follower's requests to the master.
+
+If the master is unreachable, the "detours" strategy relays the requests ("updates") through peers,
+until the master answers a ``WhereAreYou`` probe with ``IAmAt``.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. In the simulator, ``trusting()`` lists the lease holders. The
+founding is link 0, a birth is a server's incarnation id, a bid is a proposal to become or stay
+master, and ``paxos.wish`` is the value that a server wants to propose.
+"""
 
 from dataclasses import replace
 from functools import partial
@@ -52,14 +62,13 @@ MASTER_C = NewMaster(uid="C", lease_seconds=2.0, bid="bid-of-C")
 
 
 def follower() -> ManualReplica:
-    """Return a server that respects B's lease."""
+    """Return a started follower of the master B."""
     server = ManualReplica(FORWARDING, state=LED_BY_B)
     server.start()
     return server
 
 
 def test_an_update_goes_to_the_master() -> None:
-    """It stays here as well, until it is in the chain."""
     server = follower()
 
     outbox = server.write("x")
@@ -74,7 +83,6 @@ def test_an_update_goes_to_the_master() -> None:
 
 
 def test_only_the_new_update_is_forwarded_at_once() -> None:
-    """The others are on their way already: they have their own time."""
     server = follower()
     server.write("x", client="one")
 
@@ -85,7 +93,7 @@ def test_only_the_new_update_is_forwarded_at_once() -> None:
 
 
 def test_an_undecided_update_is_forwarded_again() -> None:
-    """Every second, and to all: a Forward may be lost, and nobody answers it."""
+    """A Forward may be lost, and is never acknowledged."""
     server = follower()
     server.write("x", client="one")
     server.write("y", client="two")
@@ -98,7 +106,6 @@ def test_an_undecided_update_is_forwarded_again() -> None:
 
 
 def test_forwarding_stops_when_the_update_is_in_the_chain() -> None:
-    """The next time there is nothing to forward, and no time is set."""
     server = follower()
     server.write("x")
     server.decide(link_of(write("x")))
@@ -107,7 +114,6 @@ def test_forwarding_stops_when_the_update_is_in_the_chain() -> None:
 
 
 def test_a_later_update_restarts_the_forward_timer() -> None:
-    """After a pause without anything to forward, time is set anew."""
     server = follower()
     server.write("x")
     server.decide(link_of(write("x")))
@@ -116,11 +122,10 @@ def test_a_later_update_restarts_the_forward_timer() -> None:
     assert timers(server.write("y", 2)) == {Timer.FORWARD: 1.0}
 
 
-@pytest.mark.parametrize("links_behind, is_helped", [(1, True), (0, False)])
+@pytest.mark.parametrize("links_behind, is_caught_up", [(1, True), (0, False)])
 def test_a_server_that_forwards_a_decided_update_is_caught_up_if_behind(
-    links_behind: int, is_helped: bool
+    links_behind: int, is_caught_up: bool
 ) -> None:
-    """It waits only because it has not learned of it."""
     server = ManualReplica(compose(("forwarding", "sync", "lease")), state=LED_BY_B)
     server.start()
     server.decide(link_of(write("x")))
@@ -129,14 +134,14 @@ def test_a_server_that_forwards_a_decided_update_is_caught_up_if_behind(
         Forward(updates=(write("x"),)), sender="C", instance=server.replica.instance - links_behind
     )
 
-    assert bool(sent(outbox)) == is_helped
+    assert bool(sent(outbox)) == is_caught_up
 
 
 @pytest.mark.parametrize("reason", [Timer.FORWARD, MASTER_C])
 def test_a_superseded_request_is_answered_instead_of_forwarded(
     reason: Timer | NewMaster,
 ) -> None:
-    """Its client gave up and went on elsewhere: the master has nobody to tell that."""
+    """The client has sent its next request elsewhere, and the master would not report that."""
     server = follower()
     server.write("x", 1)
     server.decide(link_of(write("y", 2)))
@@ -149,7 +154,6 @@ def test_a_superseded_request_is_answered_instead_of_forwarded(
 
 
 def test_other_timers_forward_nothing() -> None:
-    """A repetition has its own time."""
     server = follower()
     server.write("x")
 
@@ -157,7 +161,6 @@ def test_other_timers_forward_nothing() -> None:
 
 
 def test_a_new_master_gets_the_queued_updates() -> None:
-    """Without waiting for the next repetition."""
     server = follower()
     server.write("x")
 
@@ -167,7 +170,6 @@ def test_a_new_master_gets_the_queued_updates() -> None:
 
 
 def test_links_of_other_kinds_forward_nothing() -> None:
-    """Only a change of masters is a reason to hurry."""
     server = follower()
     server.write("x", client="one")
 
@@ -191,7 +193,6 @@ def test_forwarding_is_limited_to_a_batch_at_a_time() -> None:
 
 
 def test_an_update_is_not_sent_straight_back_to_where_it_came_from() -> None:
-    """The master sent it: it knows it."""
     server = follower()
 
     outbox = server.receive(Forward(updates=(write("x"),)), sender="B")
@@ -201,8 +202,9 @@ def test_an_update_is_not_sent_straight_back_to_where_it_came_from() -> None:
 
 
 def test_large_updates_are_resent_one_at_a_time_and_not_at_renewals() -> None:
-    """A server that encoded them all at each renewal would have no time left to send them."""
-    server, value = follower(), "x" * RESENT_CHARACTERS_MAX
+    """Encoding all of them at each lease renewal would leave no time to send them."""
+    server = follower()
+    value = "x" * RESENT_CHARACTERS_MAX
     server.write(value, client="first")
     server.write(value, client="second")
 
@@ -215,7 +217,6 @@ def test_large_updates_are_resent_one_at_a_time_and_not_at_renewals() -> None:
 
 
 def test_an_update_of_a_third_server_goes_on_to_the_master() -> None:
-    """Its sender believed in another master; this one knows better."""
     server = follower()
 
     outbox = server.receive(Forward(updates=(write("x"),)), sender="C")
@@ -225,7 +226,6 @@ def test_an_update_of_a_third_server_goes_on_to_the_master() -> None:
 
 @pytest.mark.parametrize("master", [None, "A"])
 def test_nothing_is_forwarded_without_another_master(master: str | None) -> None:
-    """Who may propose itself does so."""
     master_link = NewMaster(uid="A", lease_seconds=2.0, bid="b") if master else None
     server = ManualReplica(FORWARDING, state=stored_state(snapshot=Snapshot(master=master_link)))
     server.start()
@@ -237,7 +237,6 @@ def test_nothing_is_forwarded_without_another_master(master: str | None) -> None
 
 
 def test_a_master_that_may_not_vote_yet_forwards_nothing() -> None:
-    """Least of all to itself: its updates wait until it votes again."""
     master_link = NewMaster(uid="A", lease_seconds=2.0, bid="b")
     server = ManualReplica(
         FORWARDING, state=stored_state(votes_from=9, snapshot=Snapshot(master=master_link))
@@ -251,7 +250,6 @@ def test_a_master_that_may_not_vote_yet_forwards_nothing() -> None:
 
 
 def test_nothing_is_forwarded_when_the_lease_has_ended() -> None:
-    """The named master may be dead: this server proposes by itself."""
     server = follower()
     server.timeout(Timer.FOREIGN_LEASE)
 
@@ -260,7 +258,6 @@ def test_nothing_is_forwarded_when_the_lease_has_ended() -> None:
 
 
 def test_a_refused_update_is_not_forwarded() -> None:
-    """A retry of what is in the chain is answered here."""
     server = follower()
     server.write("x")
     server.decide(link_of(write("x")))
@@ -272,7 +269,6 @@ def test_a_refused_update_is_not_forwarded() -> None:
 
 
 def test_a_read_is_forwarded_like_an_update() -> None:
-    """The master answers it from its own state."""
     server = follower()
 
     outbox = server.submit(read().request_id, ("GET",))
@@ -284,7 +280,6 @@ def test_a_read_is_forwarded_like_an_update() -> None:
 
 
 def test_clients_of_all_servers_are_served_under_a_master() -> None:
-    """Whichever server they ask, their updates reach the chain, each once."""
     cluster, _ = cluster_with_master()
 
     calls = [cluster.submit(uid, ("SET", f"{uid}{n}")) for n in range(10) for uid in "ABC"]
@@ -301,7 +296,6 @@ def test_clients_of_all_servers_are_served_under_a_master() -> None:
 
 
 def test_a_forward_that_was_lost_is_repeated() -> None:
-    """A second later the update is on its way again, and its client hears of it."""
     cluster, master = cluster_with_master()
     (other, _) = other_uids(cluster, master)
     cluster.block(other, master)
@@ -317,7 +311,6 @@ def test_a_forward_that_was_lost_is_repeated() -> None:
 
 
 def test_updates_that_wait_for_a_dead_master_are_proposed_after_its_lease() -> None:
-    """The master dies with the update: its server goes on without it."""
     cluster, master = cluster_with_master()
     (other, _) = other_uids(cluster, master)
     cluster.crash(master)
@@ -333,7 +326,6 @@ def test_updates_that_wait_for_a_dead_master_are_proposed_after_its_lease() -> N
 
 @pytest.mark.parametrize("excess, sizes", [(0, [2]), (1, [1, 1])])
 def test_a_message_takes_updates_up_to_its_limit(excess: int, sizes: list[int]) -> None:
-    """One character more, and the last update goes alone."""
     server = follower()
     server.write("", client="first")
     server.write(
@@ -346,9 +338,10 @@ def test_a_message_takes_updates_up_to_its_limit(excess: int, sizes: list[int]) 
 
 
 def test_large_updates_do_not_share_a_message() -> None:
-    """Sixty-four values of a megabyte in one message would fit no transport, ever."""
+    """A message with 64 values of a megabyte each would exceed every transport's limit."""
     server = follower()
-    third, full_length = FORWARD_CHARACTERS_MAX // 3, FORWARD_CHARACTERS_MAX
+    third = FORWARD_CHARACTERS_MAX // 3
+    full_length = FORWARD_CHARACTERS_MAX
     for number, length in enumerate([third] * 4 + [full_length] * 2 + [1] * 3):
         server.write("x" * length, client=f"client-{number}")
 
@@ -365,17 +358,16 @@ def test_large_updates_do_not_share_a_message() -> None:
     ]
 
 
-# ---------------------------------------------------------------------------------- taking a detour
+# --------------------------------------------------------------------------- relaying through peers
 
 
-@pytest.mark.parametrize("cut", ["both", "to the master", "from the master"])
-def test_a_follower_that_is_cut_off_from_the_master_alone_is_served(cut: str) -> None:
-    """Its updates and reads go through the third server, which tells it what became of them."""
+@pytest.mark.parametrize("blocked_direction", ["both", "to the master", "from the master"])
+def test_a_follower_that_is_cut_off_from_the_master_alone_is_served(blocked_direction: str) -> None:
     cluster, master = cluster_with_master()
     (follower, _) = other_uids(cluster, master)
-    if cut != "from the master":
+    if blocked_direction != "from the master":
         cluster.network.wires.block(follower, master)
-    if cut != "to the master":
+    if blocked_direction != "to the master":
         cluster.network.wires.block(master, follower)
 
     for number in range(4):
@@ -389,14 +381,15 @@ def test_a_follower_that_is_cut_off_from_the_master_alone_is_served(cut: str) ->
 
 
 @pytest.mark.uncounted
-@pytest.mark.parametrize("cut", ["both", "to the master", "from the master"])
-def test_updates_are_relayed_through_peers_at_once_until_the_master_answers(cut: str) -> None:
-    """Only the first update waits to find out, though the master itself may still be heard."""
+@pytest.mark.parametrize("blocked_direction", ["both", "to the master", "from the master"])
+def test_updates_are_relayed_through_peers_at_once_until_the_master_answers(
+    blocked_direction: str,
+) -> None:
     cluster, master = cluster_with_master()
     (follower, _) = other_uids(cluster, master)
-    if cut != "from the master":
+    if blocked_direction != "from the master":
         cluster.network.wires.block(follower, master)
-    if cut != "to the master":
+    if blocked_direction != "to the master":
         cluster.network.wires.block(master, follower)
     cluster.submit(follower, ("SET", "first"))
     cluster.run_for(3.0)
@@ -408,7 +401,6 @@ def test_updates_are_relayed_through_peers_at_once_until_the_master_answers(cut:
 
 
 def test_relaying_ends_when_the_master_answers() -> None:
-    """The straight way costs fewer messages. Another's answer, or mere news, does not end it."""
     server = follower()
     server.write("x", client="one")
     first = server.timeout(Timer.FORWARD)
@@ -427,7 +419,6 @@ def test_relaying_ends_when_the_master_answers() -> None:
 
 
 def test_a_healed_cluster_uses_the_direct_route_again() -> None:
-    """After one more update on the detour."""
     cluster, master = cluster_with_master()
     (follower, third) = other_uids(cluster, master)
     cluster.network.wires.block(follower, master)
@@ -447,7 +438,7 @@ def test_a_healed_cluster_uses_the_direct_route_again() -> None:
 
 
 def test_an_update_is_relayed_once() -> None:
-    """Two servers that both take a detour would send it to each other for ever."""
+    """Two relaying servers would otherwise send the update back and forth forever."""
     server = follower()
 
     first = server.receive(Forward(updates=(write("x"),)), sender="C")
@@ -458,5 +449,4 @@ def test_an_update_is_relayed_once() -> None:
 
 
 def is_answered(call: ClientCall) -> bool:
-    """Tell whether *call* has its answer."""
     return call.answered

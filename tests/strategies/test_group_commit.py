@@ -1,4 +1,14 @@
-"""Group commit: what must be on the disk before a message leaves is there, whatever else waits."""
+"""
+The "group-commit" strategy (a mixin of the replica) saves votes at once and decisions later.
+
+A decided link is saved with the next vote, or when ``Timer.SETTLE`` fires. Messages and replies
+that do not depend on a save are sent before it.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. In the simulator, ``cut_at_save`` crashes a server at its next
+save. The charter is the replicated membership and settings, a birth is a server's incarnation id,
+and ``paxos.wish`` is the value that a server wants to propose.
+"""
 
 from dataclasses import replace
 
@@ -53,12 +63,11 @@ def promise(uid: str = "B", number: ProposalID = A2) -> Promise:
 
 
 def accepted(uid: str, link: Link, number: ProposalID = FIRST_PROPOSAL_OF_B) -> Accepted:
-    """Make an acceptance of *link*."""
     return Accepted(acceptor=uid, proposal_id=number, value=link)
 
 
 def before_save(outbox: Outbox) -> Outbox:
-    """Return what leaves *outbox* before the save."""
+    """Return the effects of *outbox* that do not wait for the save."""
     assert outbox.before_save is not None
     return outbox.before_save
 
@@ -67,7 +76,7 @@ def before_save(outbox: Outbox) -> Outbox:
 
 
 def test_a_decided_link_is_not_saved_by_itself() -> None:
-    """The disks of a quorum hold the votes that decided it: who goes back learns it again."""
+    """A quorum has the deciding votes on disk, so a restarted server can learn the link again."""
     outbox = started_server().decide(X)
 
     assert outbox.save is None
@@ -75,7 +84,6 @@ def test_a_decided_link_is_not_saved_by_itself() -> None:
 
 
 def test_a_decided_link_is_saved_with_the_next_vote() -> None:
-    """With its place in the history, and those before it."""
     server = started_server()
     server.decide(X)
     server.decide(Y)
@@ -90,7 +98,6 @@ def test_a_decided_link_is_saved_with_the_next_vote() -> None:
 
 
 def test_without_a_vote_a_decided_link_is_saved_after_a_delay() -> None:
-    """So that a server that is started again need not ask the others."""
     server = started_server()
     server.decide(X)
 
@@ -102,7 +109,6 @@ def test_without_a_vote_a_decided_link_is_saved_after_a_delay() -> None:
 
 
 def test_later_links_do_not_restart_the_delayed_save_timer() -> None:
-    """From the first link that waits; the next one sets it anew after that."""
     server = started_server()
     first = server.decide(X)
     second = server.decide(Y)
@@ -115,7 +121,6 @@ def test_later_links_do_not_restart_the_delayed_save_timer() -> None:
 
 
 def test_the_delayed_save_timer_saves_nothing_after_a_vote() -> None:
-    """All is on the disk already."""
     server = started_server()
     server.decide(X)
     server.receive(Prepare(proposal_id=B3))
@@ -124,7 +129,7 @@ def test_the_delayed_save_timer_saves_nothing_after_a_vote() -> None:
 
 
 def test_too_many_unsaved_links_force_a_save() -> None:
-    """Who is started again should not have much to ask for."""
+    """The limit bounds how much a restarted server must fetch."""
     server = started_server()
 
     saves = [server.decide(Nothing()).save is not None for _ in range(DECIDED_LINKS_MAX + 1)]
@@ -133,7 +138,6 @@ def test_too_many_unsaved_links_force_a_save() -> None:
 
 
 def test_links_from_a_catch_up_are_also_saved_later() -> None:
-    """A helper tells what was decided; whoever forgets that is told again."""
     server = started_server()
 
     outbox = server.catch_up(7, Snapshot(value="caught"))
@@ -143,7 +147,6 @@ def test_links_from_a_catch_up_are_also_saved_later() -> None:
 
 
 def test_a_restart_from_the_last_save_loses_no_vote() -> None:
-    """What is on the disk is the last vote; the links since are learned again."""
     server = started_server()
     vote = server.receive(Accept(proposal_id=FIRST_PROPOSAL_OF_B, value=X)).save
     assert vote is not None
@@ -169,7 +172,6 @@ def test_a_restart_from_the_last_save_loses_no_vote() -> None:
     [(Prepare(proposal_id=B3), Promise), (Accept(proposal_id=B3, value=X), Accepted)],
 )
 def test_a_vote_is_sent_after_its_save(message: Prepare | Accept, reply: type) -> None:
-    """SavedBeforeSent: after a crash the server would not know what it has promised."""
     outbox = started_server().receive(message)
 
     assert outbox.before_save is None
@@ -178,7 +180,7 @@ def test_a_vote_is_sent_after_its_save(message: Prepare | Accept, reply: type) -
 
 
 def test_a_proposer_saves_its_promise_before_it_sends_prepare() -> None:
-    """Its number is what a later life counts on from."""
+    """After a restart, the proposer continues from the saved proposal number."""
     outbox = started_server().write("x")
 
     assert outbox.before_save is None
@@ -188,7 +190,6 @@ def test_a_proposer_saves_its_promise_before_it_sends_prepare() -> None:
 
 
 def test_a_repeated_nack_needs_no_save() -> None:
-    """Nor does anything else that says nothing new."""
     server = started_server()
     server.receive(Prepare(proposal_id=B3))
 
@@ -201,7 +202,6 @@ def test_a_repeated_nack_needs_no_save() -> None:
 
 
 def test_other_durable_changes_are_saved_at_once() -> None:
-    """Here: that it is a member, in its present life."""
     server = started_server(
         state=stored_state(uid="A", birth="second", snapshot=Snapshot(charter=CLUSTER_CONFIG))
     )
@@ -214,11 +214,11 @@ def test_other_durable_changes_are_saved_at_once() -> None:
     assert outbox.save.state.votes_from == 2
 
 
-# ------------------------------------------------------------------------- what overtakes the save
+# -------------------------------------------------------------------------- sending before the save
 
 
 def test_an_accept_precedes_the_save_of_its_proposers_own_acceptance() -> None:
-    """It says what the proposer wants, under a number that it has promised on its disk."""
+    """An Accept is not a vote, and the promise of its number is already durable."""
     server = started_server()
     server.write("x")
 
@@ -231,7 +231,7 @@ def test_an_accept_precedes_the_save_of_its_proposers_own_acceptance() -> None:
 
 
 def test_an_accept_waits_until_its_number_is_durably_promised() -> None:
-    """A later life would use it again. Where one promise is a quorum, no earlier save holds it."""
+    """A restart could reuse the number. If one promise is a quorum, no earlier save contains it."""
 
     class Alone(GroupCommit):
         """Asks to accept in the same event in which the number is promised."""
@@ -253,7 +253,7 @@ def test_an_accept_waits_until_its_number_is_durably_promised() -> None:
 
 
 def test_a_masters_accept_precedes_the_save_although_nothing_was_promised() -> None:
-    """Number 1 is its own behind a bid of this life; no later life uses it for this link."""
+    """Number 1 needs an election won since the last restart, so it is never reused for a link."""
     server = ManualReplica(MASTER_WITH_GROUP_COMMIT)
     server.start()
     server.timeout(Timer.ELECTION)
@@ -269,7 +269,6 @@ def test_a_masters_accept_precedes_the_save_although_nothing_was_promised() -> N
 
 
 def test_a_client_is_answered_before_the_save_of_the_next_link() -> None:
-    """What it is told was decided before: the save is about votes in the link after it."""
     server = started_server()
     server.write("x")
     server.receive(promise())
@@ -285,7 +284,6 @@ def test_a_client_is_answered_before_the_save_of_the_next_link() -> None:
 
 
 def test_without_a_save_the_outbox_is_not_split() -> None:
-    """The parts of an outbox say what waits for the save, and there is none."""
     server = started_server()
     server.write("x")
     server.receive(promise())
@@ -296,11 +294,11 @@ def test_without_a_save_the_outbox_is_not_split() -> None:
     assert len(outbox.answers) == 1
 
 
-# -------------------------------------------------------------------------------- votes at stake
+# ----------------------------------------------------------------------------------- deciding votes
 
 
 def decide_with_own_vote() -> tuple[ManualReplica, Outbox]:
-    """Let a server hear of B's acceptance first, and then be asked for its own: a quorum."""
+    """Deliver B's acceptance and then the Accept, so that the server's vote completes a quorum."""
     server = started_server()
     server.write("mine")
     server.receive(accepted("B", X, B3))
@@ -308,7 +306,6 @@ def decide_with_own_vote() -> tuple[ManualReplica, Outbox]:
 
 
 def test_messages_that_depend_on_the_own_vote_wait_for_its_save() -> None:
-    """The link is decided by what is on disks, and this vote is not there yet."""
     server, outbox = decide_with_own_vote()
 
     assert server.replica.instance == 2
@@ -331,7 +328,6 @@ def test_an_answer_that_follows_from_the_own_vote_waits_for_its_save() -> None:
 
 
 def test_sending_before_the_save_resumes_after_the_deciding_vote_is_saved() -> None:
-    """What was at stake is on the disk."""
     server, _ = decide_with_own_vote()
     number = server.replica.paxos.proposal_id
 
@@ -341,7 +337,7 @@ def test_sending_before_the_save_resumes_after_the_deciding_vote_is_saved() -> N
 
 
 def test_a_link_that_the_own_vote_decides_is_saved_at_once() -> None:
-    """Its votes are those of a link that is left: what is saved later would not hold them."""
+    """A later save would not contain the vote, because the server has moved to the next link."""
     _, outbox = decide_with_own_vote()
 
     assert outbox.save is not None
@@ -354,7 +350,6 @@ def test_a_link_that_the_own_vote_decides_is_saved_at_once() -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("when", list(CrashPoint))
 def test_a_master_that_dies_at_its_save_loses_nothing(when: CrashPoint) -> None:
-    """Whatever its Accept did with the others: it comes back, and all agree."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.2)
     cluster.submit(master, ("SET", "before"))
@@ -374,7 +369,7 @@ def test_a_master_that_dies_at_its_save_loses_nothing(when: CrashPoint) -> None:
 
 
 def test_a_cluster_wide_power_cut_loses_no_acknowledged_write() -> None:
-    """What a client was told is on the disks of a quorum, though nobody has saved the link."""
+    """A quorum has the votes on disk, although no server has saved the decision."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.2)
     call = cluster.submit(master, ("SET", "x"))
@@ -390,7 +385,6 @@ def test_a_cluster_wide_power_cut_loses_no_acknowledged_write() -> None:
 
 
 def test_unsaved_links_are_tracked() -> None:
-    """Who asks for the history finds them; a save takes them along."""
     server = started_server()
     server.decide(X)
     unsaved = tuple(server.replica.unsaved_links)

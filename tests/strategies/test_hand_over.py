@@ -1,4 +1,13 @@
-"""Hand-over: mastership moves without a gap in service, and never leaves two masters."""
+"""
+Leadership transfer (hand-over) causes no outage, and never leaves two masters.
+
+The master probes its successor, which reports its position with ``IAmAt``. The master then gives up
+its lease, and proposes a link that makes the successor master.
+
+In the simulator, ``founded`` skips the bootstrap, ``equipment`` configures individual servers, and
+``trusting()`` lists the lease holders. The founding is link 0 and a birth is a server's incarnation
+id. ``SHORTCUTS`` stands for all optimizations of textbook Paxos.
+"""
 
 from dataclasses import replace
 
@@ -24,7 +33,7 @@ FEW_ROUND_TRIPS_SECONDS = 0.15
 
 
 def becomes_master(cluster: SimulatedCluster, uid: PeerID) -> bool:
-    """Tell whether *uid* holds the lease within a few round trips."""
+    """Return whether *uid* holds the lease within a few round trips."""
     return cluster.run_until(
         lambda: cluster.trusting() == [uid], limit_seconds=FEW_ROUND_TRIPS_SECONDS
     )
@@ -33,7 +42,6 @@ def becomes_master(cluster: SimulatedCluster, uid: PeerID) -> bool:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(4))
 def test_the_successor_is_master_within_a_few_round_trips(seed: int) -> None:
-    """It stays master afterwards."""
     cluster, master = cluster_with_master(seed)
     successor = other_uids(cluster, master)[seed % 2]
 
@@ -48,7 +56,7 @@ def test_the_successor_is_master_within_a_few_round_trips(seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.uncounted
 def test_no_request_waits_for_a_timer_during_a_hand_over() -> None:
-    """More requests wait at each server than one message forwards."""
+    """Each server gets more requests than it can forward in one message."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.1)
     successor, _ = other_uids(cluster, master)
@@ -66,14 +74,15 @@ def test_no_request_waits_for_a_timer_during_a_hand_over() -> None:
 
 
 def test_a_master_that_is_cut_off_in_a_hand_over_answers_no_read() -> None:
-    """It cannot know whether the others have learned the link, and gone on without it."""
+    """The old master cannot know whether its successor has already taken over."""
     cluster, master = cluster_with_master()
     successor, third = other_uids(cluster, master)
     cluster.hand_over(master, successor)
     assert cluster.run_until(lambda: not cluster.trusting(), limit_seconds=FEW_ROUND_TRIPS_SECONDS)
 
     cluster.partition([master], [successor, third])
-    read, write = cluster.submit(master, ("GET",)), cluster.submit(third, ("SET", "new"))
+    read = cluster.submit(master, ("GET",))
+    write = cluster.submit(third, ("SET", "new"))
     assert cluster.run_until(lambda: write.answered, limit_seconds=10.0)
     assert not read.answered
     cluster.heal()
@@ -83,7 +92,6 @@ def test_a_master_that_is_cut_off_in_a_hand_over_answers_no_read() -> None:
 
 
 def test_a_successor_that_is_down_changes_nothing() -> None:
-    """The master asks a few times, and keeps its lease throughout."""
     cluster, master = cluster_with_master()
     successor, _ = other_uids(cluster, master)
     cluster.crash(successor)
@@ -96,7 +104,6 @@ def test_a_successor_that_is_down_changes_nothing() -> None:
 
 
 def test_a_lost_hand_over_message_is_retransmitted() -> None:
-    """One lost datagram does not fail the command."""
     cluster, master = cluster_with_master()
     successor, _ = other_uids(cluster, master)
     cluster.block(master, successor)
@@ -111,11 +118,11 @@ def test_a_lost_hand_over_message_is_retransmitted() -> None:
 
 @pytest.mark.parametrize("fault", ["behind", "lost its disk", "on another chain"])
 def test_a_server_that_could_not_serve_does_not_become_the_successor(fault: str) -> None:
-    """Its answer shows that."""
     cluster, master = cluster_with_master()
     cluster.run_for(2.0)
     successor, _ = other_uids(cluster, master)
-    replica, birth = cluster.servers[master].replica, cluster.servers[successor].replica.birth
+    replica = cluster.servers[master].replica
+    birth = cluster.servers[successor].replica.birth
     answer = IAmAt(
         asked_in=replica.birth,
         birth="another" if fault == "lost its disk" else birth,
@@ -146,7 +153,7 @@ def test_a_server_that_could_not_serve_does_not_become_the_successor(fault: str)
 
 
 def test_a_change_of_members_ends_the_search_for_a_successor() -> None:
-    """The candidate may be the one that left."""
+    """The successor may be the server that was removed."""
     cluster, master = cluster_with_master()
     successor, _ = other_uids(cluster, master)
     cluster.crash(successor)
@@ -159,7 +166,6 @@ def test_a_change_of_members_ends_the_search_for_a_successor() -> None:
 
 
 def test_only_the_master_hands_over() -> None:
-    """Another server cannot end the master's lease."""
     cluster, master = cluster_with_master()
     follower, third = other_uids(cluster, master)
 
@@ -173,7 +179,6 @@ def test_only_the_master_hands_over() -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(4))
 def test_a_master_that_stops_leaves_an_elected_successor(seed: int) -> None:
-    """It picks a server that answers."""
     cluster, master = cluster_with_master(seed, "ABCDE")
     cluster.crash(other_uids(cluster, master)[0])
     replica = cluster.servers[master].replica
@@ -191,7 +196,7 @@ def test_a_master_that_stops_leaves_an_elected_successor(seed: int) -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("elects", [True, False], ids=["with masters", "without"])
 def test_a_textbook_server_can_be_the_successor(*, elects: bool) -> None:
-    """One that never bids proposes for the others until they elect a master again."""
+    """A successor without elections proposes for the other servers until they elect a master."""
     textbook_class = compose(strategy_names(master=elects, without=[SHORTCUTS]))
     cluster = SimulatedCluster(
         ("A", "B", "C"),
@@ -217,7 +222,7 @@ def test_a_textbook_server_can_be_the_successor(*, elects: bool) -> None:
 
 
 def test_a_master_that_is_deposed_in_a_hand_over_forgets_its_successor() -> None:
-    """Only a master knows that no lease runs, so a follower must not name another master."""
+    """Only the master knows that no lease is active, so a follower must not appoint a master."""
     cluster, master = cluster_with_master()
     successor, third = other_uids(cluster, master)
     replica = cluster.servers[master].replica

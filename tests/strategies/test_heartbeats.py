@@ -1,4 +1,17 @@
-"""Heartbeats: a master renews its lease without a link, so a cluster at rest writes nothing."""
+"""
+The "heartbeats" strategy (a mixin of the replica) renews the master's lease without a link.
+
+An idle cluster therefore writes nothing. Followers offer this feature in reply to ``WhereAreYou``,
+and then grant each ``RenewLease``. The fallback is a ``NewMaster`` link. The master alternates
+between the timers ``LEASE_LEFT`` and ``LEASE_RIGHT``; followers use ``FOREIGN_LEASE``.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap, ``weather`` is
+the network model, and ``equipment`` configures individual servers. The charter is the replicated
+membership and settings ("rules"), the founding is link 0, a birth is a server's incarnation id, a
+bid is a proposal to become or stay master, and ``paxos.wish`` is the value that a server wants to
+propose. ``SHORTCUTS`` stands for all optimizations of textbook Paxos.
+"""
 
 from dataclasses import replace
 
@@ -76,24 +89,22 @@ def follower_with_promise() -> ManualReplica:
 
 
 def advance_one_link(server: ManualReplica) -> ManualReplica:
-    """Return *server* after one more link."""
     server.decide(Nothing())
     return server
 
 
 @pytest.mark.parametrize(
-    "hand, instance",
+    "server, instance",
     [(advance_one_link(follower()), 5), (advance_one_link(follower_with_promise()), 6)],
 )
 def test_a_renewal_is_granted_if_nothing_is_promised_from_the_masters_link_on(
-    hand: ManualReplica, instance: int
+    server: ManualReplica, instance: int
 ) -> None:
-    """A follower that counts the master's votes is beyond that link most of the time."""
-    assert sent(hand.receive(RENEWAL_REQUEST, instance=instance)) == [("B", GRANT)]
+    """A follower that counts the master's votes itself is often a link ahead of the master."""
+    assert sent(server.receive(RENEWAL_REQUEST, instance=instance)) == [("B", GRANT)]
 
 
 def test_a_grant_restarts_the_lease_timer_and_saves_nothing() -> None:
-    """The length is that in the master's link."""
     outbox = follower().receive(RENEWAL_REQUEST)
 
     assert sent(outbox) == [("B", GRANT)]
@@ -102,7 +113,7 @@ def test_a_grant_restarts_the_lease_timer_and_saves_nothing() -> None:
 
 
 @pytest.mark.parametrize(
-    "hand, request_, instance",
+    "server, renewal, instance",
     [
         pytest.param(follower_with_promise(), RENEWAL_REQUEST, 5, id="promised"),
         pytest.param(
@@ -120,32 +131,27 @@ def test_a_grant_restarts_the_lease_timer_and_saves_nothing() -> None:
     ],
 )
 def test_a_refused_renewal_does_not_restart_the_lease_timer(
-    hand: ManualReplica, request_: RenewLease, instance: int
+    server: ManualReplica, renewal: RenewLease, instance: int
 ) -> None:
-    """The server's wait goes on as it was."""
-    outbox = hand.receive(request_, instance=instance)
+    outbox = server.receive(renewal, instance=instance)
 
-    assert sent(outbox) == [("B", replace(REFUSAL, bid=request_.bid))]
+    assert sent(outbox) == [("B", replace(REFUSAL, bid=renewal.bid))]
     assert outbox.timers == {}
 
 
 def test_a_request_that_was_granted_is_ignored_when_it_comes_again() -> None:
-    """So is an earlier one. Neither shows that the master still lives."""
+    """A repeated or older request does not prove that the master is still alive."""
     server = follower()
     server.receive(replace(RENEWAL_REQUEST, count=2))
 
-    assert (
-        server.receive(replace(RENEWAL_REQUEST, count=2))
-        == server.receive(RENEWAL_REQUEST)
-        == Outbox()
-    )
-    assert sent(server.receive(replace(RENEWAL_REQUEST, count=3))) == [
-        ("B", replace(GRANT, count=3))
-    ]
+    repeated = server.receive(replace(RENEWAL_REQUEST, count=2))
+    older = server.receive(RENEWAL_REQUEST)
+    assert repeated == older == Outbox()
+    newer = server.receive(replace(RENEWAL_REQUEST, count=3))
+    assert sent(newer) == [("B", replace(GRANT, count=3))]
 
 
 def test_an_expired_lease_can_only_be_renewed_by_a_link() -> None:
-    """The server neither grants nor offers to."""
     server = follower()
     server.timeout(Timer.FOREIGN_LEASE)
 
@@ -154,7 +160,7 @@ def test_an_expired_lease_can_only_be_renewed_by_a_link() -> None:
 
 
 def test_a_follower_that_is_behind_grants_and_catches_up() -> None:
-    """No link follows that would show it the gap."""
+    """In an idle cluster, no later link would reveal the gap."""
     assert sent(follower().receive(RENEWAL_REQUEST, instance=7)) == [
         ("B", GRANT),
         ("B", Sync(votes_from=0)),
@@ -162,7 +168,7 @@ def test_a_follower_that_is_behind_grants_and_catches_up() -> None:
 
 
 def test_a_follower_offers_grants_only_to_a_master_that_supports_heartbeats() -> None:
-    """Release 0.3.0 would report it as malformed."""
+    """Release 0.3.0 would report the offer as malformed."""
     server = follower()
 
     assert sent(server.receive(POSITION_REQUEST), LeaseRenewed) == [("B", OFFER_TO_GRANT)]
@@ -171,18 +177,19 @@ def test_a_follower_offers_grants_only_to_a_master_that_supports_heartbeats() ->
 
 
 def test_a_competing_proposer_forces_a_renewal_by_link_and_is_caught_up() -> None:
-    """It may be cut off from the master alone. Only a master that has asked understands this."""
-    server, without_request = follower(), follower()
+    """The competitor may be partitioned from the master only."""
+    server = follower()
+    without_request = follower()
     server.receive(RENEWAL_REQUEST)
-    rival = Prepare(proposal_id=C2)
+    competing_prepare = Prepare(proposal_id=C2)
 
-    assert sent(server.receive(rival, sender="C")) == [("B", replace(REFUSAL, count=0))]
-    assert sent(without_request.receive(rival, sender="C")) == []
+    assert sent(server.receive(competing_prepare, sender="C")) == [("B", replace(REFUSAL, count=0))]
+    assert sent(without_request.receive(competing_prepare, sender="C")) == []
     assert [uid for uid, _ in sent(server.decide(replace(MASTER_B, bid="next")), CatchUp)] == ["C"]
 
 
 def test_a_competing_proposer_forces_a_renewal_by_link_after_a_catch_up_too() -> None:
-    """The snapshot has a copy of the bid that was renewed."""
+    """The snapshot's bid equals the renewed bid, but is a different object."""
     server = follower()
     server.receive(RENEWAL_REQUEST)
     server.catch_up(9, replace(server.replica.snapshot, master=replace(MASTER_B)))
@@ -193,7 +200,6 @@ def test_a_competing_proposer_forces_a_renewal_by_link_after_a_catch_up_too() ->
 
 
 def test_a_lost_forward_is_repeated_with_the_next_renewal() -> None:
-    """That is sooner than its timer."""
     server = follower()
     forward = sent(server.write("x"), Forward)
 
@@ -225,28 +231,29 @@ def accept_link_in_flight(server: ManualReplica) -> Outbox:
 
 
 def request_renewal(server: ManualReplica) -> LeaseRenewed:
-    """Let a renewal be due, and return the grant that the master then asks for."""
-    ((_, request_), *_) = sent(server.timeout(Timer.RENEWAL), RenewLease)
-    assert isinstance(request_, RenewLease)
-    return LeaseRenewed(bid=request_.bid, count=request_.count)
+    """Fire the renewal timer, and return the grant that would answer the master's request."""
+    ((_, renewal), *_) = sent(server.timeout(Timer.RENEWAL), RenewLease)
+    assert isinstance(renewal, RenewLease)
+    return LeaseRenewed(bid=renewal.bid, count=renewal.count)
 
 
 def proposes_lease_link(outbox: Outbox) -> bool:
-    """Tell whether *outbox* proposes a link that renews the lease."""
+    """Return whether *outbox* proposes a link that renews the lease."""
     accepts = [message for _, message in sent(outbox) if isinstance(message, Accept)]
     return any(isinstance(accept.value, NewMaster) for accept in accepts)
 
 
 def test_the_next_lease_counts_from_the_request_and_begins_with_a_quorum() -> None:
-    """A late grant changes nothing, and neither event saves."""
     server = elected_master()
     renewal_outbox = server.timeout(Timer.RENEWAL)
-    ((_, request_), _) = sent(renewal_outbox)
-    assert isinstance(request_, RenewLease)
+    ((_, renewal), _) = sent(renewal_outbox)
+    assert isinstance(renewal, RenewLease)
     assert renewal_outbox.timers[Timer.LEASE_RIGHT] == server.settings.held_lease_seconds
-    before, grant = server.replica.lease, LeaseRenewed(bid=request_.bid, count=1)
+    before = server.replica.lease
+    grant = LeaseRenewed(bid=renewal.bid, count=1)
 
-    granted, late = server.receive(grant), server.receive(grant, sender="C")
+    granted = server.receive(grant)
+    late = server.receive(grant, sender="C")
 
     assert (before, server.replica.lease) == (Timer.LEASE_LEFT, Timer.LEASE_RIGHT)
     assert (granted.timers, late.timers) == ({Timer.LEASE_LEFT: None}, {})
@@ -254,7 +261,6 @@ def test_the_next_lease_counts_from_the_request_and_begins_with_a_quorum() -> No
 
 
 def test_a_grant_counts_only_for_its_own_request() -> None:
-    """One from before, or for another bid, says nothing of the next lease."""
     server = elected_master()
     first = request_renewal(server)
     server.receive(first)
@@ -268,7 +274,6 @@ def test_a_grant_counts_only_for_its_own_request() -> None:
 
 @pytest.mark.parametrize("timer", [Timer.LEASE_LEFT, Timer.LEASE_RIGHT, Timer.RENEWAL])
 def test_a_late_grant_does_not_renew_the_lease(timer: Timer) -> None:
-    """The old lease or the next one is over, or a bid has taken the request's place."""
     server = elected_master()
     grant = request_renewal(server)
     server.timeout(timer)
@@ -279,7 +284,6 @@ def test_a_late_grant_does_not_renew_the_lease(timer: Timer) -> None:
 
 
 def test_a_refusal_forces_a_renewal_by_link_at_once() -> None:
-    """Afterwards the master asks anew who would grant."""
     server = elected_master()
 
     assert proposes_lease_link(server.receive(replace(request_renewal(server), is_granted=False)))
@@ -287,7 +291,7 @@ def test_a_refusal_forces_a_renewal_by_link_at_once() -> None:
 
 
 def test_a_peer_that_answers_but_offers_no_grants_forces_renewals_by_link() -> None:
-    """It may be plain, or of an older release."""
+    """The peer may run textbook Paxos, or an older release."""
     server = elected_master(offers="B")
     outbox = server.timeout(Timer.RENEWAL)
     assert [(uid, type(message)) for uid, message in sent(outbox)] == [
@@ -306,29 +310,29 @@ def test_a_peer_that_answers_but_offers_no_grants_forces_renewals_by_link() -> N
 
 
 def test_renewals_use_links_without_a_quorum_of_offers_or_a_stored_membership() -> None:
-    """In a chain of the first release, a new life could be mistaken for the one that granted."""
+    """Without a stored membership, a new incarnation could be mistaken for the grantor."""
     assert proposes_lease_link(elected_master(offers="").timeout(Timer.RENEWAL))
     assert proposes_lease_link(elected_master(config=None).timeout(Timer.RENEWAL))
 
 
 def test_a_master_refuses_competing_proposers_during_a_heartbeat_lease() -> None:
-    """One that has promised a rival asks for no grants."""
-    server, without_renewal = elected_master(), elected_master()
+    server = elected_master()
+    without_renewal = elected_master()
     server.receive(request_renewal(server))
-    rival = Prepare(proposal_id=C2)
+    competing_prepare = Prepare(proposal_id=C2)
 
-    outbox = server.receive(rival, sender="C")
+    outbox = server.receive(competing_prepare, sender="C")
 
     assert (refusals(outbox), proposes_lease_link(outbox)) == (["its own lease still runs"], True)
     server.timeout(Timer.LEASE_RIGHT)
-    assert sent(server.receive(rival, sender="C"), Promise)
-    assert sent(without_renewal.receive(rival, sender="C"), Promise)
+    assert sent(server.receive(competing_prepare, sender="C"), Promise)
+    assert sent(without_renewal.receive(competing_prepare, sender="C"), Promise)
     assert sent(without_renewal.timeout(Timer.RENEWAL), RenewLease) == []
 
 
 def test_a_membership_change_ends_a_heartbeat_lease_and_a_link_renews_it() -> None:
-    """The lease of a link goes on, and is not renewed without one meanwhile."""
-    server, with_link_lease = elected_master(), elected_master()
+    server = elected_master()
+    with_link_lease = elected_master()
     server.receive(request_renewal(server))
 
     for master_server in (server, with_link_lease):
@@ -340,7 +344,7 @@ def test_a_membership_change_ends_a_heartbeat_lease_and_a_link_renews_it() -> No
 
 
 def test_a_link_in_flight_holds_up_no_renewal_unless_it_is_stuck() -> None:
-    """A master that cannot get its link decided loses its lease, so that another may try."""
+    """A master whose link is stuck must lose its lease, so that another server can try."""
     server = elected_master()
     server.write("x")
 
@@ -351,7 +355,7 @@ def test_a_link_in_flight_holds_up_no_renewal_unless_it_is_stuck() -> None:
 
 
 def test_a_read_in_the_event_of_a_renewal_is_checked_by_the_new_lease() -> None:
-    """The timer of the old one is cancelled before the driver looks at it."""
+    """The old lease's timer is cancelled before the read is checked against it."""
     server = elected_master()
     grant = request_renewal(server)
     server.replica.propose_update(request(), ("GET",))
@@ -365,7 +369,6 @@ def test_a_read_in_the_event_of_a_renewal_is_checked_by_the_new_lease() -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("servers, down", [("A", 0), ("ABC", 0), ("ABC", 1), ("ABCDE", 2)])
 def test_an_idle_cluster_writes_nothing(servers: str, down: int) -> None:
-    """The master keeps its lease, and reads alone, also while a minority is down."""
     cluster, uid = cluster_with_master(servers=servers)
     for other in other_uids(cluster, uid)[:down]:
         cluster.crash(other)
@@ -385,7 +388,6 @@ def test_an_idle_cluster_writes_nothing(servers: str, down: int) -> None:
 def test_replayed_messages_of_a_dead_master_do_not_delay_the_election(
     monkeypatch: pytest.MonkeyPatch, seconds_apart: float, is_restarted: bool
 ) -> None:
-    """All that it ever sent comes again: at once and repeatedly, or slowly and in order."""
     recorded: list[Envelope] = []
     send = SimulatedNetwork.send
 
@@ -398,9 +400,10 @@ def test_replayed_messages_of_a_dead_master_do_not_delay_the_election(
     cluster.submit(uid, ("SET", "x"))
     cluster.run_for(10)
     cluster.crash(uid)
-    for other in other_uids(cluster, uid) if is_restarted else ():
-        cluster.crash(other)
-        cluster.start(other)
+    if is_restarted:
+        for other in other_uids(cluster, uid):
+            cluster.crash(other)
+            cluster.start(other)
     from_dead_master = [envelope for envelope in recorded if envelope.sender == uid]
 
     write = cluster.submit(other_uids(cluster, uid)[0], ("SET", "y"))
@@ -419,7 +422,6 @@ def test_replayed_messages_of_a_dead_master_do_not_delay_the_election(
 @pytest.mark.slow
 @pytest.mark.uncounted
 def test_under_load_no_link_renews_the_lease() -> None:
-    """So no write waits behind one, and the master stays on the fast path."""
     cluster, uid = cluster_with_master()
     bid = cluster.servers[uid].replica.snapshot.master
 
@@ -431,10 +433,10 @@ def test_under_load_no_link_renews_the_lease() -> None:
 
 
 def test_a_settings_change_behind_a_write_costs_one_lease_link_and_no_election() -> None:
-    """The others still respect the lease that the master has given up."""
     cluster, uid = cluster_with_master()
     cluster.run_for(2)
-    since, before = cluster.time.now, max(current_link_numbers(cluster))
+    since = cluster.time.now
+    before = max(current_link_numbers(cluster))
 
     cluster.submit(uid, ("SET", "x"))
     cluster.submit(uid, ("MULTIPAXOS", "RULES", "SET", "0", "sessions_max", "500"))
@@ -447,7 +449,6 @@ def test_a_settings_change_behind_a_write_costs_one_lease_link_and_no_election()
 @pytest.mark.uncounted
 @pytest.mark.parametrize("without", [SHORTCUTS, "heartbeats"])
 def test_a_server_without_heartbeats_gets_links_for_as_long_as_it_runs(without: str) -> None:
-    """It is never asked for a grant, and its wait never ends."""
     cluster, uid = cluster_with_master()
     legacy_uid = other_uids(cluster, uid)[0]
     cluster.run_for(2)
@@ -455,7 +456,8 @@ def test_a_server_without_heartbeats_gets_links_for_as_long_as_it_runs(without: 
     cluster.run_for(2)
     legacy_class = compose(strategy_names(master=True, without=[without]))
     cluster.equipment[legacy_uid] = ReplicaSpec(legacy_class, cluster.settings)
-    since, before = cluster.time.now, max(current_link_numbers(cluster))
+    since = cluster.time.now
+    before = max(current_link_numbers(cluster))
 
     cluster.start(legacy_uid)
     cluster.run_for(10)
@@ -469,7 +471,6 @@ def test_a_server_without_heartbeats_gets_links_for_as_long_as_it_runs(without: 
 
 
 def test_a_follower_that_was_cut_off_follows_again_without_an_election() -> None:
-    """It has promised itself meanwhile, so that takes a link. Then the cluster rests again."""
     cluster, uid = cluster_with_master()
     isolated = other_uids(cluster, uid)[0]
     cluster.run_for(2)
@@ -487,7 +488,6 @@ def test_a_follower_that_was_cut_off_follows_again_without_an_election() -> None
 
 
 def test_a_distant_master_keeps_probing_its_peers_when_idle() -> None:
-    """It probes its peers with each renewal, link or not."""
     distant = NetworkModel(delay_seconds_min=0.02, delay_seconds_max=0.02)
     cluster = SimulatedCluster(strategies=WITH_MASTER, founded=True, weather=distant)
     cluster.start()

@@ -1,4 +1,11 @@
-"""A master answers reads past a link in flight, also while it saves in the background."""
+"""
+A master answers a read at once, unless a link in flight may change the result.
+
+The fast path (``Express``) does so under the lease, even during a background save.
+
+The fault levels rise from "none" through "calm" and "rough" to "cruel". In the simulator,
+``founded`` skips the bootstrap.
+"""
 
 from collections import Counter
 from dataclasses import replace
@@ -29,17 +36,19 @@ def with_slow_disks(run: RandomRun) -> RandomRun:
 
 
 def run_with_read_checks(seed: int, faults: str) -> Counter[str]:
-    """Play a run; after each event, compare reads with the newest chosen state."""
+    """Run a simulation, and compare local reads with the newest chosen state after each event."""
     plan = RunPlan(
         seed=seed, faults=faults, master=True, state="dictionary", founded=True, seconds=4, rate=20
     )
     run = with_slow_disks(RandomRun(plan))
-    cluster, counts = run.cluster, Counter[str]()
+    cluster = run.cluster
+    counts = Counter[str]()
     step = cluster.time.step
 
     def probe_and_step(*arguments: Any) -> bool:
         for server in cluster.live():
-            replica, driver = server.replica, server.driver
+            replica = server.replica
+            driver = server.driver
             if driver is None or replica.lease is None or server.gate.is_paused:
                 continue
             chosen = cluster.invariants.chosen
@@ -53,12 +62,9 @@ def run_with_read_checks(seed: int, faults: str) -> Counter[str]:
             )
             reads = {key: ("GET", key) for key in {*chosen_state.value, *replica.snapshot.value}}
             for key, result in driver.read_under_lease(reads).items():
-                counts["stale"] += (
-                    result
-                    != replica.machine.at(chosen_state.time).apply(chosen_state.value, reads[key])[
-                        1
-                    ]
-                )
+                machine = replica.machine.at(chosen_state.time)
+                _, expected = machine.apply(chosen_state.value, reads[key])
+                counts["stale"] += result != expected
                 counts["past a chosen link"] += bool(links)
                 counts["while saving"] += driver.is_saving
         return step(*arguments)
@@ -72,7 +78,6 @@ def run_with_read_checks(seed: int, faults: str) -> Counter[str]:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed, faults", [(1, "none"), (2, "calm"), (3, "rough")])
 def test_reads_find_the_newest_chosen_value(seed: int, faults: str) -> None:
-    """They do while the master saves, and while a link is chosen that it does not know yet."""
     counts = run_with_read_checks(seed, faults)
 
     assert counts["stale"] == 0
@@ -82,7 +87,7 @@ def test_reads_find_the_newest_chosen_value(seed: int, faults: str) -> None:
 
 @pytest.mark.slow
 def test_changes_are_reported_as_soon_as_the_state_shows_them() -> None:
-    """Heartbeats and scans look at the state during a save, and rely on the changes before it."""
+    """Heartbeats and scans read the state during a save, and rely on all earlier change reports."""
     counts = Counter[str]()
 
     class ReportingDriver(Driver):
@@ -116,7 +121,6 @@ def test_changes_are_reported_as_soon_as_the_state_shows_them() -> None:
 def test_a_master_that_ignores_the_keys_in_flight_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The comparison can fail."""
     monkeypatch.setattr(Express, "_keys_in_flight", lambda _: frozenset())
 
     assert run_with_read_checks(1, "none")["stale"]
@@ -129,12 +133,10 @@ def test_a_master_that_ignores_the_keys_in_flight_is_caught(
 def test_reads_wait_for_a_link_that_may_change_their_result(
     in_flight: Command, answered: set[str]
 ) -> None:
-    """A read without keys always waits, and a follower answers nothing."""
     cluster, uid = cluster_with_master()
     cluster.run_for(0.1)
-    master, follower = (
-        cluster.servers[server_uid].replica for server_uid in (uid, other_uids(cluster, uid)[0])
-    )
+    master = cluster.servers[uid].replica
+    follower = cluster.servers[other_uids(cluster, uid)[0]].replica
     assert isinstance(master, Express)
     assert isinstance(follower, Express)
     reads: dict[str, Command] = {"a": ("GET", "a"), "b": ("GET", "b"), "size": ("DBSIZE",)}
@@ -151,13 +153,14 @@ def test_reads_wait_for_a_link_that_may_change_their_result(
 
 @pytest.mark.parametrize("is_expected", [False, True])
 def test_a_save_that_is_expected_to_be_slow_does_not_block_the_server(*, is_expected: bool) -> None:
-    """After a second, the whole server waits for any other."""
+    """A save that is unexpectedly slow blocks the server after BACKGROUND_SAVE_SECONDS_MAX."""
     cluster, uid = cluster_with_master()
     server = cluster.servers[other_uids(cluster, uid)[0]]
     server.disk.save_seconds = 2 * SLOW_SAVE_SECONDS
     cluster.submit(uid, ("SET", "a", "1"))
     cluster.run_for(0.1)
-    driver, finished_saves = server.driver, list[float]()
+    driver = server.driver
+    finished_saves = list[float]()
     assert driver is not None
     driver.host = replace(driver.host, on_saved=finished_saves.append)
     server.disk.save_seconds = 3 * BACKGROUND_SAVE_SECONDS_MAX
@@ -171,7 +174,6 @@ def test_a_save_that_is_expected_to_be_slow_does_not_block_the_server(*, is_expe
 
 
 def test_reads_wait_for_the_removal_of_an_expired_key() -> None:
-    """Only a link may end a key."""
     cluster, uid = cluster_with_master()
     cluster.submit(uid, ("SET", "a", "1", "EX", "5"))
     cluster.run_for(0.1)
@@ -185,7 +187,7 @@ def test_reads_wait_for_the_removal_of_an_expired_key() -> None:
 
 
 def test_reads_wait_while_a_competing_proposer_has_a_promise() -> None:
-    """The rival's link may change any key."""
+    """The competing proposal may change any key."""
     cluster, master = cluster_with_master()
     replica = cluster.servers[master].replica
     assert isinstance(replica, Express)

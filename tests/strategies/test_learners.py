@@ -1,4 +1,15 @@
-"""A follower whose client waits counts the master's vote beside its own, and so learns first."""
+"""
+A write at a follower takes one round trip, because the follower acts as a learner.
+
+The master sends its own vote to the follower whose client waits. With the follower's vote, that
+makes a quorum. Strategies are mixins of the replica; "express" is the fast path. ``AcceptEarly``
+and ``AcceptedEarly`` are the messages for pipelined links. In ``wan_cluster``, A is master.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. In the simulator, ``hurry`` fires a timer early and
+``cut_at_save`` crashes a server at its next save. The charter is the replicated membership and
+settings ("rules").
+"""
 
 from dataclasses import replace
 
@@ -78,10 +89,11 @@ def receive_together(server: ManualReplica, *batch: Accept | Accepted) -> Outbox
 def test_a_follower_answers_once_it_has_the_accept_and_the_masters_vote(
     strategies: tuple[str, ...], first: Accept | Accepted, second: Accept | Accepted
 ) -> None:
-    """The Accept is no vote. A large one travels by TCP, so the vote may come first."""
+    """An Accept is not a vote. A large Accept travels by TCP, so the vote may arrive first."""
     server = waiting_follower(strategies)
 
-    before, after = server.receive(first), server.receive(second)
+    before = server.receive(first)
+    after = server.receive(second)
 
     assert (before.answers, before.learned) == ((), ())
     assert after.answers == (ANSWER,)
@@ -91,7 +103,7 @@ def test_a_follower_answers_once_it_has_the_accept_and_the_masters_vote(
 def test_an_answer_waits_for_the_save_of_the_followers_deciding_vote(
     strategies: tuple[str, ...],
 ) -> None:
-    """Nobody may read the new state meanwhile, so that save is not one for the background."""
+    """The new state must not be read before it is durable, which rules out a background save."""
     server = waiting_follower(strategies)
 
     outbox = receive_together(server, ACCEPT, MASTERS_VOTE)
@@ -105,7 +117,6 @@ def test_an_answer_waits_for_the_save_of_the_followers_deciding_vote(
 
 @WITH_AND_WITHOUT_FAST_PATH
 def test_two_votes_of_five_decide_nothing(strategies: tuple[str, ...]) -> None:
-    """A follower counts by the chain's quorums, whatever it is sent."""
     server = waiting_follower(strategies, "ABCDE")
 
     assert receive_together(server, ACCEPT, MASTERS_VOTE).learned == ()
@@ -126,7 +137,6 @@ def receivers_of_masters_votes(cluster: SimulatedCluster, since: float) -> list[
 def test_the_master_sends_its_accept_before_its_save_and_its_vote_after(
     strategies: tuple[str, ...],
 ) -> None:
-    """Only the follower whose client waits gets the vote."""
     cluster, _ = wan_cluster(strategies=strategies)
     master = cluster.servers["A"].replica
     forward = Forward(updates=(replace(write("x"), command=("SET", "k", "x")),))
@@ -145,9 +155,9 @@ def test_the_master_sends_its_accept_before_its_save_and_its_vote_after(
 @pytest.mark.uncounted
 @pytest.mark.parametrize("round_trip", [0.0004, 0.002, 0.04])
 def test_a_write_at_a_follower_takes_one_round_trip(round_trip: float) -> None:
-    """Links stay in flight, renewals need no link, and nobody takes the master for a straggler."""
     cluster, _ = wan_cluster(round_trip)
-    since, master_link = cluster.time.now, cluster.servers["A"].replica.snapshot.master
+    since = cluster.time.now
+    master_link = cluster.servers["A"].replica.snapshot.master
 
     calls = submit_increments(cluster, "B", 90)
 
@@ -164,7 +174,7 @@ def test_a_write_at_a_follower_takes_one_round_trip(round_trip: float) -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("busy", ["A", "C"])
 def test_a_follower_also_gets_the_votes_on_the_links_before_its_own(busy: str) -> None:
-    """It counts in turn. The master sends each of them once, and none for later links."""
+    """A follower learns links in order."""
     cluster, _ = wan_cluster()
     since = cluster.time.now
     submit_increments(cluster, busy, 10)
@@ -179,7 +189,6 @@ def test_a_follower_also_gets_the_votes_on_the_links_before_its_own(busy: str) -
 
 
 def test_writes_that_arrive_together_share_the_masters_vote_on_the_first_link() -> None:
-    """The second link is proposed early before the master has cast its vote on the first."""
     cluster, _ = wan_cluster(
         strategies=strategy_names(master=True, without=["express", "batching"])
     )
@@ -203,7 +212,6 @@ def test_writes_that_arrive_together_share_the_masters_vote_on_the_first_link() 
 def test_five_servers_take_one_round_trip_only_if_two_votes_decide(
     round_trips: int, *, is_flexible: bool
 ) -> None:
-    """Otherwise the master's vote would be of no use, and is not sent."""
     cluster, _ = wan_cluster(servers="ABCDE")
     if is_flexible:
         for rule in (("promise_size", "4"), ("accept_size", "2")):
@@ -222,14 +230,15 @@ def test_five_servers_take_one_round_trip_only_if_two_votes_decide(
 def test_a_follower_of_an_older_release_does_not_get_the_masters_vote(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """If it learned first, it would refuse renewals. The others need not wait for its upgrade."""
+    """An older follower that learned a link before the master would refuse lease renewals."""
     monkeypatch.setattr(
         BaseReplicatedValue, "release_for", lambda self, _: LEARNER_RELEASE - (self.uid == "B")
     )
     cluster, _ = wan_cluster()
     since = cluster.time.now
 
-    old, new = submit_increments(cluster, "B", 5), submit_increments(cluster, "C", 5)
+    old = submit_increments(cluster, "B", 5)
+    new = submit_increments(cluster, "C", 5)
     cluster.run_for(0.1)
 
     assert max_latency(old) == pytest.approx(2 * ROUND_TRIP_SECONDS, rel=0.05)
@@ -238,7 +247,7 @@ def test_a_follower_of_an_older_release_does_not_get_the_masters_vote(
 
 
 def test_the_master_is_the_first_to_learn_a_settings_change() -> None:
-    """So the operator's next step finds it there."""
+    """The operator's next command must find the change at the master."""
     cluster, _ = wan_cluster()
 
     call = cluster.submit("B", (MULTIPAXOS, "RULES", "SET", "0", "sessions_max", "7"))
@@ -262,16 +271,15 @@ def cluster_with_write_unknown_to_master() -> SimulatedCluster:
 
 
 def await_result(cluster: SimulatedCluster, call: ClientCall) -> object:
-    """Return the result of *call*."""
     assert cluster.run_until(lambda: call.answered, limit_seconds=10)
     return result_of(call)
 
 
 def test_a_read_at_the_master_waits_for_a_write_that_a_follower_has_answered() -> None:
-    """A read of another key does not."""
     cluster = cluster_with_write_unknown_to_master()
 
-    read, other = cluster.submit("A", ("GET", "k")), cluster.submit("A", ("GET", "other"))
+    read = cluster.submit("A", ("GET", "k"))
+    other = cluster.submit("A", ("GET", "other"))
     cluster.run_for(0.1)
     answered = read.answered, other.answered
     cluster.heal()
@@ -282,7 +290,6 @@ def test_a_read_at_the_master_waits_for_a_write_that_a_follower_has_answered() -
 
 @pytest.mark.parametrize("hands_over", [False, True])
 def test_the_next_master_reads_a_write_that_only_a_follower_knew(*, hands_over: bool) -> None:
-    """That follower is down. The master has handed over, or has been restarted."""
     cluster = cluster_with_write_unknown_to_master()
     cluster.crash("B")
     cluster.heal()
@@ -303,7 +310,6 @@ def test_the_next_master_reads_a_write_that_only_a_follower_knew(*, hands_over: 
 
 
 def test_a_follower_gives_no_answer_if_the_master_dies_before_its_save() -> None:
-    """Both followers have the Accept, but neither knows of two saved votes."""
     cluster, _ = wan_cluster()
     cluster.cut_at_save("A", CrashPoint.BEFORE_SAVE)
 

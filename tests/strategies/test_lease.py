@@ -1,4 +1,15 @@
-"""Respect for leases: nobody helps a rival of the master that the chain names."""
+"""
+The "lease" strategy (a mixin of the replica) is the follower's side of the master's lease.
+
+While ``Timer.FOREIGN_LEASE`` runs, a follower respects the lease: it does not propose, and votes
+only for the master. A ``NewMaster`` link starts or renews a lease. Proposal number 1 is reserved
+for the master.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. In the simulator, ``trusting()`` lists the lease holders. A bid
+is a proposal to become or stay master and ``paxos.wish`` is the value that a server wants to
+propose.
+"""
 
 from dataclasses import replace
 
@@ -52,7 +63,7 @@ def follower_of_b() -> ManualReplica:
     "message", [Prepare(proposal_id=C2), Accept(proposal_id=C2, value=VALUE)], ids=type
 )
 def test_a_competitor_of_the_master_gets_no_reply(message: Prepare | Accept) -> None:
-    """Neither a vote nor a refusal: a refusal would make it try a higher number."""
+    """A Nack would make the competitor retry with a higher number."""
     server = follower_of_b()
 
     outbox = server.receive(message, sender="C")
@@ -63,7 +74,6 @@ def test_a_competitor_of_the_master_gets_no_reply(message: Prepare | Accept) -> 
 
 
 def test_a_competing_prepare_is_answered_when_the_lease_ends() -> None:
-    """It came a moment too soon, and gets its promise though nobody asks again."""
     server = follower_of_b()
     server.receive(Prepare(proposal_id=C2), sender="C")
 
@@ -75,7 +85,6 @@ def test_a_competing_prepare_is_answered_when_the_lease_ends() -> None:
 
 
 def test_a_competing_prepare_for_a_closed_link_is_dropped() -> None:
-    """It says nothing of the next one."""
     server = follower_of_b()
     server.receive(Prepare(proposal_id=C2), sender="C")
 
@@ -85,7 +94,6 @@ def test_a_competing_prepare_for_a_closed_link_is_dropped() -> None:
 
 
 def test_the_master_gets_votes() -> None:
-    """The lease is there to help it."""
     server = follower_of_b()
 
     prepared = server.receive(Prepare(proposal_id=ProposalID(2, "B")))
@@ -96,7 +104,7 @@ def test_the_master_gets_votes() -> None:
 
 
 def test_proposal_number_1_stays_the_masters_when_its_lease_has_ended() -> None:
-    """What belongs to it by the chain does not depend on any clock."""
+    """Ownership of number 1 follows from the chain, and depends on no clock."""
     server = follower_of_b()
     server.timeout(Timer.FOREIGN_LEASE)
 
@@ -106,7 +114,6 @@ def test_proposal_number_1_stays_the_masters_when_its_lease_has_ended() -> None:
 
 
 def test_forgotten_votes_take_precedence_over_the_lease_as_refusal_reason() -> None:
-    """The reason that holds longest is the one that is told."""
     server = ManualReplica(
         LeaseRespect, state=stored_state(votes_from=9, snapshot=Snapshot(master=MASTER_B))
     )
@@ -118,7 +125,6 @@ def test_forgotten_votes_take_precedence_over_the_lease_as_refusal_reason() -> N
 
 
 def test_a_server_does_not_propose_during_another_servers_lease() -> None:
-    """The own proposals wait as well, and go out when the lease has ended."""
     server = follower_of_b()
     server.write("x")
     assert not server.replica.may_propose()
@@ -131,7 +137,6 @@ def test_a_server_does_not_propose_during_another_servers_lease() -> None:
 
 
 def test_an_expired_lease_is_no_longer_respected() -> None:
-    """Rivals are welcome: the master may be dead."""
     server = follower_of_b()
 
     server.timeout(Timer.FOREIGN_LEASE)
@@ -141,7 +146,6 @@ def test_an_expired_lease_is_no_longer_respected() -> None:
 
 
 def test_other_timers_do_not_end_another_servers_lease() -> None:
-    """Only the full time of the lease does."""
     server = follower_of_b()
 
     server.timeout(Timer.RETRANSMIT)
@@ -153,7 +157,7 @@ def test_other_timers_do_not_end_another_servers_lease() -> None:
 
 
 def test_a_full_lease_counts_from_learning() -> None:
-    """The link says how long: other servers' settings are no excuse."""
+    """The duration comes from the link, not from the follower's own settings."""
     server = ManualReplica(LeaseRespect, settings=Settings(lease_seconds=2.0))
 
     outbox = server.decide(NewMaster(uid="B", lease_seconds=7.0, bid="b"))
@@ -165,7 +169,6 @@ def test_a_full_lease_counts_from_learning() -> None:
 
 
 def test_a_renewal_restarts_the_lease_timer() -> None:
-    """Each NewMaster link is a lease of its own."""
     server = follower_of_b()
 
     outbox = server.decide(NewMaster(uid="B", lease_seconds=2.0, bid="next"))
@@ -174,7 +177,6 @@ def test_a_renewal_restarts_the_lease_timer() -> None:
 
 
 def test_ordinary_links_do_not_restart_the_lease_timer() -> None:
-    """An update is no renewal."""
     server = follower_of_b()
 
     outbox = server.decide(VALUE)
@@ -184,7 +186,7 @@ def test_ordinary_links_do_not_restart_the_lease_timer() -> None:
 
 
 def test_a_restart_restarts_the_lease_timer() -> None:
-    """How much of it had passed is not known any more."""
+    """A restarted server does not know how much of the lease has elapsed."""
     server = ManualReplica(LeaseRespect, state=LED_BY_B)
 
     outbox = server.start()
@@ -207,7 +209,6 @@ def test_a_catch_up_restarts_the_lease_timer() -> None:
 
 
 def test_a_catch_up_without_a_renewal_keeps_the_lease_timer() -> None:
-    """The chain names the bid that was respected already, so its lease is as old as before."""
     server = ManualReplica(LeaseRespect, state=LED_BY_B)
     server.start()
     server.timeout(Timer.FOREIGN_LEASE)
@@ -220,7 +221,7 @@ def test_a_catch_up_without_a_renewal_keeps_the_lease_timer() -> None:
 
 
 def test_a_renewal_counts_from_its_acceptance() -> None:
-    """The master counts from before it asked for that; to learn of its success adds nothing."""
+    """The master starts its own timer before it sends the Accept."""
     server = follower_of_b()
 
     accepted = server.receive(Accept(proposal_id=MASTERS_PROPOSAL_ID, value=RENEWAL))
@@ -232,7 +233,7 @@ def test_a_renewal_counts_from_its_acceptance() -> None:
 
 
 def test_a_shorter_renewal_does_not_shorten_the_wait() -> None:
-    """It may be a late one of an earlier run, while the master trusts its present lease."""
+    """The renewal may be a delayed message from before the master's restart."""
     server = follower_of_b()
     shorter = replace(RENEWAL, lease_seconds=MASTER_B.lease_seconds / 10)
 
@@ -242,7 +243,6 @@ def test_a_shorter_renewal_does_not_shorten_the_wait() -> None:
 
 
 def test_a_repeated_accept_does_not_restart_the_lease_timer() -> None:
-    """Nor does the master restart its timer for it."""
     server = follower_of_b()
     server.receive(Accept(proposal_id=MASTERS_PROPOSAL_ID, value=RENEWAL))
 
@@ -252,7 +252,7 @@ def test_a_repeated_accept_does_not_restart_the_lease_timer() -> None:
 
 
 def test_a_dead_masters_last_renewal_grants_it_no_further_lease() -> None:
-    """The survivors must choose it, for it may be chosen; but its time is over."""
+    """The survivors must complete the renewal, since it may be chosen, but its time has run out."""
     server = follower_of_b()
     server.receive(Accept(proposal_id=MASTERS_PROPOSAL_ID, value=RENEWAL))
     server.timeout(Timer.FOREIGN_LEASE)
@@ -264,7 +264,7 @@ def test_a_dead_masters_last_renewal_grants_it_no_further_lease() -> None:
 
 
 def test_a_server_that_completes_a_dead_masters_renewal_starts_an_election() -> None:
-    """Otherwise nobody would, until somebody wants to write."""
+    """The cluster would otherwise have no master until the next write."""
     server = ManualReplica(compose(WITH_MASTER), state=LED_BY_B)
     server.start()
     server.receive(Accept(proposal_id=MASTERS_PROPOSAL_ID, value=RENEWAL))
@@ -276,7 +276,6 @@ def test_a_server_that_completes_a_dead_masters_renewal_starts_an_election() -> 
 
 
 def test_a_competitors_lease_counts_from_when_it_is_learned() -> None:
-    """Only a renewal finds a lease respected; who completes somebody's old bid proves nothing."""
     server = follower_of_b()
 
     accepted = server.receive(
@@ -287,7 +286,6 @@ def test_a_competitors_lease_counts_from_when_it_is_learned() -> None:
 
 
 def test_a_restarted_server_waits_out_the_lease_before_it_proposes() -> None:
-    """What waited for its start must not slip out first."""
     server = ManualReplica(compose(("lease", "resolution")), state=LED_BY_B)
     server.replica.queue[request()] = write("x")
 
@@ -301,20 +299,17 @@ def test_a_restarted_server_waits_out_the_lease_before_it_proposes() -> None:
 
 @pytest.mark.parametrize("state", [LED_BY_A, stored_state()], ids=["own", "nobody's"])
 def test_no_lease_is_respected_unless_another_server_is_master(state: DurableState) -> None:
-    """There is no rival to hold back from."""
     server = ManualReplica(LeaseRespect, state=state)
 
     outbox = server.start()
 
     assert timers(outbox) == {Timer.FOREIGN_LEASE: None}
     assert server.replica.may_propose()
-    assert [type(m) for _, m in sent(server.receive(Prepare(proposal_id=C2), sender="C"))] == [
-        Promise
-    ]
+    reply = server.receive(Prepare(proposal_id=C2), sender="C")
+    assert [type(message) for _, message in sent(reply)] == [Promise]
 
 
 def test_winning_an_election_ends_the_old_masters_lease() -> None:
-    """The chain names this server now."""
     server = follower_of_b()
 
     outbox = server.decide(NewMaster(uid="A", lease_seconds=2.0, bid="b"))
@@ -324,7 +319,6 @@ def test_winning_an_election_ends_the_old_masters_lease() -> None:
 
 
 def test_the_newest_master_is_respected() -> None:
-    """Another election replaces whose rivals are refused."""
     server = follower_of_b()
     server.decide(NewMaster(uid="C", lease_seconds=2.0, bid="b"))
 
@@ -336,7 +330,6 @@ def test_the_newest_master_is_respected() -> None:
 
 
 def test_a_server_without_the_master_strategy_respects_leases_too() -> None:
-    """Mastership may be switched on for some and off for others between runs of one chain."""
     cluster, master = cluster_with_master()
     (non_candidate, *_) = other_uids(cluster, master)
     cluster.crash(non_candidate)
@@ -354,7 +347,6 @@ def test_a_server_without_the_master_strategy_respects_leases_too() -> None:
 
 
 def test_a_dead_masters_lease_is_waited_out() -> None:
-    """Nobody else becomes master while it may still believe in its lease; then somebody does."""
     cluster, master = cluster_with_master()
     cluster.run_for(5.0)
     last_lease_start = max(event.seconds for event in trace_events(cluster, "lease began"))
@@ -369,7 +361,6 @@ def test_a_dead_masters_lease_is_waited_out() -> None:
 
 
 def test_the_chain_continues_when_mastership_is_switched_off() -> None:
-    """All servers return without the strategy: the old lease ends, and anybody proposes."""
     cluster, _ = cluster_with_master()
     for uid in cluster.uids:
         cluster.crash(uid)

@@ -1,4 +1,13 @@
-"""A master lets the waiter for a held lock share the next write's link, but never waits long."""
+"""
+Lingering: the master briefly delays a request for a held lock, to batch it with the next write.
+
+A lock handoff then takes one link. ``LOCK`` returns True, or the caller's position in the wait
+queue (``k#line``). ``DifferentialDriver`` compares the fast path ("express") with the general code,
+which consists of strategies (mixins of the replica).
+
+The fault levels rise from "none" through "calm" and "rough" to "cruel". In the simulator,
+``founded`` skips the bootstrap and ``weather`` is the network model.
+"""
 
 from itertools import cycle
 from typing import Any
@@ -29,12 +38,12 @@ ALWAYS_LINGERING_MACHINE = "tests.simulation.machines:PatientBids"
 
 
 def lock_value(name: str) -> str:
-    """Return the text of a lock that *name* holds."""
+    """Return the value of a lock that *name* holds."""
     return f'{{"holder": "{name}", "hold": "1"}}'
 
 
 class UnbatchedDifferentialDriver(DifferentialDriver):
-    """Compares the fast path with a twin, but holds no message back."""
+    """Compares the fast path with the general code, but delivers each message at once."""
 
     def __init__(self, *arguments: Any, **ports: Any) -> None:
         super().__init__(*arguments, **ports)
@@ -69,7 +78,8 @@ class ContendedLock:
 
     def unlock(self, name: str) -> ClientCall:
         """Let *name* release the lock."""
-        queue_entry, value = f"k#line/{name}:1", lock_value(name)
+        queue_entry = f"k#line/{name}:1"
+        value = lock_value(name)
         return self.cluster.submit(
             self.master,
             ("UNLOCK", "k", "k#line", queue_entry, value, LockRecord(token=1).serialized),
@@ -88,102 +98,98 @@ class ContendedLock:
 @pytest.fixture(
     params=[WITH_MASTER, strategy_names(master=True, without=["express"])], ids=["express", "slow"]
 )
-def contest(request: pytest.FixtureRequest) -> ContendedLock:
-    """Return a contest with the fast path, which is compared with a twin, or without it."""
+def scenario(request: pytest.FixtureRequest) -> ContendedLock:
+    """Return a held lock in a cluster with or without the fast path."""
     return ContendedLock(request.param)
 
 
-def test_waiters_share_the_link_of_the_release_in_their_order(contest: ContendedLock) -> None:
-    """Also one that asked a follower. The first of them has the lock after that single link."""
-    waiters = [contest.lock("bob", contest.follower)]
-    contest.cluster.run_for(LINGER_SECONDS / 2)
-    waiters.append(contest.lock("cid"))
+def test_waiters_share_the_link_of_the_release_in_their_order(scenario: ContendedLock) -> None:
+    waiters = [scenario.lock("bob", scenario.follower)]
+    scenario.cluster.run_for(LINGER_SECONDS / 2)
+    waiters.append(scenario.lock("cid"))
 
-    release = contest.await_call(contest.unlock("ann"))
+    release = scenario.await_call(scenario.unlock("ann"))
 
-    assert {link_of_call(contest.await_call(call)) for call in waiters} == {link_of_call(release)}
+    assert {link_of_call(scenario.await_call(call)) for call in waiters} == {link_of_call(release)}
     assert [result_of(call) for call in waiters] == [0, 1]
-    server = contest.cluster.servers[contest.master]
+    server = scenario.cluster.servers[scenario.master]
     assert server.replica.snapshot.value["k"][0] == lock_value("bob")
     assert server.driver is not None
     assert server.driver.seconds_left(LINGER) == 0
 
 
-def test_later_waiters_do_not_prolong_the_wait(contest: ContendedLock) -> None:
-    """The timer runs from the first of them."""
-    first = contest.lock("bob")
-    contest.cluster.run_for(LINGER_SECONDS * 0.9)
-    second = contest.lock("cid")
+def test_later_waiters_do_not_prolong_the_wait(scenario: ContendedLock) -> None:
+    first = scenario.lock("bob")
+    scenario.cluster.run_for(LINGER_SECONDS * 0.9)
+    second = scenario.lock("cid")
 
-    assert LINGER_SECONDS <= contest.latency_seconds(first) < LINGER_SECONDS * 1.5
+    assert LINGER_SECONDS <= scenario.latency_seconds(first) < LINGER_SECONDS * 1.5
     assert link_of_call(second) == link_of_call(first)
 
 
-def test_a_free_lock_is_taken_at_once(contest: ContendedLock) -> None:
-    """No other write would follow."""
-    assert contest.latency_seconds(contest.first_acquire) < LINGER_SECONDS / 2
+def test_a_free_lock_is_taken_at_once(scenario: ContendedLock) -> None:
+    assert scenario.latency_seconds(scenario.first_acquire) < LINGER_SECONDS / 2
 
 
 def test_a_waiter_behind_a_release_that_frees_the_lock_does_not_linger(
-    contest: ContendedLock,
+    scenario: ContendedLock,
 ) -> None:
-    """When it arrived, the lock was still held."""
-    contest.unlock("ann")
-    waiter = contest.lock("bob")
+    scenario.unlock("ann")
+    waiter = scenario.lock("bob")
 
-    assert contest.latency_seconds(waiter) < LINGER_SECONDS / 2
+    assert scenario.latency_seconds(waiter) < LINGER_SECONDS / 2
     assert result_of(waiter) is True
 
 
 def test_a_distant_master_proposes_a_waiter_early_behind_a_link_in_flight() -> None:
-    """To wait for that link would cost a round trip."""
-    contest = ContendedLock(strategy_names(master=True, without=["express"]), delay_seconds=0.02)
-    contest.unlock("ann")
+    """Waiting for the link in flight would cost a round trip."""
+    scenario = ContendedLock(strategy_names(master=True, without=["express"]), delay_seconds=0.02)
+    scenario.unlock("ann")
 
-    assert contest.latency_seconds(contest.lock("bob")) < 0.04 + LINGER_SECONDS
+    assert scenario.latency_seconds(scenario.lock("bob")) < 0.04 + LINGER_SECONDS
 
 
 @pytest.mark.uncounted
 def test_a_busy_lock_takes_one_link_per_handoff_and_no_sync_messages(
-    contest: ContendedLock,
+    scenario: ContendedLock,
 ) -> None:
-    """Each link tells the followers of the one before. They hear of the last one, too."""
-    cluster, names = contest.cluster, ["ann", "bob", "cid"]
+    cluster = scenario.cluster
+    names = ["ann", "bob", "cid"]
     for name in names[1:]:
-        contest.lock(name)
-    since, links = cluster.time.now, []
+        scenario.lock(name)
+    since = cluster.time.now
+    links = []
 
     for handoff in range(6):
-        links.append(link_of_call(contest.await_call(contest.unlock(names[handoff % 3]))))
+        links.append(link_of_call(scenario.await_call(scenario.unlock(names[handoff % 3]))))
         if handoff < 5:
-            contest.lock(names[handoff % 3])
+            scenario.lock(names[handoff % 3])
         cluster.run_for(LINGER_SECONDS / 2)
 
     assert links == list(range(links[0], links[0] + 6))
     assert message_counts(cluster, since=since)["Sync"] == 0
     cluster.run_for(LINGER_SECONDS)
-    assert cluster.servers[contest.follower].replica.instance == links[-1] + 1
+    assert cluster.servers[scenario.follower].replica.instance == links[-1] + 1
 
 
 def test_decisions_are_announced_promptly_again_once_the_lock_is_idle(
-    contest: ContendedLock,
+    scenario: ContendedLock,
 ) -> None:
-    """Watchers at the followers wait for it."""
-    write = contest.await_call(contest.cluster.submit(contest.master, ("SET", "other", "1")))
+    """Clients that watch keys at the followers wait for the announcement."""
+    write = scenario.await_call(scenario.cluster.submit(scenario.master, ("SET", "other", "1")))
 
-    contest.cluster.run_for(LINGER_SECONDS / 2)
+    scenario.cluster.run_for(LINGER_SECONDS / 2)
 
-    assert contest.cluster.servers[contest.follower].replica.instance > link_of_call(write)
+    assert scenario.cluster.servers[scenario.follower].replica.instance > link_of_call(write)
 
 
-def test_a_waiter_outlives_a_master_that_dies_while_it_lingers(contest: ContendedLock) -> None:
-    """Its own server forwards it to the next master."""
-    waiter = contest.lock("bob", contest.follower)
-    contest.cluster.run_for(LINGER_SECONDS / 2)
+def test_a_waiter_outlives_a_master_that_dies_while_it_lingers(scenario: ContendedLock) -> None:
+    waiter = scenario.lock("bob", scenario.follower)
+    scenario.cluster.run_for(LINGER_SECONDS / 2)
 
-    contest.cluster.crash(contest.master)
+    scenario.cluster.crash(scenario.master)
 
-    assert result_of(contest.await_call(waiter)) == 0
+    assert result_of(scenario.await_call(waiter)) == 0
 
 
 @pytest.mark.slow
@@ -192,7 +198,6 @@ def test_a_waiter_outlives_a_master_that_dies_while_it_lingers(contest: Contende
 def test_random_runs_in_which_every_write_lingers_keep_all_invariants(
     seed: int, faults: str
 ) -> None:
-    """Progress is one of them. The fast path does as the strategies do."""
     plan = RunPlan(
         seed=seed,
         faults=faults,

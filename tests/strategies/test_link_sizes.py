@@ -1,4 +1,9 @@
-"""Nothing is proposed, saved or answered that cannot be sent."""
+"""
+Size limits: no request ("update"), batch or read result may outgrow a message between servers.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. ``paxos.wish`` is the value that a server wants to propose.
+"""
 
 from typing import Any
 
@@ -28,12 +33,11 @@ TOO_LARGE = Refused(reason=f"the request is too large: the limit is {TINY_LINK_B
 
 @pytest.fixture(autouse=True)
 def tiny_links(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Give links a small limit."""
     monkeypatch.setattr(BaseReplicatedValue, "link_bytes_max", TINY_LINK_BYTES)
 
 
 def test_the_size_limits_are_consistent() -> None:
-    """A command into a link, and that into a message."""
+    """A command must fit in a link, and a link in a message."""
     longest = RequestID("c" * CLIENT_LENGTH_MAX, INTEGER_MAX)
     update = Update(request_id=longest, command=("",), since=INTEGER_MAX)
 
@@ -46,17 +50,19 @@ def test_the_size_limits_are_consistent() -> None:
 
 @pytest.mark.uncounted
 @pytest.mark.parametrize(
-    "words",
+    "arguments",
     [("x" * TINY_LINK_BYTES,), ("\0" * 400,), ("€" * 700,), ("",) * 700],
     ids=["long", "escapes", "wide", "many words"],
 )
 @pytest.mark.parametrize("at_master", [True, False])
-def test_a_request_that_fits_no_link_is_refused(words: tuple[str, ...], at_master: bool) -> None:
-    """It is measured as it would be sent. The cluster goes on."""
+def test_a_request_that_fits_no_link_is_refused(
+    arguments: tuple[str, ...], at_master: bool
+) -> None:
     cluster, master = cluster_with_master()
     uid = master if at_master else other_uids(cluster, master)[0]
 
-    refused, fitting = cluster.submit(uid, ("MSET", "k", *words)), cluster.submit(uid, ("SET", "v"))
+    refused = cluster.submit(uid, ("MSET", "k", *arguments))
+    fitting = cluster.submit(uid, ("SET", "v"))
     cluster.run_for(1.0)
 
     assert refused.outcome == TOO_LARGE
@@ -64,7 +70,7 @@ def test_a_request_that_fits_no_link_is_refused(words: tuple[str, ...], at_maste
 
 
 def test_a_forwarded_update_that_fits_no_link_is_not_proposed() -> None:
-    """A server of an earlier release does not check it."""
+    """A follower of an earlier release forwards updates without checking their size."""
     server = ManualReplica(compose(("resolution",)))
     server.start()
 
@@ -76,7 +82,6 @@ def test_a_forwarded_update_that_fits_no_link_is_not_proposed() -> None:
 
 
 def test_a_batch_fits_a_link() -> None:
-    """Each of its updates would fit alone."""
     server = ManualReplica(compose(("batching", "resolution")))
     server.start()
 
@@ -93,7 +98,7 @@ def test_a_batch_fits_a_link() -> None:
 def test_a_forwarded_read_whose_result_fits_no_message_takes_a_link(
     count: int, is_local: bool
 ) -> None:
-    """The server that was asked then finds the result itself."""
+    """The follower computes the result itself when it applies the link."""
     cluster, master = cluster_with_master()
     cluster.submit(master, ("SET", "k", "x" * 1000))
     cluster.run_for(0.1)

@@ -1,4 +1,15 @@
-"""Master leases: who is master, from when, until when, and what it may skip."""
+"""
+The "master" strategy (a mixin of the replica): elections, leases, and skipping phase 1.
+
+A ``NewMaster`` link elects a master or renews its lease. Proposal number 1 is reserved for the
+master, and needs no Prepare. Two timers alternate between the current lease and its renewal.
+``Timer.FOREIGN_LEASE`` times another server's lease.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap, ``weather`` is
+the network model, and ``trusting()`` lists the lease holders. A bid is a proposal to become or stay
+master and ``paxos.wish`` is the value that a server wants to propose.
+"""
 
 from functools import partial
 
@@ -47,22 +58,21 @@ HELD_LEASE_SECONDS = Settings().held_lease_seconds
 
 
 class Candidate(ManualReplica):
-    """A server that seeks mastership, under a person's hand."""
+    """A started server that takes part in elections."""
 
     def __init__(self, **arguments: object) -> None:
-        """Make and start the server."""
         super().__init__(REPLICA_CLASS, **arguments)  # type: ignore[arg-type]
         self.start_outbox = self.start()
 
     @property
     def master(self) -> MasterLease:
-        """The protocol object."""
+        """The replica, typed as the strategy under test."""
         assert isinstance(self.replica, MasterLease)
         return self.replica
 
     @property
     def bid(self) -> NewMaster:
-        """The bid that is out."""
+        """The pending bid."""
         assert self.master.bid is not None
         return self.master.bid
 
@@ -79,14 +89,14 @@ class Candidate(ManualReplica):
         )
 
     def receive_accepted(self) -> Outbox:
-        """Let B accept what the round in progress stands for: with our own vote, a quorum."""
+        """Let B accept the current proposal, which completes a quorum."""
         paxos = self.replica.paxos
         return self.receive(
             Accepted(acceptor="B", proposal_id=paxos.proposal_id, value=paxos.value)
         )
 
     def elect(self) -> Outbox:
-        """Let the server become master by the ordinary way."""
+        """Let the server win an election."""
         self.timeout(Timer.ELECTION)
         self.receive_promise()
         return self.receive_accepted()
@@ -96,7 +106,6 @@ class Candidate(ManualReplica):
 
 
 def test_without_a_master_a_server_bids_after_a_random_wait() -> None:
-    """Chance spreads the moments, so that one goes first."""
     server = Candidate()
     wait = timers(server.start_outbox)[Timer.ELECTION]
     assert wait is not None
@@ -110,14 +119,12 @@ def test_without_a_master_a_server_bids_after_a_random_wait() -> None:
 
 
 def test_servers_wait_for_different_times() -> None:
-    """The draw is the server's own."""
     waits = {timers(Candidate(seed=seed).start_outbox)[Timer.ELECTION] for seed in range(5)}
 
     assert len(waits) == 5
 
 
 def test_a_server_does_not_bid_while_another_is_master() -> None:
-    """It waits for the end of that lease first."""
     server = Candidate(state=stored_state(snapshot=Snapshot(master=MASTER_B)))
     assert Timer.ELECTION not in timers(server.start_outbox)
 
@@ -127,7 +134,6 @@ def test_a_server_does_not_bid_while_another_is_master() -> None:
 
 
 def test_another_servers_election_cancels_the_own_bid() -> None:
-    """What was wanted is wanted no more; only the end of the new lease starts it again."""
     server = Candidate()
     server.timeout(Timer.ELECTION)
 
@@ -139,7 +145,6 @@ def test_another_servers_election_cancels_the_own_bid() -> None:
 
 
 def test_a_client_goes_first_until_the_election_timer_fires() -> None:
-    """Before the election nobody's update has to wait for it."""
     server = Candidate()
 
     server.write("x")
@@ -148,7 +153,6 @@ def test_a_client_goes_first_until_the_election_timer_fires() -> None:
 
 
 def test_a_bid_that_another_value_displaced_is_made_again() -> None:
-    """Mastership is wanted until it is there, in the next link if not in this."""
     server = Candidate()
     server.timeout(Timer.ELECTION)
     first = server.bid
@@ -161,7 +165,6 @@ def test_a_bid_that_another_value_displaced_is_made_again() -> None:
 
 @pytest.mark.uncounted
 def test_a_running_cluster_has_one_master() -> None:
-    """Somebody is elected soon, and nobody beside it."""
     cluster, master = cluster_with_master()
     assert cluster.time.now < 1.0
 
@@ -174,7 +177,6 @@ def test_a_running_cluster_has_one_master() -> None:
 
 
 def test_a_master_goes_straight_to_accept() -> None:
-    """Where it promised nothing in the instance, number 1 is unused: phase 1 is skipped."""
     server = Candidate()
     server.elect()
 
@@ -191,7 +193,7 @@ def test_a_master_goes_straight_to_accept() -> None:
 
 @pytest.mark.parametrize("promised", [A1, A2, B2])
 def test_a_master_that_promised_something_prepares(promised: ProposalID) -> None:
-    """Number 1 may have been used before a crash, for another value: it is not used again."""
+    """Number 1 may have been used for another value before a crash."""
     state = stored_state(
         snapshot=Snapshot(master=OLD_MASTER_LINK_OF_A), acceptor=AcceptorState(promised_id=promised)
     )
@@ -206,14 +208,12 @@ def test_a_master_that_promised_something_prepares(promised: ProposalID) -> None
 
 
 def test_a_server_that_is_not_master_runs_phase_1() -> None:
-    """Mastership that is wanted, or was, is none."""
     server = Candidate()
 
     assert sent(server.write("x"), Accept) == []
 
 
 def test_a_master_whose_number_1_was_refused_goes_on_with_an_ordinary_round() -> None:
-    """A lease that fails costs a retry, never the chain."""
     server = Candidate()
     server.elect()
     server.write("x")
@@ -229,7 +229,7 @@ def test_a_master_whose_number_1_was_refused_goes_on_with_an_ordinary_round() ->
 
 
 def test_a_master_whose_lease_is_over_may_still_use_number_1() -> None:
-    """The log is safe without any clock: ownership comes from the chain alone."""
+    """Ownership of number 1 follows from the chain, so safety depends on no clock."""
     server = Candidate()
     server.elect()
 
@@ -240,7 +240,7 @@ def test_a_master_whose_lease_is_over_may_still_use_number_1() -> None:
 
 
 def test_a_master_elected_before_its_restart_runs_phase_1() -> None:
-    """That life may have used number 1 here, and told its disk nothing of it."""
+    """The server may have used number 1 before the restart, without having saved that fact."""
     server = Candidate(state=stored_state(snapshot=Snapshot(master=OLD_MASTER_LINK_OF_A)))
 
     outbox = server.write("x")
@@ -250,7 +250,6 @@ def test_a_master_elected_before_its_restart_runs_phase_1() -> None:
 
 
 def test_number_1_is_used_only_once_in_an_instance() -> None:
-    """A proposer that does not vote knows by itself what it has asked for."""
     server = Candidate()
     server.elect()
     server.write("x")
@@ -262,7 +261,6 @@ def test_number_1_is_used_only_once_in_an_instance() -> None:
 
 
 def test_under_a_master_a_link_takes_one_round_trip() -> None:
-    """Accept and accepted; nobody prepares."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.1)
     since = cluster.time.now
@@ -281,7 +279,6 @@ def test_under_a_master_a_link_takes_one_round_trip() -> None:
 
 
 def test_the_lease_timer_starts_when_the_bid_is_sent() -> None:
-    """With the Accept, not with the Prepare before it nor with its success after it."""
     server = Candidate()
 
     prepared = server.timeout(Timer.ELECTION)
@@ -302,7 +299,7 @@ def test_the_lease_timer_starts_when_the_bid_is_sent() -> None:
 
 
 def test_the_lease_is_held_for_less_than_the_others_respect_it() -> None:
-    """By as much as two clocks may differ."""
+    """The margin covers the drift between two clocks."""
     server = Candidate(settings=Settings(lease_seconds=10.0, clock_rate_error=0.1))
     server.timeout(Timer.ELECTION)
 
@@ -313,7 +310,7 @@ def test_the_lease_is_held_for_less_than_the_others_respect_it() -> None:
 
 
 def test_a_repeated_bid_does_not_restart_the_lease_timer() -> None:
-    """The others may have learned of its success from the first sending."""
+    """The followers may have started their timers after the first transmission."""
     server = Candidate()
     server.timeout(Timer.ELECTION)
     server.receive_promise()
@@ -341,7 +338,6 @@ def test_a_second_round_does_not_restart_the_lease_timer() -> None:
 
 
 def test_another_value_does_not_start_the_lease_timer() -> None:
-    """A round that must carry on another's value wins no lease."""
     server = Candidate()
     server.timeout(Timer.ELECTION)
 
@@ -354,7 +350,6 @@ def test_another_value_does_not_start_the_lease_timer() -> None:
 
 
 def test_a_bid_that_wins_after_its_timer_ran_out_gives_no_lease() -> None:
-    """What it won is over already; a new bid follows."""
     server = Candidate()
     server.timeout(Timer.ELECTION)
     server.receive_promise()
@@ -370,7 +365,7 @@ def test_a_bid_that_wins_after_its_timer_ran_out_gives_no_lease() -> None:
 
 
 def test_a_bid_from_before_a_crash_gives_no_lease() -> None:
-    """Its timer is gone: nobody knows how much of the lease is left."""
+    """The crash lost the timer, so the remaining lease time is unknown."""
     before = Candidate()
     before.timeout(Timer.ELECTION)
     before.receive_promise()
@@ -387,7 +382,7 @@ def test_a_bid_from_before_a_crash_gives_no_lease() -> None:
 
 
 def test_a_catch_up_gives_no_lease() -> None:
-    """When the bid was decided is not known; who is named without a lease bids anew."""
+    """A snapshot does not show when the bid was decided."""
     server = Candidate()
     server.timeout(Timer.ELECTION)
     server.receive_promise()
@@ -403,7 +398,6 @@ def test_a_catch_up_gives_no_lease() -> None:
 
 
 def test_a_catch_up_that_shows_this_server_as_master_makes_it_bid() -> None:
-    """It won in an earlier life: only a bid of this life gives it the lease."""
     server = Candidate()
 
     server.replica.install(4, LEGACY_LINK_0, Snapshot(master=OLD_MASTER_LINK_OF_A))
@@ -428,7 +422,6 @@ def test_clients_go_first_after_a_catch_up_that_shows_this_server_as_master() ->
 
 
 def test_winning_an_election_cancels_the_election_timer() -> None:
-    """A bid that came out of turn leaves no timer that would make another."""
     server = Candidate()
     assert Timer.ELECTION in timers(server.start_outbox)
     server.replica.install(4, LEGACY_LINK_0, Snapshot(master=OLD_MASTER_LINK_OF_A))
@@ -442,7 +435,6 @@ def test_winning_an_election_cancels_the_election_timer() -> None:
 
 
 def test_a_catch_up_that_shows_another_master_ends_the_own_lease() -> None:
-    """Whoever was elected in the links that were skipped is master now."""
     server = Candidate()
     server.elect()
 
@@ -455,7 +447,6 @@ def test_a_catch_up_that_shows_another_master_ends_the_own_lease() -> None:
 
 
 def test_a_catch_up_without_a_master_keeps_the_server_bidding() -> None:
-    """The chain has no master there either: the bid is made again."""
     server = Candidate()
     server.timeout(Timer.ELECTION)
     first = server.bid
@@ -468,7 +459,6 @@ def test_a_catch_up_without_a_master_keeps_the_server_bidding() -> None:
 
 
 def test_a_displaced_bid_cancels_its_lease_timer() -> None:
-    """It can win nothing any more."""
     server = Candidate()
     server.timeout(Timer.ELECTION)
     server.receive_promise()
@@ -483,7 +473,6 @@ def test_a_displaced_bid_cancels_its_lease_timer() -> None:
 
 
 def test_a_renewal_is_proposed_before_the_lease_ends() -> None:
-    """With the head start that the settings name: counted from the bid, as the lease is."""
     server = Candidate()
 
     server.timeout(Timer.ELECTION)
@@ -498,7 +487,6 @@ def test_a_renewal_is_proposed_before_the_lease_ends() -> None:
 
 
 def test_asking_for_a_renewal_does_not_extend_the_lease() -> None:
-    """The running timer stays as it is; the other one is started for the bid."""
     server = Candidate()
     server.elect()
 
@@ -511,7 +499,6 @@ def test_asking_for_a_renewal_does_not_extend_the_lease() -> None:
 
 
 def test_a_renewal_switches_to_the_other_lease_timer() -> None:
-    """The new lease counts from its own bid; the old timer is cancelled."""
     server = Candidate()
     server.elect()
     server.timeout(Timer.RENEWAL)
@@ -527,7 +514,7 @@ def test_a_renewal_switches_to_the_other_lease_timer() -> None:
 
 
 def test_a_renewal_goes_before_queued_updates() -> None:
-    """Clients that keep the master busy cannot cost it the lease."""
+    """Heavy load must not cost the master its lease."""
     server = Candidate()
     server.elect()
     server.write("1", client="one")
@@ -545,7 +532,6 @@ def test_a_renewal_goes_before_queued_updates() -> None:
 
 
 def test_a_renewal_that_comes_due_before_its_lease_was_won_follows_at_once() -> None:
-    """The election took so long that there is no time to lose."""
     server = Candidate()
     server.timeout(Timer.ELECTION)
     server.receive_promise()
@@ -561,7 +547,6 @@ def test_a_renewal_that_comes_due_before_its_lease_was_won_follows_at_once() -> 
 
 @pytest.mark.uncounted
 def test_a_master_on_a_slow_network_keeps_its_lease() -> None:
-    """A round trip that fits into the head start is quick enough for ever."""
     cluster = SimulatedCluster(
         strategies=WITH_MASTER,
         founded=True,
@@ -579,7 +564,7 @@ def test_a_master_on_a_slow_network_keeps_its_lease() -> None:
 
 @pytest.mark.uncounted
 def test_slow_renewals_alternate_with_client_links() -> None:
-    """Where each renewal is due before the last is done, a master would do nothing else."""
+    """If each renewal is due before the previous renewal is decided, clients could starve."""
     cluster = SimulatedCluster(
         strategies=WITH_MASTER,
         founded=True,
@@ -599,7 +584,6 @@ def _is_answered(call: ClientCall) -> bool:
 
 @pytest.mark.uncounted
 def test_a_busy_master_keeps_its_lease() -> None:
-    """Requests all the time, renewals among them, one master throughout."""
     cluster, master = cluster_with_master()
 
     for number in range(100):
@@ -615,7 +599,6 @@ def test_a_busy_master_keeps_its_lease() -> None:
 
 
 def test_a_lease_ends_with_its_timer() -> None:
-    """From then on nothing is answered alone; mastership is wanted again."""
     server = Candidate()
     server.elect()
 
@@ -629,7 +612,6 @@ def test_a_lease_ends_with_its_timer() -> None:
 
 
 def test_a_pending_renewal_continues_after_the_lease_ends() -> None:
-    """The bid's own timer still runs: when the bid wins, it counts."""
     server = Candidate()
     server.elect()
     server.timeout(Timer.RENEWAL)
@@ -644,7 +626,6 @@ def test_a_pending_renewal_continues_after_the_lease_ends() -> None:
 
 
 def test_another_master_ends_the_own_lease() -> None:
-    """The chain names another: whatever the timer says, it is over."""
     server = Candidate()
     server.elect()
 
@@ -657,7 +638,6 @@ def test_another_master_ends_the_own_lease() -> None:
 
 
 def test_ordinary_links_leave_the_lease_alone() -> None:
-    """Only time and elections end it."""
     server = Candidate()
     server.elect()
     server.write("x")
@@ -668,14 +648,12 @@ def test_ordinary_links_leave_the_lease_alone() -> None:
 
 
 def test_an_unused_lease_timer_changes_nothing() -> None:
-    """Where there is neither lease nor bid, no timer is either's."""
     server = Candidate(state=stored_state(snapshot=Snapshot(master=MASTER_B)))
 
     assert server.timeout(FIRST_LEASE_TIMER) == Outbox()
 
 
 def test_a_restarted_master_bids_again() -> None:
-    """It has no lease, however short it was away; the others respect the old one and help it."""
     server = Candidate(state=stored_state(snapshot=Snapshot(master=OLD_MASTER_LINK_OF_A)))
     assert server.replica.lease is None
     assert timers(server.start_outbox)[Timer.ELECTION] is not None
@@ -687,7 +665,6 @@ def test_a_restarted_master_bids_again() -> None:
 
 
 def test_a_master_that_restarts_is_master_again_soon() -> None:
-    """Its own old lease does not stand in its way."""
     cluster, master = cluster_with_master()
     cluster.run_for(0.2)
     cluster.crash(master)
@@ -701,7 +678,6 @@ def test_a_master_that_restarts_is_master_again_soon() -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(3))
 def test_a_partitioned_masters_lease_ends_before_the_next_lease_begins(seed: int) -> None:
-    """Two servers never believe at one instant, though clocks run unequally fast."""
     cluster = SimulatedCluster(
         seed=seed,
         strategies=WITH_MASTER,
@@ -722,7 +698,6 @@ def test_a_partitioned_masters_lease_ends_before_the_next_lease_begins(seed: int
 
 
 def test_mastership_can_be_switched_on_with_a_value_in_flight() -> None:
-    """Links are tagged by kind: a value accepted before the switch is finished, not mistaken."""
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
     cluster.submit("A", ("SET", "x"))
@@ -739,7 +714,6 @@ def test_mastership_can_be_switched_on_with_a_value_in_flight() -> None:
 
 
 def test_the_next_link_is_a_bid_only_if_the_server_seeks_mastership() -> None:
-    """A server that wants nothing passes the question for the next link on."""
     server = Candidate()
     server.replica.queue[request()] = write("x")
 

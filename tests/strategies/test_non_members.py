@@ -1,4 +1,13 @@
-"""A server that the chain does not list learns of that, and of nothing later."""
+"""
+A removed server learns of its removal, but gets no later data and cannot submit requests.
+
+The tests run with several sets of strategies (mixins that add protocol features). ``audited``
+checks each step against the specification, and ``ask_where`` requests a peer's position.
+
+In the simulator, ``founded`` skips the bootstrap and ``trusting()`` lists the lease holders. The
+charter is the replicated membership and settings and the founding is link 0. ``SHORTCUTS`` stands
+for all optimizations of textbook Paxos.
+"""
 
 from dataclasses import replace
 
@@ -54,10 +63,11 @@ def cluster_with_c_removed_while_down(strategies: tuple[str, ...]) -> SimulatedC
 def test_a_removed_server_learns_of_its_removal_and_nothing_later(
     strategies: tuple[str, ...], do_members_restart: bool
 ) -> None:
-    """Members that no longer have the link of the removal just tell it."""
+    """Restarted members no longer have the link of the removal, and send a notice instead."""
     cluster = cluster_with_c_removed_while_down(strategies)
-    for uid in "AB" * do_members_restart:
-        cluster.crash(uid)
+    if do_members_restart:
+        for uid in "AB":
+            cluster.crash(uid)
 
     cluster.start()
     cluster.run_for(15)
@@ -73,7 +83,6 @@ def test_a_removed_server_learns_of_its_removal_and_nothing_later(
 def test_the_requests_of_a_removed_server_are_dropped(
     strategies: tuple[str, ...], command: tuple[str, ...]
 ) -> None:
-    """It does not know of its removal yet. When it is told, its client is told too."""
     cluster = SimulatedCluster("ABC", strategies=strategies, founded=True, audited=True)
     cluster.start()
     cluster.run_for(3)
@@ -93,7 +102,7 @@ def test_the_requests_of_a_removed_server_are_dropped(
 
 @pytest.mark.parametrize("command", [("GET",), ("SET", "by a revoked user")])
 def test_the_master_drops_what_a_removed_server_forwards(command: tuple[str, ...]) -> None:
-    """It was on its way during the removal. The fast path must not take it either."""
+    """The message was in flight during the removal."""
     cluster = SimulatedCluster("ABCD", strategies=WITH_MASTER, founded=True, audited=True)
     cluster.start()
     cluster.run_for(3)
@@ -113,7 +122,6 @@ def test_the_master_drops_what_a_removed_server_forwards(command: tuple[str, ...
 
 
 def test_a_server_can_ask_for_its_own_removal() -> None:
-    """The members send it the links up to that one, so it can answer its client."""
     cluster = SimulatedCluster("ABC", strategies=WITH_MASTER, founded=True, audited=True)
     cluster.start()
     cluster.run_for(3)
@@ -126,7 +134,6 @@ def test_a_server_can_ask_for_its_own_removal() -> None:
 
 @for_all_strategy_sets
 def test_a_removed_server_catches_up_when_it_is_added_again(strategies: tuple[str, ...]) -> None:
-    """What it was told holds only for the links until then."""
     cluster = cluster_with_c_removed_while_down(strategies)
     for uid in "AB":
         cluster.crash(uid)
@@ -142,7 +149,7 @@ def test_a_removed_server_catches_up_when_it_is_added_again(strategies: tuple[st
 
 
 def test_a_server_without_state_gets_no_data_before_it_is_added() -> None:
-    """It may be a removed one whose disk was wiped."""
+    """The server may be a removed member whose disk was wiped."""
     cluster = cluster_with_c_removed_while_down(WITHOUT_MASTER)
     cluster.wipe("C")
 

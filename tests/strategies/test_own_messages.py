@@ -1,4 +1,13 @@
-"""A message is a frozen dataclass beside its strategy; everything else follows from that."""
+"""
+A user-defined strategy (a mixin of the replica) can declare messages as frozen dataclasses.
+
+Dispatch, the wire format and tracing follow from the class. ``plain`` converts a message to JSON
+data for the trace. The sample strategy ``PreVoting`` sends ``PreVote``, and is answered with
+``Willing``.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects.
+"""
 
 import inspect
 import json
@@ -47,7 +56,6 @@ def message_with_field(hint: object, value: object) -> Any:
 
 
 def test_a_message_goes_to_the_method_of_its_name() -> None:
-    """A broadcast also reaches the sender, in the same event."""
     server = ManualReplica(compose((PRE_VOTING, "resolution")))
     server.start()
 
@@ -57,7 +65,6 @@ def test_a_message_goes_to_the_method_of_its_name() -> None:
 
 @pytest.mark.parametrize("message", [Willing(1), FetchPart(at=9, number=1)], ids=type)
 def test_a_server_without_the_strategy_ignores_the_message(message: Any) -> None:
-    """The refusal is traced, and so counted."""
     outbox = ManualReplica().receive(message)
 
     assert (sent(outbox), outbox.save) == ([], None)
@@ -65,7 +72,7 @@ def test_a_server_without_the_strategy_ignores_the_message(message: Any) -> None
 
 
 def test_the_wire_format_follows_from_the_fields() -> None:
-    """A field that is named like one of the envelope gets an underscore."""
+    """A field whose name clashes with an envelope field gets a trailing underscore."""
     encoded = envelopes.Encoder().encode(in_envelope(Willing(5)))
 
     assert encoded == (
@@ -79,7 +86,7 @@ def test_the_wire_format_follows_from_the_fields() -> None:
 
 
 @pytest.mark.parametrize(
-    "hint, value, shown",
+    "hint, value, description",
     [
         (bool, True, "True"),
         (int, -7, "-7"),
@@ -100,8 +107,9 @@ def test_the_wire_format_follows_from_the_fields() -> None:
         (Snapshot, Snapshot(value="x"), '"x"'),
     ],
 )
-def test_every_allowed_type_is_sent_traced_and_shown(hint: Any, value: Any, shown: str) -> None:
-    """Whoever reads the trace needs neither the strategy nor the class."""
+def test_every_allowed_type_is_sent_traced_and_shown(
+    hint: Any, value: Any, description: str
+) -> None:
     message = message_with_field(hint, value)
 
     encoded = envelopes.Encoder().encode(in_envelope(message))
@@ -109,7 +117,7 @@ def test_every_allowed_type_is_sent_traced_and_shown(hint: Any, value: Any, show
 
     assert envelopes.decode_envelope(encoded, (type(message),)) == in_envelope(message)
     assert parse_message(traced) == UsersMessage("Note", {"item": traced["item"]})
-    assert describe_message(traced) == f"Note  item {shown}"
+    assert describe_message(traced) == f"Note  item {description}"
 
 
 @dataclass
@@ -118,7 +126,7 @@ class Mutable:
 
 
 @pytest.mark.parametrize(
-    "message, fault",
+    "message, error_pattern",
     [
         ("hello", "str is not a frozen dataclass"),
         (Mutable(), "Mutable is not a frozen dataclass"),
@@ -144,11 +152,10 @@ class Mutable:
     ],
     ids=lambda value: value[:20] if isinstance(value, str) else "",
 )
-def test_the_simulator_refuses_what_the_codec_refuses(message: Any, fault: str) -> None:
-    """Both name the cause."""
-    with pytest.raises(StrategyError, match=fault):
+def test_the_simulator_refuses_what_the_codec_refuses(message: Any, error_pattern: str) -> None:
+    with pytest.raises(StrategyError, match=error_pattern):
         check_sendable(ManualReplica().replica, message)
-    with pytest.raises(MalformedDatagramError, match=fault):
+    with pytest.raises(MalformedDatagramError, match=error_pattern):
         envelopes.Encoder().encode(in_envelope(message))
 
 
@@ -168,7 +175,6 @@ class Even:
     ['"number":1', '"number":"2"', '"number":2,"more":1', '"number":2,"proposal_id":[0,"A"]'],
 )
 def test_an_invalid_message_of_a_known_type_is_malformed(fields: str) -> None:
-    """No input from the network raises anything else."""
     encoded = f'{{"type":"even","cluster":"c","chain":"","link":1,"from":"A","to":"B",{fields}}}'
 
     with pytest.raises(MalformedDatagramError) as caught:
@@ -178,7 +184,7 @@ def test_an_invalid_message_of_a_known_type_is_malformed(fields: str) -> None:
 
 
 def test_a_message_that_no_method_receives_cannot_be_sent() -> None:
-    """A real receiver would not find its class."""
+    """A real receiver could not find the message's class."""
     assert not why_message_unsendable(Even(2))
     with pytest.raises(StrategyError, match="the strategy needs a method receive_even"):
         check_sendable(ManualReplica(PreVoting).replica, Even(2))
@@ -238,12 +244,11 @@ class Listens(BaseReplicatedValue):
 
 
 def test_overriding_receive_does_not_hide_a_missing_method() -> None:
-    """The other classes are no messages of it, so the simulator refuses to send them."""
     assert [*messages_of(Listens)] == [Even]
 
 
 @pytest.mark.parametrize(
-    "name, fault",
+    "name, error_pattern",
     [
         ("TakesSync", "has a message Sync, but that name is taken"),
         ("TakesCrowd", "servers cannot send: the type of Crowd.uids must be"),
@@ -251,16 +256,16 @@ def test_overriding_receive_does_not_hide_a_missing_method() -> None:
         ("Misspells", "has a method 'receive_odd'"),
     ],
 )
-def test_a_wrong_declaration_is_refused_before_any_server_starts(name: str, fault: str) -> None:
-    """The error names the class and the cause."""
-    with pytest.raises(UnknownStrategyError, match=fault):
+def test_a_wrong_declaration_is_refused_before_any_server_starts(
+    name: str, error_pattern: str
+) -> None:
+    with pytest.raises(UnknownStrategyError, match=error_pattern):
         find_strategy(f"tests.strategies.test_own_messages:{name}")
 
 
 def test_two_strategies_cannot_have_messages_of_one_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A receiver could not tell them apart."""
     (tmp_path / "copied_pre_vote.py").write_text(inspect.getsource(pre_vote))
     monkeypatch.syspath_prepend(tmp_path)
 

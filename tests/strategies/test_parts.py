@@ -1,4 +1,14 @@
-"""Parts: a large state is fetched part by part."""
+"""
+The "parts" strategy (a mixin of the replica) transfers a large snapshot in chunks.
+
+A lagging server reports its position with ``Sync``. It gets the missing links (``Decided``, from
+the "replay" strategy), a whole snapshot (``CatchUp``), or chunk 0, after which it fetches the other
+chunks one by one. The sender keeps the snapshot until ``Timer.PINNED`` fires.
+
+A ``ManualReplica`` is a single server (A by default) that the test drives; each call returns an
+outbox with the resulting effects. In the simulator, ``founded`` skips the bootstrap and ``weather``
+is the network model. The founding is link 0 and a bid is a proposal to become or stay master.
+"""
 
 import pytest
 from immutables import Map
@@ -43,12 +53,12 @@ LINK = link_of(Update(request_id=RequestID("other", 1), command=("SET", "new", "
 
 @pytest.fixture(autouse=True)
 def _small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let parts be short, so that a state of some characters is large."""
+    """Lower the chunk size, so that a small state needs several chunks."""
     monkeypatch.setattr(parts.ChunkedSnapshots, "part_characters", CHUNK_CHARACTERS)
 
 
 def up_to_date_server(snapshot: Snapshot = SNAPSHOT, *, instance: int = 9) -> ManualReplica:
-    """Make a server that is at link 9."""
+    """Return server A at link *instance*."""
     return ManualReplica(
         REPLICA_CLASS,
         state=stored_state(instance=instance, snapshot=snapshot),
@@ -62,28 +72,28 @@ def lagging_server() -> ManualReplica:
 
 
 def sent_chunk(outbox: Outbox) -> SnapshotPart:
-    """Return the one message of *outbox*, a part."""
+    """Return the only message in *outbox*, which must be a chunk."""
     ((_, chunk),) = sent(outbox)
     assert isinstance(chunk, SnapshotPart)
     return chunk
 
 
 def sent_fetch(outbox: Outbox) -> FetchPart:
-    """Return the one message of *outbox*, which asks for a part."""
+    """Return the only message in *outbox*, which must request a chunk."""
     ((_, fetch),) = sent(outbox)
     assert isinstance(fetch, FetchPart)
     return fetch
 
 
 def first_chunk(sender: ManualReplica) -> SnapshotPart:
-    """Return what *sender* says to C, which is at link 1."""
+    """Return the reply of *sender* to a Sync from C, which is at link 1."""
     return sent_chunk(sender.receive(Sync(votes_from=0), sender="C", instance=1))
 
 
 def complete_transfer(
     sender: ManualReplica, receiver: ManualReplica, chunk: SnapshotPart
 ) -> Outbox:
-    """Carry parts and questions from one to the other until all parts are there."""
+    """Relay chunks and requests until the transfer ends. Return the receiver's last outbox."""
     outbox = Outbox()
     for _ in range(1_000):
         outbox = receiver.receive(chunk, sender="A", instance=sender.replica.instance)
@@ -94,11 +104,10 @@ def complete_transfer(
     raise AssertionError("the parts have no end")
 
 
-# ------------------------------------------------------------------------------------------ helping
+# --------------------------------------------------------------------------------------- the sender
 
 
 def test_a_small_state_is_sent_whole() -> None:
-    """One message is the simplest way, where it is enough."""
     small = Snapshot(value=Map({"key": "x"}))
 
     outbox = up_to_date_server(small).receive(Sync(votes_from=0), instance=1)
@@ -108,14 +117,12 @@ def test_a_small_state_is_sent_whole() -> None:
 
 @pytest.mark.parametrize("value", ["x" * 10_000, Map({"key": "x" * 10_000}), ("x" * 10_000,)])
 def test_a_state_without_several_entries_is_sent_whole(value: object) -> None:
-    """One value cannot be cut."""
     outbox = up_to_date_server(Snapshot(value=value)).receive(Sync(votes_from=0), instance=1)
 
     assert [type(message) for _, message in sent(outbox)] == [CatchUp]
 
 
 def test_chunk_0_holds_everything_but_the_entries() -> None:
-    """The receiver asks for the rest, part by part."""
     sender = up_to_date_server()
 
     outbox = sender.receive(Sync(votes_from=0), sender="C", instance=1)
@@ -131,7 +138,6 @@ def test_chunk_0_holds_everything_but_the_entries() -> None:
 
 
 def test_the_chunks_add_up_to_the_state_and_are_short() -> None:
-    """Each entry is in one of them; a part ends with the entry that makes it long enough."""
     sender = up_to_date_server()
     first_chunk(sender)
 
@@ -152,7 +158,6 @@ def test_the_chunks_add_up_to_the_state_and_are_short() -> None:
 
 
 def test_any_chunk_can_be_asked_for_again() -> None:
-    """What was lost, on the way there or back, is the same the second time."""
     sender = up_to_date_server()
     first_chunk(sender)
     requests = [FetchPart(at=9, number=number) for number in (1, 2, 3, 1, 3)]
@@ -165,7 +170,6 @@ def test_any_chunk_can_be_asked_for_again() -> None:
 
 
 def test_a_chunk_beyond_the_last_is_not_sent() -> None:
-    """Silence, for a question that nobody in his senses asks."""
     sender = up_to_date_server()
     first_chunk(sender)
 
@@ -173,7 +177,6 @@ def test_a_chunk_beyond_the_last_is_not_sent() -> None:
 
 
 def test_the_outgoing_snapshot_does_not_change() -> None:
-    """What is decided meanwhile is not in it."""
     sender = up_to_date_server()
     receiver = lagging_server()
     first = first_chunk(sender)
@@ -187,9 +190,9 @@ def test_the_outgoing_snapshot_does_not_change() -> None:
 def test_links_after_the_snapshot_are_kept_for_its_receiver(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """However many they are, as long as they are not longer than the snapshot itself."""
     monkeypatch.setattr(replay.Replaying, "kept_links_max", 2)
-    sender, receiver = up_to_date_server(), lagging_server()
+    sender = up_to_date_server()
+    receiver = lagging_server()
     first = first_chunk(sender)
     for n in range(5):
         sender.decide(
@@ -205,7 +208,6 @@ def test_links_after_the_snapshot_are_kept_for_its_receiver(
 
 
 def test_an_unrequested_snapshot_is_released() -> None:
-    """And with it what has changed since; whoever asks later gets the newest one."""
     sender = up_to_date_server()
     first_chunk(sender)
     sender.decide(LINK)
@@ -217,7 +219,7 @@ def test_an_unrequested_snapshot_is_released() -> None:
 
 
 def test_a_snapshot_is_released_without_progress() -> None:
-    """A part may be too long to be sent; whoever asks for it again and again gets a newer state."""
+    """A chunk may be too large to send, so repeated requests must lead to a newer snapshot."""
     sender = up_to_date_server()
     first_chunk(sender)
     fetch = FetchPart(at=9, number=1)
@@ -234,7 +236,7 @@ def test_a_snapshot_is_released_without_progress() -> None:
 
 
 def test_a_server_that_ignores_the_first_chunk_gets_the_whole_state() -> None:
-    """A plain server knows no parts. It may take longer to ask than a snapshot is held."""
+    """The receiver may not support chunks, and may retry only after the snapshot's release."""
     sender = up_to_date_server()
     for _ in range(parts.OFFERS_MAX):
         first_chunk(sender)
@@ -249,7 +251,7 @@ def test_a_server_that_ignores_the_first_chunk_gets_the_whole_state() -> None:
 def test_a_state_too_large_for_a_message_is_never_sent_whole(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A busy server may take long to ask for part 1; to try would keep the helper busy, too."""
+    """A busy receiver may just be slow, and sending the whole state would stall the sender."""
     monkeypatch.setattr("multipaxos.speed.transfer.SINGLE_MESSAGE_CHARACTERS_MAX", 10)
     sender = up_to_date_server()
 
@@ -259,7 +261,6 @@ def test_a_state_too_large_for_a_message_is_never_sent_whole(
 
 
 def test_a_receiver_that_advanced_is_offered_chunks_again() -> None:
-    """Part 0 may have been lost a few times; it has learned a link since, so it is there."""
     sender = up_to_date_server()
     for _ in range(parts.OFFERS_MAX):
         first_chunk(sender)
@@ -270,7 +271,6 @@ def test_a_receiver_that_advanced_is_offered_chunks_again() -> None:
 
 
 def test_two_receivers_share_one_snapshot() -> None:
-    """The same parts serve both."""
     sender = up_to_date_server()
     first = first_chunk(sender)
     sender.decide(LINK)
@@ -279,7 +279,6 @@ def test_two_receivers_share_one_snapshot() -> None:
 
 
 def test_a_receiver_beyond_the_snapshot_gets_a_newer_one() -> None:
-    """It needs what came since."""
     sender = up_to_date_server()
     first_chunk(sender)
     sender.replica.install(20, LEGACY_LINK_0, SNAPSHOT)
@@ -288,12 +287,12 @@ def test_a_receiver_beyond_the_snapshot_gets_a_newer_one() -> None:
     assert sent_chunk(sender.receive(Sync(votes_from=0), sender="B", instance=15)).at == 20
 
 
-# ------------------------------------------------------------------------------------- being helped
+# ------------------------------------------------------------------------------------- the receiver
 
 
 def test_chunks_are_requested_one_by_one() -> None:
-    """The next one when one has come; the receiver sets the pace."""
-    sender, receiver = up_to_date_server(), lagging_server()
+    sender = up_to_date_server()
+    receiver = lagging_server()
 
     outbox = receiver.receive(first_chunk(sender), sender="A", instance=9)
 
@@ -302,8 +301,8 @@ def test_chunks_are_requested_one_by_one() -> None:
 
 
 def test_all_chunks_make_a_snapshot() -> None:
-    """Then, and not before, it is taken: as if it had come in one message."""
-    sender, receiver = up_to_date_server(), lagging_server()
+    sender = up_to_date_server()
+    receiver = lagging_server()
 
     outbox = complete_transfer(sender, receiver, first_chunk(sender))
 
@@ -313,8 +312,8 @@ def test_all_chunks_make_a_snapshot() -> None:
 
 
 def test_a_partial_snapshot_is_not_installed() -> None:
-    """A crash in the midst leaves the server where it was."""
-    sender, receiver = up_to_date_server(), lagging_server()
+    sender = up_to_date_server()
+    receiver = lagging_server()
     request = sent_fetch(receiver.receive(first_chunk(sender), sender="A", instance=9))
 
     outbox = receiver.receive(
@@ -326,8 +325,8 @@ def test_a_partial_snapshot_is_not_installed() -> None:
 
 
 def test_the_later_links_are_requested_after_the_last_part() -> None:
-    """The helper has gone on, and is asked at once."""
-    sender, receiver = up_to_date_server(), lagging_server()
+    sender = up_to_date_server()
+    receiver = lagging_server()
     first = first_chunk(sender)
     sender.decide(LINK)
 
@@ -338,8 +337,8 @@ def test_the_later_links_are_requested_after_the_last_part() -> None:
 
 
 def test_a_missing_chunk_is_requested_again() -> None:
-    """After a while, and not from the beginning."""
-    sender, receiver = up_to_date_server(), lagging_server()
+    sender = up_to_date_server()
+    receiver = lagging_server()
     request = sent_fetch(receiver.receive(first_chunk(sender), sender="A", instance=9))
     second = sent_fetch(
         receiver.receive(sent_chunk(sender.receive(request, instance=1)), sender="A", instance=9)
@@ -352,8 +351,8 @@ def test_a_missing_chunk_is_requested_again() -> None:
 
 
 def test_a_duplicate_chunk_counts_once() -> None:
-    """Neither are its entries taken twice, nor is the next part asked for twice."""
-    sender, receiver = up_to_date_server(), lagging_server()
+    sender = up_to_date_server()
+    receiver = lagging_server()
     first = first_chunk(sender)
     request = sent_fetch(receiver.receive(first, sender="A", instance=9))
     chunk = sent_chunk(sender.receive(request, instance=1))
@@ -364,8 +363,8 @@ def test_a_duplicate_chunk_counts_once() -> None:
 
 
 def test_the_receiver_gives_up_on_a_silent_sender() -> None:
-    """Somebody is asked for help anew."""
-    sender, receiver = up_to_date_server(), lagging_server()
+    sender = up_to_date_server()
+    receiver = lagging_server()
     receiver.receive(first_chunk(sender), sender="A", instance=9)
 
     for _ in range(parts.TRIES_MAX - 1):
@@ -376,8 +375,8 @@ def test_the_receiver_gives_up_on_a_silent_sender() -> None:
 
 
 def test_a_restarted_sender_restarts_the_transfer() -> None:
-    """It holds no snapshot any more; the receiver drops what it has of the old one."""
-    sender, receiver = up_to_date_server(), lagging_server()
+    sender = up_to_date_server()
+    receiver = lagging_server()
     request = sent_fetch(receiver.receive(first_chunk(sender), sender="A", instance=9))
     receiver.receive(sent_chunk(sender.receive(request, instance=1)), sender="A", instance=9)
     other_state = STATE.set("new", "y")
@@ -395,8 +394,8 @@ def test_a_restarted_sender_restarts_the_transfer() -> None:
 
 
 def test_other_senders_are_ignored_during_a_transfer() -> None:
-    """What would they do but send the same."""
-    sender, receiver = up_to_date_server(), lagging_server()
+    sender = up_to_date_server()
+    receiver = lagging_server()
     first = first_chunk(sender)
     receiver.receive(first, sender="A", instance=9)
 
@@ -407,8 +406,8 @@ def test_other_senders_are_ignored_during_a_transfer() -> None:
 
 
 def test_a_transfer_ends_when_the_receiver_passes_its_link() -> None:
-    """Another way was faster: late parts change nothing."""
-    sender, receiver = up_to_date_server(), lagging_server()
+    sender = up_to_date_server()
+    receiver = lagging_server()
     request = sent_fetch(receiver.receive(first_chunk(sender), sender="A", instance=9))
     receiver.catch_up(10, SNAPSHOT)
 
@@ -430,7 +429,7 @@ def test_a_transfer_ends_when_the_receiver_passes_its_link() -> None:
     ],
 )
 def test_an_implausible_chunk_is_refused(entries: object) -> None:
-    """Each brings entries that were not there: so nobody is kept busy for ever."""
+    """Each chunk must add new entries, so that a transfer cannot continue forever."""
     receiver = lagging_server()
     header = Snapshot(value=Map())
 
@@ -451,7 +450,6 @@ def test_an_implausible_chunk_is_refused(entries: object) -> None:
 
 
 def test_chunks_pass_the_same_checks_as_a_catch_up() -> None:
-    """Another link 0, or a jump too far, is refused when all is there."""
     sender = up_to_date_server()
     other = Founding(chain_id="chain-2", machine_kind="dictionary", founders=())
     first = first_chunk(sender)
@@ -483,7 +481,7 @@ def test_chunks_pass_the_same_checks_as_a_catch_up() -> None:
 def cluster_with_lagging_c(
     *, seed: int, network_model: NetworkModel = CALM, master: bool = False, keys: int = 60
 ) -> SimulatedCluster:
-    """Return a cluster whose C has missed all of a large dictionary, and more than is kept."""
+    """Return a cluster in which C is down, and has missed the writes of *keys* keys."""
     cluster = SimulatedCluster(
         seed=seed,
         founded=True,
@@ -503,7 +501,6 @@ def cluster_with_lagging_c(
 
 
 def has_all_keys(cluster: SimulatedCluster, uid: str = "C", keys: int = 60) -> bool:
-    """Tell whether *uid* has the whole dictionary."""
     return len(cluster.servers[uid].replica.snapshot.value) >= keys
 
 
@@ -512,7 +509,6 @@ def has_all_keys(cluster: SimulatedCluster, uid: str = "C", keys: int = 60) -> b
 def test_a_server_that_was_away_for_long_fetches_a_large_state(
     master: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And is in step with the others after it, who have decided more meanwhile."""
     monkeypatch.setattr(replay.Replaying, "kept_links_max", 2)
     cluster = cluster_with_lagging_c(seed=1, master=master)
     since = cluster.time.now
@@ -538,7 +534,6 @@ def test_a_server_that_was_away_for_long_fetches_a_large_state(
 def test_a_fetched_state_is_saved_in_the_background(
     master: bool, loses_power: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The server tells no peer of it until that is done, and fetches it again after a power cut."""
     monkeypatch.setattr(replay.Replaying, "kept_links_max", 2)
     cluster = cluster_with_lagging_c(seed=1, master=master)
     server = cluster.servers["C"]
@@ -546,7 +541,8 @@ def test_a_fetched_state_is_saved_in_the_background(
     assert cluster.run_until(lambda: bool(vars(server.replica)["incoming"]), limit_seconds=9.0)
     server.disk.save_seconds = 3 * BACKGROUND_SAVE_SECONDS_MAX
     assert cluster.run_until(lambda: has_all_keys(cluster), limit_seconds=9.0)
-    server.disk.save_seconds, since = 0.0, cluster.time.now
+    server.disk.save_seconds = 0.0
+    since = cluster.time.now
 
     cluster.submit("A", ("SET", "new", "y"))
     cluster.run_for(2 * BACKGROUND_SAVE_SECONDS_MAX)
@@ -568,7 +564,6 @@ def test_a_fetched_state_is_saved_in_the_background(
 def test_a_transfer_survives_loss_duplicates_and_the_senders_crash(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What is lost is asked for again; who has died is not waited for."""
     monkeypatch.setattr(replay.Replaying, "kept_links_max", 2)
     cluster = cluster_with_lagging_c(seed=seed)
     cluster.network.weather = ROUGH
@@ -594,24 +589,16 @@ def test_a_transfer_survives_loss_duplicates_and_the_senders_crash(
 
 
 def test_a_receiver_that_crashes_mid_transfer_starts_over() -> None:
-    """It took nothing of what had come, and the helper still holds its snapshot."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(replay.Replaying, "kept_links_max", 2)
         cluster = cluster_with_lagging_c(seed=3)
         cluster.restart("C")
-        assert cluster.run_until(
-            lambda: (
-                len(
-                    [
-                        e
-                        for e in trace_events(cluster, "delivered", server="C")
-                        if message_type(e) == "SnapshotPart"
-                    ]
-                )
-                > 2
-            ),
-            limit_seconds=10.0,
-        )
+
+        def delivered_chunks() -> int:
+            deliveries = trace_events(cluster, "delivered", server="C")
+            return sum(message_type(event) == "SnapshotPart" for event in deliveries)
+
+        assert cluster.run_until(lambda: delivered_chunks() > 2, limit_seconds=10.0)
         cluster.crash("C")
         cluster.run_for(1.0)
 
@@ -621,16 +608,15 @@ def test_a_receiver_that_crashes_mid_transfer_starts_over() -> None:
 
 
 def test_the_settings_bound_how_long_a_snapshot_is_held() -> None:
-    """Longer than the receiver goes on asking, so that a pause does not cost a beginning."""
+    """The sender must outwait the receiver's retries, or a pause would restart a transfer."""
     assert parts.PIN_RETRANSMIT_INTERVALS > parts.TRIES_MAX
     assert Settings().retransmit_seconds * parts.PIN_RETRANSMIT_INTERVALS < 60
 
 
-# --------------------------------------------------------------------------------- what comes late
+# ------------------------------------------------------------------------------------ late messages
 
 
 def test_a_request_from_a_server_that_is_not_behind_is_ignored() -> None:
-    """The transfer that it belongs to is over on both sides."""
     sender = up_to_date_server()
 
     outbox = sender.receive(FetchPart(at=9, number=1), sender="C", instance=9)
@@ -639,8 +625,8 @@ def test_a_request_from_a_server_that_is_not_behind_is_ignored() -> None:
 
 
 def test_a_late_chunk_begins_no_transfer() -> None:
-    """Only part 0 tells what the rest is part of."""
-    sender, receiver = up_to_date_server(), lagging_server()
+    sender = up_to_date_server()
+    receiver = lagging_server()
     first = first_chunk(sender)
     request = sent_fetch(receiver.receive(first, sender="A", instance=9))
     later = sent_chunk(sender.receive(request, sender="C", instance=1))
@@ -653,7 +639,6 @@ def test_a_late_chunk_begins_no_transfer() -> None:
 
 
 def test_chunks_carry_any_kind_of_state() -> None:
-    """A machine of one's own may keep lists, numbers and maps under its keys."""
     item = ("x" * 500, Map({"k": 5}), None)
     state = Map({f"{n}-same-end": item for n in range(20)})
 
@@ -669,8 +654,9 @@ def test_chunks_carry_any_kind_of_state() -> None:
 
 
 def test_a_slow_receiver_gets_the_snapshot_in_the_end() -> None:
-    """On a starved machine each request for a part comes 40 s after the previous part left."""
-    sender, receiver = up_to_date_server(), lagging_server()
+    """On an overloaded host, each request arrives 40 s after the previous chunk was sent."""
+    sender = up_to_date_server()
+    receiver = lagging_server()
     outbox = sender.receive(Sync(votes_from=0), sender="C", instance=1)
 
     for _ in range(20):
@@ -686,8 +672,9 @@ def test_a_slow_receiver_gets_the_snapshot_in_the_end() -> None:
 
 
 def test_a_slow_sender_completes_the_transfer_in_the_end() -> None:
-    """On a starved machine each part comes 12 s after the request for it."""
-    sender, receiver = up_to_date_server(), lagging_server()
+    """On an overloaded host, each chunk arrives 12 s after its request."""
+    sender = up_to_date_server()
+    receiver = lagging_server()
     chunk = first_chunk(sender)
 
     for _ in range(20):
@@ -705,7 +692,6 @@ def test_a_slow_sender_completes_the_transfer_in_the_end() -> None:
 
 
 def test_longer_timeouts_are_bounded_and_reset_after_a_transfer() -> None:
-    """One slow transfer does not make a server hold snapshots for ever."""
     sender = up_to_date_server()
     first = first_chunk(sender)
 
@@ -721,7 +707,6 @@ def test_longer_timeouts_are_bounded_and_reset_after_a_transfer() -> None:
 
 
 def test_a_server_without_chunks_catches_up_in_an_idle_cluster() -> None:
-    """The helper's reminders are enough: it need not wait for its own periodic Sync."""
     sender = up_to_date_server()
     textbook = ManualReplica(
         compose(["sync"]), uid="C", state=stored_state("C"), machine=Dictionary()
@@ -742,7 +727,7 @@ def test_a_server_without_chunks_catches_up_in_an_idle_cluster() -> None:
 
 
 def test_a_non_member_is_also_reminded_to_catch_up() -> None:
-    """Without parts, it would ask one helper often enough only after minutes."""
+    """Without reminders, a server that does not support chunks would take minutes to catch up."""
     sender = up_to_date_server()
     sender.receive(Sync(votes_from=0), sender="D", instance=1)
 
@@ -756,13 +741,14 @@ def test_a_non_member_is_also_reminded_to_catch_up() -> None:
 def test_a_very_large_state_is_split_in_steps_and_in_the_same_order(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The helper serves others in between, and can continue what an older version began."""
+    """The sender must stay responsive, and be able to continue an older release's transfer."""
     monkeypatch.setattr(transfer, "ENTRIES_PER_STEP", 8)
     state = Map({name.format(n): "x" * 500 for n in range(42)})
     sender = up_to_date_server(Snapshot(value=state))
     chunk = first_chunk(sender)
 
-    chunks, steps = [], []
+    chunks = []
+    steps = []
     while not chunk.is_last:
         outbox = sender.receive(FetchPart(at=9, number=chunk.number + 1), sender="C", instance=1)
         steps.append(1)
@@ -780,7 +766,6 @@ def test_a_very_large_state_is_split_in_steps_and_in_the_same_order(
 
 
 def test_a_released_snapshot_is_split_no_further(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The request that waited for it gets no answer."""
     monkeypatch.setattr(transfer, "ENTRIES_PER_STEP", 8)
     sender = up_to_date_server()
     first_chunk(sender)
@@ -792,7 +777,7 @@ def test_a_released_snapshot_is_split_no_further(monkeypatch: pytest.MonkeyPatch
 
 
 def test_a_receiver_reuses_exactly_the_entries_that_did_not_change() -> None:
-    """They take no memory twice. Removed entries go, and 1 is not mistaken for True."""
+    """Sharing entries saves memory, but 1 must not be mistaken for True."""
     unchanged = {key: text.encode().decode() for key, text in STATE.items()}
     old = Map[str, object](unchanged).update(gone="x", changed="old", equal=(1,), none=None)
     new = Map[str, object](STATE).update(added=None, changed="new", equal=(True,), none=None)
@@ -810,34 +795,33 @@ def test_a_receiver_reuses_exactly_the_entries_that_did_not_change() -> None:
 
 
 def test_an_unchanged_entry_that_comes_twice_is_refused() -> None:
-    """The receiver's old state does not hide a repetition."""
     incoming = transfer.IncomingSnapshot(9, "A", LEGACY_LINK_0, Snapshot(value=Map()), STATE)
 
     assert [incoming.add(STATE), incoming.add(STATE)] == [True, False]
 
 
-@pytest.mark.parametrize("entries, help_kind", [(100, Decided), (5, CatchUp)])
+@pytest.mark.parametrize("entries, reply_type", [(100, Decided), (5, CatchUp)])
 def test_a_larger_state_keeps_more_links(
-    entries: int, help_kind: type, monkeypatch: pytest.MonkeyPatch
+    entries: int, reply_type: type, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The more a snapshot costs, the longer the missed links are the cheaper help."""
+    """The larger a snapshot is, the more links can be replayed for less than its cost."""
     monkeypatch.setattr(replay, "KEPT_CHARACTERS_MAX", 10)
     sender = up_to_date_server(Snapshot(value=Map({str(n): "x" for n in range(entries)})))
     sender.decide(LINK)
 
     outbox = sender.receive(Sync(votes_from=0), sender="C", instance=9)
 
-    assert [type(message) for _, message in sent(outbox)] == [help_kind]
+    assert [type(message) for _, message in sent(outbox)] == [reply_type]
 
 
-@pytest.mark.parametrize("words, is_kept", [(["x" * 500], True), (["x"] * 500, False)])
+@pytest.mark.parametrize("keys, is_kept", [(["x" * 500], True), (["x"] * 500, False)])
 def test_many_short_arguments_count_for_the_memory_that_they_take(
-    words: list[str], is_kept: bool, monkeypatch: pytest.MonkeyPatch
+    keys: list[str], is_kept: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Counted by their characters alone, the links of a bulk load would keep a hundred MB."""
+    """If only characters counted, the retained links of a bulk load would take 100 MB."""
     monkeypatch.setattr(replay, "KEPT_CHARACTERS_MAX", 1000)
     sender = up_to_date_server()
-    sender.decide(link_of(Update(request_id=RequestID("c", 1), command=("DEL", *words), since=9)))
+    sender.decide(link_of(Update(request_id=RequestID("c", 1), command=("DEL", *keys), since=9)))
 
     outbox = sender.receive(Sync(votes_from=0), sender="C", instance=9)
 
@@ -845,7 +829,6 @@ def test_many_short_arguments_count_for_the_memory_that_they_take(
 
 
 def test_a_link_too_large_to_keep_does_not_stop_a_sender(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It leaves no link at all, while a snapshot is held."""
     monkeypatch.setattr(replay, "KEPT_CHARACTERS_MAX", 10)
     sender = up_to_date_server()
     first_chunk(sender)
@@ -858,7 +841,7 @@ def test_a_link_too_large_to_keep_does_not_stop_a_sender(monkeypatch: pytest.Mon
 
 @pytest.mark.parametrize("part_characters, keys", [(10, ["a"]), (11, ["a", "b"])])
 def test_a_chunk_ends_with_the_entry_that_fills_it(part_characters: int, keys: list[str]) -> None:
-    """Each entry here counts ten. A sender that was upgraded must cut at the same places."""
+    """Each entry counts as ten characters. All releases must split at the same entries."""
     snapshot = Snapshot(value=Map(dict.fromkeys("abc", "x")))
     outgoing = transfer.OutgoingSnapshot(9, snapshot, part_characters)
 
@@ -870,7 +853,6 @@ def test_a_chunk_ends_with_the_entry_that_fills_it(part_characters: int, keys: l
 
 
 def test_an_unchanged_entry_with_an_expiry_is_kept_only_once() -> None:
-    """The new state shares it with the old one."""
     old, sent_again = (Map(key=("x", expiry_time)) for expiry_time in (5, 5))
     incoming = transfer.IncomingSnapshot(9, "A", LEGACY_LINK_0, Snapshot(value=Map()), old)
 
@@ -879,7 +861,7 @@ def test_an_unchanged_entry_with_an_expiry_is_kept_only_once() -> None:
     assert incoming.finish().value["key"] is old["key"] is not sent_again["key"]
 
 
-@pytest.mark.parametrize("enough, counted", [(None, 58), (19, 28), (20, 38)])
-def test_measuring_a_state_stops_above_the_limit(enough: int | None, counted: int) -> None:
-    """A server must not walk a million entries to learn that they need several parts."""
-    assert transfer.characters_of_state(("ab",) * 5, limit=enough) == counted
+@pytest.mark.parametrize("limit, counted", [(None, 58), (19, 28), (20, 38)])
+def test_measuring_a_state_stops_above_the_limit(limit: int | None, counted: int) -> None:
+    """A server must not scan a million entries to learn that they need several chunks."""
+    assert transfer.characters_of_state(("ab",) * 5, limit=limit) == counted
