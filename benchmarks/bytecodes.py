@@ -38,7 +38,7 @@ TICK_SECONDS = 0.2
 
 
 class Load(NamedTuple):
-    """So many *clients* send a *command* at once, by default SET, in each of so many *rounds*."""
+    """A workload: in each round, all *clients* send *command* at once, by default a SET."""
 
     title: str
     clients: int
@@ -72,13 +72,14 @@ LOADS = {
 
 
 class Call(NamedTuple):
-    """A function's own *bytecodes* in one call, and how many came *before_send* the turn's last send."""
+    """One function call, with the *bytecodes* that it executed, excluding its callees."""
 
     depth: int
     file: str
     function: str
     bytecodes: int
     before_send: int
+    """How many of the bytecodes ran before the last send of the server's turn."""
 
 
 class Turn(NamedTuple):
@@ -96,7 +97,7 @@ class BytecodeCounter:
     """Counts the bytecodes of this thread from now on, until :meth:`end`."""
 
     def __init__(self, reactor: Any) -> None:
-        """Begin. The frame of the *reactor* and its caller's are running already."""
+        """Start counting, also in the already running frames of *reactor* and its caller."""
         self._calls: list[tuple[int, str, str]] = []
         self._steps: list[int] = []
         self._depth = self._sent_at = 0
@@ -109,11 +110,14 @@ class BytecodeCounter:
         """Return the calls in the order in which they began."""
         sys.settrace(None)
         sys.setprofile(None)
-        steps, before = Counter(self._steps), Counter(self._steps[: self._sent_at])
+        steps = Counter(self._steps)
+        before = Counter(self._steps[: self._sent_at])
         return [Call(*self._calls[index], steps[index], before[index]) for index in sorted(steps)]
 
     def _enter(self, frame: FrameType, *_: object) -> Any:
-        file, function, index = frame.f_code.co_filename, frame.f_code.co_qualname, len(self._calls)
+        file = frame.f_code.co_filename
+        function = frame.f_code.co_qualname
+        index = len(self._calls)
         if file == __file__:
             return None
         if file == "<string>" and "self" in frame.f_locals:
@@ -138,14 +142,13 @@ class BytecodeCounter:
 
 class LockstepPoller:
     """
-    Stands in for the reactor's ``epoll``. Once it is *control* to, it waits for its turn.
+    Replaces the reactor's ``epoll``. After the first message on *control*, it runs only in turns.
 
     Until then it advances the server's clock, *now*, whenever nothing has arrived for a while. So
-    peers seem near, however slowly they answer.
+    the measured latency to the peers is low, however slowly they answer.
     """
 
     def __init__(self, control: Connection) -> None:
-        """Poll freely for now."""
         self.poller: select.epoll
         self.now = time.monotonic()
         self._control = control
@@ -153,7 +156,7 @@ class LockstepPoller:
         self._takes_turns = self._has_worked = False
 
     def __getattr__(self, name: str) -> Any:
-        """Lend the methods of the real one."""
+        """Delegate to the real poller."""
         return getattr(self.poller, name)
 
     def poll(self, timeout: float | None, events_max: int = -1) -> list[tuple[int, int]]:
@@ -195,7 +198,7 @@ def serve(directory: Path) -> None:
 
 
 def _count_scripts() -> None:
-    """Have the threads of scripts counted too. Their server waits for them, however long."""
+    """Also count in the threads of Lua scripts, and make the server wait for those threads."""
     from multipaxos.runtime.scripting import threads  # noqa: PLC0415 - see serve
 
     run = threads.ScriptThreads.run
@@ -220,7 +223,7 @@ def _count_scripts() -> None:
 
 @dataclass(frozen=True)
 class Server:
-    """One of the three: its *role*, the *port* for clients, and where it is *control* to go on."""
+    """A server's *role*, its client *port*, and the *control* connection that grants its turns."""
 
     role: str
     port: int
@@ -253,7 +256,9 @@ def cluster(options: Sequence[str], *, has_metrics: bool) -> Iterator[list[Serve
         running, ports, control = [], {}, {}
         for uid, server in config.servers.items():
             metrics = f"--metrics=127.0.0.1:{processes.free_ports(1, socket.SOCK_STREAM)[0]}"
-            server_options = [*common_options, "--quiet", *options, *[metrics] * has_metrics]
+            server_options = [*common_options, "--quiet", *options]
+            if has_metrics:
+                server_options.append(metrics)
             running.append(processes.ServerProcess(uid, server_options, program=program))
             stack.callback(running[-1].kill)
             ports[uid] = server.client.port
@@ -263,7 +268,7 @@ def cluster(options: Sequence[str], *, has_metrics: bool) -> Iterator[list[Serve
         endpoints = [("127.0.0.1", port) for port in ports.values()]
 
         def has_master() -> bool:
-            time.sleep(4 * TICK_SECONDS)  # Our questions would keep their clocks from advancing.
+            time.sleep(4 * TICK_SECONDS)  # Constant polling would keep their clocks from advancing.
             for process in running:
                 if process.exit_code is not None:
                     process.kill()  # This waits for its last lines.
@@ -300,7 +305,7 @@ def _request(number: int, command: Sequence[str] = ()) -> bytes:
                 for argument in command
             )
         )
-    # Like most random bytes, these are no UTF-8. Each write changes its key's value.
+    # Like most random bytes, these are not valid UTF-8. Each write changes its key's value.
     return encode_resp(b"SET", b"key:%d" % number, b"\xff" + os.urandom(63))
 
 
@@ -314,10 +319,11 @@ def write(
     """Have each of the *clients* write, and return the turns until no server has work left."""
     for number, client in enumerate(clients):
         client.sendall(_request(number, command))
-    turns, waiting = [], list(clients)
+    turns = []
+    waiting = list(clients)
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while time.monotonic() < deadline:
-        # The first server that has work goes on, so the other follower's vote comes too late.
+        # The first server that has work runs next, so the other follower's vote comes too late.
         for server in servers:
             calls = server.take_turn(counts=counts)
             if calls is not None:

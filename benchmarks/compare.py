@@ -41,7 +41,8 @@ def figure(case: Case, runs: Sequence[Measurement]) -> float:
 
 def cell(case: Case, ours: Sequence[Measurement], theirs: Sequence[Measurement]) -> str:
     """Return our figure beside etcd's, and their ratio."""
-    our_figure, their_figure = figure(case, ours), figure(case, theirs)
+    our_figure = figure(case, ours)
+    their_figure = figure(case, theirs)
     format_figure = format_milliseconds if case.shows_latency else "{:,.0f}".format
     pair = " / ".join(
         format_figure(value) if value else "-" for value in (our_figure, their_figure)
@@ -50,20 +51,20 @@ def cell(case: Case, ours: Sequence[Measurement], theirs: Sequence[Measurement])
 
 
 def errors_in(runs: Sequence[Measurement]) -> list[str]:
-    """Return a sentence on each thing that went wrong in *runs*."""
+    """Return a message for each error and each failed check in *runs*."""
     errors = [f"{count:,} times {error}." for run in runs for error, count in run.errors.items()]
     return [*errors, *(fault for run in runs for fault in run.faults)]
 
 
 @dataclass
 class Comparison:
-    """Puts each of the *cases* on both systems, *repeat* times for a number of *seconds*."""
+    """Runs each of the *cases* on both systems, *repeat* times for a number of *seconds*."""
 
     cases: Sequence[Case]
     seconds: float
     repeat: int
     notes: list[str] = field(default_factory=list)
-    """The errors so far, as items of a list."""
+    """The errors so far, as items of a Markdown list."""
 
     def column(self, round_trip_ms: float, load_program: Path) -> list[str]:
         """Start both systems with this round trip; return a heading, and a cell for each case."""
@@ -158,7 +159,8 @@ def main(
 def headline_of(rows: Sequence[Sequence[str]]) -> str:
     """Return the README's sentence, from the first column; nothing if a load was left out."""
     ratios = {title.partition(":")[0]: cell.rpartition("(")[2][:-1] for title, cell, *_ in rows}
-    lone, many = ratios.get("1 client writes"), ratios.get("256 clients write")
+    lone = ratios.get("1 client writes")
+    many = ratios.get("256 clients write")
     if not (lone and many):
         return ""
     return (

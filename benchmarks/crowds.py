@@ -65,7 +65,7 @@ class Client(NamedTuple):
 
 
 class Result(NamedTuple):
-    """What one load has achieved."""
+    """The measurements of one workload."""
 
     rate: float
     longest_seconds: float
@@ -109,8 +109,8 @@ def etcd_client(leader: tuple[str, int], key: str) -> Client:
         post("unlock", key=held["key"])
 
     async def read() -> tuple[int, int]:
-        found = await client.get(name)
-        return (int(found.value), found.mod_revision) if found else (0, 0)
+        entry = await client.get(name)
+        return (int(entry.value), entry.mod_revision) if entry else (0, 0)
 
     async def add() -> None:
         step = client.transactions
@@ -139,7 +139,7 @@ def in_processes(functions: Sequence[Callable[[], T]], start_method: str) -> lis
 def contend(
     open_client: Callable[[], Client], load: str, seconds: float, barrier: Barrier
 ) -> tuple[list[float], int, float, int]:
-    """Repeat one call; return each success's time, the failures, the total time and the number."""
+    """Repeat one call; return the latencies, failure count, elapsed time and final counter."""
     client = open_client()
     call = client.lock if load == LOCK else client.add
     waits = []
@@ -162,13 +162,12 @@ def contend(
 def measure(
     open_client: Callable[[str], Client], load: str, process_count: int, seconds: float
 ) -> Result:
-    """Let a *process_count* of processes contend for a new key."""
+    """Let *process_count* processes contend for a new key."""
     with multiprocessing.Manager() as manager:
         barrier = manager.Barrier(process_count, timeout=BARRIER_SECONDS_MAX)
         work = partial(contend, partial(open_client, secrets.token_hex(4)), load, seconds, barrier)
-        waits, failures, elapsed, numbers = zip(
-            *in_processes([work] * process_count, "fork"), strict=True
-        )
+        results = in_processes([work] * process_count, "fork")
+        waits, failures, elapsed, numbers = zip(*results, strict=True)
     times = [wait for process_waits in waits for wait in process_waits]
     if load == NUMBER and not len(times) <= numbers[0] <= len(times) + sum(failures):
         raise BenchmarkError(f"{len(times)} additions have succeeded, but the sum is {numbers[0]}.")
@@ -182,7 +181,7 @@ def summary(results: Sequence[Result]) -> Result:
 
 
 def compare(directory: Path, seconds: float, runs: int) -> Iterator[Sequence[str]]:
-    """Yield a row for each load and crowd. The systems take turns."""
+    """Yield a row for each workload and process count. The systems take turns."""
     with (
         running(MultipaxosSystem(directory)) as ours,
         running(Etcd(directory, load_program=Path())) as etcd,
@@ -196,9 +195,10 @@ def compare(directory: Path, seconds: float, runs: int) -> Iterator[Sequence[str
                 ]
                 our_result = summary(results[::2])
                 etcd_result = summary(results[1::2])
+                ratio = our_result.rate / etcd_result.rate
                 yield (
                     f"{process_count} processes {load}",
-                    f"{our_result.rate:.0f} / {etcd_result.rate:.0f} ({our_result.rate / etcd_result.rate:.2f})",
+                    f"{our_result.rate:.0f} / {etcd_result.rate:.0f} ({ratio:.2f})",
                     f"{our_result.longest_seconds:.1f} / {etcd_result.longest_seconds:.1f}",
                     f"{our_result.failures} / {etcd_result.failures}",
                 )
@@ -226,7 +226,7 @@ def run_schedules(open_store: Callable[[], Value], due: int) -> tuple[list[float
 
 
 def measure_schedules(directory: Path, runs: int) -> str:
-    """Return a sentence on schedules that are all due at once, in three joined replicas."""
+    """Measure cron schedules that are all due at once on three replicas; return a summary."""
     peers = [f"{LOOPBACK}:{port}" for port in free_ports(3, socket.SOCK_STREAM)]
     secret = secrets.token_hex()
     replicas = [

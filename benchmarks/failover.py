@@ -74,8 +74,9 @@ def main(repeat: int, *, rewrites: bool) -> None:
     machine = report.describe_environment(
         {kind.name: kind.version() for kind in (MultipaxosSystem, Etcd)}
     )
+    our_stall = median(stalls[MultipaxosSystem.name])
     headline = (
-        f"If the master is killed, writes stall for about {median(stalls[MultipaxosSystem.name]):.1f} s; "
+        f"If the master is killed, writes stall for about {our_stall:.1f} s; "
         "if it is stopped, it hands over first."
     )
     report.publish("failover", [table, machine], rewrites=rewrites, headline=headline)

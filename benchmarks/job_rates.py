@@ -35,7 +35,7 @@ from multipaxos.valkey.child_process import find_program
 QUEUES = ("celery", "rq", "bullmq")
 COLUMNS = ("jobs a second", "one Redis", "built-in, through the proxy", "`multipaxos valkey`")
 FIRST_JOBS = 50
-"""A run of this many jobs shows how many the next one needs."""
+"""The size of the first run, whose rate determines the size of the next run."""
 WORKERS = ("one", "two")
 WARM_UP_JOBS = 10_000
 """The warm-up ends long before this number, as soon as each worker has run a job."""
@@ -50,7 +50,7 @@ def start_ours(program: Sequence[str], processes: Processes) -> str:
 
 
 def start_valkey(program: Sequence[str], processes: Processes) -> str:
-    """Start three servers and a Valkey's keeper of *program*; return the keeper's URL."""
+    """Start three servers of *program*, and a Valkey that they replicate; return its URL."""
     servers = Multipaxos(processes, loopback_servers("ABC"), program)
     servers.start_all()
     return servers.start_valkey()
@@ -90,9 +90,9 @@ def jobs_per_second(queue: str, seconds: float, start: Callable[[Processes], str
             earlier = len(deployment.sent())
             deployment.send(url, jobs)
             wait_until("the results", deployment.is_checked)
-            return jobs / (
-                max(run.time for run in deployment.runs()) - deployment.sent()[earlier].time
-            )
+            last_run_at = max(run.time for run in deployment.runs())
+            first_sent_at = deployment.sent()[earlier].time
+            return jobs / (last_run_at - first_sent_at)
 
         deployment.start()
         deployment.send(url, WARM_UP_JOBS, pause_seconds=WARM_UP_PAUSE_SECONDS)
@@ -152,13 +152,8 @@ def main(
         for name, measure in loads.items():
             rounds = [[measure(queue, seconds, start) for start in starts] for _ in range(repeat)]
             redis_rate, *our_rates = (median(rates) for rates in zip(*rounds, strict=True))
-            rows.append(
-                (
-                    name,
-                    f"{redis_rate:,.0f}",
-                    *(f"{rate:,.0f} ({rate / redis_rate:.2f})" for rate in our_rates),
-                )
-            )
+            cells = (f"{rate:,.0f} ({rate / redis_rate:.2f})" for rate in our_rates)
+            rows.append((name, f"{redis_rate:,.0f}", *cells))
     valkey = find_program()
     versions = {
         "multipaxos": output_of(*program, "--version").rpartition(" ")[2],

@@ -4,6 +4,9 @@ The proxy of ``redis_url`` beside a standalone proxy: ``python benchmarks/joined
 Both proxies reach the same three servers, by TLS.
 """
 
+# join() starts a server beside the calling program. redis_url() returns the URL of a local proxy,
+# through which ordinary Redis clients reach the same cluster.
+
 import secrets
 import socket
 import sys
@@ -37,11 +40,9 @@ COMMANDS = (("SET", "key:__rand_int__", "x" * 64), ("GET", "key:__rand_int__"))
 def main(seconds: float, runs: int, *, rewrites: bool) -> None:
     """Measure both proxies in turns."""
     *ports, port = free_ports(4, socket.SOCK_STREAM)
-    peers, secret, rows = (
-        [f"{LOOPBACK}:{peer_port}" for peer_port in ports],
-        secrets.token_hex(),
-        [],
-    )
+    peers = [f"{LOOPBACK}:{peer_port}" for peer_port in ports]
+    secret = secrets.token_hex()
+    rows = []
     with scratch_directory() as folder, Processes(folder) as processes, ExitStack() as stack:
         stores = [join(peers, me=me, secret=secret, directory=folder / me) for me in peers]
         *_, store = map(stack.enter_context, map(closing, stores))

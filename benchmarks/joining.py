@@ -1,5 +1,7 @@
 """Measure how soon join("localhost") returns and answers, and what a waiting replica costs."""
 
+# join() starts a server in a background process, and returns a client of its cluster.
+
 import os
 import socket
 import subprocess
@@ -67,7 +69,8 @@ def _run(seconds: float) -> tuple[float, float, float]:
 def _cpu_seconds(pid: int) -> float:
     """Return the processor time of the process *pid*, in seconds."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    user_ticks, system_ticks = map(int, fields[11:13])
+    return (user_ticks + system_ticks) / os.sysconf("SC_CLK_TCK")
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
 """
 Large work on three servers with 2 GiB each, on Linux: ``python -m benchmarks.large``.
 
-It sends the lines of ``harness/workloads/large_workloads.py``, which name every declared command: on collections
-of a million, on collections of 200,000, and 100,000 times in a transaction and in a script. The
-requests go to the master, a follower and the proxy in turn. The exit code is 1 if one is refused,
-if the master changes, or if a server stalls for so long that it could lose a lease.
+It sends the lines of ``harness/workloads/large_workloads.py``, which name every declared command:
+on collections of a million, on collections of 200,000, and 100,000 times in a transaction and in a
+script. The requests go to the master, a follower and the proxy in turn. The exit code is 1 if one
+is refused, if the master changes, or if a server stalls for so long that it could lose a lease.
 """
 
 import argparse
@@ -23,18 +23,20 @@ from harness.workloads.large_workloads import expand_template, required_keys, se
 from multipaxos.instruments.simulation.workloads.redis.command_generator import RawCommand
 from multipaxos.machines.keyed_machine import COMMANDS
 
-MILLION, MANY, REPEATS = 1_000_000, 200_000, 100_000
+MILLION = 1_000_000
+MANY = 200_000
+REPEATS = 100_000
 FILL_BATCH_SIZE = 20_000
 SCRIPT = b"""local at = 1
 while at <= #ARGV do
   redis.call(unpack(ARGV, at + 1, at + ARGV[at]))
   at = at + 1 + ARGV[at]
 end"""
-"""Runs the commands in its arguments, each of which follows its number of words."""
+"""Runs the commands in ARGV. Each command is preceded by its length."""
 
 
 class Case(NamedTuple):
-    """The *lines* to send in one request of this *kind*, on collections of *size* elements."""
+    """The command templates (*lines*) of one request, on collections of *size* elements."""
 
     kind: str
     size: int
@@ -56,18 +58,10 @@ class Case(NamedTuple):
         ]
         if self.kind == "MULTI":
             return in_transaction(commands)
-        return [
-            (
-                b"EVAL",
-                SCRIPT,
-                b"0",
-                *(
-                    argument
-                    for command in commands
-                    for argument in (b"%d" % len(command), *command)
-                ),
-            )
-        ]
+        arguments: list[bytes] = []
+        for command in commands:
+            arguments += [b"%d" % len(command), *command]
+        return [(b"EVAL", SCRIPT, b"0", *arguments)]
 
     def describe(self) -> str:
         """Return its kind, its size, and its line."""
@@ -79,11 +73,9 @@ def all_cases(*, separately: bool) -> list[Case]:
     """Return the cases. Unless *separately* is true, most small commands share one request."""
     small = (*large_workloads.SMALL_WRITES, *large_workloads.SMALL_READS)
     mixed = [line for line in small if line not in large_workloads.UNMIXABLE_WRITES]
-    alone = (
-        [line for line in small if line not in large_workloads.COSTLIER_WRITES]
-        if separately
-        else large_workloads.UNMIXABLE_WRITES
-    )
+    alone: Sequence[str] = large_workloads.UNMIXABLE_WRITES
+    if separately:
+        alone = [line for line in small if line not in large_workloads.COSTLIER_WRITES]
     return [
         *(Case("alone", MILLION, [line]) for line in large_workloads.MILLION_ELEMENT_COMMANDS),
         *(Case("alone", MANY, [line]) for line in large_workloads.BULK_COMMANDS),
@@ -102,7 +94,7 @@ def fill(probe: Probe, keys: Sequence[str], size: int) -> None:
     for key in keys:
         commands += setup_commands_for_key(key, size)
         commands.append((b"COPY", key.encode(), b"kept:" + key.encode()))
-    for is_short, (*group,) in groupby(commands, lambda words: words[0] == b"XADD"):
+    for is_short, (*group,) in groupby(commands, lambda command: command[0] == b"XADD"):
         step = FILL_BATCH_SIZE if is_short else 1
         for begin in range(0, len(group), step):
             is_done = probe.send(group[begin : begin + step])
@@ -111,14 +103,21 @@ def fill(probe: Probe, keys: Sequence[str], size: int) -> None:
 
 def measure(probe: Probe, cases: Sequence[Case]) -> Iterator[tuple[bool, str]]:
     """Yield for each case whether it has passed, and its figures."""
-    routes, by_keys = cycle(("master", "follower", "proxy")), lambda one: (one.size, one.keys())
+
+    def by_keys(case: Case) -> tuple[int, list[str]]:
+        return case.size, case.keys()
+
+    routes = cycle(("master", "follower", "proxy"))
     for (size, keys), (*group,) in groupby(sorted(cases, key=by_keys), by_keys):
         fill(probe, keys, size)
         for case in group:
-            request, master = Request(next(routes), case.commands()), probe.master()
+            request = Request(next(routes), case.commands())
+            master = probe.master()
             began = time.monotonic()
-            stall, error = probe.longest_stall(request), probe.error
-            error = error or ("" if probe.master() is master else "the master has changed")
+            stall = probe.longest_stall(request)
+            error = probe.error
+            if not error and probe.master() is not master:
+                error = "the master has changed"
             took = f"{time.monotonic() - began:6.1f} s, stall {stall:.3f} s  {request.mode:9}"
             yield not error and stall <= STALL_SECONDS_MAX, f"{took}{case.describe()}  {error}"
             has_written = not all(COMMANDS[line.split()[0]].is_read for line in case.lines)
@@ -142,7 +141,8 @@ def main() -> int:
     each_help = "give each small command a transaction and a script of its own; that takes hours"
     parser.add_argument("--each", action="store_true", help=each_help)
     options = parser.parse_args()
-    wanted, failed = re.compile(options.only).search, 0
+    wanted = re.compile(options.only).search
+    failed = 0
     cases = [case for case in all_cases(separately=options.each) if wanted(case.describe())]
     with tempfile.TemporaryDirectory() as directory, capped_servers(directory, "ABC") as probe:
         for has_passed, text in measure(probe, cases):

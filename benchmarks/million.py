@@ -37,7 +37,7 @@ SINGLE_WRITES = 500
 
 
 class Own(StateMachine):
-    """A user's keyed machine, with only the command that is measured."""
+    """A user-defined key-value state machine, with only the command that is measured."""
 
     kind = "own"
     is_keyed = True
@@ -76,9 +76,8 @@ class Cluster(LocalCluster):
             began = time.monotonic()
             for first in range(0, count, KEYS_PER_COMMAND):
                 numbers = range(first, min(first + KEYS_PER_COMMAND, count))
-                client.execute(
-                    b"MSET", *(word for n in numbers for word in (b"key:%09d" % n, VALUE))
-                )
+                arguments = (item for n in numbers for item in (b"key:%09d" % n, VALUE))
+                client.execute(b"MSET", *arguments)
             return time.monotonic() - began
 
     def write_seconds(self) -> float:
@@ -102,7 +101,8 @@ class Cluster(LocalCluster):
         if loses_disk:
             for file in self.config_path.with_name("state").glob(f"{uid}.*"):
                 file.unlink()
-        newest, began = _link_at(master), time.monotonic()
+        newest = _link_at(master)
+        began = time.monotonic()
         self.launch([uid], self.server_options)
         endpoint = self.endpoints[uid]
         if not wait_until(lambda: _link_at(endpoint) >= newest, seconds=self.wait_seconds_max):

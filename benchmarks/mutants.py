@@ -9,6 +9,9 @@ are planted in groups, and a run that fails is repeated with half of them until 
 one. One mutant may hide another, so the number of kills is a lower bound.
 """
 
+# This is mutation testing. A campaign is a series of seeded random runs of the cluster simulator.
+# The service is the Redis-compatible layer above the consensus protocol.
+
 import argparse
 import ast
 import difflib
@@ -43,7 +46,7 @@ COPIED = ("src", "spec", "example", "tests", "harness", "benchmarks", "docs", "t
 SPARE_SECONDS = 5
 """A mutant hangs if a test takes this much more processor time than it took under coverage."""
 IDLE_SECONDS = 15
-"""A mutant that only waits uses no processor, so each test also has a limit by the clock."""
+"""A blocked mutant uses no processor time, so each test also has a wall-clock limit."""
 QUICK_SECONDS = 0.01
 MEMORY_BYTES_MAX = 4 * 2**30
 ONLY_FOR_TYPES = ("override", "final", "overload", "abstractmethod")
@@ -53,7 +56,7 @@ SURVIVED = "survived"
 CAMPAIGN = "the campaign"
 CAMPAIGN_SECONDS_MAX = 60
 SERVICE_RUNS = 60
-"""The length of the plain campaign whose runs with Redis clients meet the service's mutants."""
+"""The length of the default campaign, whose runs with Redis clients test the service's mutants."""
 SERVICE_RUN_SECONDS_MAX = 40
 GROUP_SIZE = 10
 """How many mutants share a campaign. In a larger group, one often switches off another's code."""
@@ -68,9 +71,9 @@ class Target:
     mutated: tuple[str, ...]
     tests: tuple[str, ...]
     needs_redis_clients: bool = False
-    """If true, the campaign comes first, and the tests only meet the mutants that it has missed."""
+    """If true, the campaign comes first, and the tests run only on the mutants that survive it."""
     is_protocol: bool = False
-    """If true, a mutant that passes the tests also meets a campaign without Redis clients."""
+    """If true, a mutant that passes the tests also gets a campaign without Redis clients."""
 
     def paths(self) -> list[Path]:
         """Return the mutated files."""
@@ -101,7 +104,7 @@ TARGETS = {
             "front_end/**/*.py",
             "proxy/*.py",
         ),
-        # These look at what clients are told.
+        # These tests check the replies to clients.
         tests=(
             *("tests/commands", "--ignore=tests/commands/test_costs.py"),
             *("tests/proxy", "tests/scripting", "tests/users", "tests/waiting"),
@@ -125,14 +128,14 @@ class Mutant:
     fate: str | None = None
 
     def find(self, source: str) -> int | None:
-        """Return the line at which the text stands now, since the file may have changed."""
+        """Return the current line number of *before*, since the file may have changed."""
         lines = source.splitlines(keepends=True)
         length = self.before.count("\n")
         found = [n + 1 for n in range(len(lines)) if "".join(lines[n : n + length]) == self.before]
         return min(found, key=lambda line: abs(line - self.line), default=None)
 
     def apply_to(self, source: str) -> str:
-        """Return *source* with this mistake."""
+        """Return *source* with this mutation."""
         lines = source.splitlines(keepends=True)
         lines[self.line - 1 : self.line - 1 + self.before.count("\n")] = [self.after]
         return "".join(lines)
@@ -174,7 +177,7 @@ def mutation_sites(path: Path) -> list[list[tuple[Path, Any, int]]]:
 
 
 def sample_mutants(target: Target, count: int, seed: int) -> list[Mutant]:
-    """Draw places, and one mutation for each: else the eleven ways to spoil a ``+`` dominate."""
+    """Sample sites, and one mutation for each, lest the eleven mutations of a ``+`` dominate."""
     rng = random.Random(seed)
     population = [site for path in target.paths() for site in mutation_sites(path)]
     count = min(count, len(population))
@@ -189,8 +192,10 @@ def mutant_of(path: Path, operator: object, occurrence: int) -> Mutant:
     new = mutate_code(source, operator, occurrence).splitlines(keepends=True)
     opcodes = difflib.SequenceMatcher(a=old, b=new, autojunk=False).get_opcodes()
     changes = [opcode for opcode in opcodes if opcode[0] != "equal"]
-    (_, first, _, start, _), (_, _, last, _, end) = changes[0], changes[-1]
-    before, after = "".join(old[first:last]), "".join(new[start:end])
+    _, first, _, start, _ = changes[0]
+    _, _, last, _, end = changes[-1]
+    before = "".join(old[first:last])
+    after = "".join(new[start:end])
     return Mutant(path=str(path), line=first + 1, before=before, after=after)
 
 
@@ -201,7 +206,8 @@ class CoverageRecorder:
     """A pytest plugin that notes the lines and the processor time of each test."""
 
     def __init__(self, target: Target) -> None:
-        self.target, include = target, [*map(str, target.paths())]
+        self.target = target
+        include = [*map(str, target.paths())]
         self.coverage = coverage.Coverage(data_file=None, config_file=False, include=include)
         self.seconds: dict[str, float] = {}
 
@@ -215,7 +221,7 @@ class CoverageRecorder:
         return result
 
     def write(self, path: Path) -> bool:
-        """Run all tests; if they and the campaign pass, write the survey to *path*."""
+        """Run all tests; if they and the campaign pass, write the coverage map to *path*."""
         with self.coverage.collect():
             failed = pytest.main([*self.target.tests, "-x", "-q"], plugins=[self])
         if failed or (self.target.is_protocol and not passes_protocol_campaign()):
@@ -248,7 +254,7 @@ def tests_of(mutant: Mutant, coverage_map: dict[str, Any]) -> list[dict[str, flo
     return [files[file] for file in order]
 
 
-# -- the trial of one mutant -----------------------------------------------------------------------
+# -- checking one mutant ---------------------------------------------------------------------------
 
 
 @dataclass
@@ -263,7 +269,7 @@ class Selection:
         items[:] = sorted(chosen, key=lambda item: self.seconds[item.nodeid])
 
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
-        """Give the test its time."""
+        """Set the test's time limit."""
         begin_check(item.nodeid, self.seconds[item.nodeid] + SPARE_SECONDS)
 
 
@@ -322,17 +328,18 @@ def in_child(work: Callable[[], bool]) -> int:
 
 
 def check_mutant(target: Target, mutant: Mutant, coverage_map: dict[str, Any]) -> str:
-    """Plant *mutant* in the copy, and return its fate."""
+    """Inject *mutant* into the copy, run its checks, and return the outcome."""
     with injected([mutant]):
         status = in_child(partial(passes, target, tests_of(mutant, coverage_map)))
     if status == 0:
         return SURVIVED
-    return f"{'hangs in' if os.WIFSIGNALED(status) else 'killed by'} {CURRENT_CHECK_FILE.read_text('utf-8')}"
+    outcome = "hangs in" if os.WIFSIGNALED(status) else "killed by"
+    return f"{outcome} {CURRENT_CHECK_FILE.read_text('utf-8')}"
 
 
 @contextmanager
 def injected(mutants: Sequence[Mutant]) -> Iterator[None]:
-    """Plant *mutants* in the copy while the block runs."""
+    """Apply *mutants* to the copy while the block runs."""
     try:
         # A mutant may change the number of lines, so later lines go first.
         for mutant in sorted(mutants, key=lambda mutant: -mutant.line):
@@ -359,7 +366,7 @@ def rewrite(path: Path, source: str) -> None:
 
 
 def passes_service_runs(numbers: range) -> bool:
-    """Play those runs of a plain campaign that have these *numbers* and Redis clients."""
+    """Simulate the runs of the default campaign that have these *numbers* and Redis clients."""
     begin_check(str(numbers.start), SERVICE_RUN_SECONDS_MAX)
     # Only a child may import the mutated code.
     from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan  # noqa: PLC0415
@@ -381,7 +388,7 @@ def first_failure(mutants: Sequence[Mutant], numbers: range) -> int | None:
 
 
 def culprit(suspects: Sequence[Mutant], number: int) -> Mutant | None:
-    """Return one of the *suspects* with which alone run *number* fails, as it does with all."""
+    """Bisect *suspects* for a mutant that makes run *number* fail on its own."""
     run = range(number, number + 1)
     while len(suspects) > 1:
         half = suspects[: len(suspects) // 2]
@@ -390,8 +397,10 @@ def culprit(suspects: Sequence[Mutant], number: int) -> Mutant | None:
 
 
 def outcomes_in_campaign(mutants: Sequence[Mutant]) -> Iterator[tuple[Mutant, str]]:
-    """Yield each of the *mutants* that a plain campaign kills, with its fate."""
-    alive, first, checked = [*mutants], 0, None
+    """Yield each of the *mutants* that the default campaign kills, with its outcome."""
+    alive = [*mutants]
+    first = 0
+    checked = None
     while alive and (number := first_failure(alive, range(first, SERVICE_RUNS))) is not None:
         if number != checked and first_failure([], range(number, number + 1)) is not None:
             sys.exit(f"Run {number + 1} fails without a mutant: see {Path.cwd() / 'output.txt'}.")
@@ -435,7 +444,7 @@ def coverage_map_of(target: Target) -> dict[str, Any]:
 def outcomes(
     target: Target, mutants: Sequence[Mutant], *, runs_tests: bool
 ) -> Iterator[tuple[Mutant, str]]:
-    """Yield each of the *mutants* with its fate, as soon as that is known."""
+    """Yield each of the *mutants* with its outcome, as soon as that is known."""
     alive = []
     for mutant in mutants:
         if line := mutant.find(original_of(mutant.path)):
@@ -445,14 +454,15 @@ def outcomes(
             yield mutant, "its code is gone"
     for first in range(0, len(alive), GROUP_SIZE):
         group = alive[first : first + GROUP_SIZE]
-        for mutant, outcome in outcomes_in_campaign(group) if target.needs_redis_clients else ():
-            group.remove(mutant)
-            yield mutant, outcome
+        if target.needs_redis_clients:
+            for mutant, outcome in outcomes_in_campaign(group):
+                group.remove(mutant)
+                yield mutant, outcome
         for mutant in group:
-            yield (
-                mutant,
-                check_mutant(target, mutant, coverage_map_of(target)) if runs_tests else SURVIVED,
-            )
+            if runs_tests:
+                yield mutant, check_mutant(target, mutant, coverage_map_of(target))
+            else:
+                yield mutant, SURVIVED
 
 
 def save(mutants: Sequence[Mutant], path: Path) -> None:
@@ -463,7 +473,7 @@ def save(mutants: Sequence[Mutant], path: Path) -> None:
 
 
 def main() -> None:
-    """Judge each mutant that has no fate yet, and print the survivors."""
+    """Check each mutant that has no outcome yet, and print the survivors."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("part", nargs="?", choices=TARGETS, default="protocol")
     parser.add_argument("--seed", type=int, default=1, help="default: 1")

@@ -35,7 +35,10 @@ from benchmarks.rivals.system import BenchmarkError, scratch_directory
 from multipaxos import BlockingReplicatedValue, Config, ReplicatedDict, ReplicatedValue
 from multipaxos.instruments.cli.processes import loopback_servers
 
-TASKS, FULL, THREADS, PYSYNCOBJ = "asyncio", "asyncio, 200,000 seats", "threads", "PySyncObj"
+TASKS = "asyncio"
+FULL = "asyncio, 200,000 seats"
+THREADS = "threads"
+PYSYNCOBJ = "PySyncObj"
 LOADS = [(callers, is_hot) for is_hot in (False, True) for callers in (1, 32)]
 """The callers in each process, and whether they share a key."""
 SETTLE_SECONDS = 3
@@ -66,7 +69,7 @@ def book(
 
 
 Functions = tuple[Callable[..., Any], Callable[[], Any]]
-"""One that books, and one whose awaited result is the takings."""
+"""A function that books a seat, and an async function that returns the takings (total revenue)."""
 
 
 async def start_ours(system: str, uid: str, config: Config) -> Functions:
@@ -106,7 +109,8 @@ def start_pysyncobj(uid: str, config: Config) -> Functions:
             book(self.seats, self.takings, seat, booking, is_hot=is_hot)
 
     logging.disable()  # It warns of its own log many times a second.
-    hall, loop = Hall(), asyncio.get_running_loop()
+    hall = Hall()
+    loop = asyncio.get_running_loop()
 
     async def call(seat: str, booking: Booking, *, is_hot: bool) -> None:
         done = loop.create_future()
@@ -124,7 +128,8 @@ def start_pysyncobj(uid: str, config: Config) -> Functions:
 
 async def load(system: str, call: Callable[..., Any], callers: int, seconds: float) -> list[float]:
     """Let *callers* book for *seconds*; return how long each call took."""
-    waits, end = [], time.monotonic() + seconds
+    waits = []
+    end = time.monotonic() + seconds
 
     def calls() -> Iterator[Any]:
         while (began := time.monotonic()) < end:
@@ -144,13 +149,13 @@ async def load(system: str, call: Callable[..., Any], callers: int, seconds: flo
 
 
 def member(system: str, uid: str, config: Config, directory: Path, parent: Connection) -> None:
-    """Be one of the three processes, and answer each load with its waits and the takings."""
+    """Run each workload that *parent* sends, and reply with the latencies and the takings."""
 
     async def serve() -> None:
-        is_ours = system != PYSYNCOBJ
-        call, total = (
-            await start_ours(system, uid, config) if is_ours else start_pysyncobj(uid, config)
-        )
+        if system == PYSYNCOBJ:
+            call, total = start_pysyncobj(uid, config)
+        else:
+            call, total = await start_ours(system, uid, config)
         await asyncio.sleep(SETTLE_SECONDS)
         while True:
             callers, is_hot, seconds = await asyncio.to_thread(parent.recv)
@@ -164,7 +169,8 @@ def member(system: str, uid: str, config: Config, directory: Path, parent: Conne
 @contextmanager
 def members(system: str) -> Iterator[Callable[..., list[Any]]]:
     """Run three members; yield a function that gives all a load, and returns their answers."""
-    config, pipes = Config(cluster="hall", servers=loopback_servers("ABC")), list[Connection]()
+    config = Config(cluster="hall", servers=loopback_servers("ABC"))
+    pipes: list[Connection] = []
 
     def run_load(*parameters: object) -> list[Any]:
         for pipe in pipes:
@@ -187,15 +193,13 @@ def members(system: str) -> Iterator[Callable[..., list[Any]]]:
 def measure(system: str, seconds: float) -> Iterator[tuple[float, float]]:
     """Yield the rate and the longest wait under each load, and then check our takings."""
     with members(system) as run_load:
-        idle, expected = (1, False, 0), 0
+        idle = (1, False, 0)  # One caller, no hot key, zero seconds.
+        expected = 0
         run_load(*idle)
         for callers, is_hot in LOADS:
             began = time.monotonic()
-            waits = [
-                wait
-                for member_waits, _ in run_load(callers, is_hot, seconds)
-                for wait in member_waits
-            ]
+            replies = run_load(callers, is_hot, seconds)
+            waits = [wait for member_waits, _ in replies for wait in member_waits]
             yield len(waits) / (time.monotonic() - began), max(waits)
             expected += len(waits) * is_hot
         if system != PYSYNCOBJ and {total for _, total in run_load(*idle)} != {expected}:

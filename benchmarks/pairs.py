@@ -75,11 +75,11 @@ class Clients:
         self._poll.close()
 
     def turn(self, seconds: float, *, has_think_time: bool = True) -> tuple[float, ...]:
-        """Put the load on for so many *seconds*; return the FIGURES."""
-        began, spent = time.monotonic(), self._processor_seconds()
-        latencies = list(
-            self._latencies(began + seconds, self._case.think_seconds * has_think_time)
-        )
+        """Run the workload for *seconds*; return the FIGURES."""
+        began = time.monotonic()
+        spent = self._processor_seconds()
+        think_seconds = self._case.think_seconds if has_think_time else 0.0
+        latencies = list(self._latencies(began + seconds, think_seconds))
         requests = len(latencies) * self._case.load.pipeline
         if not latencies:
             raise BenchmarkError("No request fell into a turn: give it more --seconds.")
@@ -91,13 +91,13 @@ class Clients:
             1e6 * (self._processor_seconds() - spent) / requests,
         )
 
-    def _latencies(self, end: float, rest_seconds: float) -> Iterator[float]:
+    def _latencies(self, end: float, think_seconds: float) -> Iterator[float]:
         """Yield the latency of each request that is due before *end*."""
         due: list[tuple[float, int]] = []
         in_flight: dict[int, tuple[float, RequestBatch]] = {}
 
         def schedule_next(descriptor: int) -> None:
-            at = time.monotonic() + rest_seconds * self._rng.expovariate(1)
+            at = time.monotonic() + think_seconds * self._rng.expovariate(1)
             if at < end:
                 heappush(due, (at, descriptor))
 
@@ -105,7 +105,8 @@ class Clients:
             schedule_next(descriptor)
         while due or in_flight:
             while due and due[0][0] <= (now := time.monotonic()):
-                descriptor, batch = heappop(due)[1], next(self._batches)
+                _, descriptor = heappop(due)
+                batch = next(self._batches)
                 in_flight[descriptor] = now, batch
                 self._sockets[descriptor].sendall(batch.request)
             for descriptor, _ in self._poll.poll(max(0, due[0][0] - now) if due else -1):
@@ -133,8 +134,9 @@ def cluster_of(description: str, directory: Path, *, is_distant: bool) -> Multip
     if not Path(source, "multipaxos").is_dir():
         raise BenchmarkError(f"There is no package multipaxos in {source}.")
     program = ("env", f"PYTHONPATH={Path(source).absolute()}", python, "-m", "multipaxos")
-    has_key, has_users = "--cluster-key" in options, "--users" in options
-    options = [word for word in options if word not in ("--cluster-key", "--users")]
+    has_key = "--cluster-key" in options
+    has_users = "--users" in options
+    options = [option for option in options if option not in ("--cluster-key", "--users")]
     return MultipaxosSystem(
         directory,
         options=options,
@@ -148,7 +150,7 @@ def cluster_of(description: str, directory: Path, *, is_distant: bool) -> Multip
 def take_turns(
     systems: Sequence[MultipaxosSystem], case: Case, turns: int, seconds: float
 ) -> list[Turn]:
-    """Put *case* on all *systems*, in a random order for each of the *turns*."""
+    """Run *case* on all *systems*, in a random order for each of the *turns*."""
     with ExitStack() as stack:
         loads = [stack.enter_context(closing(Clients(system, case))) for system in systems]
         for load in loads:

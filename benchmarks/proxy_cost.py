@@ -37,13 +37,13 @@ COMMANDS = {
 }
 CLIENTS = 50
 SHORT_TURNS = 5
-"""A lone client's turn is split into this many: a disk's speed drifts by more than a proxy adds."""
+"""Single-client runs are split and interleaved: disk latency drifts by more than a proxy adds."""
 COLUMNS = ("load", "added for 1 client, ms", f"share of the direct rate for {CLIENTS} clients")
 
 
 @contextmanager
 def running_proxy(directory: Path) -> Iterator[Endpoint]:
-    """Run a proxy for the cluster in *directory*, and give its address."""
+    """Run a proxy for the cluster in *directory*, and yield its address."""
     (port,) = free_ports(1, socket.SOCK_STREAM)
     options = [f"--config={directory / 'cluster.toml'}", f"--listen={LOOPBACK}:{port}"]
     proxy = ChildProcess([*PROGRAM, "proxy", *options], directory / "proxy.log")

@@ -63,7 +63,8 @@ class Caller(NamedTuple):
 
 def our_caller(store: AsyncValue, number: int) -> Caller:
     """Return the calls of our client."""
-    key, lock = f"key{number}", AsyncLock(store, key=f"lock{number}")
+    key = f"key{number}"
+    lock = AsyncLock(store, key=f"lock{number}")
     counts = ReplicatedDict(store, "counts/", type=int)
 
     async def locked() -> None:
@@ -79,7 +80,9 @@ def our_caller(store: AsyncValue, number: int) -> Caller:
 
 def redis_caller(client: Any, number: int) -> Caller:
     """Return the calls of redis-py. Its lock has no fencing token."""
-    key, counter, lock = f"key{number}", f"count{number}", client.lock(f"lock{number}", timeout=10)
+    key = f"key{number}"
+    counter = f"count{number}"
+    lock = client.lock(f"lock{number}", timeout=10)
 
     async def locked() -> None:
         async with lock:
@@ -117,7 +120,9 @@ def etcd_caller(client: Any, lease: Any, number: int) -> Caller:
 
 def zookeeper_caller(client: Any, number: int) -> Caller:
     """Return the calls of kazoo, which block."""
-    key, counter, lock = f"/key{number}", f"/count{number}", client.Lock(f"/lock{number}")
+    key = f"/key{number}"
+    counter = f"/count{number}"
+    lock = client.Lock(f"/lock{number}")
     client.ensure_path(key)
     client.ensure_path(counter)
 
@@ -140,7 +145,7 @@ async def open_ours(directory: Path, stack: AsyncExitStack) -> Callable[[int], C
 
 
 async def joined_store(directory: Path, stack: AsyncExitStack) -> AsyncValue:
-    """Be three replicas, and return the first store. Their servers end soon after the stores."""
+    """Start three servers with ``join``, and return a client. They exit after the clients close."""
     peers = [f"{LOOPBACK}:{port}" for port in free_ports(3, socket.SOCK_STREAM)]
     join = partial(join_async, peers, secret=secrets.token_hex(), timeout_seconds=START_SECONDS_MAX)
     stores = [join(me=me, directory=directory / str(position)) for position, me in enumerate(peers)]
@@ -192,7 +197,7 @@ SYSTEMS = {
 
 
 async def rate(calls: Sequence[Callable[[], Any]], seconds: float, *, is_blocking: bool) -> float:
-    """Repeat all *calls* side by side for *seconds*, and return how many ended in a second."""
+    """Repeat all *calls* concurrently for *seconds*, and return the calls per second."""
     began = time.monotonic()
 
     async def in_task(call: Callable[[], Awaitable[object]]) -> int:
@@ -223,7 +228,8 @@ async def measure(directory: Path, seconds: float, runs: int) -> list[list[str]]
     async with AsyncExitStack() as stack:
         callers = {}
         for position, (name, open_system) in enumerate(SYSTEMS.items()):
-            (system_directory := directory / str(position)).mkdir()
+            system_directory = directory / str(position)
+            system_directory.mkdir()
             callers[name] = [*map(await open_system(system_directory, stack), range(max(CALLERS)))]
         rows = []
         for index, load in enumerate(LOADS):
@@ -243,7 +249,7 @@ async def measure(directory: Path, seconds: float, runs: int) -> list[list[str]]
 def import_seconds(program: str) -> float:
     """Return the processor time of a Python that runs *program*."""
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    subprocess.run([sys.executable, "-c", program], check=True)  # noqa: S603 - it stands above
+    subprocess.run([sys.executable, "-c", program], check=True)  # noqa: S603 - from IMPORTS
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
     return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 

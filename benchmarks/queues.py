@@ -38,10 +38,11 @@ def main(clients: int, seconds: float, repeat: int, *, rewrites: bool) -> None:
     loads = [("`SET`", 1), ("`GET`", 1), *((title, clients) for title in COMMANDS)]
     rows, ratios = [], {}
     with cluster() as servers, running(RedisRaft(servers.programs.directory)) as raft:
-        keeper = LOOPBACK, int(servers.start_valkey("valkey", "--lease-reads").rpartition(":")[2])
+        valkey_url = servers.start_valkey("valkey", "--lease-reads")
+        valkey = LOOPBACK, int(valkey_url.rpartition(":")[2])
         for title, count in loads:
             master = servers.addresses[servers.wait_for_master()].client.endpoint
-            endpoints = raft.leader(), master, keeper
+            endpoints = raft.leader(), master, valkey
             raft_rate, *our_rates = median_rates(
                 endpoints, COMMANDS[title], clients=count, seconds=seconds, repeat=repeat
             )

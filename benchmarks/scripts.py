@@ -49,7 +49,7 @@ CONSOLE = Console(file=sys.stdout, highlight=False, soft_wrap=True)
 
 
 def drain(name: str, ports: Sequence[int], count: int, *call: Any) -> None:
-    """Have a follower run the script in *call*, which moves *count* elements, beside others."""
+    """Run the script in *call* at a follower to move *count* elements, and time other clients."""
     ports = sorted(ports, key=lambda port: Redis(port=port).role()[0] != b"master")
     master: Any = Redis(port=ports[0], socket_timeout=None)
 
@@ -86,8 +86,9 @@ def drain(name: str, ports: Sequence[int], count: int, *call: Any) -> None:
 
 
 def drain_backlogs(ports: Sequence[int], count: int) -> None:
-    """Print how long *count* due tasks and returned messages take."""
-    client, ids = Redis(port=ports[0], socket_timeout=None), [uuid4().hex for _ in range(count)]
+    """Print how long it takes to pop *count* due tasks, and to requeue *count* messages."""
+    client = Redis(port=ports[0], socket_timeout=None)
+    ids = [uuid4().hex for _ in range(count)]
     in_order = sorted(ids)  # That loads much faster.
     for first in range(0, count, LOAD_BATCH_SIZE):
         batch = in_order[first : first + LOAD_BATCH_SIZE]

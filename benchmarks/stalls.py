@@ -2,16 +2,19 @@
 How long a request can hold up a real server: ``python -m benchmarks.stalls``. It needs Linux.
 
 The server has 2 GiB. Its state has a million keys, half of which expire, values and elements of
-2 MB, and large collections. The requests are the costliest that ``harness/workloads/cost_search.py`` finds
-for each declaration, and some for the port's own commands. Each is sent with the most arguments,
-also through the proxy to another database, and repeated in a pipeline, a transaction and a script.
-Then come crowds of clients, and scripts that pass the largest values to and from Lua. Last, three
-servers get the longest requests.
+2 MB, and large collections. The requests are the costliest that
+``harness/workloads/cost_search.py`` finds for each declaration, and some for the port's own
+commands. Each is sent with the most arguments, also through the proxy to another database, and
+repeated in a pipeline, a transaction and a script. Then come crowds of clients, and scripts that
+pass the largest values to and from Lua. Last, three servers get the longest requests.
 
 Meanwhile one client watches all keys, one reads, and one sends PING. A stall is the time until its
 PONG, or the server's processor time if that is less. The exit code is 1 if one could cost a master
 its default lease, or if a server ends.
 """
+
+# A declaration describes one command of the state machine. The client port answers other commands,
+# such as INFO, by itself.
 
 import argparse
 import re
@@ -66,9 +69,9 @@ PING_SECONDS = 0.004
 AFTERMATH_SECONDS = 1.5
 """How long the server is watched after a reply, if it has work left."""
 PIPELINED = 6
-"""A server divides a pipeline, so more costly commands would only take longer."""
+"""A server splits a pipeline into batches, so more commands would only prolong the benchmark."""
 PIPELINED_MAX = 150
-"""More commands than one update takes."""
+"""More commands than fit into one replicated batch."""
 SCRIPT = b"for _ = 1, 8 do redis.pcall(unpack(ARGV)) end"
 LONG_SCRIPTS = (
     b"for _ = 1, 200 do redis.pcall('HGET', 'h:emoji', 0) end",
@@ -76,15 +79,18 @@ LONG_SCRIPTS = (
 )
 LIMITS = Scale(value_bytes=2_000_000, element_count=100_000, argument_count=LARGE_ARGUMENT_COUNT)
 SCRIPT_BYTES = 8 * 2**20
-"""The most that is given to one script as its keys."""
-WIDE = "[\x01-\uffff]"
-OTHERS = (
+"""The maximum total size of the keys that are passed to one script."""
+WIDE_CHARACTER_CLASS = "[\x01-\uffff]"
+OTHER_COMMANDS = (
     *("INCRBYFLOAT junk 1", "INCRBYFLOAT tiny 1e-99999", "RENAME s:binary r; RENAME r s:binary"),
     *("COPY text other#", "COPY s:binary other#", "COPY s:several other#", "COPY s:many other#"),
     *("DEL s; SETRANGE s 1999999 x", "COMMAND", "COMMAND DOCS", "COMMAND COUNT", "INFO"),
     *("MULTIPAXOS STATUS", "MULTIPAXOS MEMBERS", "CLIENT LIST", "CONFIG GET *"),
-    *(f"COMMAND LIST FILTERBY PATTERN {WIDE * 18}#", "COMMAND INFO" + " get" * 7000),
-    "PSUBSCRIBE" + f" {WIDE * 50}#" * 128,
+    *(
+        f"COMMAND LIST FILTERBY PATTERN {WIDE_CHARACTER_CLASS * 18}#",
+        "COMMAND INFO" + " get" * 7000,
+    ),
+    "PSUBSCRIBE" + f" {WIDE_CHARACTER_CLASS * 50}#" * 128,
     "PSUBSCRIBE" + f" {'*?' * 125}#" * 128,
     "WATCH" + " text emoji binary" * 60,
     "MULTIPAXOS STALE FINGERPRINT binary",
@@ -93,20 +99,20 @@ OTHERS = (
 )
 KEY_SCANS = (
     *("KEYS nothing", "RANDOMKEY", "SCAN 0", "GETPREFIX nothing", "MULTIPAXOS STALE KEYS nothing"),
-    *(f"KEYS {WIDE * 200}", "KEYS " + "[" * 1024, "KEYS *" + "x" * 1000 + "y"),
+    *(f"KEYS {WIDE_CHARACTER_CLASS * 200}", "KEYS " + "[" * 1024, "KEYS *" + "x" * 1000 + "y"),
 )
 """These are sent twice only: a pipeline of them would take an hour, though it holds up nobody."""
 ALLOCATING_COMMANDS = (
     *("COPY text other#", "COPY emoji other#; APPEND other# x", "COPY s:several other#"),
     *("SETRANGE other# 1999999 x", "LRANGE r:several 0 -1"),
 )
-"""These are repeated in long transactions, which may spend much work."""
+"""Commands that are repeated in large transactions, which have a high cost limit."""
 ACCEPTED_MAX = 6
 LONG_TRANSACTIONS = (
     *((20_000, "SET other# x"), (20_000, "ZADD other # #"), (20_000, "HGET h:many #")),
     *((20, "SINTERCARD 2 s:many s:many"), (5000, "XADD other * a #")),
 )
-"""A long transaction has so many of these commands."""
+"""Pairs of a repeat count and a command, each of which makes one transaction."""
 BULK_SCRIPT = b"""local all = {}
 for at = 1, 500 do all[at] = at .. ARGV[1]; redis.call('RPUSH', KEYS[1], all[at]) end
 return all"""
@@ -123,7 +129,7 @@ LUA_LISTS = (
     *((30, r"('\255'):rep(1.5e6)"), (30, "('x'):rep(2e6) .. '😀'")),
     *((7000, "t[1] or ('x'):rep(2e6)"), (500_000, "'k' .. i"), (1_000_000, "'k' .. i")),
 )
-"""A list has so many items like this."""
+"""Pairs of a list's length and the Lua expression for its items."""
 USES_OF_LIST = (
     *("return t", "redis.call('RPUSH', 'other', unpack(t))", "redis.call('DEL', unpack(t))"),
     """cjson.decode('{"' .. table.concat(t, '":"","') .. '":1}')""",
@@ -140,7 +146,7 @@ SLOW_CALLS = (
     "loadstring('local a if a ' .. ('or a '):rep(2e5) .. 'then end')",
 )
 HASH_COLLISIONS = ((1000, 60_000), (55_000, 150))
-"""So many texts of this length have the same hash in Lua."""
+"""Pairs of a count and a length, for strings that have the same hash in Lua."""
 USES_OF_COLLISIONS = (
     b"next(redis.call('SMEMBERS', 'other'))",
     b"redis.setresp(3) redis.call('SMEMBERS', 'other')",
@@ -151,11 +157,11 @@ CONCURRENT_SCRIPTS = (
 )
 SCRIPT_CLIENTS = 20
 UNWATCHED = ((9000, "ZADD z:many # #x"), (300, "SINTERSTORE other s:text s:binary"))
-"""So many of these commands precede a server's first watch."""
+"""Pairs of a repeat count and a command, which is sent before a server's first watch."""
 PADDING = (b"EXISTS", *[b"x" * 4096] * 400)
-"""With this, a transaction may work for seconds."""
+"""Enlarges a transaction, and so raises its cost limit to seconds of work."""
 LONGEST_COMMANDS = {"master": 230, "follower": 230, "proxy": 115}
-"""A transaction of so many commands with the most arguments nearly fills the clients' memory."""
+"""For each route, how many maximal commands in a transaction nearly fill the clients' memory."""
 FINAL_COMMAND = (b"FLUSHDB",)
 CONCURRENT_LOADS = (
     (2000, "SUBSCRIBE a", "PUBLISH a x"),
@@ -175,20 +181,24 @@ CONCURRENT_LOADS = (
     (20, "HMGET h:text" + " 0" * 60, "PING"),
     (20, "SMEMBERS s:many", "PING"),
 )
-"""So many clients send this and never read; then comes a transaction. @ is the next link."""
+"""
+Triples: a client count, what those clients send without ever reading, and a transaction's commands.
+
+@ stands for the number of the next link.
+"""
 
 pack: Callable[[tuple[Any, ...]], bytes] = hiredis.pack_command
 
 
 class Request(NamedTuple):
-    """A request of *commands*, sent in some *mode*, and the commands of each in its *other_clients*."""
+    """The *commands* to measure, the *mode* of sending them, and what *other_clients* send."""
 
     mode: str
     commands: Sequence[RawCommand]
     other_clients: Sequence[Sequence[RawCommand]] = ()
 
     def arguments(self) -> set[bytes]:
-        """Return all its words, which include the keys that it needs."""
+        """Return the arguments of all commands, which include the keys that they need."""
         return {word for command in chain(self.commands, *self.other_clients) for word in command}
 
 
@@ -216,29 +226,28 @@ def declared_requests(name: str) -> Iterator[Request]:
     """Yield the costliest requests with the command *name*."""
     declaration = COMMANDS[name]
     for case in costliest_cases([*sample_costs(name)]):
-        longest, short = (
-            case.raw_command(LIMITS),
-            case.raw_command(LIMITS._replace(argument_count=SMALL_SCALE.argument_count)),
-        )
-        # A write may leave nothing to work on, so the key is put back each time.
-        refill = (
-            [] if declaration.is_read else [(b"COPY", b"kept " + case.key, case.key, b"REPLACE")]
-        )
+        longest = case.raw_command(LIMITS)
+        short = case.raw_command(LIMITS._replace(argument_count=SMALL_SCALE.argument_count))
+        bodies = [[short]]
+        if not declaration.is_read:
+            # A write may leave nothing to work on, so the key is restored each time.
+            restore = b"COPY", b"kept " + case.key, case.key, b"REPLACE"
+            bodies.append([restore, short])
         yield Request("alone", [longest])
         copy = b"COPY", case.key, case.key, b"DB", b"1"
         yield Request("proxy", [copy, (b"SELECT", b"1"), longest, (b"FLUSHDB", b"SYNC")])
         yield Request("pipeline", [short] * (2 if declaration.scans_keys else PIPELINED))
-        for commands in ([short], [*refill, short])[: 1 + bool(refill)]:
+        for commands in bodies:
             yield Request("MULTI", in_transaction(repeated(lambda _: commands)))  # noqa: B023
         yield Request("script", [(b"EVAL", SCRIPT, b"0", *short)])
 
 
 def listed_requests() -> Iterator[Request]:
-    """Yield the requests that no declaration of the machine leads to."""
-    for text in (*OTHERS, *KEY_SCANS):
-        commands = repeated(lambda number: parse_commands(text, number))[
-            : 2 if text in KEY_SCANS else None
-        ]  # noqa: B023
+    """Yield the handwritten requests, which cannot be derived from the command declarations."""
+    for text in (*OTHER_COMMANDS, *KEY_SCANS):
+        commands = repeated(lambda number: parse_commands(text, number))  # noqa: B023
+        if text in KEY_SCANS:
+            commands = commands[:2]
         yield Request("pipeline", commands[:PIPELINED_MAX])
         yield Request("MULTI", in_transaction(commands))
     for count, text in LONG_TRANSACTIONS:
@@ -255,17 +264,18 @@ def listed_requests() -> Iterator[Request]:
 
 
 def largest_requests(mode: str) -> Iterator[Request]:
-    """Yield the longest requests that a server with 2 GiB takes, by one *mode* into a cluster."""
-    size, words = LIMITS.value_bytes, LARGE_ARGUMENT_COUNT - 2
+    """Yield the largest requests that a server with 2 GiB accepts, for the route *mode*."""
+    size = LIMITS.value_bytes
+    batch_size = LARGE_ARGUMENT_COUNT - 2
     wide = "😀".encode().ljust(size, b"x")
     texts = b"x" * size, b'",' * (size // 3), b"\xff" * 1_500_000
-    keys = [b"k%d" % at for at in range(LONGEST_COMMANDS[mode] * words)]
-    key_batches = [keys[at : at + words] for at in range(0, len(keys), words)]
+    keys = [b"k%d" % at for at in range(LONGEST_COMMANDS[mode] * batch_size)]
+    key_batches = [keys[at : at + batch_size] for at in range(0, len(keys), batch_size)]
     transactions: list[Iterable[RawCommand]] = [
         *([(b"SET", b"k%d" % at, text) for at in range(37)] for text in texts),
         [(b"SET", b"k%d" % at, wide) for at in range(LONGEST_COMMANDS[mode] // 10)],
         ((b"SETEX", key, b"%d" % (9999 + at % 977), b"x") for at, key in enumerate(keys[:300_000])),
-        [(b"EXISTS", *[b"ab"] * words)] * LONGEST_COMMANDS[mode],
+        [(b"EXISTS", *[b"ab"] * batch_size)] * LONGEST_COMMANDS[mode],
         ((b"DEL", *batch) for batch in key_batches),
         ((b"MSET", *batch) for batch in key_batches),
         ((b"SET", key + b"\xff" * 500, b"x") for key in keys[:20_000]),
@@ -307,10 +317,9 @@ def lua_requests() -> Iterator[Request]:
 
 
 class Pinger:
-    """Keeps asking the server *pid*, which listens at *port*."""
+    """Times PINGs to the server with the process id *pid*, which listens at *port*."""
 
     def __init__(self, pid: int, port: int) -> None:
-        """Connect."""
         self.address = "127.0.0.1", port
         self._clock = ~pid << 3 | 2  # What clock_getcpuclockid returns.
         self._socket = socket.create_connection(self.address)
@@ -327,22 +336,22 @@ class Pinger:
         self._socket.sendall(b"PING\r\n")
 
     def stall(self, flags: int = 0) -> float:
-        """Receive PONG, and return the time since the PING by the clock that shows less."""
+        """Receive PONG; return the wall or processor time since the PING, whichever is less."""
         if not self._socket.recv(64, flags):
             raise ConnectionError
         return min(now - then for now, then in zip(self._times(), self._pinged_at, strict=True))
 
     def _times(self) -> tuple[float, float]:
-        """Real time counts other processes too, and processor time a thread on another core."""
+        # Either may be too high: wall time includes other processes, processor time other threads.
         return time.monotonic(), time.clock_gettime(self._clock)
 
 
 class Probe:
-    """Finds the stalls of some *servers*, whose *proxy* listens at that path."""
+    """Measures the stalls of *servers*. *proxy* is the path of their proxy's Unix socket."""
 
     def __init__(self, servers: list[Pinger], proxy: str) -> None:
-        """Connect."""
-        self._servers, self._proxy = servers, proxy
+        self._servers = servers
+        self._proxy = proxy
         self._clients = {server: Redis(*server.address, socket_timeout=600) for server in servers}
         self.client: Any = self._clients[servers[0]]
         self.error = ""
@@ -350,15 +359,16 @@ class Probe:
         self._watcher = self._connect()
 
     def watch(self) -> None:
-        """Begin to watch a prefix, which makes the server work out all changes."""
-        self._watcher.close()  # A gap may have ended its watch.
+        """Begin to watch a prefix, which makes the server compute all changes."""
+        self._watcher.close()  # The old watch may have ended because it missed changes.
         self._watcher = self._connect()
-        words = ("MULTIPAXOS", "WATCH", self._next_link(), 0, "PREFIX", "watched")
-        self._watcher.sendall(pack(words))
+        command = ("MULTIPAXOS", "WATCH", self._next_link(), 0, "PREFIX", "watched")
+        self._watcher.sendall(pack(command))
 
     def longest_stall(self, measured: Request) -> float:
-        """Send *measured*, and put back what it has changed."""
-        commands, self.error = measured.commands, ""
+        """Send *measured*, restore the keys that it has changed, and return the longest stall."""
+        commands = measured.commands
+        self.error = ""
         if measured.mode == "unwatched":
             self._watcher.close()
             commands = [*commands, (b"MULTIPAXOS", b"WATCH", self._next_link(), b"0", b"watched")]
@@ -378,9 +388,8 @@ class Probe:
             for client, payload in zip(other_clients, payloads, strict=True):
                 client.sendall(payload)
             has_aftermath = other_clients or FINAL_COMMAND in commands or len(self._servers) > 1
-            longest = max(
-                self._stalls(commands, AFTERMATH_SECONDS * bool(has_aftermath), measured.mode)
-            )
+            seconds = AFTERMATH_SECONDS if has_aftermath else 0.0
+            longest = max(self._stalls(commands, seconds, measured.mode))
         named = measured.arguments()
         others = [b"other", *(word for word in named if word.startswith(b"other"))]
         deletions = [(b"DEL", *others[at : at + 2000]) for at in range(0, len(others), 2000)]
@@ -390,7 +399,7 @@ class Probe:
         return longest
 
     def send(self, commands: Sequence[RawCommand]) -> bool:
-        """Send *commands*, and tell whether none of them fails."""
+        """Send *commands*, and return whether all succeed."""
         self.error = ""
         max(self._stalls(commands, 0))
         return not self.error
@@ -420,7 +429,9 @@ class Probe:
         self, commands: Sequence[RawCommand], seconds: float, mode: str = ""
     ) -> Iterator[float]:
         """Send *commands*; yield stalls until they have replies, and for at least *seconds*."""
-        reader, replies, until = hiredis.Reader(), len(commands), time.monotonic() + seconds
+        reader = hiredis.Reader()
+        replies = len(commands)
+        until = time.monotonic() + seconds
         unsent = memoryview(b"".join(map(pack, commands)))
         with self._connect(mode) as client:
             client.setblocking(False)  # noqa: FBT003
@@ -444,16 +455,17 @@ class Probe:
 
 
 def fill(probe: Probe, count: int, named: Container[bytes]) -> None:
-    """Write *count* keys, a held lock, and the *named* keys of the search with a copy of each."""
+    """Write *count* keys, a held lock, and the *named* keys of cost_search with a copy of each."""
     client = probe.client
     for begin in range(0, count, 8000):
         client.mset({f"key{number}": f"v{number}" for number in range(begin, begin + 8000)})
         expiring = [("3", "EXPIRE", f"key{at}", "9999") for at in range(begin, begin + 8000, 2)]
-        client.execute_command("TRANSACTION", *(word for one in expiring for word in one))
+        client.execute_command("TRANSACTION", *chain.from_iterable(expiring))
     client.mset({"x" * 4000 + str(number): "v" for number in range(700)})
     client.set("junk", "1" * 5000 + "x")
     client.set("lock", '{"holder": "ann", "hold": "5f"}', ex=9999)
-    is_filled = probe.send([words for words in setup_commands(LIMITS) if setup_key(words) in named])
+    commands = [command for command in setup_commands(LIMITS) if setup_key(command) in named]
+    is_filled = probe.send(commands)
     assert is_filled, probe.error
     for key in KEYS:
         client.copy(key, b"kept " + key)
@@ -461,11 +473,13 @@ def fill(probe: Probe, count: int, named: Container[bytes]) -> None:
 
 @contextmanager
 def capped_servers(directory: str, uids: str = "A") -> Iterator[Probe]:
-    """Start a proxy, and servers whose files are in *directory*; or start them again."""
-    config, path = Path(directory, "cluster.toml"), f"{directory}/proxy"
+    """Start or restart a proxy, and memory-limited servers whose files are in *directory*."""
+    config = Path(directory, "cluster.toml")
+    path = f"{directory}/proxy"
     if not config.exists():
         servers = loopback_servers(uids, has_metrics=True)
-        (key := Path(directory, "cluster.key")).touch(0o600)
+        key = Path(directory, "cluster.key")
+        key.touch(0o600)
         key.write_text(format_key_file([make_key()]), encoding="ascii")
         write_config(config, Config(cluster="stalls", servers=servers, cluster_key_file=key))
     addresses = [load_config(config).server(uid).client for uid in uids]
@@ -491,7 +505,8 @@ def check_replay(text: str) -> str:
     with tempfile.TemporaryDirectory() as directory:
         with capped_servers(directory) as probe:
             fill(probe, 0, text.encode().split())
-            count, accepted = 1024, list[int]()
+            count = 1024
+            accepted: list[int] = []
             while count and len(accepted) < ACCEPTED_MAX:
                 numbered = (parse_commands(text, sum(accepted) + index) for index in range(count))
                 if probe.send(in_transaction([PADDING, *chain.from_iterable(numbered)])):
@@ -506,27 +521,29 @@ def check_replay(text: str) -> str:
 
 
 def describe(request: Request) -> str:
-    """Return the way of *request*, and the beginning of its commands."""
+    """Return the mode of *request*, and the beginning of its commands."""
     if request.mode == "Lua":
-        return f"{request.mode:10}{next(command[1] for command in request.commands if command[0] == b'EVAL').decode()}"
+        script = next(command[1] for command in request.commands if command[0] == b"EVAL")
+        return f"{request.mode:10}{script.decode()}"
     is_wrapped = request.commands[0] == (b"MULTI",) or (b"SELECT", b"1") in request.commands[:2]
     commands = request.commands[2:4] if is_wrapped else request.commands[:1]
-    words = (
-        command[3:] if request.mode == "script" else command
-        for command in (*(request.other_clients[0] if request.other_clients else ()), *commands)
-    )
-    return f"{request.mode:10}{b'; '.join(b' '.join(command)[:40] for command in words)!r}"
+    if request.other_clients:
+        commands = [*request.other_clients[0], *commands]
+    if request.mode == "script":
+        commands = [command[3:] for command in commands]
+    return f"{request.mode:10}{b'; '.join(b' '.join(command)[:40] for command in commands)!r}"
 
 
 def measure(requests: list[Request], keys: int, uids: str) -> Iterator[tuple[float, str]]:
-    """Yield the longest stall of each row; infinity if the server ends, and then start another."""
+    """Yield each request's longest stall. If a server exits, yield infinity and start over."""
     while requests:
         with tempfile.TemporaryDirectory() as directory, capped_servers(directory, uids) as probe:
             fill(probe, keys, {word for request in requests for word in request.arguments()})
             request = requests[0]
             try:
                 while requests:
-                    tries = [probe.longest_stall(request := requests.pop(0))]
+                    request = requests.pop(0)
+                    tries = [probe.longest_stall(request)]
                     for _ in range(TRIES - 1):
                         if tries[-1] > STALL_SECONDS_MAX and FINAL_COMMAND not in request.commands:
                             tries.append(probe.longest_stall(request))
@@ -563,9 +580,8 @@ def main() -> int:
         ]
     lines = []
     for requests, keys, uids in parts:
-        for seconds, text in measure(
-            [request for request in requests if wanted(describe(request))], keys, uids
-        ):
+        selected = [request for request in requests if wanted(describe(request))]
+        for seconds, text in measure(selected, keys, uids):
             lines.append(f"{seconds:6.3f} s  {text}")
             sys.stderr.write(f"{lines[-1]}\n")
     sys.stdout.write("\n".join([f"The longest of {len(lines)}:", *sorted(lines)[:-13:-1], ""]))

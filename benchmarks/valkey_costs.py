@@ -4,6 +4,8 @@ What ``multipaxos valkey`` costs: ``python benchmarks/valkey_costs.py --help``.
 Its keeper, its Valkey and three servers share the machine. ``queues.py`` has its rates.
 """
 
+# The keeper is the process that runs a Valkey, and stores its writes and snapshots on the servers.
+
 import os
 import sys
 import time
@@ -99,12 +101,14 @@ def size(*, rewrites: bool) -> None:
     with cluster() as servers:
         client: Any = redis.Redis.from_url(servers.start_valkey("first"), socket_timeout=None)
         standby: Any = redis.Redis.from_url(servers.start_valkey("second"), socket_timeout=None)
-        keys, began = 0, time.monotonic()
+        keys = 0
+        began = time.monotonic()
         with suppress(redis.OutOfMemoryError):
             while True:
                 client.mset({keys + n: os.urandom(VALUE_BYTES) for n in range(VALUES_PER_WRITE)})
                 keys += VALUES_PER_WRITE
-        megabytes, seconds = keys * VALUE_BYTES / 1e6, time.monotonic() - began
+        megabytes = keys * VALUE_BYTES / 1e6
+        seconds = time.monotonic() - began
         peak = max(megabytes_of(servers.processes[uid].pid, "VmHWM") for uid in "ABC")
         servers.programs.kill("first")
         failover_seconds = timed(wait_for, "a reply", lambda: succeeds(standby.dbsize))
@@ -149,13 +153,16 @@ def failover_with(count: int) -> float:
 def writes_during_a_snapshot(
     servers: Multipaxos, client: Any, keys: int
 ) -> tuple[list[float], float]:
-    """Overwrite keys until a snapshot is due. Return the times of writes during it, and its own."""
+    """Overwrite keys until a snapshot is due. Return write latencies during it, and its length."""
     wait_for("the last snapshot", lambda: not head_of(servers).parts.incomplete)
-    first, before = 0, head_of(servers)
+    first = 0
+    before = head_of(servers)
     while (head := head_of(servers)).log_cost <= head.snapshot_cost:
         client.eval(FILL, 0, first, first + KEYS_PER_SCRIPT - 1)
-        first, before = (first + KEYS_PER_SCRIPT) % keys, head
-    began, times = time.monotonic(), list[float]()
+        first = (first + KEYS_PER_SCRIPT) % keys
+        before = head
+    began = time.monotonic()
+    times: list[float] = []
     while not times or head_of(servers).snapshot == before.snapshot:
         times += [timed(client.incr, "count") for _ in range(10)]
     seconds = time.monotonic() - began
@@ -164,7 +171,7 @@ def writes_during_a_snapshot(
 
 
 def head_of(servers: Multipaxos) -> LogHead:
-    """Return the stored head."""
+    """Return the log head, which tracks log chunks (``pieces``) and snapshot chunks (``parts``)."""
     key = StorageKeys("default").head
     while (text := servers.try_command("A", "GET", key.decode())) is None:
         pass
@@ -172,7 +179,7 @@ def head_of(servers: Multipaxos) -> LogHead:
 
 
 def succeeds(command: Any, *arguments: object) -> bool:
-    """Tell whether a client's *command* is answered."""
+    """Return whether a client's *command* gets a true reply, and no connection error."""
     try:
         return bool(command(*arguments))
     except redis.ConnectionError:

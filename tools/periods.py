@@ -41,8 +41,10 @@ HOSTS = 3
 LEASE_SECONDS = 2.0
 PAUSE_SECONDS = 3.0
 """Longer than the lease of the lock, and than that of the master."""
-STEPS, STEPS_MAX, STEP_SECONDS = 3, 50, 0.1
-"""A job takes a few steps, but many if a fault hits it, so that it would outlast its lease."""
+STEPS = 3
+STEPS_MAX = 50
+"""A job that a fault hits runs for STEPS_MAX steps, so that it would outlast its lease."""
+STEP_SECONDS = 0.1
 
 JOB = f"""
 trap '' TERM
@@ -53,20 +55,19 @@ for i in $(seq {STEPS_MAX}); do
 done &
 wait
 """
-"""It ignores SIGTERM, and does its work in a child. A fault hits both, as a process group."""
+"""The shell job. It ignores SIGTERM, and works in a child. A fault hits its whole process group."""
 
 FORKS = multiprocessing.get_context("fork")
 
 
 def start(job_kind: str, name: str, store: Value) -> None:
-    """Be one start of the job; what it says goes to a file."""
+    """Try to run the job once, in this forked process. Standard error goes to NAME.said."""
     os.dup2(os.open(f"{name}.said", os.O_WRONLY | os.O_CREAT), sys.stderr.fileno())
     original_init = PeriodReservation.__init__
 
     def record_period(period: PeriodReservation, *arguments: Any) -> None:
-        original_init(
-            period, *arguments
-        )  # The library reads the clock, so only it knows the period.
+        # The library reads the clock, so only it knows the period.
+        original_init(period, *arguments)
         Path(f"{name}.period").write_text(period.key.partition(PERIOD_KEY_INFIX)[2])
 
     PeriodReservation.__init__ = record_period  # type: ignore[method-assign, assignment]
@@ -87,43 +88,52 @@ def start(job_kind: str, name: str, store: Value) -> None:
 
 
 def read_steps(journal: Path) -> list[list[str]]:
-    """Return the name, the token and the process of each step in *journal*."""
+    """Return the name, the fencing token and the process id of each step in *journal*."""
     return [line.split() for line in journal.read_text().splitlines()]
 
 
 class Cron:
-    """Starts the jobs, and kills or pauses some. State: the *starts*; whom to wake, and when."""
+    """Starts the jobs every second, and kills or pauses some of their processes."""
 
     def __init__(self, folder: Path, seconds: int, gap_seconds: float, seed: int) -> None:
         """Run for *seconds* in *folder*, with a fault about every *gap_seconds*."""
-        self.folder, self.seconds, self.gap_seconds = folder, seconds, gap_seconds
+        self.folder = folder
+        self.seconds = seconds
+        self.gap_seconds = gap_seconds
         self.random = random.Random(seed)
         self.starts: dict[str, BaseProcess] = {}
         self.codes: dict[str, int | None] = {}
         self.paused: list[tuple[float, int]] = []
+        """The time to resume each paused process, and its id."""
         self.faults: Counter[str] = Counter()
 
     def run(self) -> None:
-        """Write the exit codes and the faults to a file in the end."""
-        os.setsid()  # As cron has. If it is killed, the kernel hangs up the paused starts.
+        """Run the jobs, and then write their exit codes and the fault counts to cron.json."""
+        os.setsid()  # Like cron. If this process is killed, its paused children get SIGHUP.
         os.chdir(self.folder)
         store = connect("cluster.toml", timeout_seconds=600)
         store.get("ready")
         store.timeout_seconds = 5
+        # The wrapper is the process of "multipaxos lock", and the command is its child.
         victims = ("wrapper", "python holder", "command", "starting process")
         plan = cycle(product((signal.SIGKILL, signal.SIGSTOP), victims))
-        fault, fault_at, second, count = next(plan), 0.0, int(time.time()), 0
+        fault = next(plan)
+        fault_at = 0.0
+        second = int(time.time())
+        count = 0
         while count < self.seconds or self.starts:
             now = time.time()
             if int(now) > second and count < self.seconds:
-                second, count = int(now), count + 1
+                second = int(now)
+                count += 1
                 for job_kind, host in product(JOB_KINDS, range(HOSTS)):
                     name = f"{job_kind}-{second}-{host}"
                     self.starts[name] = FORKS.Process(target=start, args=(job_kind, name, store))
                     self.starts[name].start()
             self._reap_and_resume(now)
             if now > fault_at and count < self.seconds and self._inject_fault(*fault):
-                fault, fault_at = next(plan), now + self.gap_seconds * self.random.uniform(0.5, 1.5)
+                fault = next(plan)
+                fault_at = now + self.gap_seconds * self.random.uniform(0.5, 1.5)
             time.sleep(0.02)
         Path("cron.json").write_text(json.dumps([self.codes, self.faults]))
 
@@ -136,7 +146,7 @@ class Cron:
                 os.kill(self.paused.pop(0)[1], signal.SIGCONT)
 
     def _inject_fault(self, number: signal.Signals, victim: str) -> bool:
-        """Send the signal *number* to such a *victim*; return whether there is one now."""
+        """Send the signal *number* to a process of the kind *victim*; return whether any exists."""
         if victim == "starting process":
             names = [name for name in self.starts if f"-{int(time.time())}-" in name]
             name = self.random.choice(names or [""])
@@ -162,19 +172,20 @@ class Cron:
 
 @dataclass(frozen=True)
 class Verdict:
-    """What became of the periods of one job, as counts, and what must not have happened."""
+    """The outcomes of one job's periods: three counts, and three lists of violations."""
 
     ran: int
     skipped_aloud: int
+    """Skipped periods in which a process printed a message or was killed."""
     started_late: int
-    """The machine was so busy that no start got as far as to ask within the period."""
+    """Periods in which the machine was so busy that no process requested the lock in time."""
     twice: list[int]
     overlaps: list[str]
     skipped_in_silence: list[int]
 
 
 def check_journal(folder: Path, job_kind: str, codes: dict[str, int]) -> Verdict:
-    """Judge the job *job_kind*, given the exit code of each start."""
+    """Check the journal of *job_kind*, given the exit code of each process."""
     steps = read_steps(folder / f"{job_kind}.journal")
     runs = [run for run, _ in groupby((name, int(token)) for name, token, _ in steps)]
     due = {name: int(name.split("-")[1]) for name in codes if name.startswith(job_kind)}
@@ -200,7 +211,7 @@ def check_journal(folder: Path, job_kind: str, codes: dict[str, int]) -> Verdict
 def run_with_faults(
     folder: Path, *, seconds: int, gap_seconds: float, seed: int
 ) -> tuple[dict[str, Verdict], Counter[str]]:
-    """Run the trial in *folder*; return the verdict on each job, and the faults."""
+    """Run the test in *folder*; return the verdict on each job, and the fault counts."""
     config = Config(cluster="jobs", servers=loopback_servers("ABC"))
     write_config(folder / "cluster.toml", config)
     for job_kind in JOB_KINDS:
@@ -229,10 +240,9 @@ def run_with_faults(
     finally:
         cron.kill()
         terminate_all(list(servers.values()))
-    codes, others = json.loads((folder / "cron.json").read_text())
-    return {
-        job_kind: check_journal(folder, job_kind, codes) for job_kind in JOB_KINDS
-    }, faults + Counter(others)
+    codes, job_faults = json.loads((folder / "cron.json").read_text())
+    verdicts = {job_kind: check_journal(folder, job_kind, codes) for job_kind in JOB_KINDS}
+    return verdicts, faults + Counter(job_faults)
 
 
 def _master(store: Value) -> Any:

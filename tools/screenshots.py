@@ -1,7 +1,7 @@
 """
-Pictures of the lab's main views, light and dark, for the documents: ``make screenshots``.
+Take the manual's screenshots of the lab, the web UI that visualizes Paxos: ``make screenshots``.
 
-It starts the lab and a Chromium without a window, goes to each view as a person would, and writes
+It starts the lab and a headless Chromium, navigates to each view as a user would, and writes
 ``docs/pictures/lab-VIEW-light.png`` and ``...-dark.png``.
 """
 
@@ -19,7 +19,7 @@ WIDTH, HEIGHT = 1440, 1040
 
 
 def show_inherited_value(page: Page) -> None:
-    """Show how a value survives its proposer, at the moment in which it is inherited."""
+    """Show the moment at which a new proposer adopts the value of an earlier proposer."""
     page.open("#scenario=04_value_survives_its_proposer")
     page.press_on_page(page.keys.HOME)
     page.press_on_page("d")
@@ -27,7 +27,7 @@ def show_inherited_value(page: Page) -> None:
 
 
 def show_two_masters(page: Page) -> None:
-    """Show two masters, each in its own belief."""
+    """Show two servers that both believe that they are the master."""
     page.open("#scenario=14b_lease_from_learning")
     page.press_on_page(page.keys.END)
     page.press_on_page("1")

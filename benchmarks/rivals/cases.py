@@ -1,4 +1,4 @@
-"""The loads of compare.py and pairs.py."""
+"""The workloads of the benchmarks compare.py and pairs.py."""
 
 from dataclasses import dataclass, replace
 
@@ -18,7 +18,7 @@ class Case:
     shows_latency: bool = False
     """Whether the median latency is what matters in this load, and not the rate."""
     think_seconds: float = 0.0
-    """How long a client rests after each reply, on average."""
+    """How long a client pauses after each reply, on average. Titles call such clients resting."""
     is_at_follower: bool = False
     """Whether the clients connect to a follower, and not to the leader."""
 

@@ -1,4 +1,4 @@
-"""Three servers of etcd, as they are by default: each write is on the disks of a majority."""
+"""A three-server etcd cluster for benchmarks. By default, a majority syncs each write to disk."""
 
 import json
 import os
@@ -35,7 +35,7 @@ class Etcd(SubprocessSystem):
     name: ClassVar = "etcd"
 
     def __init__(self, directory: Path, *, load_program: Path, is_distant: bool = False) -> None:
-        """Choose ports; start nothing yet."""
+        """If *is_distant*, peer traffic takes the delayed route from FAR to NEAR in network.py."""
         require("etcd", package="etcd-server")
         super().__init__(directory)
         self._load_program = load_program
@@ -55,7 +55,8 @@ class Etcd(SubprocessSystem):
     def start(self) -> None:
         cluster = ",".join(f"{name}={_url(port, self._far)}" for name, port in self._peers.items())
         for name in self._clients:
-            client, peer = _url(self._clients[name]), self._peers[name]
+            client = _url(self._clients[name])
+            peer = self._peers[name]
             options = {
                 "name": name,
                 "data-dir": str(self.directory / name),
@@ -95,7 +96,7 @@ class Etcd(SubprocessSystem):
 
 
 def build_load(directory: Path) -> Path:
-    """Build the load on etcd in *directory* from Debian's sources; return the program."""
+    """Build the etcd load generator in *directory* from Debian's sources; return its path."""
     require("go", package="golang-go golang-etcd-server-dev")
     program = directory / "etcd_load"
     environment = {

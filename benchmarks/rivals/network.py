@@ -1,5 +1,5 @@
 """
-Distance between servers on one Linux machine, without a kernel module that delays packets.
+Adds latency between servers on one Linux machine, without a kernel module that delays packets.
 
 Servers listen on NEAR, and address each other as FAR. A packet to FAR leaves through a TUN device
 for a relay, which holds it for half a round trip, swaps its two addresses, and hands it back. So it
@@ -37,11 +37,11 @@ IPV4 = 4
 
 
 class NetworkError(click.ClickException):
-    """The network cannot be set up; the message is a sentence."""
+    """The network cannot be set up."""
 
 
 def enter_network_namespace() -> None:
-    """Run this program anew in a network namespace, so that the machine's network is untouched."""
+    """Re-execute this program in a network namespace, to leave the host's network untouched."""
     if ISOLATED in os.environ:
         _run("ip link set lo up")
         return
@@ -57,7 +57,7 @@ def enter_network_namespace() -> None:
 
 @contextmanager
 def added_latency(round_trip_seconds: float) -> Iterator[None]:
-    """Put *round_trip_seconds* between NEAR and FAR. The program must be isolated."""
+    """Add *round_trip_seconds* between NEAR and FAR. Call enter_network_namespace first."""
     with subprocess.Popen(  # noqa: S603 - this file
         [sys.executable, __file__, str(round_trip_seconds / 2)],
         stdin=subprocess.PIPE,

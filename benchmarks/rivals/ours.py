@@ -1,4 +1,4 @@
-"""Our own servers: with masters and the dictionary."""
+"""A three-server multipaxos cluster for benchmarks, with a master and the key-value store."""
 
 from collections.abc import Sequence
 from importlib.metadata import version
@@ -36,7 +36,7 @@ class MultipaxosSystem(System):
         is_distant: bool = False,
         program: Sequence[str] = PROGRAM,
     ) -> None:
-        """Choose ports; start nothing yet."""
+        """*has_key* encrypts peer traffic, *is_distant* delays it, and *has_users* adds a login."""
         key_file = None
         if has_key:
             key_file = directory / "cluster.key"
@@ -95,11 +95,12 @@ class MultipaxosSystem(System):
 
 
 def _add_users(directory: Path) -> BenchCredentials:
-    """Give the cluster in *directory* a user for the load, whose prefix is the last of four."""
+    """Add a user for the benchmark, whose keys match the last of four permitted prefixes."""
     password = make_password()
     prefixes = ("billing/", "reports/", "shared/", KEY_PREFIX)
     users_by_name = {"bench": users.User(passwords=(hash_password(password),), write=prefixes)}
-    path, config = directory / "users.toml", directory / "cluster.toml"
+    path = directory / "users.toml"
+    config = directory / "cluster.toml"
     path.touch(mode=0o600)
     path.write_text(users.format_users_file(users_by_name), encoding="utf-8")
     config.write_text(f'users_file = "{path.name}"\n{config.read_text("utf-8")}', encoding="utf-8")

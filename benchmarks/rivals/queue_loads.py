@@ -1,4 +1,4 @@
-"""What queues and rate limiters send."""
+"""Benchmark workloads: the Redis commands and scripts that job queues and rate limiters send."""
 
 LIMITER = """
 local count = redis.call('incr', KEYS[1])
@@ -18,7 +18,7 @@ redis.call('zremrangebyrank', KEYS[3], 0, -101)
 redis.call('del', 'job:' .. taken)
 return id
 """
-"""The life of a job. Like a queue's scripts, it shares a few keys and makes up the name of one."""
+"""A job's life cycle. Like a real queue's scripts, it shares a few keys and computes a key name."""
 
 RANDOM = "__rand_int__"
 """redis-benchmark replaces this by one of :data:`KEYS` numbers."""

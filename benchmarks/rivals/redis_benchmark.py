@@ -49,7 +49,7 @@ def _rate(
     options = {"-h": host, "-p": port, "-c": clients, "-n": requests, "-r": KEYS}
     arguments = [str(word) for option in options.items() for word in option]
     # It stops at the first error, so a quick refusal cannot count as a request.
-    completed = subprocess.run(  # noqa: S603 - the program and its arguments stand here
+    completed = subprocess.run(  # noqa: S603 - trusted input
         ["redis-benchmark", *arguments, *login, "--csv", *command],  # noqa: S607
         capture_output=True,
         text=True,

@@ -1,4 +1,4 @@
-"""Three servers of Redis with the module RedisRaft, which answer a write once two have saved it."""
+"""A three-server RedisRaft cluster for benchmarks. Two servers save each acknowledged write."""
 
 import os
 import socket
@@ -27,12 +27,11 @@ MODULE, SERVER = "REDISRAFT", "REDISRAFT_SERVER"
 
 
 class RedisRaft(SubprocessSystem):
-    """RedisRaft with its defaults. The server that founds the cluster leads it."""
+    """RedisRaft with its defaults. The server that initializes the cluster is the leader."""
 
     name: ClassVar = "RedisRaft"
 
     def __init__(self, directory: Path) -> None:
-        """Choose ports; start nothing yet."""
         if not all(Path(os.environ.get(name, "")).is_file() for name in (MODULE, SERVER)):
             raise BenchmarkError(
                 f"Set {MODULE} to the path of redisraft.so, and {SERVER} to that of Redis 7.2."
@@ -74,9 +73,8 @@ class RedisRaft(SubprocessSystem):
         return [os.environ[SERVER], *arguments]
 
     def _voters(self) -> int:
-        return int(
-            (_try_command(self._ports["A"], "INFO", "raft") or {}).get("raft_num_voting_nodes", 0)
-        )
+        info = _try_command(self._ports["A"], "INFO", "raft") or {}
+        return int(info.get("raft_num_voting_nodes", 0))
 
     def _wait_for(self, condition: Callable[[], object]) -> None:
         if not wait_until(lambda: bool(condition()), seconds=START_SECONDS_MAX):

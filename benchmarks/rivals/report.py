@@ -1,4 +1,4 @@
-"""The results of a benchmark as Markdown, and their place in the documents."""
+"""Formats benchmark results as Markdown, and writes them into the README files."""
 
 import re
 import tempfile
@@ -42,7 +42,7 @@ def describe_runs(repeat: int, seconds: float) -> str:
 
 def publish(name: str, paragraphs: Iterable[str], *, rewrites: bool, headline: str = "") -> None:
     """
-    Print the *paragraphs*. If the program *rewrites*, make them the section *name* of the page.
+    Print the *paragraphs*. If *rewrites* is true, also make them the section *name* of PAGE.
 
     A *headline* then becomes the section of the same name in the project's README.
     """
@@ -55,7 +55,7 @@ def publish(name: str, paragraphs: Iterable[str], *, rewrites: bool, headline: s
 
 
 def rewrite(document: Path, name: str, text: str) -> None:
-    """Put *text* between the marks of the section *name* in *document*; LookupError without."""
+    """Replace the marked section *name* of *document* by *text*, or raise LookupError."""
     marked = re.compile(rf"(<!-- measured: {name} -->\n).*?(<!-- end measured -->)", re.DOTALL)
     old = document.read_text(encoding="utf-8")
     new, count = marked.subn(lambda marks: f"{marks[1]}\n{text}\n\n{marks[2]}", old)

@@ -1,4 +1,4 @@
-"""What all systems under comparison have in common."""
+"""Base classes and process helpers for the systems that the benchmarks compare, such as etcd."""
 
 import shutil
 import subprocess
@@ -26,11 +26,11 @@ STOP_SECONDS_MAX = 3.0
 
 
 class BenchmarkError(click.ClickException):
-    """A system did not do what it must; the message is a sentence."""
+    """A benchmark cannot run, or the measured system has failed."""
 
 
 class System(AbstractContextManager["System"], ABC):
-    """Three servers of one kind. Leaving the context ends them."""
+    """A cluster of three servers. Leaving the context stops them."""
 
     name: ClassVar[str]
     endpoints: Mapping[str, Endpoint]
@@ -39,16 +39,16 @@ class System(AbstractContextManager["System"], ABC):
     @classmethod
     @abstractmethod
     def version(cls) -> str:
-        """Return which version this is."""
+        """Return the installed version of the system."""
 
     @abstractmethod
     def start(self) -> None:
-        """Start the servers, and wait until they serve; RivalError if they do not."""
+        """Start the servers, and wait until they serve; raise BenchmarkError if they do not."""
 
     @property
     @abstractmethod
     def target(self) -> Target:
-        """The servers, as they are measured."""
+        """The servers' count, process ids and leader, for the benchmark runner."""
 
     @abstractmethod
     def leader_name(self) -> str:
@@ -67,14 +67,14 @@ class System(AbstractContextManager["System"], ABC):
         return min(set(self.endpoints.values()) - {self.leader()})
 
     def load_process(self, plan: LoadPlan) -> LoadProcess:
-        """Start the process that puts *plan* on this system."""
+        """Start the load generator that runs *plan* against this system."""
         return LoadProcess(plan)
 
     def fill(self, content: DataSet) -> None:
-        """Write everything once that a load reads, unless the load process does so."""
+        """Write the keys that a workload reads, unless the load generator does so."""
 
     def check_counters(self, content: DataSet, results: Sequence[LoadResult]) -> list[str]:  # noqa: ARG002
-        """Return, as sentences, what is wrong with the counters after a failover; if it counts."""
+        """Return messages on increments that a failover has lost or repeated; by default, none."""
         return []
 
 
@@ -93,15 +93,14 @@ class ChildProcess:
     """A server as a child process, whose output goes to *log*."""
 
     def __init__(self, program: Sequence[str], log: Path) -> None:
-        """Start *program*."""
         self._log = log
         with log.open("ab") as output:
-            self._process = subprocess.Popen(  # noqa: S603 - the programs stand in these files
+            self._process = subprocess.Popen(  # noqa: S603 - trusted input
                 program,
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
-                # Ctrl+C is for whoever started it, who ends it in order.
+                # Only the parent gets Ctrl+C, and then stops the child cleanly.
                 process_group=0,
             )
 
@@ -112,28 +111,28 @@ class ChildProcess:
 
     @property
     def is_running(self) -> bool:
-        """Whether it has not ended."""
+        """Whether the process is still running."""
         return self._process.poll() is None
 
     @property
     def log_tail(self) -> str:
-        """The end of what it printed."""
+        """The end of the process's output."""
         with suppress(OSError):
             return self._log.read_text(encoding="utf-8", errors="replace").strip()[-500:]
         return ""
 
     def kill(self) -> None:
-        """End it at once, by its process id (kill -9)."""
+        """Send SIGKILL, and wait for the exit."""
         self._process.kill()
         self._process.wait()
 
     def terminate(self) -> None:
-        """Ask it to end."""
+        """Send SIGTERM."""
         if self.is_running:
             self._process.terminate()
 
     def wait_or_kill(self) -> None:
-        """Wait until it ended, and kill it if it does not."""
+        """Wait for the process to exit, and kill it after a timeout."""
         try:
             self._process.wait(STOP_SECONDS_MAX)
         except subprocess.TimeoutExpired:
@@ -144,7 +143,6 @@ class SubprocessSystem(System, ABC):
     """A system whose servers are children of this process, by name."""
 
     def __init__(self, directory: Path) -> None:
-        """Keep everything in *directory*; start nothing yet."""
         self.directory = directory
         self.children: dict[str, ChildProcess] = {}
 
@@ -168,7 +166,7 @@ class SubprocessSystem(System, ABC):
         return leader
 
     def check_running(self) -> None:
-        """Raise a RivalError if one of them has ended."""
+        """Raise BenchmarkError if a server has exited."""
         for name, child in self.children.items():
             if not child.is_running:
                 raise BenchmarkError(f"{self.name}: {name} ended: {child.log_tail}")
@@ -176,7 +174,7 @@ class SubprocessSystem(System, ABC):
 
 @contextmanager
 def scratch_directory() -> Iterator[Path]:
-    """Give a directory for the state of servers, and remove it even if the program is stopped."""
+    """Yield a directory for the state of servers, and remove it even if the program is stopped."""
     interrupt_on_first_signal()
     with tempfile.TemporaryDirectory(prefix="multipaxos-", ignore_cleanup_errors=True) as name:
         if is_in_memory(Path(name)):
@@ -188,7 +186,7 @@ def scratch_directory() -> Iterator[Path]:
 
 
 def require(program: str, *, package: str) -> None:
-    """Raise a RivalError that names Debian's *package*, unless *program* is installed."""
+    """Raise a BenchmarkError that names Debian's *package*, unless *program* is installed."""
     if shutil.which(program) is None:
         raise BenchmarkError(f"This needs {program}: apt install {package}")
 

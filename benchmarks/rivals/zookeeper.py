@@ -1,4 +1,4 @@
-"""Three servers of ZooKeeper, as they are by default: each write is on the disks of a majority."""
+"""A three-server ZooKeeper for benchmarks. By default, a majority syncs each write to disk."""
 
 import socket
 from contextlib import suppress
@@ -27,7 +27,6 @@ class ZooKeeper(SubprocessSystem):
     name: ClassVar = "ZooKeeper"
 
     def __init__(self, directory: Path) -> None:
-        """Choose ports; start nothing yet."""
         if not JAR.exists():
             raise BenchmarkError("This needs ZooKeeper: apt install zookeeper")
         super().__init__(directory)
@@ -43,13 +42,13 @@ class ZooKeeper(SubprocessSystem):
     @override
     def start(self) -> None:
         for name, (host, port) in self.endpoints.items():
-            (data_directory := self.directory / f"zookeeper-{name}").mkdir()
+            data_directory = self.directory / f"zookeeper-{name}"
+            data_directory.mkdir()
             (data_directory / "myid").write_text(name, encoding="utf-8")
             lines = f"dataDir={data_directory}", f"clientPortAddress={host}", f"clientPort={port}"
-            (data_directory / "zoo.cfg").write_text(
-                "\n".join((*SETTINGS, *lines, *self._peers)), "utf-8"
-            )
-            program = ["java", "-cp", str(JAR), MAIN_CLASS, str(data_directory / "zoo.cfg")]
+            config = data_directory / "zoo.cfg"
+            config.write_text("\n".join((*SETTINGS, *lines, *self._peers)), "utf-8")
+            program = ["java", "-cp", str(JAR), MAIN_CLASS, str(config)]
             self.children[name] = ChildProcess(program, data_directory / "output.log")
         self.leader_name()
 

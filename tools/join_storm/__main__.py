@@ -1,5 +1,8 @@
 """Strike three replicas of a web application that uses join, and check its writes. Needs root."""
 
+# A storm is a fault-injection test with real processes. multipaxos.join starts a server beside an
+# application's replica, and connects to the cluster that these servers form.
+
 import secrets
 import shutil
 import time
@@ -21,7 +24,7 @@ from tools.join_storm.storm import Storm, running_storm
 @click.option("--seed", type=int, help="Repeat the faults of an earlier run, but not their timing.")
 @click.option("--only", multiple=True, type=click.Choice([*FAULTS]), help="Cause only this fault.")
 def main(*, seconds: float, rate: float, seed: int | None, only: tuple[str, ...]) -> None:
-    """Run the storm. The exit code is 1 if a promise was broken."""
+    """Run the test. The exit code is 1 if a guarantee was violated."""
     if why_not := why_no_hosts():
         raise click.UsageError(why_not)
     seed = secrets.randbelow(10**6) if seed is None else seed
@@ -33,22 +36,29 @@ def main(*, seconds: float, rate: float, seed: int | None, only: tuple[str, ...]
             storm.verify()
     except ViolationError as error:
         raise click.ClickException(str(error)) from error
-    outcomes, leader_log = Counter(storm.load.outcomes.values()), read_leader_log(storm.leader_log)
+    outcomes = Counter(storm.load.outcomes.values())
+    leader_log = read_leader_log(storm.leader_log)
     shutil.rmtree(directory)
+    terms = {write["term"] for write in leader_log}
+    refused_count = sum(write["number"] is None for write in leader_log)
     print(
-        f"Nothing was lost, doubled or left behind: {fault_count} faults, {outcomes[HTTPStatus.OK]} "
-        f"acknowledged writes, {outcomes[HTTPStatus.SERVICE_UNAVAILABLE]} refused, "
-        f"{outcomes[HTTPStatus.GATEWAY_TIMEOUT]} unknown; {len({e['term'] for e in leader_log})} terms, "
-        f"{len(leader_log)} fenced writes, {sum(e['number'] is None for e in leader_log)} of them refused"
+        f"Nothing was lost, doubled or left behind: {fault_count} faults, "
+        f"{outcomes[HTTPStatus.OK]} acknowledged writes, "
+        f"{outcomes[HTTPStatus.SERVICE_UNAVAILABLE]} refused, "
+        f"{outcomes[HTTPStatus.GATEWAY_TIMEOUT]} unknown; {len(terms)} terms, "
+        f"{len(leader_log)} fenced writes, {refused_count} of them refused"
     )
 
 
 def _inject_faults(storm: Storm, chosen: list[str], seconds: float) -> int:
-    """Cause these faults in random rounds, and return how many have struck."""
-    began, fault_count, faults = time.monotonic(), 0, list[str]()
+    """Inject the *chosen* faults in shuffled rounds, and return how many were injected."""
+    began = time.monotonic()
+    fault_count = 0
+    faults: list[str] = []
     while time.monotonic() < began + seconds:
         faults = faults or storm.rng.sample(chosen, len(chosen))
-        fault, victim = faults.pop(), storm.victim()
+        fault = faults.pop()
+        victim = storm.victim()
         print(f"{time.monotonic() - began:6.0f} s  {fault} {victim}", flush=True)
         FAULTS[fault](storm, victim)
         storm.wait_until_healthy()

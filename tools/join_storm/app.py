@@ -1,4 +1,9 @@
-"""The web application of the storm. It counts each request once, and its leader writes a diary."""
+"""
+The WSGI application of the fault-injection test for ``join``, which clusters its replicas.
+
+It counts each request under a unique id, the receipt. The elected leader among the workers makes
+fenced writes, and logs their outcomes to the file that the environment variable DIARY names.
+"""
 
 import json
 import logging
@@ -22,7 +27,7 @@ election = Election(store, key="leader", lease_seconds=4)
 
 @store.atomic
 def count(receipt: str) -> None:
-    """Count a request. If that is applied twice, its receipt shows it."""
+    """Count a request. A count above 1 shows that it was applied twice."""
     receipts[receipt] = receipts.get(receipt, 0) + 1
 
 
@@ -31,7 +36,9 @@ def write_fenced(term: int) -> int | None:
     """Return the number of this write, or None if a later term has written before."""
     if term < fence.get("term", 0):
         return None
-    fence["term"], fence["writes"] = term, fence.get("writes", 0) + 1
+    writes = fence.get("writes", 0) + 1
+    fence["term"] = term
+    fence["writes"] = writes
     return fence["writes"]
 
 
@@ -54,7 +61,8 @@ def application(request: dict[str, Any], respond: Callable[..., object]) -> list
         receipt = request["PATH_INFO"].removeprefix("/")
         if receipt:
             count(receipt)
-        status, body = "200 OK", "" if receipt else json.dumps(receipts.copy())
+        status = "200 OK"
+        body = "" if receipt else json.dumps(receipts.copy())
     except UnknownOutcomeError as error:
         status, body = "504 Gateway Timeout", str(error)
     except ClientError as error:

@@ -1,4 +1,9 @@
-"""The faults of the storm. Each lasts until the other replicas and a leader have written again."""
+"""
+The faults that a storm (fault-injection test) injects into the replicas of a web application.
+
+Each replica runs gunicorn. A voter also runs a multipaxos server; other replicas are only clients.
+Each fault lasts until the other replicas and the workers' elected leader have written again.
+"""
 
 import os
 import secrets
@@ -10,11 +15,11 @@ from signal import SIGCONT, SIGHUP, SIGKILL, SIGSTOP, Signals
 from tools.join_storm.storm import CLIENTS, SERVER, VOTERS, Storm
 
 FAULTS: dict[str, Callable[[Storm, str], None]] = {}
-"""Each fault by its name. A fault gets the voter that it strikes."""
+"""Each fault by its name. Its second argument names the targeted voter."""
 
 
 def fault(function: Callable[[Storm, str], None]) -> Callable[[Storm, str], None]:
-    """List *function* among the faults."""
+    """Register *function* in FAULTS."""
     FAULTS[function.__name__.replace("_", "-")] = function
     return function
 
@@ -34,7 +39,8 @@ def kill_workers(storm: Storm, name: str) -> None:
 @fault
 def freeze_workers(storm: Storm, name: str) -> None:
     """Freeze all workers, while their server runs."""
-    _send_signal(SIGSTOP, workers := storm.worker_pids(name))
+    workers = storm.worker_pids(name)
+    _send_signal(SIGSTOP, workers)
     storm.wait_for_writes(without=name)
     _send_signal(SIGCONT, workers)
 
@@ -86,7 +92,7 @@ def kill_all(storm: Storm, _name: str) -> None:
 
 @fault
 def cut_off(storm: Storm, name: str) -> None:
-    """Cut all links of the replica, which still gets requests."""
+    """Disconnect the replica from all others. It still gets requests."""
     storm.hosts.set_connected(name, is_connected=False)
     storm.wait_for_writes(without=name)
     storm.hosts.set_connected(name, is_connected=True)
@@ -94,7 +100,7 @@ def cut_off(storm: Storm, name: str) -> None:
 
 @fault
 def cut_link(storm: Storm, name: str) -> None:
-    """Cut the link between the other two voters."""
+    """Partition the other two voters from each other."""
     storm.hosts.partition([other for other in VOTERS if other != name])
     storm.wait_for_writes()
     storm.hosts.partition([])
@@ -126,8 +132,9 @@ def scale(storm: Storm, name: str) -> None:
 
 @fault
 def change_secret(storm: Storm, _name: str) -> None:
-    """Make the next of the three rolling deployments. Two voters work during each restart."""
-    old, new = storm.secret, secrets.token_hex(32)
+    """Do the next of the three rolling restarts that rotate the secret. Two voters stay up."""
+    old = storm.secret
+    new = secrets.token_hex(32)
     storm.next_secrets = storm.next_secrets or [f"{old},{new}", f"{new},{old}", new]
     storm.secret = storm.next_secrets.pop(0)
     for name in VOTERS:

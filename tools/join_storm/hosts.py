@@ -13,7 +13,7 @@ ENTER = (
     'mount --bind "$1/hosts" /etc/hosts && mount --bind "$1/nsswitch.conf" /etc/nsswitch.conf && '
     'hostname "$2" && shift 2 && exec "$@"'
 )
-"""A script that gives a program the names of the hosts, and the host name of its own host."""
+"""Runs a program with the test's own /etc/hosts, and with the host name in $2."""
 
 
 def why_no_hosts() -> str | None:
@@ -26,10 +26,9 @@ def why_no_hosts() -> str | None:
 
 
 class Hosts:
-    """Hosts on one bridge, which has a namespace of its own. *directory* gets their names."""
+    """Hosts on one bridge, which has its own namespace. Their /etc/hosts is in *directory*."""
 
     def __init__(self, directory: Path) -> None:
-        """Make the bridge."""
         self._directory = directory
         self._addresses: dict[str, str] = {}
         self._numbers = count(1)
@@ -41,7 +40,8 @@ class Hosts:
 
     def add(self, name: str) -> None:
         """Add the host *name*, without an address."""
-        _run("ip", "netns", "add", namespace := self._namespace(name))
+        namespace = self._namespace(name)
+        _run("ip", "netns", "add", namespace)
         self.names.append(name)
         self._ip("switch", "link", "add", name, "type", "veth", "peer", "eth0", "netns", namespace)
         self._ip("switch", "link", "set", name, "up", "master", "switch")
@@ -70,17 +70,14 @@ class Hosts:
 
     def set_connected(self, name: str, *, is_connected: bool) -> None:
         """Connect the host *name* to all others, or silently cut it off."""
-        self._ip(
-            "switch",
-            "link",
-            "set",
-            name,
-            *(("master", "switch") if is_connected else ("nomaster",)),
-        )
+        attachment = ("master", "switch") if is_connected else ("nomaster",)
+        self._ip("switch", "link", "set", name, *attachment)
 
     def command(self, name: str, arguments: Sequence[str], *, as_init: bool = False) -> list[str]:
-        """Return a command that runs *arguments* on the host *name*, if so desired *as init*."""
-        unshare = ["unshare", "--uts", *["--pid", "--fork", "--mount-proc"] * as_init]
+        """Return a command that runs *arguments* on the host *name*, as PID 1 if *as_init*."""
+        unshare = ["unshare", "--uts"]
+        if as_init:
+            unshare += ["--pid", "--fork", "--mount-proc"]
         enter = ["sh", "-c", ENTER, "sh", str(self._directory), name]
         return ["ip", "netns", "exec", self._namespace(name), *unshare, *enter, *arguments]
 
@@ -89,9 +86,8 @@ class Hosts:
         command_lines = {}
         for pid in _run("ip", "netns", "pids", self._namespace(name)).split():
             with suppress(OSError):
-                command_lines[int(pid)] = (
-                    Path("/proc", pid, "cmdline").read_text().replace("\0", " ")
-                )
+                command_line = Path("/proc", pid, "cmdline").read_text()
+                command_lines[int(pid)] = command_line.replace("\0", " ")
         return command_lines
 
     def signal(self, name: str, number: Signals, *, only: str = "") -> None:

@@ -1,4 +1,8 @@
-"""The storm's requests, and the checks of what became of them."""
+"""
+Sends HTTP requests to the replicas of app.py during fault injection, and checks the outcomes.
+
+Each request has a unique id, its receipt, under which the application counts it.
+"""
 
 import json
 import socket
@@ -16,7 +20,7 @@ TIMEOUT_SECONDS = 20
 
 
 class ViolationError(Exception):
-    """The storm has found a fault."""
+    """The system under test has violated a guarantee."""
 
 
 def request(address: Path, path: str) -> tuple[int | None, bytes]:
@@ -37,7 +41,7 @@ class Load:
     """Sends requests to each replica, even to those that the network has cut off."""
 
     def __init__(self, rate: float) -> None:
-        """Send nothing yet. Each replica will get up to *rate* requests a second."""
+        """Each replica will get up to *rate* requests a second."""
         self.outcomes: dict[str, int | None] = {}
         """The status of the request with each receipt; None if there was no answer."""
         self.acknowledged: Counter[str] = Counter()
@@ -59,14 +63,16 @@ class Load:
 
     def _send(self, name: str, address: Path) -> None:
         while not self._is_over.is_set():
-            began, receipt = time.monotonic(), uuid.uuid4().hex
-            self.outcomes[receipt] = status = request(address, f"/{receipt}")[0]
+            began = time.monotonic()
+            receipt = uuid.uuid4().hex
+            status, _ = request(address, f"/{receipt}")
+            self.outcomes[receipt] = status
             self.acknowledged[name] += status == HTTPStatus.OK
             self._is_over.wait(began + 1 / self._rate - time.monotonic())
 
 
 def check_receipts(outcomes: dict[str, int | None], stored: dict[str, int]) -> None:
-    """Raise BrokenPromiseError unless the *stored* counts agree with the requests' *outcomes*."""
+    """Raise ViolationError unless the *stored* counts agree with the requests' *outcomes*."""
     allowed = {HTTPStatus.OK: (1,), HTTPStatus.SERVICE_UNAVAILABLE: (0,)}
     for receipt, status in outcomes.items():
         if status == HTTPStatus.INTERNAL_SERVER_ERROR:
@@ -76,12 +82,12 @@ def check_receipts(outcomes: dict[str, int | None], stored: dict[str, int]) -> N
 
 
 def read_leader_log(path: Path) -> list[dict[str, Any]]:
-    """Return the fenced writes that the leaders have noted."""
+    """Return the fenced writes that the application's elected leaders have logged."""
     return [*map(json.loads, path.read_text(encoding="utf-8").split("\n")[:-1])]
 
 
 def check_leader_log(leader_log: list[dict[str, Any]]) -> None:
-    """Raise BrokenPromiseError if a term had two leaders, or went on beside a later term."""
+    """Raise ViolationError if a term had two leaders, or overlapped a later term."""
     leaders: dict[int, str] = {}
     for line in leader_log:
         if leaders.setdefault(line["term"], line["who"]) != line["who"]:

@@ -1,4 +1,10 @@
-"""Three replicas of a web application that uses ``join``, in network namespaces."""
+"""
+Runs the replicas of a web application in network namespaces, for a storm (fault-injection test).
+
+The application calls ``join``, which starts a multipaxos server on each of the three voters. Other
+replicas are only clients. The gunicorn workers count each request under its receipt (a unique id),
+and elect a leader, which logs its writes.
+"""
 
 import json
 import os
@@ -30,9 +36,12 @@ T = TypeVar("T")
 ROOT = Path(__file__).parents[2]
 VOTERS = ("app-0", "app-1", "app-2")
 CLIENTS = ("app-3", "app-4")
-PRELOADED, AS_INIT = "app-1", "app-2"
-"""One replica preloads the application, and in another gunicorn is process 1."""
-SERVER, GUNICORN = "multipaxos.joining.background", "gunicorn"
+PRELOADED = "app-1"
+"""The replica whose gunicorn preloads the application."""
+AS_INIT = "app-2"
+"""The replica whose gunicorn is PID 1."""
+SERVER = "multipaxos.joining.background"
+GUNICORN = "gunicorn"
 TIMEOUT_SECONDS = 120.0
 WRITES = 5
 """The number of writes that show that a replica, or a leader, works."""
@@ -42,12 +51,13 @@ class Storm:
     """The replicas, with their volumes and logs in *directory*."""
 
     def __init__(self, directory: Path, hosts: Hosts, *, rate: float, seed: int) -> None:
-        """Start nothing yet."""
-        self.directory, self.hosts, self.load = directory, hosts, Load(rate)
+        self.directory = directory
+        self.hosts = hosts
+        self.load = Load(rate)
         self.rng = Random(seed)
         self.secret = secrets.token_hex(32)
         self.next_secrets: list[str] = []
-        """The settings of the deployments that will complete a change of the secret."""
+        """The values of MULTIPAXOS_SECRET for the remaining steps of a secret rotation."""
         self.running: dict[str, subprocess.Popen[bytes]] = {}
         self.leader_log = directory / "diary"
         self.leader_log.touch()
@@ -55,13 +65,15 @@ class Storm:
     # -- replicas ----------------------------------------------------------------------------------
 
     def start(self, name: str) -> None:
-        """Start the replica *name*. As in a container, it gets a new address, and its name lags."""
+        """Start the replica *name*. Like a container, it gets a new address, and resolves late."""
         address = self.directory / f"{name}.socket"
         if name not in self.hosts.names:
             self.hosts.add(name)
             self.load.add(name, address)
         command = [sys.executable, "-m", GUNICORN, "tools.join_storm.app", f"--bind=unix:{address}"]
-        command += ["--config=python:tools.join_storm.hooks", *["--preload"] * (name == PRELOADED)]
+        command.append("--config=python:tools.join_storm.hooks")
+        if name == PRELOADED:
+            command.append("--preload")
         variables = {
             "MULTIPAXOS_PEERS": ",".join(VOTERS),
             "MULTIPAXOS_SECRET": self.secret,
@@ -88,7 +100,7 @@ class Storm:
         self.hosts.unregister_name(name)
 
     def stop(self, name: str) -> None:
-        """Stop only the gunicorn of *name*, and see that its server ends by itself."""
+        """Stop only the gunicorn of *name*, and check that its server exits by itself."""
         os.kill(self.gunicorn_pid(name), SIGTERM)
         self.wait(f"no process is left on {name}", lambda: not self.hosts.processes(name))
         self.kill(name)
@@ -104,7 +116,7 @@ class Storm:
         return [pid for pid in _children(self.gunicorn_pid(name)) if GUNICORN in lines.get(pid, "")]
 
     def victim(self) -> str:
-        """Return a voter: every other time, the voter whose worker has last led."""
+        """Choose the voter for a fault: half of the time the latest leader's, else at random."""
         leader = read_leader_log(self.leader_log)[-1]["who"].split()[0]
         targets_leader = leader in VOTERS and self.rng.choice((True, False))
         return leader if targets_leader else self.rng.choice(VOTERS)
@@ -119,7 +131,8 @@ class Storm:
 
     def wait_for_writes(self, *, without: str = "") -> None:
         """Wait until a leader and each replica, except *without*, have made a few more writes."""
-        before, names = self.load.acknowledged.copy(), self.running.keys() - {without}
+        before = self.load.acknowledged.copy()
+        names = self.running.keys() - {without}
         size = self.leader_log.stat().st_size
         for name in sorted(names):
             self.wait(
@@ -151,11 +164,12 @@ class Storm:
         """Check all writes, stop all replicas, and check their logs."""
         self.load.finish()
 
-        def listed() -> bytes:
+        def fetch_receipts() -> bytes:
             status, body = request(self.directory / f"{VOTERS[0]}.socket", "/")
             return body if status == HTTPStatus.OK else b""
 
-        check_receipts(self.load.outcomes, json.loads(self.wait("the receipts are read", listed)))
+        receipts = json.loads(self.wait("the receipts are read", fetch_receipts))
+        check_receipts(self.load.outcomes, receipts)
         check_leader_log(read_leader_log(self.leader_log))
         for name in tuple(self.running):
             self.stop(name)
@@ -172,7 +186,7 @@ def _children(pid: int) -> list[int]:
 
 @contextmanager
 def running_storm(directory: Path, *, rate: float, seed: int) -> Iterator[Storm]:
-    """Yield a storm whose replicas work."""
+    """Start the voters, yield the storm once they are healthy, and clean up afterwards."""
     storm = Storm(directory, Hosts(directory), rate=rate, seed=seed)
     try:
         for name in VOTERS:

@@ -1,8 +1,8 @@
 """
-What Patroni's suite needs of a store: three servers that it can start, suspend and query.
+Gives Patroni's test suite a DCS: three multipaxos servers that it can start, suspend and query.
 
-The scenarios run between none and five Patronis. So in the embedded set-up, the first three each
-take over one server and its state while they run, and a process of its own stands in otherwise.
+The scenarios run between zero and five Patronis. So in the embedded set-up, the first three each
+take over one server and its state while they run. Otherwise the server is a standalone process.
 """
 
 import os
@@ -23,28 +23,29 @@ from multipaxos.instruments.cli.processes import ServerHarness
 
 UIDS = "ABC"
 PORT = int(os.environ["SUITE_PORT"])
-ADDRESSES = {uid: f"127.0.0.1:{PORT + place}" for place, uid in enumerate(UIDS)}
+ADDRESSES = {uid: f"127.0.0.1:{PORT + index}" for index, uid in enumerate(UIDS)}
 DOWN_SECONDS = 2
 SUSPENDS_ALL = "dcs_failsafe_mode"
-"""This feature suspends the store while the Patronis run on, so it cannot embed it."""
+"""This behave feature suspends the servers but not the Patronis, so it cannot use embedding."""
 
 
 class Servers(ServerHarness):
     """
     Three servers, whose master is killed at intervals.
 
-    State: each server's own process, or else the Patroni that embeds it (*hosts*); the *kills*.
+    A server is either in *processes*, or embedded in the Patroni process that *hosts* has for it.
     """
 
     def __init__(self, directory: Path, log: Any) -> None:
         super().__init__()
-        self.directory, self.log = directory, log
+        self.directory = directory
+        self.log = log
         self.config = directory / "cluster.toml"
         self.config.write_text(
             'cluster = "main"\n'
             + "".join(
-                f'[servers.{uid}]\npeer = "127.0.0.1:{PORT + 3 + place}"\nclient = "{address}"\n'
-                for place, (uid, address) in enumerate(ADDRESSES.items())
+                f'[servers.{uid}]\npeer = "127.0.0.1:{PORT + 3 + index}"\nclient = "{address}"\n'
+                for index, (uid, address) in enumerate(ADDRESSES.items())
             )
         )
         for uid in UIDS:
@@ -78,7 +79,7 @@ class Servers(ServerHarness):
                     process.resume()
 
     def end(self) -> None:
-        """End all processes, and say how often a master was killed."""
+        """Kill all processes, and print how often a master was killed."""
         self._ended.set()
         with self.lock:
             self.kill(*self.processes)
@@ -133,14 +134,15 @@ class Servers(ServerHarness):
 
 
 def add_to(store_controller: type, patroni_controller: Any) -> type:
-    """Return our subclass of the suite's *store_controller*; give each Patroni our section."""
+    """Return our subclass of *store_controller*, and configure each Patroni for multipaxos."""
     start_patroni = patroni_controller._start  # noqa: SLF001 - the suite has no hook
 
     def start_with_section(self: Any) -> Any:
         servers = self._context.dcs_ctl.servers
         uid = dict(zip("012", UIDS, strict=True)).get(self._name[-1])
         host = servers.hosts.get(uid)
-        section, embeds = {"config": str(servers.config)}, False
+        section = {"config": str(servers.config)}
+        embeds = False
         if os.environ["SUITE_EMBEDDED"] and not self._output_dir.endswith(SUSPENDS_ALL):
             embeds = uid is not None and (host is None or host.poll() is not None)
         if embeds:

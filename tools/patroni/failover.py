@@ -10,7 +10,8 @@ def main() -> None:
     """Exit with 1 if a committed row is lost."""
     print("Starting three Patronis, each with PostgreSQL and a multipaxos server ...", flush=True)
     with running_hosts(dict.fromkeys(NAMES, "127.0.0.1")) as hosts:
-        old, writer = primary_of(hosts), Writer(hosts)
+        old = primary_of(hosts)
+        writer = Writer(hosts)
         print(old.members(), end="", flush=True)
         writer.wait_for_rows(50)
         kill(old)

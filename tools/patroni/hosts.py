@@ -1,4 +1,4 @@
-"""Three hosts on this machine, each a Patroni with its PostgreSQL and an embedded server."""
+"""Three local test hosts, each with Patroni, PostgreSQL and an embedded multipaxos server."""
 
 import os
 import pwd
@@ -30,15 +30,15 @@ NAMES = ("pg1", "pg2", "pg3")
 SECONDS_MAX = 240
 """The longest wait for anything."""
 USER = "nobody"
-"""Runs the hosts in place of root, whom PostgreSQL refuses."""
-EXIT_LACKING = 3
-"""The exit code if this machine lacks something."""
+"""The user that runs the hosts if we are root, because PostgreSQL refuses to run as root."""
+EXIT_MISSING_PREREQUISITE = 3
+"""The exit code if a prerequisite is missing."""
 
 
-def lack(what: str) -> SystemExit:
-    """Say *what* this machine lacks; return the exit to raise."""
+def missing_prerequisite(what: str) -> SystemExit:
+    """Print *what* prerequisite is missing, and return the SystemExit to raise."""
     print(what, file=sys.stderr)
-    return SystemExit(EXIT_LACKING)
+    return SystemExit(EXIT_MISSING_PREREQUISITE)
 
 
 @dataclass
@@ -66,7 +66,7 @@ class Host:
         self.process.wait()
 
     def use_store(self, section: Mapping[str, Any]) -> dict[str, Any]:
-        """Put this *section* in place of the store's in Patroni's file, and return the old one."""
+        """Replace the DCS section of patroni.yml by *section*, and return the old section."""
         path = self.directory / "patroni.yml"
         settings = yaml.safe_load(path.read_text())
         old = {key: settings.pop(key) for key in ("multipaxos", "raft", "etcd3") if key in settings}
@@ -85,7 +85,7 @@ class Host:
         return self.control("list")
 
     def processes(self) -> list[psutil.Process]:
-        """Return all that runs here. PostgreSQL leaves Patroni's tree, but not the directory."""
+        """Find this host's processes by working directory, since PostgreSQL detaches itself."""
         processes = psutil.process_iter(["cwd"])
         return [
             process
@@ -93,7 +93,7 @@ class Host:
             if Path(process.info["cwd"] or "/").is_relative_to(self.directory)
         ]
 
-    def ask(self, statement: str) -> list[Any] | None:
+    def execute(self, statement: str) -> list[Any] | None:
         """Commit *statement*; return the first column of its rows, or None if it fails."""
         options = {"host": str(self.directory), "port": self.port, "user": "postgres"}
         with (
@@ -107,10 +107,9 @@ class Host:
         return None
 
     def standbys(self) -> list[str]:
-        """Return how each standby follows this host; the list is empty unless it is primary."""
-        return (
-            self.ask("SELECT sync_state FROM pg_stat_replication WHERE state = 'streaming'") or []
-        )
+        """Return the sync state of each standby; the list is empty unless this host is primary."""
+        query = "SELECT sync_state FROM pg_stat_replication WHERE state = 'streaming'"
+        return self.execute(query) or []
 
 
 def kill(*hosts: Host) -> None:
@@ -125,7 +124,7 @@ def kill(*hosts: Host) -> None:
 
 
 def wait_for(what: str, find: Callable[[], A | None]) -> A:
-    """Return what *find* finds as soon as it does; exit if *what* never happens."""
+    """Poll *find*, and return its first true result; exit if *what* never happens."""
     deadline = time.monotonic() + SECONDS_MAX
     while not (result := find()):
         if time.monotonic() > deadline:
@@ -135,7 +134,7 @@ def wait_for(what: str, find: Callable[[], A | None]) -> A:
 
 
 def primary_of(hosts: Sequence[Host]) -> Host:
-    """Wait until all other *hosts* follow one, and one of them synchronously; return it."""
+    """Return the primary, once all other *hosts* replicate from it, at least one synchronously."""
 
     def leads(host: Host) -> bool:
         standbys = host.standbys()
@@ -165,14 +164,14 @@ class Writer:
         """Stop writing, and print and return how many committed rows *primary* lacks."""
         self._ended.set()
         committed = set(self.committed)
-        lost = committed - set(primary.ask("SELECT number FROM rows") or ())
+        lost = committed - set(primary.execute("SELECT number FROM rows") or ())
         print(f"{len(committed)} rows were committed, and {len(lost)} of them are lost.")
         return len(lost)
 
     def _write(self, host: Host, number: int) -> None:
         while not self._ended.is_set():
             number += len(NAMES)
-            if host.ask(f"INSERT INTO rows VALUES ({number})") is None:  # noqa: S608 - a number
+            if host.execute(f"INSERT INTO rows VALUES ({number})") is None:  # noqa: S608 - a number
                 self._ended.wait(0.5)
             else:
                 self.committed.append(number)
@@ -189,8 +188,8 @@ def running_hosts(
     """
     Start a host for each of *addresses*, by name, and yield them once they have a table ``rows``.
 
-    *enter* returns the words that run a command on a host, and *prepare* gets each host before its
-    start. After a failure, the logs stay.
+    *enter* returns the prefix that runs a command on a host, and *prepare* gets each host before
+    it starts. After a failure, the logs are kept.
     """
     programs = _postgresql_programs()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -209,7 +208,7 @@ def running_hosts(
             prepare(hosts[-1])
             hosts[-1].start()
         primary = primary_of(hosts)
-        wait_for("a table", lambda: primary.ask("CREATE TABLE rows (number int)") is not None)
+        wait_for("a table", lambda: primary.execute("CREATE TABLE rows (number int)") is not None)
         yield hosts
     except BaseException:
         print(f"The logs are in {directory}.", file=sys.stderr)
@@ -274,16 +273,16 @@ def _settings(addresses: Mapping[str, str], directory: Path, programs: Path) -> 
 
 def _postgresql_programs() -> Path:
     """Return the directory of PostgreSQL's server, which Debian keeps off the PATH."""
-    found = shutil.which("postgres") or max(
+    postgres = shutil.which("postgres") or max(
         Path("/usr/lib/postgresql").glob("*/bin/postgres"), default=None
     )
-    if found is None:
-        raise lack("This needs PostgreSQL's server: apt-get install postgresql")
-    return Path(found).resolve().parent
+    if postgres is None:
+        raise missing_prerequisite("This needs PostgreSQL's server: apt-get install postgresql")
+    return Path(postgres).resolve().parent
 
 
 def _python_for(directory: Path) -> list[str]:
-    """Return the words that run Python with our packages, as a user whom PostgreSQL accepts."""
+    """Return the command that runs Python with our packages, as a user other than root."""
     if os.geteuid() != 0:
         return [sys.executable]
     user = pwd.getpwnam(USER)
@@ -299,7 +298,8 @@ def _python_for(directory: Path) -> list[str]:
         return [*as_user, sys.executable]
     # Python or the packages are in a place that only root can read, such as root's home.
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
-    system, venv = shutil.which(version, path=os.defpath), directory / "venv"
+    system = shutil.which(version, path=os.defpath)
+    venv = directory / "venv"
     if system is not None:
         subprocess.run([system, "-m", "venv", "--without-pip", venv], check=True)  # noqa: S603
         packages = venv / "lib" / version / "site-packages"
@@ -314,6 +314,6 @@ def _python_for(directory: Path) -> list[str]:
                 shutil.copytree(package_dir, packages, dirs_exist_ok=True)
         if works(venv / "bin" / "python"):
             return [*as_user, str(venv / "bin" / "python")]
-    raise lack(
+    raise missing_prerequisite(
         f"PostgreSQL refuses root, and {USER} can run no {version}: run this as another user"
     )

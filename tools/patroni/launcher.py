@@ -1,8 +1,8 @@
 """
 Stands in for ``python -m coverage``, through which Patroni's suite starts Patroni.
 
-It measures nothing. On SIGUSR2 it crashes the embedded server, and starts it again later: to kill
-the whole process would change what the scenario is about.
+It measures nothing. On SIGUSR2 it crashes the multipaxos server that is embedded in Patroni, and
+restarts it later. Killing the whole process would change what the scenario tests.
 """
 
 import gc
@@ -18,10 +18,10 @@ DOWN_SECONDS = 2
 
 
 def crash() -> None:
-    """End this process's server without a hand-over or a last answer, and start it again."""
+    """Stop the embedded server without a leadership transfer or final replies, and restart it."""
     from multipaxos import BlockingReplicatedValue  # noqa: PLC0415 - patronictl needs none
 
-    (server,) = [one for one in gc.get_objects() if type(one) is BlockingReplicatedValue]
+    (server,) = [obj for obj in gc.get_objects() if type(obj) is BlockingReplicatedValue]
 
     async def end() -> None:
         server._value._shut_down("the suite crashed it")  # noqa: SLF001 - nobody else should

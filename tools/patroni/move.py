@@ -17,12 +17,21 @@ from functools import partial
 from importlib.util import find_spec
 from typing import Any
 
-from hosts import NAMES, Host, Writer, kill, lack, primary_of, running_hosts, wait_for
+from hosts import (
+    NAMES,
+    Host,
+    Writer,
+    kill,
+    missing_prerequisite,
+    primary_of,
+    running_hosts,
+    wait_for,
+)
 
 from multipaxos.instruments.cli.processes import free_ports
 
 Sections = Callable[[str], dict[str, Any]]
-"""Returns a store's part of the file of the Patroni with a name."""
+"""Given a Patroni's name, returns the DCS section of its configuration."""
 
 
 def addresses(count: int) -> list[str]:
@@ -34,7 +43,7 @@ def addresses(count: int) -> list[str]:
 def raft() -> Iterator[Sections]:
     """Yield the sections of an empty store in Patroni's raft mode."""
     if find_spec("pysyncobj") is None:
-        raise lack("This needs: pip install pysyncobj")
+        raise missing_prerequisite("This needs: pip install pysyncobj")
     address_by_name = dict(zip(NAMES, addresses(len(NAMES)), strict=True))
 
     def section(name: str) -> dict[str, Any]:
@@ -55,7 +64,7 @@ def raft() -> Iterator[Sections]:
 def etcd() -> Iterator[Sections]:
     """Run an empty etcd, and yield its sections."""
     if find_spec("etcd") is None or (program := shutil.which("etcd")) is None:
-        raise lack("This needs etcd on the PATH, and: pip install python-etcd")
+        raise missing_prerequisite("This needs etcd on the PATH, and: pip install python-etcd")
     client, peer = addresses(2)
     options = [f"--{kind}-client-urls=http://{client}" for kind in ("listen", "advertise")]
     options += [f"--{kind}-peer-urls=http://{peer}" for kind in ("listen", "initial-advertise")]
@@ -74,7 +83,7 @@ STORES = {"raft": raft, "etcd": etcd}
 
 
 def move(hosts: Sequence[Host], sections: Sections) -> None:
-    """Do the manual's steps. PostgreSQL keeps running."""
+    """Switch to another DCS by the steps in docs/patroni.md. PostgreSQL keeps running."""
     hosts[0].control("pause", "--wait", check=True)
     for host in hosts:
         host.stop()
@@ -93,7 +102,9 @@ def move(hosts: Sequence[Host], sections: Sections) -> None:
 def watch_primaries(hosts: Sequence[Host], seen: set[str], ended: threading.Event) -> None:
     """Add each host that is a primary to *seen*."""
     while not ended.wait(0.2):
-        seen |= {host.name for host in hosts if host.ask("SELECT pg_is_in_recovery()") == [False]}
+        seen |= {
+            host.name for host in hosts if host.execute("SELECT pg_is_in_recovery()") == [False]
+        }
 
 
 def main() -> None:
@@ -109,10 +120,13 @@ def main() -> None:
                 prepare=lambda host: ours.update(host.use_store(first(host.name))),
             )
         )
-        primary, writer = primary_of(hosts), Writer(hosts)
+        primary = primary_of(hosts)
+        writer = Writer(hosts)
         for name, sections in (("multipaxos", lambda _: ours), (sys.argv[1], second)):
-            started_at = partial(primary.ask, "SELECT pg_postmaster_start_time()")
-            before, seen, ended = started_at(), set[str](), threading.Event()
+            started_at = partial(primary.execute, "SELECT pg_postmaster_start_time()")
+            before = started_at()
+            seen: set[str] = set()
+            ended = threading.Event()
             threading.Thread(target=watch_primaries, args=(hosts, seen, ended), daemon=True).start()
             writer.wait_for_rows(20)
             move(hosts, sections)

@@ -1,8 +1,8 @@
 """
-Cut a primary off from the other two hosts, and then kill all three. Needs root and iproute2.
+Test Patroni on multipaxos: partition the primary from the other two hosts, then kill all three.
 
 Each host is a network namespace, and a fourth holds their bridge. This program watches them through
-PostgreSQL's Unix sockets, which no cut affects.
+PostgreSQL's Unix sockets, which no partition affects. It needs root and iproute2.
 """
 
 import os
@@ -15,9 +15,18 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import groupby
 
-from hosts import NAMES, Host, Writer, kill, lack, primary_of, running_hosts, wait_for
+from hosts import (
+    NAMES,
+    Host,
+    Writer,
+    kill,
+    missing_prerequisite,
+    primary_of,
+    running_hosts,
+    wait_for,
+)
 
-ADDRESSES = {name: f"192.0.2.{place}" for place, name in enumerate(NAMES, 1)}
+ADDRESSES = {name: f"192.0.2.{number}" for number, name in enumerate(NAMES, 1)}
 PREFIX = f"multipaxos-{os.getpid()}-"
 SWITCH = PREFIX + "switch"
 PROBE = "SET synchronous_commit = local; INSERT INTO rows VALUES (-1)"
@@ -26,7 +35,7 @@ PROBE = "SET synchronous_commit = local; INSERT INTO rows VALUES (-1)"
 
 def ip(arguments: str) -> None:
     """Run ``ip`` with these *arguments*."""
-    subprocess.run(["ip", *arguments.split()], check=True)  # noqa: S603, S607 - our own words
+    subprocess.run(["ip", *arguments.split()], check=True)  # noqa: S603, S607 - trusted input
 
 
 @contextmanager
@@ -48,14 +57,14 @@ def network() -> Iterator[None]:
 
 @contextmanager
 def probing(hosts: Sequence[Host]) -> Iterator[list[tuple[float, str]]]:
-    """Yield a growing list of when each write that a host took began and ended, with its name."""
+    """Yield a growing list of (time, host name), for the start and end of each accepted write."""
     writes: list[tuple[float, str]] = []
     ended = threading.Event()
 
     def probe(host: Host) -> None:
         while not ended.wait(0.1):
             began = time.monotonic()
-            if host.ask(PROBE) is not None:
+            if host.execute(PROBE) is not None:
                 writes.extend([(began, host.name), (time.monotonic(), host.name)])
 
     for host in hosts:
@@ -80,7 +89,9 @@ def cut_off_primary(hosts: Sequence[Host]) -> None:
     terms = [(name, list(term)) for name, term in groupby(sorted(writes), lambda write: write[1])]
     if [name for name, _ in terms] != [old.name, new.name]:
         sys.exit(f"Two primaries took writes, in this order: {[name for name, _ in terms]}")
-    last, first = terms[0][1][-1][0] - began, terms[1][1][0][0] - began
+    (_, old_writes), (_, new_writes) = terms
+    last = old_writes[-1][0] - began
+    first = new_writes[0][0] - began
     print(
         f"Cut off {old.name}: it took its last write after {last:.1f} s, "
         f"and {new.name} its first after {first:.1f} s. {old.name} is a standby now.",
@@ -103,7 +114,7 @@ def kill_all(hosts: Sequence[Host]) -> None:
 def main() -> None:
     """Exit with 1 if two primaries took writes, a row is lost, or the cluster stays down."""
     if os.geteuid() != 0 or shutil.which("ip") is None:
-        raise lack("Network namespaces need root, and: apt-get install iproute2")
+        raise missing_prerequisite("Network namespaces need root, and: apt-get install iproute2")
     with (
         network(),
         running_hosts(ADDRESSES, lambda name: ["ip", "netns", "exec", PREFIX + name]) as hosts,

@@ -39,7 +39,7 @@ def main() -> int:
     environment = {
         **os.environ,
         "DCS": "multipaxos",
-        "SUITE_EMBEDDED": "yes" * options.embedded,
+        "SUITE_EMBEDDED": "yes" if options.embedded else "",
         "SUITE_KILL_SECONDS": options.kill_seconds,
         "SUITE_PORT": options.port,
     }

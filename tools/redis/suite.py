@@ -21,17 +21,17 @@ import multipaxos
 TYPES = ("hash", "set", "zset", "list", "list-2", "list-3", "stream", "stream-cgroups")
 UNITS = (*TYPES, "keyspace", "scan", "sort", "bitfield", "bitops", "hyperloglog", "geo", "pubsub")
 ON_REQUEST = ("scripting",)
-"""Many of its tests are about how Redis stops or replicates a script. Select others with --only."""
+"""Units that run only if named. Many tests there concern Redis' internals: select with --only."""
 OPTIONS = ("--ignore-encoding", "--ignore-digest", "--durable", "--clients", "1")
 UNKNOWN_COMMAND = re.compile(r"n (?:sub)?command '(\w+)'")
-"""A command is unknown. Redis' runner cuts off the beginning of such an error."""
+"""Matches the error for an unknown command, whose beginning Redis' runner cuts off."""
 NOT_RUN = "sanitize dump"
-"""These need DUMP."""
+"""Matches the names of the tests that need DUMP."""
 OUTCOME = re.compile(r"(?ms)^\[(ok|err|ignore|skip|exception|TIMEOUT)\]: (.*?)(?=^\[|\Z)")
 
 
 def find_master(config: Path) -> str | None:
-    """Return the master of a cluster, once it has one and decides."""
+    """Return the cluster's master, or None until it has a master and serves requests."""
     with suppress(multipaxos.ClientError), multipaxos.connect(config) as store:
         store.size()
         master: str | None = store.status()["master"]
@@ -129,7 +129,8 @@ def main() -> int:
 
     directory = Path(tempfile.mkdtemp(prefix="redis-suite-"))
     helper = shutil.copytree(options.checkout / "tests", directory / "tests") / "test_helper.tcl"
-    tuning, start = Path(__file__).with_name("tuning.tcl").read_text(), "\nif {$::client} {"
+    tuning = Path(__file__).with_name("tuning.tcl").read_text()
+    start = "\nif {$::client} {"
     helper.write_text(helper.read_text().replace(start, f"\n{tuning}{start}"))
     print(f"The logs are in {directory}.", flush=True)
     failed = 0

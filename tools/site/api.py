@@ -31,7 +31,7 @@ PAGES = {
 FIRST = ("join", "join_async", "connect", "connect_async", "Value", "ReplicatedDict", "Lock")
 """The names that most readers look for. The others follow in the order of the list."""
 WITH_MEMBERS = ("multipaxos", "multipaxos.client", "multipaxos.recipes", "composable_paxos")
-"""The modules whose classes are shown with their methods. A documented method is a promise."""
+"""The modules whose classes are shown with their methods, which makes those methods public API."""
 INTERNAL = {"after_fork", "options", "server", "leases", "runner"}
 """Members without an underscore that only this project uses."""
 OURS = "multipaxos", "composable_paxos"
@@ -43,7 +43,8 @@ def pages(root: Path) -> dict[str, str]:
     # pdoc quotes an annotation that it cannot resolve, which is good enough.
     warnings.filterwarnings("ignore", "Error parsing type annotation")
     listing = (root / LIST).read_text(encoding="utf-8")
-    page_texts, anchors = {}, dict[int, str]()
+    page_texts = {}
+    anchors: dict[int, str] = {}
     for title, page in PAGES.items():
         section = listing.partition(f"\n## {title}\n")[2].partition("\n## ")[0]
         parts = [
@@ -51,7 +52,9 @@ def pages(root: Path) -> dict[str, str]:
             "The [list of public names](public-api.md) is the index.",
         ]
         for row in re.finditer(r"(?m)^\| `([\w.]+)` \|(.*)\|$", section):
-            module, names, links = row[1], re.findall(r"`(\w+)`", row[2]), []
+            module = row[1]
+            names = re.findall(r"`(\w+)`", row[2])
+            links = []
             entries = []
             for name in sorted(names, key=lambda name: (*FIRST, name).index(name)):
                 public_object = getattr(import_module(module), name)
@@ -64,7 +67,8 @@ def pages(root: Path) -> dict[str, str]:
                     entries += _entry(_describe(module, name), module, name)
             options = ["### `Options`", _markdown(inspect.getdoc(RecipeOptions))]
             lead = options if module == "multipaxos.recipes" else []
-            parts += [f"## `{module}`", *lead, *entries] if entries else []
+            if entries:
+                parts += [f"## `{module}`", *lead, *entries]
             listing = listing.replace(row[0], f"| `{module}` | {', '.join(links)} |")
         page_texts[f"docs/reference/api-{page}.md"] = "\n\n".join(parts) + "\n"
     return page_texts | {LIST: listing}
@@ -75,22 +79,22 @@ def _describe(module: str, name: str) -> Doc[Any]:
     if inspect.isfunction(public_object) or (
         inspect.isclass(public_object) and not hasattr(public_object, "__origin__")
     ):
-        kind, home = Class if inspect.isclass(public_object) else Function, public_object.__module__
-        return kind(
-            home, public_object.__qualname__, public_object, (home, public_object.__qualname__)
-        )
+        kind = Class if inspect.isclass(public_object) else Function
+        defined_in = public_object.__module__
+        qualname = public_object.__qualname__
+        return kind(defined_in, qualname, public_object, (defined_in, qualname))
     return _variable(module, name)
 
 
 def _variable(module: str, name: str) -> Doc[Any]:
     """Describe a constant or an alias. Its docstring is in the module that assigns it."""
     public_object = getattr(import_module(module), name)
-    homes = [each for key, each in sorted(sys.modules.items()) if key.startswith(OURS)]
-    for home in (import_module(module), *homes):
-        if vars(home).get(name) is public_object and (
-            text := Module(home)._var_docstrings.get(name)
-        ):  # noqa: SLF001
-            break
+    our_modules = [loaded for key, loaded in sorted(sys.modules.items()) if key.startswith(OURS)]
+    for candidate in (import_module(module), *our_modules):
+        if vars(candidate).get(name) is public_object:
+            text = Module(candidate)._var_docstrings.get(name)  # noqa: SLF001
+            if text:
+                break
     else:
         text = ""
     return Variable(
@@ -111,19 +115,25 @@ def _entry(doc: Doc[Any], module: str, name: str) -> Iterator[str]:
 
 
 def _class(doc: Class, name: str, *, has_members: bool) -> Iterator[str]:
-    members = {key: _as_called(each, doc) for key, each in doc.members.items() if _is_ours(each)}
-    if isinstance(start := members.get("__init__"), Function):
-        yield _code(_signature(start, name, None).replace("def ", "class ", 1))
+    members = {
+        key: _as_called(member, doc) for key, member in doc.members.items() if _is_ours(member)
+    }
+    constructor = members.get("__init__")
+    if isinstance(constructor, Function):
+        yield _code(_signature(constructor, name, None).replace("def ", "class ", 1))
     else:
         bases = ", ".join(base.__name__ for base in doc.obj.__bases__ if base is not object)
         fields = doc.members.get("__new__") if hasattr(doc.obj, "_fields") else None
-        yield _code(
-            f"class {name}{inspect.signature(doc.obj)}" if fields else f"class {name}({bases})"
-        )
+        if fields:
+            yield _code(f"class {name}{inspect.signature(doc.obj)}")
+        else:
+            yield _code(f"class {name}({bases})")
     yield _markdown(doc.docstring)
-    if start and "__init__" in vars(doc.obj) and not is_dataclass(doc.obj):
+    if constructor and "__init__" in vars(doc.obj) and not is_dataclass(doc.obj):
         yield _markdown(inspect.getdoc(doc.obj.__init__) if doc.obj.__init__.__doc__ else "")
-    for key, member in members.items() if has_members else ():
+    if not has_members:
+        return
+    for key, member in members.items():
         if key[0] != "_" and key not in INTERNAL and member.docstring:
             yield f"#### `{key}` {{#{name}.{key}}}"
             if isinstance(member, Function):
@@ -148,7 +158,7 @@ def _is_ours(member: Doc[Any]) -> bool:
 def _signature(doc: Function, name: str, function: object) -> str:
     """Return the signature of *doc*. A blocking *function* may only wrap a coroutine function."""
     signature = doc.signature_without_self if "." in doc.qualname else doc.signature
-    parameters = [each for each in signature.parameters.values() if each.name[0] != "_"]
+    parameters = [param for param in signature.parameters.values() if param.name[0] != "_"]
     if parameters and get_origin(parameters[-1].annotation) is Unpack:
         (options,) = get_args(parameters.pop().annotation)
         parameters += [
@@ -171,7 +181,7 @@ def _code(text: str) -> str:
 
 
 def _markdown(docstring: str | None) -> str:
-    """Convert the few marks of reStructuredText that the docstrings use."""
+    """Convert the little reStructuredText markup that the docstrings use."""
     text = re.sub(r":\w+:`~[\w.]*?(\w+)`", r"`\1`", docstring or "")
     text = re.sub(r":\w+:`\.?([^`]+)`", r"`\1`", text).replace("``", "`")
     text = re.sub(r"(?m)^::\n|(?<=:):$", "", text)

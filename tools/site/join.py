@@ -1,7 +1,8 @@
 """
 Put the manual into the exported lab, and link them with each other: the last step of ``make docs``.
 
-Both are sites of their own before that: ``build/site``, and ``build/manual/site``.
+The lab is the web UI that visualizes Paxos runs, and the story is its guided introduction. Before
+this step, the lab is in ``build/site``, and the manual in ``build/manual/site``.
 """
 
 import re
@@ -9,7 +10,8 @@ import shutil
 from pathlib import Path
 
 BUILD = Path(__file__).resolve().parents[2] / "build"
-SITE, MANUAL = BUILD / "site", BUILD / "manual/site"
+SITE = BUILD / "site"
+MANUAL = BUILD / "manual/site"
 
 TO_THE_MANUAL = '<link rel="help" href="{root}manual/index.html">\n'
 """The lab's pages show a link to what this element names."""
@@ -21,12 +23,12 @@ TO_THE_LAB = """\
 """
 
 ON_THE_SITE = {"http://127.0.0.1:7800/story": "index.html", "http://127.0.0.1:7800/lab": "lab.html"}
-"""The manual links to pages of a lab on the reader's machine. The site has its own."""
+"""Maps the manual's links to a locally running lab to the equivalent pages of the site."""
 TO_A_RUN = re.compile(r'href="http://127\.0\.0\.1:7800/lab#scenario=(\w+)&(?:amp;)?')
 
 
 def main() -> None:
-    """Join them, and say where the site is."""
+    """Merge the two sites, and print where the result is."""
     shutil.rmtree(SITE / "manual", ignore_errors=True)
     shutil.copytree(MANUAL, SITE / "manual")
     shutil.copy(MANUAL / "404.html", SITE)  # Most hosts look for it only at the top.
@@ -45,7 +47,7 @@ def main() -> None:
 def link_to_the_site(path: Path, root: str) -> None:
     """Point the links of the page at *path* to the story and the lab of the site at *root*."""
     text = path.read_text(encoding="utf-8")
-    # A run's own page is the whole lab. Unlike lab.html, it also shows the run from a disk.
+    # A run's own page contains the whole lab. Unlike lab.html, it needs no web server.
     text = TO_A_RUN.sub(rf'href="{root}runs/\1.html#', text)
     for local, page in ON_THE_SITE.items():
         text = text.replace(f'href="{local}#', f'href="{root}{page}#')
@@ -53,7 +55,7 @@ def link_to_the_site(path: Path, root: str) -> None:
 
 
 def insert(path: Path, text: str, *, behind: str) -> None:
-    """Write *text* into the file at *path*, *behind* the first such words."""
+    """Insert *text* into the file at *path*, after the first occurrence of *behind*."""
     before, found, after = path.read_text(encoding="utf-8").partition(behind)
     if not found:
         raise SystemExit(f"{path} has no {behind.strip()}")

@@ -1,9 +1,9 @@
 """
-Make the manual a site: the first step of ``make docs``.
+Build the manual as a static site: the first step of ``make docs``.
 
 The documents are written for people who read them in the repository. This copies them to
 ``build/manual``, makes the menu from the tables in docs/README.md, adds the API reference, and
-lets Zensical do the rest. A link that leads nowhere is an error.
+runs the site generator Zensical. A broken link is an error.
 """
 
 import json
@@ -59,18 +59,17 @@ def main() -> int:
 
 
 def write_file(path: Path, text: str) -> None:
-    """Write *text* to *path*, and make the directories on the way."""
+    """Write *text* to *path*, creating any missing directories."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(text, encoding="utf-8")
 
 
 def css_variables() -> str:
-    """Return the lab's variables for type and colour, without its rules for elements."""
-    found = re.search(
-        r"^:root \{.*?^\}\n", STYLESHEET.read_text("utf-8"), flags=re.MULTILINE | re.DOTALL
-    )
-    assert found is not None, "look.css defines its variables in :root"
-    return found[0]
+    """Return the font and colour variables of the lab (our web UI), without its other CSS."""
+    css = STYLESHEET.read_text("utf-8")
+    root_rule = re.search(r"^:root \{.*?^\}\n", css, flags=re.MULTILINE | re.DOTALL)
+    assert root_rule is not None, "look.css defines its variables in :root"
+    return root_rule[0]
 
 
 def as_page(name: Path) -> str:
@@ -82,7 +81,7 @@ def as_page(name: Path) -> str:
 def as_site(text: str) -> str:
     """Return a document in the site's Markdown."""
     text = SOURCE_LINK.sub(r"\g<0>.md", text)
-    # What stands behind a fence's language is for the tests.
+    # Whatever follows a code fence's language is only for the tests.
     text = re.sub(r"^(\s*```+\w+) .*$", r"\1", text, flags=re.MULTILINE)
     # The site's own switch chooses between light and dark, not only the system.
     text = re.sub(
@@ -90,7 +89,7 @@ def as_site(text: str) -> str:
         r"![\2](\3#only-light)![\2](\1#only-dark)",
         text,
     )
-    # A list in a list takes four blanks.
+    # A nested list must be indented by four spaces.
     text = re.sub(r"^ {2,3}(?=- )", "    ", text, flags=re.MULTILINE)
     # In a table, GitHub wants a bar in code to be escaped; here the backslash would be seen.
     return re.sub(r"`[^`\n]*`", lambda code: code[0].replace(r"\|", "|"), text)
@@ -118,12 +117,12 @@ def within_root(page: str) -> str:
 
 
 def as_toml(value: object) -> str:
-    """Write lists, tables and texts on one line."""
+    """Format lists, dicts and strings as inline TOML."""
     match value:
         case list():
             return f"[{', '.join(map(as_toml, value))}]"
         case dict():
-            pairs = (f"{json.dumps(key)} = {as_toml(each)}" for key, each in value.items())
+            pairs = (f"{json.dumps(key)} = {as_toml(item)}" for key, item in value.items())
             return f"{{ {', '.join(pairs)} }}"
         case _:
             return json.dumps(value)

@@ -1,4 +1,4 @@
-"""The storm: many clients write to real servers that are killed, paused and restarted."""
+"""The storm, a fault-injection test: clients write while real servers are killed and paused."""
 
 import sys
 import tempfile
@@ -18,8 +18,8 @@ from tools.storm.resource_usage import ResourceUsage, has_grown, measure_usage, 
 
 from multipaxos.instruments.cli.processes import ServerStartError, interrupt_on_termination
 
-SETTLING_SECONDS = 600
-"""What the servers take in so long a time at first, they may take in so long a time at the end."""
+USAGE_WINDOW_SECONDS = 600
+"""Peak resource usage is compared between the first and the last window of this length."""
 POSITIVE = click.FloatRange(min=0, min_open=True)
 
 
@@ -56,7 +56,11 @@ def main(  # noqa: PLR0913 - one for each option
     """
     interrupt_on_termination()
     seed = randrange(10**6) if seed is None else seed
-    kinds = faults.CRASHES + (faults.OTHERS + faults.WITH_TLS * tls) * all_faults
+    kinds: list[faults.Fault] = [*faults.CRASHES]
+    if all_faults:
+        kinds += faults.OTHERS
+        if tls:
+            kinds += faults.WITH_TLS
     click.echo(f"seed {seed}, {clients} clients, {'with' if tls else 'without'} TLS")
     with tempfile.TemporaryDirectory() as directory:
         cluster = StormCluster(Path(directory), {}, tls=tls, round_trip_seconds=round_trip / 1000)
@@ -110,30 +114,33 @@ def _inject_faults(
     seconds: float,
     gap: float,
 ) -> list[str]:
-    """Inject the faults of the *plan*, and print a line for each; return what was amiss."""
+    """Inject the faults of the *plan*, and print a line for each; return the failed checks."""
     failures: list[str] = []
     usages: dict[float, ResourceUsage] = {}
     load.wait_for_more()
     load.take_times()
-    began_at, elapsed = time.monotonic(), 0.0
+    began_at = time.monotonic()
+    elapsed = 0.0
     while elapsed < seconds:
         fault, length = next(plan)
         fault(cluster, partial(time.sleep, length))
         load.raise_failure()
         cluster.wait_until_healthy()
         load.wait_for_more()
-        elapsed, (silence, longest) = time.monotonic() - began_at, load.take_times()
-        usages[elapsed], name = measure_usage(cluster), fault.__name__.replace("_", " ")
+        elapsed = time.monotonic() - began_at
+        silence, longest = load.take_times()
+        usages[elapsed] = measure_usage(cluster)
+        name = fault.__name__.replace("_", " ")
         click.echo(
             f"{elapsed:5.0f} s  {name:22} {load.acknowledged.total():9,} writes, longest silence "
             f"{silence:.1f} s, call {longest:.1f} s; {usages[elapsed]}"
         )
         if silence > gap and fault not in faults.WITHOUT_MAJORITY:
             failures.append(f"{name}: {silence:.1f} s without an answer")
-    if elapsed >= 2 * SETTLING_SECONDS:
-        before = peak_usage([usage for at, usage in usages.items() if at <= SETTLING_SECONDS])
+    if elapsed >= 2 * USAGE_WINDOW_SECONDS:
+        before = peak_usage([usage for at, usage in usages.items() if at <= USAGE_WINDOW_SECONDS])
         after = peak_usage(
-            [usage for at, usage in usages.items() if at >= elapsed - SETTLING_SECONDS]
+            [usage for at, usage in usages.items() if at >= elapsed - USAGE_WINDOW_SECONDS]
         )
         if has_grown(before, after):
             failures.append(f"the servers took {before} at first, and {after} at the end")

@@ -1,4 +1,4 @@
-"""The cluster under test: three real servers, and all that an operator does to them."""
+"""The three real servers of the storm (a fault-injection test), and the operations on them."""
 
 import json
 from collections.abc import Callable, Mapping
@@ -25,12 +25,12 @@ ca_file = "ca.crt"
 
 
 class ViolationError(Exception):
-    """The cluster has lost a write, repeated one or answered from the past, or it has halted."""
+    """The cluster has lost or repeated a write, served a stale read, or halted."""
 
 
 class StormCluster(LiveCluster):
     """
-    Three servers that can be given faults. The caller must call :meth:`end`.
+    Three servers that accept injected faults. The caller must call :meth:`close`.
 
     With *tls*, they take clients over TLS only, and encrypt their own messages.
     """
@@ -43,7 +43,6 @@ class StormCluster(LiveCluster):
         tls: bool = True,
         round_trip_seconds: float = 0.0,
     ) -> None:
-        """Make keys and certificates; nothing runs yet."""
         super().__init__(directory, master=True, settings=settings)
         self.round_trip_seconds = round_trip_seconds
         self.options += ["--state-machine", "dictionary", "--faults-from-stdin"]
@@ -62,7 +61,7 @@ class StormCluster(LiveCluster):
         return ",".join(map(self._url_of, UIDS))
 
     def connect(self, uid: str) -> Value:
-        """Return a client of the library that asks *uid*."""
+        """Return a multipaxos client that is connected to the server *uid*."""
         url = self._url_of(uid)
         return connect(url, tls_ca_file=self.ca_file, timeout_seconds=WAIT_SECONDS_MAX)
 
@@ -87,8 +86,8 @@ class StormCluster(LiveCluster):
         return True
 
     def launch(self, *uids: str, **options: Any) -> None:
-        """Start servers that can be told of faults, and that do not print their traffic."""
-        self.start(*uids, **{"options": ["--quiet"], "listens": True, **options})
+        """Start servers that read network faults from stdin, and do not print their traffic."""
+        self.start(*uids, **{"options": ["--quiet"], "accepts_input": True, **options})
         self.set_network(*uids)
 
     def set_network(self, *uids: str, **faults: object) -> None:
@@ -115,7 +114,7 @@ class StormCluster(LiveCluster):
         return next(uid for uid in reversed(UIDS) if uid != master)
 
     def wait_until_healthy(self) -> None:
-        """Wait until all servers serve, and know what any of them knows now."""
+        """Wait until all servers serve, and have caught up with the newest link."""
         self.wait_until_serving(*UIDS)
         with self.connect("A") as value:
             value.set("barrier", "")  # Its link follows all that were acknowledged.

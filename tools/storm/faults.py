@@ -1,8 +1,8 @@
 """
-What happens to a cluster while its clients go on: one function for each kind of fault.
+The faults of the storm, a test of real servers under load: one function for each kind of fault.
 
-Each injects its fault, calls *endure*, which returns when that has lasted long enough, and mends
-what it did. Then all servers must serve again, whatever it was.
+Each function injects its fault, calls *wait*, which returns when the fault has lasted long enough,
+and repairs it. Afterwards all servers must serve again.
 """
 
 import resource
@@ -27,18 +27,19 @@ HOST_FAULT_SCRIPT = str(Path(__file__).with_name("odd_machine.py"))
 
 
 def master_dies(cluster: StormCluster, wait: Wait) -> None:
-    """End the master with kill -9, and start it again later."""
+    """Kill the master with SIGKILL, and restart it later."""
     _kill_and_restart(cluster, wait, cluster.master)
 
 
 def follower_dies(cluster: StormCluster, wait: Wait) -> None:
-    """End a follower, which may have forwarded requests."""
+    """Kill a follower, which may have forwarded requests."""
     _kill_and_restart(cluster, wait, cluster.follower)
 
 
 def majority_dies(cluster: StormCluster, wait: Wait) -> None:
-    """End the master and a follower. Start only the follower, and the old master later."""
-    master, follower = cluster.master, cluster.follower
+    """Kill the master and a follower. Restart the follower at once, and the old master later."""
+    master = cluster.master
+    follower = cluster.follower
     cluster.kill(master, follower)
     cluster.launch(follower)
     wait()
@@ -46,19 +47,19 @@ def majority_dies(cluster: StormCluster, wait: Wait) -> None:
 
 
 def all_die(cluster: StormCluster, wait: Wait) -> None:
-    """End all servers at once, as a power cut does, and start them again."""
+    """Kill all servers at once, as a power cut does, and restart them."""
     cluster.kill(*UIDS)
     cluster.launch(*UIDS)
     wait()
 
 
 def master_sleeps(cluster: StormCluster, wait: Wait) -> None:
-    """Stop the master as it stands, like a virtual machine that is moved."""
+    """Pause the master, like a virtual machine that is being migrated."""
     _pause_and_resume(cluster, wait, cluster.master)
 
 
 def follower_sleeps(cluster: StormCluster, wait: Wait) -> None:
-    """Stop a follower. It wakes up with requests that their clients have sent elsewhere."""
+    """Pause a follower. It resumes with requests that their clients have retried elsewhere."""
     _pause_and_resume(cluster, wait, cluster.follower)
 
 
@@ -77,7 +78,7 @@ def network_is_poor(cluster: StormCluster, wait: Wait) -> None:
 
 
 def disk_is_full(cluster: StormCluster, wait: Wait) -> None:
-    """Leave the master no room to save: it must stop with exit code 1. Start it with room again."""
+    """Make the master's disk writes fail: it must exit with code 1. Then restart it."""
     uid = cluster.master
     process = cluster.processes.pop(uid)
     _, hard_limit = resource.prlimit(process.pid, resource.RLIMIT_FSIZE)
@@ -104,7 +105,7 @@ def disk_is_slow(cluster: StormCluster, wait: Wait) -> None:
 
 
 def clock_is_set(cluster: StormCluster, wait: Wait) -> None:
-    """Set a server's time of day by an hour, forwards and back, twice a second."""
+    """Make a server's wall clock jump an hour ahead or behind, twice a second."""
     _run_with_host_fault(cluster, wait, JUMPING_CLOCK)
 
 
@@ -115,7 +116,7 @@ def nobody_reads(cluster: StormCluster, wait: Wait) -> None:
     may_read = Event()
 
     def read(_: object) -> None:
-        # Whoever starts a server reads until it says that it is ready.
+        # launch() must still see the line that reports that the server is ready.
         if cluster.processes[uid].is_ready:
             may_read.wait()
 
@@ -138,7 +139,7 @@ def each_is_restarted(cluster: StormCluster, wait: Wait) -> None:
 
 
 def key_is_changed(cluster: StormCluster, wait: Wait) -> None:
-    """Give the servers another key, and take the old one from them."""
+    """Rotate the cluster key, which encrypts the messages between servers."""
     for _ in range(2):
         cluster.run("keygen", str(cluster.key_file), "--next")
         _wait_for_keys(cluster, fingerprints_of(read_keys(cluster.key_file)))
@@ -146,14 +147,14 @@ def key_is_changed(cluster: StormCluster, wait: Wait) -> None:
 
 
 def certificate_is_renewed(cluster: StormCluster, wait: Wait) -> None:
-    """Replace the servers' certificate, and let a client that comes now see the new one."""
+    """Replace the servers' certificate, and check that a new client can connect."""
     cluster.authority.issue("server")
     cluster.run("get", "nothing")
     wait()
 
 
 def is_backed_up(cluster: StormCluster, wait: Wait) -> None:
-    """Copy the state while clients write, and check that the copy is whole."""
+    """Take a backup while clients write, and check that it is intact."""
     copy = str(cluster.directory / "backup")
     cluster.run("backup", copy, "--force")
     assert CliRunner().invoke(main, ["inspect", copy]).exit_code == 0

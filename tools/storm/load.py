@@ -1,4 +1,4 @@
-"""Clients that know at every moment what the cluster may answer, and at the end what it holds."""
+"""The clients of the storm (a fault-injection test). They check each reply and the final state."""
 
 import asyncio
 import random
@@ -25,7 +25,7 @@ from multipaxos.instruments.cli.processes import wait_until
 COUNTERS = 16
 TIMEOUT_SECONDS = 120.0
 REDIS_TIMEOUT_SECONDS = 2.0
-"""A plain Redis client goes on to the next server after so long."""
+"""After this timeout, a plain Redis client tries the next server."""
 BACKOFF_SECONDS = 0.05
 """The pause after a failed request of a plain client, or after a pop from the empty list."""
 LIST = "list"
@@ -40,7 +40,7 @@ class ClientCounter:
     sent: int = 0
 
     def check(self, actual: object, least: int, what: str) -> int:
-        """Return the number *actual*, if it lies between *least* and all that was sent."""
+        """Return *actual* as an int; raise unless it is between *least* and the increments sent."""
         number = int(actual or 0)  # type: ignore[call-overload]
         if not least <= number <= self.sent:
             fault = "a write is lost" if number < least else "a write was applied twice"
@@ -58,9 +58,6 @@ class Load:
     must be one more than the last. Others read these keys meanwhile. The *plain* clients count with
     redis-py, whose failed requests may or may not be applied. The *pushers* share one list with as
     many clients that pop: each item must come out once, and in its pusher's order.
-
-    State: the writes that were *acknowledged*, by kind; the counts; the items that were pushed and
-    popped; the longest silence and call since :meth:`take_times`; what went wrong, if anything did.
     """
 
     def __init__(
@@ -73,12 +70,13 @@ class Load:
         connections: int = 1,
         calls_a_second: float = inf,
     ) -> None:
-        """Begin. The library's clients share so many *connections*, spread over the servers."""
+        """Start the clients. The library's clients share *connections*, spread over the servers."""
         self.acknowledged = Counter[str]()
         self._cluster = cluster
         self._counts = [ClientCounter(f"count:{number}") for number in range(counters)]
         self._plain_counts = [ClientCounter(f"plain:{number}") for number in range(plain)]
-        self._pushers, self._connections = pushers, connections
+        self._pushers = pushers
+        self._connections = connections
         self._pushed: list[str] = []
         self._popped: list[str] = []
         self._pause = (counters + plain + 2 * pushers) / calls_a_second
@@ -90,7 +88,7 @@ class Load:
         self._thread.start()
 
     def wait_for_more(self, increments: int = 2 * COUNTERS) -> None:
-        """Wait until so many more increments through the library are acknowledged."""
+        """Wait until the library's clients have had *increments* more increments acknowledged."""
         target = self.acknowledged["increments"] + increments
 
         def has_reached_target() -> bool:
@@ -106,13 +104,14 @@ class Load:
             raise self._failure
 
     def take_times(self) -> tuple[float, float]:
-        """Return the longest time without an acknowledgement, and the longest call, in seconds."""
-        times = max(self._longest_gap, time.monotonic() - self._acknowledged_at), self._longest_call
+        """Return and reset the longest acknowledgement gap and the longest call, in seconds."""
+        longest_gap = max(self._longest_gap, time.monotonic() - self._acknowledged_at)
+        times = longest_gap, self._longest_call
         self._longest_gap = self._longest_call = 0.0
         return times
 
     def finish(self) -> None:
-        """Wait for the calls that are under way, and check the state of each server."""
+        """Wait for the calls in flight, and check the state of each server."""
         self._stopping.set()
         self._thread.join()
         self.raise_failure()
@@ -127,7 +126,8 @@ class Load:
         left: list[str] = []
         while self._pushers and (part := store.call("LRANGE", LIST, len(left), len(left) + 999)):
             left += part
-        pushed, actual = Counter(self._pushed), Counter(self._popped + left)
+        pushed = Counter(self._pushed)
+        actual = Counter(self._popped + left)
         for fault, items in (("are lost", pushed - actual), ("came out twice", actual - pushed)):
             if items:
                 raise ViolationError(f"{len(items)} items {fault}, such as {min(items)}")
@@ -135,28 +135,29 @@ class Load:
     def _run(self) -> None:
         try:
             asyncio.run(self._run_clients())
-        except* Exception as failures:  # noqa: BLE001 - whoever waits for the load is told
+        except* Exception as failures:  # noqa: BLE001 - raise_failure() raises it again
             self._failure = failures.exceptions[0]
 
     async def _run_clients(self) -> None:
-        urls, ca_file = self._cluster.addresses.split(","), self._cluster.ca_file
+        urls = self._cluster.addresses.split(",")
+        ca_file = self._cluster.ca_file
         connect = partial(connect_async, tls_ca_file=ca_file, timeout_seconds=TIMEOUT_SECONDS)
         async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
             stores = [
                 await stack.enter_async_context(connect(_rotated(urls, number)))
                 for number in range(self._connections)
             ]
-            store = cycle(stores)
-            calls = [partial(self._increment, next(store), each) for each in self._counts]
-            calls += [partial(self._read, each) for each in stores[: len(urls)]]
-            for number, each in enumerate(self._plain_counts):
+            rotation = cycle(stores)
+            calls = [partial(self._increment, next(rotation), counter) for counter in self._counts]
+            calls += [partial(self._read, store) for store in stores[: len(urls)]]
+            for number, counter in enumerate(self._plain_counts):
                 servers = [await stack.enter_async_context(self._redis(url)) for url in urls]
-                calls.append(partial(self._increment_with_redis, _rotated(servers, number), each))
+                servers = _rotated(servers, number)
+                calls.append(partial(self._increment_with_redis, servers, counter))
             for number in range(self._pushers):
-                calls.append(
-                    partial(self._push, next(store), map(f"{number}:{{}}".format, count()))
-                )
-                calls.append(partial(self._pop, next(store), {}))
+                items = map(f"{number}:{{}}".format, count())
+                calls.append(partial(self._push, next(rotation), items))
+                calls.append(partial(self._pop, next(rotation), {}))
             for call in calls:
                 tasks.create_task(self._repeat(call))
 
@@ -178,9 +179,8 @@ class Load:
 
     async def _increment(self, store: AsyncValue, counter: ClientCounter) -> None:
         counter.sent += 1
-        counter.last = counter.check(
-            await store.increment(counter.key), counter.last + 1, "INCR gave"
-        )
+        reply = await store.increment(counter.key)
+        counter.last = counter.check(reply, counter.last + 1, "INCR gave")
         self._acknowledge("increments")
 
     async def _read(self, store: AsyncValue) -> None:
@@ -191,24 +191,24 @@ class Load:
     async def _increment_with_redis(self, servers: list[Redis], counter: ClientCounter) -> None:
         counter.sent += 1
         try:
-            counter.last = counter.check(
-                await servers[0].incr(counter.key), counter.last + 1, "INCR gave"
-            )
+            reply = await servers[0].incr(counter.key)
+            counter.last = counter.check(reply, counter.last + 1, "INCR gave")
         except redis.RedisError as error:
             if isinstance(error, redis.exceptions.ClusterDownError):
-                counter.sent -= 1  # The server has promised that it was not done.
+                counter.sent -= 1  # This error guarantees that the write was not applied.
             servers.append(servers.pop(0))
             await asyncio.sleep(BACKOFF_SECONDS)
         else:
             self._acknowledge("plain increments")
 
     async def _push(self, store: AsyncValue, items: Iterator[str]) -> None:
-        await store.call("RPUSH", LIST, item := next(items))
+        item = next(items)
+        await store.call("RPUSH", LIST, item)
         self._pushed.append(item)
         self._acknowledge("pushes")
 
     async def _pop(self, store: AsyncValue, newest: dict[str, int]) -> None:
-        """Pop an item, which must be newer than the *newest* that came here from its pusher."""
+        """Pop an item. It must follow the *newest* item that this client got from its pusher."""
         if (item := await store.call("LPOP", LIST)) is None:
             await asyncio.sleep(BACKOFF_SECONDS)
             return

@@ -1,7 +1,7 @@
 """
-Run the program on a machine that is odd in one way: python odd_machine.py ODDITY server A ...
+Run ``multipaxos`` with a slow disk or a jumping clock: python odd_machine.py FAULT server A ...
 
-Neither the disk nor the clock of a real machine can be made so without harm to all else on it.
+The faults are patched into this process, since real ones would affect the whole machine.
 """
 
 import sys
@@ -21,7 +21,7 @@ STEADY_SECONDS = 0.5
 
 
 def slow_down_disk() -> None:
-    """Let each save take longer, as a disk does that others use much."""
+    """Delay each save, as a busy disk does."""
     save = FileStorage.save
 
     def save_slowly(storage: FileStorage, what: Save) -> None:
@@ -32,10 +32,11 @@ def slow_down_disk() -> None:
 
 
 def start_clock_jumps() -> None:
-    """Let somebody set the time of day, forwards and back, for as long as the program runs."""
+    """Make the wall clock jump forwards and back for as long as the program runs."""
     steps = cycle(STEPS_SECONDS)
     shift = 0
-    true_time, true_time_ns = time.time, time.time_ns
+    true_time = time.time
+    true_time_ns = time.time_ns
 
     def step() -> None:
         nonlocal shift

@@ -1,4 +1,4 @@
-"""What the servers take of their machine, which must not grow in a long storm. It needs Linux."""
+"""Measures the servers' resource usage on Linux, to find leaks in a storm (fault injection)."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -9,12 +9,12 @@ from tools.storm.cluster import StormCluster
 from typing_extensions import override
 
 GROWTH_FACTOR_MAX = 1.25
-"""A process that worked for longer takes somewhat more than one that was started a minute ago."""
+"""The allowed growth: a long-running process uses somewhat more than a fresh process."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResourceUsage:
-    """What servers take of their machine."""
+    """The memory, file descriptors and disk space that a server uses."""
 
     memory_mb: float
     descriptors: int
@@ -22,7 +22,6 @@ class ResourceUsage:
 
     @override
     def __str__(self) -> str:
-        """Return it in words."""
         return (
             f"{self.memory_mb:.0f} MB of memory, {self.descriptors} descriptors, "
             f"{self.disk_mb:.0f} MB of disk"
@@ -30,7 +29,7 @@ class ResourceUsage:
 
 
 def measure_usage(cluster: StormCluster) -> ResourceUsage:
-    """Return what the greediest of the servers takes."""
+    """Return the highest current usage of each resource among the servers."""
     proc_dirs = [Path(f"/proc/{cluster.processes[uid].pid}") for uid in UIDS]
     pages = [int((proc_dir / "statm").read_text().split()[1]) for proc_dir in proc_dirs]
     disk = [
@@ -45,7 +44,7 @@ def measure_usage(cluster: StormCluster) -> ResourceUsage:
 
 
 def peak_usage(usages: Sequence[ResourceUsage]) -> ResourceUsage:
-    """Return the most that was taken of each."""
+    """Return the maximum of each resource in *usages*."""
     return ResourceUsage(
         memory_mb=max(usage.memory_mb for usage in usages),
         descriptors=max(usage.descriptors for usage in usages),
@@ -54,7 +53,7 @@ def peak_usage(usages: Sequence[ResourceUsage]) -> ResourceUsage:
 
 
 def has_grown(before: ResourceUsage, after: ResourceUsage) -> bool:
-    """Tell whether anything of *after* is clearly more than it was *before*."""
+    """Return whether the usage of any resource has grown by more than the allowed factor."""
     return (
         after.memory_mb > before.memory_mb * GROWTH_FACTOR_MAX
         or after.descriptors > before.descriptors * GROWTH_FACTOR_MAX

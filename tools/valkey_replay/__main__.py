@@ -1,5 +1,8 @@
 """Draw writes from COMMAND DOCS, let a new keeper replay them late, and compare the data."""
 
+# A keeper ("multipaxos valkey") runs a Valkey, and logs its writes in the cluster. Replaying that
+# log must give the same data, even after keys have expired.
+
 import itertools
 import shutil
 import time
@@ -25,21 +28,25 @@ from multipaxos import connect
 @click.option("--without", default="", help="Leave out these commands, separated by commas.")
 def main(seconds: float, seed: int, batches: int, late: float, without: str) -> None:
     """Use the server on the PATH. The exit code is 1 if any data has differed."""
-    directory, end = Path(mkdtemp(prefix="valkey-replay-")), time.monotonic() + seconds
-    commands, rounds = Counter[str](), Counter[str]()
+    directory = Path(mkdtemp(prefix="valkey-replay-"))
+    end = time.monotonic() + seconds
+    commands = Counter[str]()
+    rounds = Counter[str]()
     with running_quiet_cluster(directory, "dictionary") as cluster:
         for number in itertools.takewhile(lambda _: time.monotonic() < end, itertools.count(seed)):
             replay_round = Round(number, frozenset(without.lower().split(",")))
             findings, log = _run_round(replay_round, cluster, batches, late)
             commands += replay_round.counts
             needed_snapshot = any("has failed to apply it" in line for line in log)
-            rounds[
-                "failed" if findings else "mended by a snapshot" if needed_snapshot else "equal"
-            ] += 1
             if findings:
+                rounds["failed"] += 1
                 path = directory / f"seed-{number}.txt"
                 path.write_text("\n".join([*replay_round.history, "".join(log), *findings]))
                 print(f"{path}: {findings[0]:.300}", flush=True)
+            elif needed_snapshot:
+                rounds["mended by a snapshot"] += 1
+            else:
+                rounds["equal"] += 1
     print(f"{commands.total():,} commands of {len(commands)} kinds; rounds: {dict(rounds)}")
     if rounds["failed"]:
         raise SystemExit(1)

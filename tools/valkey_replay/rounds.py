@@ -1,4 +1,9 @@
-"""One round: random writes at the primary, a late replay at a new keeper, and the comparison."""
+"""
+One round of the replay test for keepers, which run a Valkey and log its writes in the cluster.
+
+The primary gets random writes. Once all short TTLs have expired, a standby replays the log, and
+must end up with the same data.
+"""
 
 import time
 from collections import Counter
@@ -24,10 +29,11 @@ READS = {
 
 
 class Round:
-    """The writes of one *seed*, without some commands."""
+    """The writes generated from one *seed*, excluding the commands in *without*."""
 
     def __init__(self, seed: int, without: frozenset[str] = frozenset()) -> None:
-        self._rng, self._without = Random(seed), without
+        self._rng = Random(seed)
+        self._without = without
         self.history: list[str] = []
         self.counts = Counter[str]()
         """How often each command has succeeded."""
@@ -75,7 +81,8 @@ def dump_keys(keeper: KeeperProcess) -> dict[tuple[int, str], Any]:
         for database in DATABASES:
             execute("SELECT", database)
             for key in execute("KEYS", "*"):
-                name, *options = READS.get(kind := execute("TYPE", key), ["DUMP"])
+                kind = execute("TYPE", key)
+                name, *options = READS.get(kind, ["DUMP"])
                 # A hash whose fields have all expired may linger.
                 if (value := execute(name, key, *options)) not in ({}, None):
                     entries[database, key] = (

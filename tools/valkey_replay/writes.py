@@ -1,4 +1,9 @@
-"""Draws random writes from what a server says of its commands, in COMMAND DOCS."""
+"""
+Generates random write commands from a Valkey's COMMAND DOCS.
+
+They test the keeper, the process that logs a Valkey's writes in the cluster and replays them. It
+wraps the commands in WRAPPERS in scripts, to make their replay deterministic.
+"""
 
 from collections.abc import Iterator
 from itertools import chain
@@ -22,7 +27,7 @@ SCRIPT = "return redis.pcall(unpack(ARGV))"
 
 
 class WriteGenerator:
-    """The writes that the server of *client* knows, which must speak RESP3."""
+    """Generates the writes that the server of *client* supports. The client must use RESP3."""
 
     def __init__(self, client: redis.Redis, rng: Random, without: frozenset[str]) -> None:
         docs = client.execute_command("COMMAND DOCS")
@@ -30,18 +35,21 @@ class WriteGenerator:
             docs |= doc.get("subcommands", {})
         names = set(client.execute_command("ACL", "CAT", "write")) - LEFT_OUT - without
         self.docs = {name: docs[name] for name in sorted(names) if name in docs}
-        self._rng, self._now = rng, 0.0
+        self._rng = rng
+        self._now = 0.0
 
     def batch(self, now: float) -> list[list[str]]:
         """Return some commands, perhaps in a transaction or in scripts. *now* is the Unix time."""
-        rng, self._now = self._rng, now
+        rng = self._rng
+        self._now = now
         if "sort" in self.docs and rng.random() < SORT_TIES_FRACTION:
             return self._sort_with_ties()
-        # Commands of one type must meet often, and also meet those for any key, such as RENAME.
+        # Commands of one type must often share keys, also with generic commands such as RENAME.
         group = rng.choice([doc["group"] for doc in self.docs.values()])
         names = [name for name, doc in self.docs.items() if doc["group"] == group] * 4
         names += [name for name, doc in self.docs.items() if doc["group"] == "generic"]
-        chosen = [one for one in rng.choices(names, k=20) if one not in RARE or rng.random() < 0.02]
+        candidates = rng.choices(names, k=20)
+        chosen = [name for name in candidates if name not in RARE or rng.random() < 0.02]
         keys = [
             f"{group if group != 'generic' else rng.choice(GROUPS)}:{rng.randrange(12)}"
             for _ in range(2)
@@ -55,13 +63,10 @@ class WriteGenerator:
         ]
         roll = rng.random()
         if roll < 0.1:
-            # The keeper cannot see into a script, so the manual warns of these commands there.
-            commands = [
-                command
-                if command[0].upper().encode() in WRAPPERS
-                else ["EVAL", SCRIPT, "0", *command]
-                for command in commands
-            ]
+            # The keeper cannot wrap a command inside a script, as the manual warns.
+            for index, command in enumerate(commands):
+                if command[0].upper().encode() not in WRAPPERS:
+                    commands[index] = ["EVAL", SCRIPT, "0", *command]
         elif roll < 0.2:
             commands = [["MULTI"], *commands, ["EXEC"]]
         return [["SELECT", rng.choice("0001")], *commands]
@@ -72,7 +77,7 @@ class WriteGenerator:
         members = [f"{'long' * 20}-{number}" for number in rng.sample(range(99), 20)]
         scored = [word for member in members for word in ("0", member)]
         fill = rng.choice([["SADD", "ties", *members], ["ZADD", "ties", *scored]])
-        weights = [word for one in members[:12] for word in (f"w:{one}", rng.choice("12"))]
+        weights = [word for member in members[:12] for word in (f"w:{member}", rng.choice("12"))]
         options = rng.sample([["ALPHA"], ["DESC"], ["LIMIT", "2", "9"], ["GET", "#"]], 3)
         target = f"{rng.choice(['list', 'sorted'])}:{rng.randrange(12)}"
         sort = ["SORT", "ties", "BY", "w:*", *chain(*options), "STORE", target]
@@ -83,12 +88,15 @@ class WriteGenerator:
     def _generate_arguments(self, arguments: Any, keys: list[str]) -> Iterator[str]:
         count = None
         for argument in arguments:
-            flags, word = argument.get("flags", ()), argument.get("token")
-            if word == "BLOCK" or ("optional" in flags and self._rng.random() < 0.65):
+            flags = argument.get("flags", ())
+            keyword = argument.get("token")
+            if keyword == "BLOCK" or ("optional" in flags and self._rng.random() < 0.65):
                 continue
-            yield from [word] if word else []
+            if keyword:
+                yield keyword
             if argument["name"] in ("numkeys", "numfields", "numids"):
-                yield str(count := self._rng.randint(1, 2))
+                count = self._rng.randint(1, 2)
+                yield str(count)
                 continue
             is_repeated = "multiple" in flags and "multiple_token" not in flags
             for _ in range((count or self._rng.randint(1, 2)) if is_repeated else 1):

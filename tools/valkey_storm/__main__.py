@@ -1,5 +1,8 @@
 """Kill, freeze and cut off keepers, their Valkeys and the servers, and check what clients see."""
 
+# A storm is a fault-injection test with real processes. A keeper ("multipaxos valkey") runs a
+# Valkey, and logs its writes in the cluster. Cuts are network partitions.
+
 import secrets
 import shutil
 import time
@@ -31,7 +34,7 @@ def main(
     seed: int | None,
     bug: str | None,
 ) -> None:
-    """Run the storm. The exit code is 1 if a promise was broken."""
+    """Run the test. The exit code is 1 if a guarantee was violated."""
     chosen = [fault for fault in only or FAULTS if not (no_cuts and fault in PARTITIONS)]
     if not chosen:
         raise click.UsageError("--no-cuts leaves none of these faults.")
@@ -51,13 +54,17 @@ def main(
 
 
 def _inject_faults(storm: Storm, chosen: list[str], seconds: float, gap: float) -> Counter[str]:
-    """Cause these faults in random rounds, and return how many have struck at each moment."""
-    began, triggers, faults = time.monotonic(), Counter[str](), list[str]()
+    """Inject the *chosen* faults in shuffled rounds, and return their counts by trigger."""
+    began = time.monotonic()
+    triggers = Counter[str]()
+    faults: list[str] = []
     while time.monotonic() < began + seconds:
         faults = faults or storm.rng.sample(chosen, len(chosen))
-        fault, trigger = faults.pop(), storm.rng.choice([*TRIGGERS])
+        fault = faults.pop()
+        trigger = storm.rng.choice([*TRIGGERS])
         print(f"{time.monotonic() - began:6.0f} s  {fault} {trigger}", flush=True)
-        triggers[trigger if storm.inject(fault, trigger) else "at any time"] += 1
+        was_triggered = storm.inject(fault, trigger)
+        triggers[trigger if was_triggered else "at any time"] += 1
         time.sleep(gap)
     return triggers
 

@@ -1,4 +1,9 @@
-"""The storm's faults in which something runs out. A connected client must get through each."""
+"""
+Resource exhaustion faults for the storm (fault-injection test) of ``multipaxos valkey``.
+
+A keeper runs a Valkey, and logs its writes in the cluster, which has a storage quota. A client of
+the primary keeper must stay connected through each fault.
+"""
 
 import socket
 from collections.abc import Callable, Iterator
@@ -29,7 +34,7 @@ def fill_quota(storm: Any) -> None:
 
 
 def fill_reserve(storm: Any) -> None:
-    """Let a cache use up the reserve too, and delete until even that is refused."""
+    """Also fill the quota's reserve with expiring keys, and delete until deletes are refused."""
     with _checked_connection(storm) as client, _cluster_client(storm) as store:
         names = [f"{number:0500}" for number in range(200)]
         client.mset(dict.fromkeys(names, 1))
@@ -42,7 +47,7 @@ def fill_reserve(storm: Any) -> None:
 
 
 def fill_memory(storm: Any) -> None:
-    """Restart the servers with little memory, and let others fill it."""
+    """Restart the servers with little memory, and fill it from another client."""
     _restart_servers(storm, SMALL_SERVER)
     with _checked_connection(storm) as client, _cluster_client(storm) as store:
         storm.primary.wait(lambda: _fill(store) or _is_refused(lambda: client.set("more", 1)))
@@ -86,7 +91,7 @@ def _checked_connection(storm: Any) -> Iterator[redis.Redis]:
 
 @contextmanager
 def _cluster_client(storm: Any) -> Iterator[Any]:
-    """Yield a client of the cluster, and free the room afterwards."""
+    """Yield a client of the cluster. Afterwards delete the filler keys, and restore the quota."""
     with connect(storm.cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
         try:
             yield store

@@ -1,5 +1,7 @@
 """
-The storm's clients, and the checker of all that they see.
+The clients of the fault-injection test of ``multipaxos valkey``, and the checks of their replies.
+
+They connect to keepers: the processes that each run a Valkey, and log its writes in the cluster.
 
 Each writer has an account of two counters and a filler. One transaction or script increments the
 first counter, replaces the filler and increments the second; a script publishes the number. So the
@@ -18,9 +20,9 @@ from harness.live.keepers import KeeperProcess
 
 WRITERS = 6
 LARGE_BYTES = 3 * 2**20
-"""The filler of a long transaction, which the log takes in many pieces."""
+"""The filler size of a large transaction, which the log stores in many chunks."""
 LARGE_FRACTION = 0.15
-"""This share of the first writer's transactions is long."""
+"""The fraction of the first writer's transactions that are large."""
 TIMEOUT_SECONDS = 10
 SCRIPT = """
 local number = redis.call('INCR', KEYS[1])
@@ -61,11 +63,14 @@ class Load:
         self.avoided: KeeperProcess | None = None
         """Writers do not connect to this keeper."""
         self.may_be_full = False
-        """Whether a write may be refused for lack of room."""
+        """Whether a write may be refused for lack of space."""
         self.may_write = threading.Event()
         self.may_write.set()
-        self._keepers, self._rate, self._seed = keepers, rate, seed
-        self._has_ended, self._lock = threading.Event(), threading.Lock()
+        self._keepers = keepers
+        self._rate = rate
+        self._seed = seed
+        self._has_ended = threading.Event()
+        self._lock = threading.Lock()
         self._threads: list[threading.Thread] = []
 
     def start(self) -> None:
@@ -84,7 +89,7 @@ class Load:
             thread.join()
 
     def check(self, client: redis.Redis, account: Account) -> None:
-        """Read *account*, and judge the reply."""
+        """Read *account*, and record any violation in the reply."""
         first_key, _, second_key = account.keys
         floor = account.seen
         first, second = (int(value or 0) for value in client.mget(first_key, second_key))
@@ -112,7 +117,7 @@ class Load:
                 try:
                     with suppress(redis.ConnectionError, redis.TimeoutError):
                         session(subject, rng)
-                except Exception as error:  # noqa: BLE001 - whatever else is a finding
+                except Exception as error:  # noqa: BLE001 - it is recorded as a violation
                     is_full = isinstance(error, redis.OutOfMemoryError) or "OOM" in str(error)
                     is_full |= "NOREPLICAS" in str(error)
                     if not ((is_full and self.may_be_full) or "no primary was" in str(error)):
@@ -150,9 +155,8 @@ class Load:
             messages.subscribe(*accounts)
             while not self._has_ended.is_set():
                 if message := messages.get_message(ignore_subscribe_messages=True, timeout=0.5):
-                    self._check_number(
-                        "message", accounts[message["channel"]], int(message["data"]), 0
-                    )
+                    account = accounts[message["channel"]]
+                    self._check_number("message", account, int(message["data"]), 0)
                     self.messages_received[keeper] += 1
 
 

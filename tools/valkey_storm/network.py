@@ -1,7 +1,8 @@
 """
-The storm's cuts in the real network. nftables makes them, in a namespace of the storm's own.
+Network partitions for the storm (fault-injection test), made by nftables in a private namespace.
 
-Each keeper opens its connections from an address of its own, so a rule can tell whose they are.
+A keeper is a process that runs a Valkey, and logs its writes on the multipaxos servers. Each keeper
+connects from its own source address, so that a rule can match its packets.
 """
 
 import os
@@ -17,7 +18,7 @@ PROGRAMS = ("unshare", "ip", "nft")
 NAMESPACE_VARIABLE = "VALKEY_STORM_NAMESPACE"
 """This variable has the id of the process that has entered the new namespace."""
 RETRANSMISSIONS = 4
-"""With so few, Linux gives up a connection after seconds, as it usually does after minutes."""
+"""With this limit, Linux gives up on a connection after seconds instead of minutes."""
 SECONDS = (1, 3, 10)
 
 
@@ -39,9 +40,9 @@ def source_address(number: int) -> str:
 
 def cut_forwarding(storm: Any) -> None:
     """Cut a standby off from the primary, until the primary has dropped its connections."""
-    _drop_packets(
-        storm, _rules_between(storm, storm.rng.choice(storm.others), [storm.primary.port]), (10, 15)
-    )
+    standby = storm.rng.choice(storm.others)
+    rules = _rules_between(storm, standby, [storm.primary.port])
+    _drop_packets(storm, rules, (10, 15))
 
 
 def isolate_keeper(storm: Any) -> None:
@@ -50,14 +51,13 @@ def isolate_keeper(storm: Any) -> None:
     others = [other for other in storm.keepers if other is not keeper]
     ports = [server.client.port for server in storm.cluster.config.servers.values()]
     rules = _rules_between(storm, keeper, [*ports, *(other.port for other in others)])
-    _drop_packets(
-        storm,
-        rules + [rule for other in others for rule in _rules_between(storm, other, [keeper.port])],
-    )
+    for other in others:
+        rules += _rules_between(storm, other, [keeper.port])
+    _drop_packets(storm, rules)
 
 
 def cut_one_way(storm: Any) -> None:
-    """Lose all that the primary sends to the servers, or all that they send to it."""
+    """Drop the packets between the primary and the servers, in one direction only."""
     ports = [server.client.port for server in storm.cluster.config.servers.values()]
     _drop_packets(storm, [storm.rng.choice(_rules_between(storm, storm.primary, ports))])
 
@@ -76,7 +76,8 @@ PARTITIONS = {
 
 def _rules_between(storm: Any, keeper: object, ports: Iterable[int]) -> list[str]:
     """Return the rules for the packets from *keeper* to these *ports*, and for the replies."""
-    source, listed = source_address(storm.keepers.index(keeper)), ", ".join(map(str, ports))
+    source = source_address(storm.keepers.index(keeper))
+    listed = ", ".join(map(str, ports))
     return [f"ip saddr {source} th dport {{{listed}}}", f"ip daddr {source} th sport {{{listed}}}"]
 
 

@@ -1,9 +1,9 @@
 """
-Runs ``multipaxos`` so that signals can cut a keeper off from the cluster, and perhaps with a bug.
+Runs a keeper, the process that logs a Valkey's writes in the cluster, with injectable faults.
 
-SIGUSR1 loses all that it sends to the servers or receives from them, until SIGUSR2. Its clients
-still reach it. The first argument names the bug, or is "none". The second is the address from which
-it connects.
+From SIGUSR1 until SIGUSR2, all its traffic to and from the servers is dropped. Its clients still
+reach it. The first argument names a bug to inject, or is "none". The second is the source address
+of its connections. The other arguments go to ``multipaxos``.
 """
 # ruff: noqa: SLF001 - a bug replaces a private method
 
@@ -66,13 +66,15 @@ BUGS = {
     "no-fence": _no_fence,
     "long-lease": _long_lease,
 }
-"""Each function plants its bug, with a function like setattr."""
+"""Each function injects its bug through *patch*, which works like setattr."""
 ALL_BUGS = BUGS | {"no-keepalive": _no_keepalive}
-"""Those, and the one that shows only on real sockets."""
+"""Also includes the bug that shows only on real sockets."""
 
 
 def _install_partition_signals() -> None:
-    partitioned, read, write = Event(), AsyncioBackend._read, AsyncioBackend._write
+    partitioned = Event()
+    read = AsyncioBackend._read
+    write = AsyncioBackend._write
 
     async def lossy_write(backend: AsyncioBackend, *arguments: Any) -> None:
         if not partitioned.is_set():
@@ -84,7 +86,8 @@ def _install_partition_signals() -> None:
             raise TimeoutError
         return received
 
-    AsyncioBackend._write, AsyncioBackend._read = lossy_write, lossy_read
+    AsyncioBackend._write = lossy_write
+    AsyncioBackend._read = lossy_read
     signal.signal(signal.SIGUSR1, lambda *_: partitioned.set())
     signal.signal(signal.SIGUSR2, lambda *_: partitioned.clear())
 

@@ -1,4 +1,10 @@
-"""Three keepers and three servers under load, and the faults that befall them."""
+"""
+The storm (fault-injection test) of ``multipaxos valkey``: three keepers and three servers.
+
+A keeper runs a Valkey. The primary keeper logs its writes on the servers, and the standbys replay
+them. The log head records whether log chunks (``pieces``) or snapshot chunks (``parts``) are
+incomplete. SIGUSR1 partitions a keeper from the servers, and SIGUSR2 reconnects it.
+"""
 
 import signal
 import sys
@@ -20,7 +26,7 @@ from multipaxos.valkey.stored_format import LogHead, StorageKeys, decode_head
 
 KEEPERS = 3
 REPLIES_AFTER = 30
-"""So many writes, and so many reads, show that the clients are served again."""
+"""The number of writes, and of reads, that show that the clients are served again."""
 MESSAGE_WAIT_SECONDS_MAX = 90.0
 TRIGGER_WAIT_SECONDS_MAX = 10.0
 TRIGGERS: dict[str, Callable[[LogHead], object]] = {
@@ -28,7 +34,7 @@ TRIGGERS: dict[str, Callable[[LogHead], object]] = {
     "within a long transaction": lambda head: head.pieces.incomplete,
     "during a snapshot": lambda head: head.parts.incomplete,
 }
-"""When a fault may strike, each with what the head then shows."""
+"""The moments at which a fault may be injected, each as a condition on the log head."""
 
 
 class ViolationError(Exception):
@@ -41,11 +47,13 @@ class Storm:
     def __init__(
         self, cluster: LiveCluster, keepers: list[KeeperProcess], load: Load, seed: int
     ) -> None:
-        self.cluster, self.keepers, self.load = cluster, keepers, load
+        self.cluster = cluster
+        self.keepers = keepers
+        self.load = load
         self.rng = Random(seed)
 
     def inject(self, fault: str, trigger: str = "at any time") -> bool:
-        """Cause *fault*, and tell whether the *trigger* came for it. Raises BrokenPromiseError."""
+        """Inject *fault*, and return whether *trigger* fired in time. May raise ViolationError."""
         for keeper in self.keepers:
             keeper.wait_until_ready()
         self.primary = wait_for_primary(self.keepers)
@@ -59,16 +67,16 @@ class Storm:
 
     def await_replies(self) -> None:
         """Wait until writers and readers are served."""
-        counts, load = self.load.counts.copy(), self.load
-        is_served = wait_until(
-            lambda: (
-                bool(load.violations)
-                or all(
-                    load.counts[what] > counts[what] + REPLIES_AFTER for what in ("writes", "reads")
-                )
-            ),
-            seconds=2 * WAIT_SECONDS_MAX,
-        )
+        load = self.load
+        before = load.counts.copy()
+
+        def is_done() -> bool:
+            if load.violations:
+                return True
+            kinds = ("writes", "reads")
+            return all(load.counts[kind] > before[kind] + REPLIES_AFTER for kind in kinds)
+
+        is_served = wait_until(is_done, seconds=2 * WAIT_SECONDS_MAX)
         if load.violations or not is_served:
             raise ViolationError(load.violations[0] if is_served else "nobody is served")
 
@@ -98,7 +106,7 @@ class Storm:
         self._restart([self.rng.choice(self.others)], signal.SIGKILL)
 
     def kill_all_keepers(self) -> None:
-        """Leave nothing but the cluster."""
+        """Kill all keepers, so that the data survives only on the servers."""
         self._restart(self.keepers, signal.SIGKILL)
 
     def kill_valkey(self) -> None:
@@ -122,14 +130,14 @@ class Storm:
         self._replace_primary(signal.SIGUSR1, signal.SIGUSR2)
 
     def cut_resting_primary(self) -> None:
-        """Cut it off while it has only readers, whom no unfinished write holds up."""
+        """Cut the primary off while it has only readers, so that no pending write delays them."""
         self.load.avoided = self.primary
         self.load.may_write.clear()
         self.primary.wait(lambda: not any(account.is_writing for account in self.load.accounts))
         self._replace_primary(signal.SIGUSR1, signal.SIGUSR2)
 
     def disturb_keeper(self) -> None:
-        """Freeze any keeper or cut it off, for about as long as a standby waits."""
+        """Freeze any keeper or cut it off, for about as long as the failover timeout."""
         process = self.rng.choice(self.keepers).process
         signals = [(signal.SIGSTOP, signal.SIGCONT), (signal.SIGUSR1, signal.SIGUSR2)]
         begin, end = self.rng.choice(signals)
@@ -155,7 +163,8 @@ class Storm:
 
     def _await_messages(self) -> None:
         """Wait until each subscriber gets a message, on its old connection or a new one."""
-        received, before = self.load.messages_received, self.load.messages_received.copy()
+        received = self.load.messages_received
+        before = received.copy()
         if not wait_until(
             lambda: all(received[keeper] > before[keeper] for keeper in self.keepers),
             seconds=MESSAGE_WAIT_SECONDS_MAX,
@@ -177,7 +186,8 @@ class Storm:
         self.primary.process.send_signal(end)
 
     def _await_trigger(self, trigger: Callable[[LogHead], object]) -> bool:
-        key, deadline = StorageKeys("default").head, time.monotonic() + TRIGGER_WAIT_SECONDS_MAX
+        key = StorageKeys("default").head
+        deadline = time.monotonic() + TRIGGER_WAIT_SECONDS_MAX
         try:
             with connect(self.cluster.addresses) as store:
                 while time.monotonic() < deadline:
@@ -219,7 +229,7 @@ def running_storm(directory: Path, *, rate: float, seed: int, bug: str = "none")
     with running_quiet_cluster(directory, "dictionary") as cluster, ExitStack() as stack:
         # One keeper confirms its reads at the cluster, unless the bug is in the lease.
         leases = [
-            ["--lease-reads"] * bool(number or bug == "long-lease") for number in range(KEEPERS)
+            ["--lease-reads"] if number or bug == "long-lease" else [] for number in range(KEEPERS)
         ]
         keepers = [
             KeeperProcess(
