@@ -1,4 +1,4 @@
-"""List the dependencies that have no wheel, for each Python and system that the project claims."""
+"""List the dependencies that have no wheel, for each supported Python version and platform."""
 
 import re
 import subprocess
@@ -24,22 +24,24 @@ def missing(uv: str, python: str, system: str) -> list[str]:
     command = [uv, "pip", "compile", "--quiet", "--system-certs", "--no-header", "--no-annotate"]
     command += ["--python-version", python, "--python-platform", system]
 
-    def pins(*options: str, given: str = "") -> subprocess.CompletedProcess[str]:
-        words = [*command, *options]
-        return subprocess.run(words, input=given, capture_output=True, text=True, check=False)  # noqa: S603
+    def resolve(*options: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        arguments = [*command, *options]
+        return subprocess.run(arguments, input=stdin, capture_output=True, text=True, check=False)  # noqa: S603
 
-    resolved = pins(str(PROJECT), "--extra", "patroni")
+    resolved = resolve(str(PROJECT), "--extra", "patroni")
     if resolved.returncode:
         sys.exit(resolved.stderr)
-    wanted, found = resolved.stdout.split(), []
-    # uv names one at a time.
-    while error := pins("-", "--no-deps", "--only-binary", ":all:", given="\n".join(wanted)).stderr:
-        named = [pin for pin in wanted if pin in error.split()]
-        if not named:
+    pins = resolved.stdout.split()
+    without_wheel = []
+    wheels_only = ("--no-deps", "--only-binary", ":all:")
+    # uv reports only one missing wheel at a time.
+    while error := resolve("-", *wheels_only, stdin="\n".join(pins)).stderr:
+        reported = [pin for pin in pins if pin in error.split()]
+        if not reported:
             sys.exit(error)
-        found += named
-        wanted = [pin for pin in wanted if pin not in named]
-    return sorted(found)
+        without_wheel += reported
+        pins = [pin for pin in pins if pin not in reported]
+    return sorted(without_wheel)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,9 @@
-"""Who may connect, and what may skip the gate."""
+"""
+Tests the client port of a keeper: the process that runs a Valkey and replicates its writes.
+
+Each keeper forwards its clients to the primary's Valkey. There, an output gate holds each reply
+back until the preceding writes are stored in the Paxos cluster. A term is one primary's tenure.
+"""
 
 from typing import Any
 
@@ -16,12 +21,14 @@ from multipaxos.valkey.client_port import (
 
 
 class FakeTransport:
-    """A connection with a client at *host*, which keeps what is written."""
+    """An asyncio transport to a client at *host*, which records what is written."""
 
     def __init__(self, host: str = "127.0.0.1") -> None:
-        self.host, self.written, self.is_read, self.is_closed = host, b"", True, False
+        self.host = host
+        self.written = b""
+        self.is_reading = True
+        self.is_closed = False
 
-    # ruff: disable[D102] - asyncio describes them
     def get_extra_info(self, name: str) -> Any:
         return (self.host, 50_000) if name == "peername" else None
 
@@ -29,10 +36,10 @@ class FakeTransport:
         self.written += output
 
     def pause_reading(self) -> None:
-        self.is_read = False
+        self.is_reading = False
 
     def resume_reading(self) -> None:
-        self.is_read = True
+        self.is_reading = True
 
     def is_closing(self) -> bool:
         return self.is_closed
@@ -41,7 +48,6 @@ class FakeTransport:
         self.is_closed = True
 
     abort = close
-    # ruff: enable[D102]
 
 
 @pytest.fixture(autouse=True)
@@ -57,7 +63,7 @@ def _no_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def connect(world: KeeperSimulation, host: KeeperHost, address: str = "127.0.0.1") -> Any:
-    """Return the connection of a client at *address*."""
+    """Connect a client from *address*. The result's ``counterpart`` is the upstream connection."""
     client = ClientConnection(host.port)
     world.loop.call_soon(client.connection_made, FakeTransport(address))
     world.run(0.1)
@@ -71,8 +77,9 @@ def connect(world: KeeperSimulation, host: KeeperHost, address: str = "127.0.0.1
 def test_protected_mode_sees_the_real_address(
     world: KeeperSimulation, address: str, is_denied: bool
 ) -> None:
-    """The primary's mode counts, also at a standby whose own Valkey has a password."""
-    primary, standby = world.start_host(), world.start_host()
+    """The primary's mode applies, even at a standby whose own Valkey has a password."""
+    primary = world.start_host()
+    standby = world.start_host()
     assert connect(world, standby, address).counterpart is not None
 
     primary.valkey.is_open_to_all = False
@@ -80,15 +87,13 @@ def test_protected_mode_sees_the_real_address(
 
     for host in (primary, standby):
         client = connect(world, host, address)
-        assert (client.transport.written, client.counterpart is None) == (
-            DENIED * is_denied,
-            is_denied,
-        )
+        assert client.transport.written == (DENIED if is_denied else b"")
+        assert (client.counterpart is None) == is_denied
 
 
 def test_connection_ends_with_its_term(world: KeeperSimulation) -> None:
-    """A client that comes between two terms waits, and loses none of its requests."""
-    primary, standby = world.start_host(), world.start_host()
+    primary = world.start_host()
+    standby = world.start_host()
     before = connect(world, standby)
     standby.valkey.is_busy = True
     primary.task.cancel()
@@ -102,7 +107,7 @@ def test_connection_ends_with_its_term(world: KeeperSimulation) -> None:
 
     assert before.transport.is_closed
     assert between.counterpart.transport.written == b"PING\r\n"
-    assert between.transport.is_read
+    assert between.transport.is_reading
 
 
 def test_invalidation_is_held_back_even_during_the_handshake(world: KeeperSimulation) -> None:
@@ -122,7 +127,6 @@ def test_invalidation_is_held_back_even_during_the_handshake(world: KeeperSimula
 def test_busy_error_is_sent_at_once_unless_an_earlier_reply_is_held_back(
     world: KeeperSimulation,
 ) -> None:
-    """A client learns of a long script, unless an earlier reply waits for its end."""
     busy = b"-BUSY Valkey is busy running a script. You can only call SCRIPT KILL.\r\n"
     primary = world.start_host()
     client = connect(world, primary)
@@ -137,25 +141,25 @@ def test_busy_error_is_sent_at_once_unless_an_earlier_reply_is_held_back(
 
 
 def test_valkey_is_not_read_faster_than_its_client(world: KeeperSimulation) -> None:
-    """Neither the gate nor a slow client makes the keeper hold much."""
     client = connect(world, world.start_host())
     upstream = client.counterpart
     client.data_received(b"GET a\r\n")
 
     upstream.data_received(bytes(HELD_BYTES_MAX + 1))
-    assert not upstream.transport.is_read
+    assert not upstream.transport.is_reading
     client.pause_writing()
     world.run(1)
-    assert not upstream.transport.is_read
+    assert not upstream.transport.is_reading
     client.resume_writing()
 
-    assert upstream.transport.is_read
+    assert upstream.transport.is_reading
     assert len(client.transport.written) == HELD_BYTES_MAX + 1
 
 
 def test_new_client_is_not_forwarded_to_an_unresponsive_primary(world: KeeperSimulation) -> None:
     """A frozen primary still accepts connections, and they would close at the takeover."""
-    primary, standby = world.start_host(), world.start_host()
+    primary = world.start_host()
+    standby = world.start_host()
     world.kill(primary)
     world.run(1.3)
 
@@ -168,9 +172,10 @@ def test_new_client_is_not_forwarded_to_an_unresponsive_primary(world: KeeperSim
 
 
 def test_refusal_says_oom_even_if_space_has_just_been_freed(world: KeeperSimulation) -> None:
-    """Valkey's own error would speak of replicas."""
+    """Valkey's own error would misleadingly blame missing replicas."""
     primary = world.start_host()
-    client, quota_guard = connect(world, primary), primary.port.gate.quota
+    client = connect(world, primary)
+    quota_guard = primary.port.gate.quota
 
     quota_guard.is_full = True
     client.data_received(b"DEL a\r\n")

@@ -1,4 +1,4 @@
-"""When a keeper takes its silent Valkey for hung."""
+"""Tests when a keeper, the process that supervises a Valkey server, decides that Valkey hangs."""
 
 from itertools import count
 from types import SimpleNamespace
@@ -16,7 +16,7 @@ from multipaxos.valkey.errors import ValkeyError
 def test_unresponsive_valkey_is_replaced_only_once_it_stops_using_the_cpu(
     world: KeeperSimulation, monkeypatch: pytest.MonkeyPatch, is_primary: bool
 ) -> None:
-    """A long command is silent, and so is a script below its lua-time-limit."""
+    """Valkey does not respond during a slow command, or a script below its lua-time-limit."""
     valkey: Any = SimpleNamespace(is_primary=is_primary, unresponsive_seconds=0)
     ticks = count()
     monkeypatch.setattr(child_process, "_processor_ticks", lambda _: min(next(ticks), 100))

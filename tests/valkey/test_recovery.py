@@ -1,4 +1,15 @@
-"""What is stored can be loaded, and the last good copy is never thrown away."""
+"""
+Tests that a Valkey's stored data stays loadable, and that the last good copy is never discarded.
+
+A keeper runs a Valkey as primary or standby. The primary stores a snapshot and a log of writes as
+keys in the Paxos cluster. The log head is the key that describes both, and names the term (one
+primary's tenure). If these keys are deleted, the keepers save their data to RDB files, and store a
+deletion notice that says which file to import.
+
+In the simulation, ``keys`` are the cluster's keys, and a new ``chain`` id means a restored or new
+cluster. ``write`` returns all of Valkey's data, and an empty value deletes a key. The key
+``poison`` crashes a standby's Valkey, and the key ``unloadable`` corrupts a snapshot.
+"""
 
 from io import BytesIO
 from pathlib import Path
@@ -23,21 +34,19 @@ MIB = 2**20
 
 
 def has_logged(host: KeeperHost, phrase: str) -> bool:
-    """Tell whether the log of *host* has these *phrase*."""
     return any(phrase in line for line in host.log_lines)
 
 
 def add_host(world: KeeperSimulation) -> KeeperHost:
-    """Return a new host at once."""
+    """Add a host without waiting for it to become ready."""
     world.hosts.append(KeeperHost(world))
     return world.hosts[-1]
 
 
-# ------------------------------------------------------------------------------------ a late replay
+# -------------------------------------------------------------------------- loading the stored data
 
 
 def test_snapshot_that_cannot_be_loaded_replaces_nothing(world: KeeperSimulation) -> None:
-    """The log stays, and the failure is counted for the alarm."""
     primary = world.start_host()
     keys = world.write(primary, unloadable=1)
 
@@ -49,7 +58,6 @@ def test_snapshot_that_cannot_be_loaded_replaces_nothing(world: KeeperSimulation
 
 
 def test_costly_writes_make_one_snapshot_due(world: KeeperSimulation) -> None:
-    """However short they are."""
     primary = world.start_host()
     world.write(primary, a=1)
 
@@ -62,8 +70,8 @@ def test_costly_writes_make_one_snapshot_due(world: KeeperSimulation) -> None:
 
 
 def test_standby_that_cannot_apply_the_log_gets_a_snapshot(world: KeeperSimulation) -> None:
-    """It can then take over."""
-    primary, standby = world.start_host(), world.start_host()
+    primary = world.start_host()
+    standby = world.start_host()
 
     keys = world.write(primary, poison=1)
     world.run(10)
@@ -74,8 +82,9 @@ def test_standby_that_cannot_apply_the_log_gets_a_snapshot(world: KeeperSimulati
 
 
 def test_standby_that_always_fails_gets_ever_fewer_snapshots(world: KeeperSimulation) -> None:
-    """As when it lacks a module."""
-    primary, _ = world.start_host(), world.start_host()
+    """A standby may fail permanently, for example if its Valkey lacks a module."""
+    primary = world.start_host()
+    world.start_host()  # A standby.
 
     for number in range(100):
         world.write(primary, poison=number)
@@ -88,7 +97,7 @@ def test_standby_that_always_fails_gets_ever_fewer_snapshots(world: KeeperSimula
 def test_planned_stop_stores_a_snapshot_unless_it_hands_over(
     world: KeeperSimulation, has_standby: bool
 ) -> None:
-    """No standby has tried the log of a lone keeper."""
+    """Without a standby, nothing has verified that the log can be replayed."""
     primary, *_ = (world.start_host() for _ in range(1 + has_standby))
     keys = world.write(primary, a=1)
 
@@ -99,7 +108,6 @@ def test_planned_stop_stores_a_snapshot_unless_it_hands_over(
 
 
 def test_log_that_nobody_can_apply_leads_to_advice_to_repair(world: KeeperSimulation) -> None:
-    """Both in the log and as the reason for not being ready."""
     world.write(primary := world.start_host(), poison=1)
     world.kill(primary)
 
@@ -111,7 +119,6 @@ def test_log_that_nobody_can_apply_leads_to_advice_to_repair(world: KeeperSimula
 
 
 def test_keeper_of_a_frozen_valkey_is_not_ready(world: KeeperSimulation) -> None:
-    """In either role."""
     for host in (world.start_host(), world.start_host()):
         host.valkey.unresponsive_seconds = 5
 
@@ -125,7 +132,7 @@ def test_keeper_of_a_frozen_valkey_is_not_ready(world: KeeperSimulation) -> None
 def test_primary_stores_the_data_again_if_some_keys_are_gone(
     world: KeeperSimulation, key: bytes
 ) -> None:
-    """Its head still proves that it has every write."""
+    """The log head still proves that the primary has every write."""
     primary = world.start_host()
     keys = world.write(primary, a=1)
 
@@ -139,8 +146,8 @@ def test_primary_stores_the_data_again_if_some_keys_are_gone(
 def test_keepers_save_their_data_if_all_keys_are_gone(
     world: KeeperSimulation, tmp_path: Path
 ) -> None:
-    """Nobody serves an empty store, and all name the newest file. Its import ends that."""
-    primary, standby = world.start_host(), world.start_host()
+    primary = world.start_host()
+    standby = world.start_host()
     standby.cluster_client.is_partitioned = True
     keys = world.write(primary, a=1)
 
@@ -169,8 +176,9 @@ def recommended_file_contents(host: KeeperHost) -> str:
 def test_file_of_a_deposed_primary_is_not_recommended_for_import(
     world: KeeperSimulation, later: dict[str, int]
 ) -> None:
-    """Its Valkey has the highest offset, by writes that were never acknowledged."""
-    deposed, successor = world.start_host(), world.start_host()
+    """The deposed primary has the highest offset, but only through unacknowledged writes."""
+    deposed = world.start_host()
+    successor = world.start_host()
     world.write(deposed, a=1)
     deposed.cluster_client.is_partitioned = True
     deposed.send_request(unanswered="x" * 100)
@@ -183,17 +191,16 @@ def test_file_of_a_deposed_primary_is_not_recommended_for_import(
     world.run(30)
 
     assert has_logged(deposed, "has saved its data")
+    expected_pairs = [f"{key}={value}" for key, value in keys.items()]
     for host in (deposed, successor):
-        assert recommended_file_contents(host).split() == [
-            f"{key}={value}" for key, value in keys.items()
-        ]
+        assert recommended_file_contents(host).split() == expected_pairs
 
 
 @pytest.mark.parametrize("chain", ["first", "begun again"])
 def test_restarted_keeper_knows_that_it_has_the_last_copy(
     world: KeeperSimulation, tmp_path: Path, chain: str
 ) -> None:
-    """The note in the cluster is gone too. Only the deletion of its file lets it begin empty."""
+    """The deletion notice is gone too, so only the saved file prevents an empty start."""
     world.write(primary := world.start_host(), a=1)
     world.keys = {}
     world.run(5)
@@ -215,10 +222,11 @@ def test_restarted_keeper_knows_that_it_has_the_last_copy(
 def test_keeper_that_stops_while_partitioned_saves_its_data(
     world: KeeperSimulation, tmp_path: Path, is_deleted: bool
 ) -> None:
-    """Silence does not prove that the keys are there. If they are, the file is deleted later."""
+    """A partitioned keeper cannot verify that the cluster still has the data."""
     keys = world.write(primary := world.start_host(), a=1)
     primary.cluster_client.is_partitioned = True
-    world.keys = {} if is_deleted else world.keys
+    if is_deleted:
+        world.keys = {}
 
     world.loop.run_until_complete(primary.keeper.stop())
     world.kill(primary)
@@ -235,7 +243,6 @@ def test_keeper_that_stops_while_partitioned_saves_its_data(
 def test_standby_that_stops_saves_its_data_only_if_a_key_is_gone(
     world: KeeperSimulation, tmp_path: Path
 ) -> None:
-    """The head is still there."""
     primary, first, second = (world.start_host() for _ in range(3))
     world.write(primary, a=1)
     world.run(1)
@@ -250,7 +257,7 @@ def test_standby_that_stops_saves_its_data_only_if_a_key_is_gone(
 
 
 def test_deletion_notice_and_files_of_release_0_9_0_are_understood() -> None:
-    """Its note has only an offset."""
+    """Release 0.9.0 identifies a file only by its offset."""
     notice = b"00000000000000000042 to store the data again, run on a: keeper --import x"
 
     assert advice_from_notice(notice) == "to store the data again, run on a: keeper --import x"
@@ -259,8 +266,8 @@ def test_deletion_notice_and_files_of_release_0_9_0_are_understood() -> None:
 
 
 def test_planned_stop_waits_for_a_long_command(world: KeeperSimulation) -> None:
-    """Valkey is silent meanwhile."""
-    primary, _ = world.start_host(), world.start_host()
+    primary = world.start_host()
+    world.start_host()  # A standby.
     primary.valkey.is_busy = True
 
     stopping = world.loop.create_task(primary.keeper.stop())
@@ -273,7 +280,6 @@ def test_planned_stop_waits_for_a_long_command(world: KeeperSimulation) -> None:
 
 
 def test_keys_without_a_log_head_are_not_overwritten(world: KeeperSimulation) -> None:
-    """No keeper was running when the head was deleted."""
     world.kill(world.start_host())
     del world.keys[KEYS.head]
 
@@ -285,10 +291,10 @@ def test_keys_without_a_log_head_are_not_overwritten(world: KeeperSimulation) ->
 
 
 def test_keeper_that_cannot_save_keeps_its_valkey(world: KeeperSimulation, tmp_path: Path) -> None:
-    """It tries again, and does not stop before it has succeeded."""
-    primary, obstacle = world.start_host(), tmp_path / "multipaxos-valkey"
+    primary = world.start_host()
+    blocking_file = tmp_path / "multipaxos-valkey"
     keys = world.write(primary, a=1)
-    obstacle.touch()
+    blocking_file.touch()
 
     world.keys = {}
     world.run(30)
@@ -299,7 +305,7 @@ def test_keeper_that_cannot_save_keeps_its_valkey(world: KeeperSimulation, tmp_p
     world.run(60)
     assert not stopping.done()
     world.hosts.remove(primary)
-    obstacle.unlink()
+    blocking_file.unlink()
     world.run_until(stopping.done)
     assert b"--import" in world.keys[KEYS.deletion_notice]
 
@@ -308,7 +314,7 @@ def test_keeper_that_cannot_save_keeps_its_valkey(world: KeeperSimulation, tmp_p
 def test_keeper_that_stops_right_after_a_deletion_saves_first(
     world: KeeperSimulation, has_log: bool
 ) -> None:
-    """Its next life would otherwise found an empty store."""
+    """After a restart, the keeper would otherwise create an empty store."""
     primary = world.start_host()
     world.write(primary, **{"a": 1} if has_log else {})
 
@@ -320,8 +326,9 @@ def test_keeper_that_stops_right_after_a_deletion_saves_first(
 
 
 def test_overwritten_log_head_counts_as_deleted(world: KeeperSimulation, tmp_path: Path) -> None:
-    """The keepers do not end, with the last copies."""
-    primary, _ = world.start_host(), world.start_host()
+    """If the keepers exited on the invalid head, the last copies of the data would be lost."""
+    primary = world.start_host()
+    world.start_host()  # A standby.
     world.write(primary, a=1)
     world.run(1)
 
@@ -332,14 +339,14 @@ def test_overwritten_log_head_counts_as_deleted(world: KeeperSimulation, tmp_pat
     assert [path.read_text() for path in tmp_path.rglob("*.rdb")][:1] == ["a=1\n"]
 
 
-@pytest.mark.parametrize("part, is_import", [(b"a=1", True), (EMPTY_RDB, False)])
+@pytest.mark.parametrize("chunk, is_import", [(b"a=1", True), (EMPTY_RDB, False)])
 def test_interrupted_import_is_not_replaced_by_an_empty_store(
-    world: KeeperSimulation, part: bytes, is_import: bool
+    world: KeeperSimulation, chunk: bytes, is_import: bool
 ) -> None:
-    """An interrupted founding is finished."""
+    """An empty RDB file marks the interrupted creation of a new store, which is safe to finish."""
     stored_log = StoredLog(FakeClusterClient(world).connect, "test", None)
     term = world.loop.run_until_complete(Term.begin(stored_log, None, None))
-    world.loop.run_until_complete(term.add_snapshot_chunk(part))
+    world.loop.run_until_complete(term.add_snapshot_chunk(chunk))
 
     host = add_host(world)
     world.run(10)
@@ -356,7 +363,6 @@ def test_interrupted_import_is_not_replaced_by_an_empty_store(
 def test_restoring_a_backup_without_valkey_data_starts_an_empty_store(
     world: KeeperSimulation,
 ) -> None:
-    """The keeper goes back with the cluster, but saves what would otherwise be gone."""
     primary = world.start_host()
     world.write(primary, a=1)
 
@@ -367,13 +373,12 @@ def test_restoring_a_backup_without_valkey_data_starts_an_empty_store(
     assert has_logged(primary, "has saved its data")
 
 
-# ------------------------------------------------------------------------------- copies, and leases
+# ----------------------------------------------------------------------- cloned clusters and leases
 
 
 def test_keeper_of_a_cloned_cluster_never_follows_the_primary_in_the_backup(
     world: KeeperSimulation,
 ) -> None:
-    """Not at its start, and not when a later backup is restored."""
     primary = world.start_host()
     first = dict(world.keys)
     world.run(5)
@@ -389,7 +394,6 @@ def test_keeper_of_a_cloned_cluster_never_follows_the_primary_in_the_backup(
 
 
 def test_read_under_a_lease_needs_no_cluster(world: KeeperSimulation) -> None:
-    """It expects silence once the lease is over."""
     world.uses_lease = True
     primary = world.start_host()
     world.write(primary, a=1)
@@ -404,24 +408,28 @@ def test_read_under_a_lease_needs_no_cluster(world: KeeperSimulation) -> None:
 
 
 def test_first_term_after_a_restore_waits_out_the_lease(world: KeeperSimulation) -> None:
-    """The backup's head says that the primary has resigned, but a later one has a lease."""
+    """According to the backup the primary has resigned, but a later primary holds a lease."""
     world.loop.run_until_complete(world.start_host().keeper.stop())
     world.kill(world.hosts[0])
     backup = dict(world.keys)
-    old, new = world.start_host(), world.start_host()
+    old = world.start_host()
+    new = world.start_host()
 
-    old.cluster_client.is_partitioned, world.keys, world.chain = True, backup, "restored"
+    old.cluster_client.is_partitioned = True
+    world.keys = backup
+    world.chain = "restored"
 
     assert world.run_until(lambda: new.is_primary) >= FAILOVER_SECONDS
 
 
-# --------------------------------------------------------------------------------------- being full
+# ------------------------------------------------------------------------------ the cluster's quota
 
 
 def test_reads_and_failovers_work_in_a_full_cluster(world: KeeperSimulation) -> None:
-    """Others have used up the reserve. Some deletions work, and then all writes are refused."""
+    """Other clients have used up both the quota and the reserve (extra space above the quota)."""
     world.quota_mib = 1
-    primary, standby = world.start_host(), world.start_host()
+    primary = world.start_host()
+    standby = world.start_host()
     world.write(primary, a=1, expiring=1)
     world.keys[b"other"] = bytes(2 * MIB)
 
@@ -441,7 +449,6 @@ def test_reads_and_failovers_work_in_a_full_cluster(world: KeeperSimulation) -> 
 
 
 def test_emptied_valkey_gets_rid_of_a_log_beyond_the_quota(world: KeeperSimulation) -> None:
-    """Any snapshot is tried that makes the total smaller."""
     world.quota_mib = 4
     primary = world.start_host()
 
@@ -455,7 +462,11 @@ def test_emptied_valkey_gets_rid_of_a_log_beyond_the_quota(world: KeeperSimulati
 
 
 def test_evictions_caused_by_the_quota_guard_are_never_replicated(world: KeeperSimulation) -> None:
-    """A CONFIG SET can slip through in a transaction. No client is evicted either."""
+    """
+    The quota guard stops growth by lowering maxmemory.
+
+    A CONFIG SET that enables eviction can still reach Valkey inside a transaction.
+    """
     world.quota_mib = 1
     primary = world.start_host()
     keys = world.write(primary, long="x" * (MIB // 2))
@@ -470,9 +481,10 @@ def test_evictions_caused_by_the_quota_guard_are_never_replicated(world: KeeperS
 
 
 def test_write_in_flight_at_the_quota_may_use_the_reserve(world: KeeperSimulation) -> None:
-    """The keeper learns from a server's status that it is full, before the write is refused."""
+    """A status poll reports the full cluster to the keeper before the write is refused."""
     primary = world.start_host()
-    world.quota_mib, world.keys[b"other"] = 4, bytes(3 * MIB)
+    world.quota_mib = 4
+    world.keys[b"other"] = bytes(3 * MIB)
     apply = world.apply
 
     def apply_after_status(*arguments: object) -> object:

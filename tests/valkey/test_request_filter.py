@@ -1,4 +1,10 @@
-"""Which requests pass to Valkey as they are, and which are refused."""
+"""
+Tests the filter between clients and a Valkey whose writes multipaxos replicates.
+
+The filter refuses a command by replacing its name with the reason, which Valkey then quotes in its
+error. It wraps a nondeterministic write in a Lua script, so that the effects are replicated.
+``request`` encodes a command in RESP.
+"""
 
 import pytest
 from harness.virtual.clients import request
@@ -17,11 +23,13 @@ ARGUMENT_LISTS = st.lists(
 
 @given(ARGUMENT_LISTS, st.lists(st.integers(0, 200), max_size=6))
 def test_filter_rewrites_only_the_name_of_a_refused_command(
-    words: list[bytes], cuts: list[int]
+    arguments: list[bytes], split_offsets: list[int]
 ) -> None:
-    """However the bytes arrive, and whatever the arguments look like."""
-    allowed = request("SET", *words) + b"PING\r\n*0\r\n" + request("CLIENT", "SETNAME", *words)
-    sent, request_filter, offsets = allowed + REPLICAOF + allowed, RequestFilter(), sorted(cuts)
+    allowed = request("SET", *arguments) + b"PING\r\n*0\r\n"
+    allowed += request("CLIENT", "SETNAME", *arguments)
+    sent = allowed + REPLICAOF + allowed
+    request_filter = RequestFilter()
+    offsets = sorted(split_offsets)
 
     chunks = [sent[begin:end] for begin, end in zip([0, *offsets], [*offsets, None], strict=True)]
 
@@ -46,12 +54,11 @@ def test_filter_rewrites_only_the_name_of_a_refused_command(
     ],
 )
 def test_refusal_has_its_reason(sent: bytes, reason: bytes) -> None:
-    """Also for an inline command, and for a setting among others."""
     assert reason in RequestFilter().filter(sent)
 
 
 def test_eviction_cannot_be_chosen_while_full() -> None:
-    """The keeper has borrowed maxmemory then."""
+    """While the cluster is full, maxmemory is lowered, so eviction would delete the data."""
     sent = request("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
 
     assert RequestFilter().filter(sent) == sent
@@ -59,23 +66,21 @@ def test_eviction_cannot_be_chosen_while_full() -> None:
 
 
 def test_fixed_setting_may_be_set_to_its_value() -> None:
-    """Tools that switch persistence off do that."""
+    """Tools that switch persistence off send this command."""
     sent = request("CONFIG", "SET", "save", "", "appendonly", "NO")
 
     assert RequestFilter().filter(sent) == sent
 
 
-@pytest.mark.parametrize("begin", [("SET", "key"), ("SCRIPT", "LOAD"), ()])
-def test_large_request_is_streamed(begin: tuple[str, ...]) -> None:
-    """Its first bytes pass before its last have arrived."""
-    first = request(*begin, "x" * 10 * LOOKAHEAD_BYTES)[:1000]
+@pytest.mark.parametrize("prefix", [("SET", "key"), ("SCRIPT", "LOAD"), ()])
+def test_large_request_is_streamed(prefix: tuple[str, ...]) -> None:
+    first = request(*prefix, "x" * 10 * LOOKAHEAD_BYTES)[:1000]
 
     assert RequestFilter().filter(first) == first
 
 
 @pytest.mark.parametrize("sent", [b"*x\r\n", b"*2\r\n$3\r\nGET\r\n:1\r\n", b"a" * 2**17])
 def test_malformed_request_is_left_to_valkey(sent: bytes) -> None:
-    """Valkey names the error. Nothing passes unchecked after it."""
     request_filter = RequestFilter()
 
     assert request_filter.filter(sent) == sent
@@ -83,12 +88,12 @@ def test_malformed_request_is_left_to_valkey(sent: bytes) -> None:
 
 
 def test_nothing_is_forwarded_after_a_malformed_line() -> None:
-    """A Valkey that took the line would otherwise get unchecked commands."""
+    """If Valkey accepted the line, it would otherwise receive unchecked commands."""
     assert RequestFilter().filter(b"*1\rx\n" + REPLICAOF) == b"*1\rx\n"
 
 
 def test_handshake_ends_with_the_first_ordinary_command() -> None:
-    """Only their replies may skip the gate."""
+    """Only replies during the handshake may be sent without waiting for replication."""
     request_filter = RequestFilter()
 
     request_filter.filter(request("HELLO", 3) + request("script", "kill"))
@@ -97,14 +102,15 @@ def test_handshake_ends_with_the_first_ordinary_command() -> None:
     assert not request_filter.is_in_handshake
 
 
-# ------------------------------------------------------------------- writes that need their results
+# -------------------------------------------------------------------------- nondeterministic writes
 
 ALL_SCRIPTS_ALLOWED = dict.fromkeys(SCRIPTS, True)
 
 
 def filter_bytewise(sent: bytes, **permissions: dict[bytes, bool]) -> bytes:
-    """Return what Valkey gets of the bytes *sent*, one by one, if its users have these *rights*."""
-    request_filter, forwarded = RequestFilter(), b""
+    """Filter *sent* byte by byte. *permissions* says which wrapper scripts each user may run."""
+    request_filter = RequestFilter()
+    forwarded = b""
     for byte in sent:
         forwarded += request_filter.filter(bytes([byte]))
         if name := request_filter.waiting_command:
@@ -135,25 +141,24 @@ def filter_bytewise(sent: bytes, **permissions: dict[bytes, bool]) -> bytes:
 def test_only_a_nondeterministic_write_is_wrapped_in_a_script(
     line: str, needs_script: bool
 ) -> None:
-    """Its arguments stay as they are, also in an inline command."""
     name, *arguments = line.split()
     script = SCRIPTS[name.upper().encode()]
     sent = request(name, *arguments) + f" {line}\r\n".encode()
-    keys, escaped = 2 if name == "COPY" else 1, script.replace(b"\n", rb"\n")
-    inline = b'EVAL "%b" %d %b\r\n' % (escaped, keys, " ".join(arguments).encode())
+    key_count = 2 if name == "COPY" else 1
+    escaped = script.replace(b"\n", rb"\n")
+    inline = b'EVAL "%b" %d %b\r\n' % (escaped, key_count, " ".join(arguments).encode())
+    wrapped = request("EVAL", script, key_count, *arguments) + inline
 
     forwarded = filter_bytewise(sent, default=ALL_SCRIPTS_ALLOWED)
 
-    assert forwarded == (
-        request("EVAL", script, keys, *arguments) + inline if needs_script else sent
-    )
+    assert forwarded == (wrapped if needs_script else sent)
 
 
 @pytest.mark.parametrize("login", ["AUTH ann pw", "HELLO 3 auth ann pw SETNAME x"])
 def test_user_without_eval_is_refused_only_a_nondeterministic_sort(login: str) -> None:
-    """The error names the ways out. Another user on the same connection is not affected."""
     permissions = {"default": ALL_SCRIPTS_ALLOWED, "ann": dict.fromkeys(SCRIPTS, False)}
-    login_request, sort_with_ties = request(*login.split()), b"SORT s BY w* ALPHA STORE d\r\n"
+    login_request = request(*login.split())
+    sort_with_ties = b"SORT s BY w* ALPHA STORE d\r\n"
     others = (
         login_request
         + request("HDEL", "h", "a", "b")
@@ -161,20 +166,15 @@ def test_user_without_eval_is_refused_only_a_nondeterministic_sort(login: str) -
     )
 
     assert filter_bytewise(others, **permissions) == others
-    assert b"Sort by numbers, or allow this user EVAL" in filter_bytewise(
-        login_request + sort_with_ties, **permissions
-    )
-    assert b"EVAL" in filter_bytewise(
-        login_request + request("RESET") + sort_with_ties, **permissions
-    )
+    after_login = filter_bytewise(login_request + sort_with_ties, **permissions)
+    assert b"Sort by numbers, or allow this user EVAL" in after_login
+    after_reset = filter_bytewise(login_request + request("RESET") + sort_with_ties, **permissions)
+    assert b"EVAL" in after_reset
 
 
 def test_only_a_command_that_needs_a_script_waits_for_the_permission_check():
-    """The commands behind it keep their order."""
-    request_filter, harmless = (
-        RequestFilter(),
-        b"AUTH ann pw\r\nHDEL h a\r\nSORT s BY w* STORE d\r\n",
-    )
+    request_filter = RequestFilter()
+    harmless = b"AUTH ann pw\r\nHDEL h a\r\nSORT s BY w* STORE d\r\n"
     rest = request("HDEL", "h", "a", "b") + request("GET", "k")
 
     assert request_filter.filter(harmless + rest) == harmless

@@ -1,4 +1,9 @@
-"""How the user's valkey.conf is read."""
+"""
+Tests how a keeper, the process that runs a Valkey and replicates it, reads the user's valkey.conf.
+
+Clients connect to the keeper instead of Valkey, so the keeper must enforce the file's access
+restrictions itself, or refuse to start.
+"""
 
 import ssl
 from contextlib import nullcontext
@@ -16,7 +21,6 @@ from multipaxos.valkey.settings import ValkeySettings, read_settings
 def test_file_is_read_in_any_common_encoding_and_newline_style(
     tmp_path: Path, encoding: str, newline: str
 ) -> None:
-    """Includes and users are read in place, and what the keeper needs is left out."""
     (tmp_path / "1 more.conf").write_text("Port 6379\nloadmodule 'my module.so' a\n")
     (tmp_path / "users.acl").write_text("user ann on >é\n", encoding, newline=newline)
     text = f"maxmemory 1gb\n\n # port\ndir '{tmp_path}'\ninclude \"? more.conf\"\naclfile users.acl"
@@ -51,7 +55,6 @@ def test_file_is_read_in_any_common_encoding_and_newline_style(
 def test_bad_file_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, cause: str
 ) -> None:
-    """The error names the cause."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "valkey.conf").write_text(text)
 
@@ -60,7 +63,6 @@ def test_bad_file_is_refused(
 
 
 def test_path_is_quoted_so_that_it_cannot_inject_a_directive() -> None:
-    """A directory's name cannot add a directive."""
     text = read_settings(None).text(socket=Path('/a"\nport 1'), password="secret")
 
     assert 'unixsocket "/a\\"\\nport 1"\n' in text
@@ -68,24 +70,19 @@ def test_path_is_quoted_so_that_it_cannot_inject_a_directive() -> None:
 
 
 def parse_settings(folder: Path, text: str) -> ValkeySettings:
-    """Return the settings in a file with this *text*."""
     (folder / "valkey.conf").write_text(text)
     return read_settings(folder / "valkey.conf")
 
 
 @pytest.mark.parametrize(
-    "typed, word",
+    "typed, argument",
     [(r"a\b#", r"a\b#"), (r'"\x41\t\""', 'A\t"'), (r"'it\'s \n'", r"it's \n"), ("a\xa0", "a\xa0")],
 )
-def test_arguments_are_split_as_in_valkey(tmp_path: Path, typed: str, word: str) -> None:
-    """And Valkey gets the same word."""
+def test_arguments_are_split_as_in_valkey(tmp_path: Path, typed: str, argument: str) -> None:
     (directive,) = parse_settings(tmp_path, f"requirepass {typed}").effective_directives
+    reparsed = parse_settings(tmp_path, directive.text()).effective_directives[0]
 
-    assert (
-        directive.arguments
-        == parse_settings(tmp_path, directive.text()).effective_directives[0].arguments
-        == (word,)
-    )
+    assert directive.arguments == reparsed.arguments == (argument,)
 
 
 @pytest.mark.parametrize(
@@ -102,7 +99,6 @@ def test_arguments_are_split_as_in_valkey(tmp_path: Path, typed: str, word: str)
 def test_restriction_that_cannot_be_enforced_is_refused(
     tmp_path: Path, text: str, uses_tls: bool, cause: str
 ) -> None:
-    """The keeper would let somebody in whom Valkey would keep out."""
     with pytest.raises(ConfigError, match=cause):
         check_access(
             parse_settings(tmp_path, text), Address(host="10.0.0.1", port=1), uses_tls=uses_tls
@@ -112,7 +108,8 @@ def test_restriction_that_cannot_be_enforced_is_refused(
 def test_other_restrictions_are_obeyed_or_warned_of(tmp_path: Path) -> None:
     """The file that packages ship binds to the loopback address, and must keep working."""
     text = "bind 127.0.0.1 -::1\ntls-port 1\ntls-auth-clients optional\ntls-protocols TLSv1.3"
-    settings, context = parse_settings(tmp_path, text), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    settings = parse_settings(tmp_path, text)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 
     restrict_tls(context, settings)
 
@@ -121,7 +118,7 @@ def test_other_restrictions_are_obeyed_or_warned_of(tmp_path: Path) -> None:
     assert "--listen" in check_access(settings, Address(host="10.0.0.1", port=1), uses_tls=True)
 
 
-@pytest.mark.parametrize("narrow", ["bind 127.0.0.1", "port 0"])
+@pytest.mark.parametrize("local_only", ["bind 127.0.0.1", "port 0"])
 @pytest.mark.parametrize(
     "users, is_refused",
     [
@@ -134,15 +131,12 @@ def test_other_restrictions_are_obeyed_or_warned_of(tmp_path: Path) -> None:
     ],
 )
 def test_public_listening_is_refused_if_any_user_has_no_password(
-    tmp_path: Path, narrow: str, users: str, is_refused: bool
+    tmp_path: Path, local_only: str, users: str, is_refused: bool
 ) -> None:
-    """Protected mode looks only at the default user. Of a user's rules, the last one wins."""
-    settings, listen = (
-        parse_settings(tmp_path, f"{narrow}\n{users}"),
-        Address(host="0.0.0.0", port=1),
-    )  # noqa: S104
+    """Protected mode checks only the default user. A user's last ACL rule wins."""
+    settings = parse_settings(tmp_path, f"{local_only}\n{users}")
+    listen = Address(host="0.0.0.0", port=1)  # noqa: S104
+    expect_refusal = pytest.raises(ConfigError, match="no password as the user")
 
-    with (
-        pytest.raises(ConfigError, match="no password as the user") if is_refused else nullcontext()
-    ):
+    with expect_refusal if is_refused else nullcontext():
         check_access(settings, listen, uses_tls=False)

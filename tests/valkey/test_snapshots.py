@@ -1,4 +1,12 @@
-"""Snapshots keep the stored data bounded, and the quota loses nothing."""
+"""
+Tests that snapshots bound a Valkey's stored data, and that reaching the quota loses no write.
+
+A keeper runs a Valkey. During its term as primary, it stores a log of writes and snapshots in the
+Paxos cluster. The log head describes both; its ``parts`` are the snapshot chunks. The ballast is a
+filler key that is deleted to free space in a full cluster.
+
+The simulation's ``write`` returns all of Valkey's data, and an empty value deletes a key.
+"""
 
 import pytest
 from tests.valkey.simulation import KeeperHost, KeeperSimulation, quota_bytes
@@ -18,7 +26,7 @@ def _short_log(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def write_until_full(world: KeeperSimulation, primary: KeeperHost) -> dict[str, str]:
-    """Add keys until Valkey refuses them for good, and return them."""
+    """Add keys until Valkey stays full, and return them."""
     keys: dict[str, str] = {}
     while not primary.valkey.is_full:
         keys = world.write(primary, **{f"key{len(keys)}": VALUE})
@@ -27,8 +35,9 @@ def write_until_full(world: KeeperSimulation, primary: KeeperHost) -> dict[str, 
 
 
 def test_endless_writes_take_bounded_space(world: KeeperSimulation) -> None:
-    """The standby follows across the snapshots without loading one, and a new host has it all."""
-    primary, standby, sizes = world.start_host(), world.start_host(), []
+    primary = world.start_host()
+    standby = world.start_host()
+    sizes = []
 
     for number in range(60):
         keys = world.write(primary, **{f"key{number % 3}": f"{number}{VALUE}"})
@@ -42,7 +51,6 @@ def test_endless_writes_take_bounded_space(world: KeeperSimulation) -> None:
 
 
 def test_snapshot_in_the_middle_of_a_log_chunk_repeats_no_write(world: KeeperSimulation) -> None:
-    """A reader skips the writes at the start of the log that the snapshot has already."""
     primary = world.start_host()
     primary.send_request(long="x" * LOG_BYTES_MIN)
     world.run_until(lambda: world.log_head.offset)
@@ -56,7 +64,6 @@ def test_snapshot_in_the_middle_of_a_log_chunk_repeats_no_write(world: KeeperSim
 
 
 def test_appends_overtake_a_snapshot_upload(world: KeeperSimulation) -> None:
-    """A write waits for one part at most. If the primary dies, the parts are deleted."""
     primary = world.start_host()
     world.write(primary, long="x" * LOG_BYTES_MIN)
     while not world.log_head.parts.incomplete:
@@ -72,7 +79,6 @@ def test_appends_overtake_a_snapshot_upload(world: KeeperSimulation) -> None:
 
 
 def test_full_store_can_be_emptied(world: KeeperSimulation) -> None:
-    """Growth stops while another snapshot fits, also for the next primary."""
     world.quota_mib = 4
     keys = write_until_full(world, world.start_host())
     assert quota_bytes(world.keys) < 4 * MIB
@@ -88,7 +94,7 @@ def test_full_store_can_be_emptied(world: KeeperSimulation) -> None:
 
 
 def test_quota_that_others_have_used_up_loses_nothing(world: KeeperSimulation) -> None:
-    """The writes that Valkey has applied go into the reserve. Growth waits for room."""
+    """Writes that Valkey has already applied may use a reserve above the quota."""
     world.quota_mib = 4
     primary = world.start_host()
     world.keys[b"other"] = bytes(3 * MIB)
@@ -102,7 +108,7 @@ def test_quota_that_others_have_used_up_loses_nothing(world: KeeperSimulation) -
 
 
 def test_write_that_never_fits_ends_the_term(world: KeeperSimulation) -> None:
-    """It expects silence. The write is undone, so that it holds up no others."""
+    """The write gets no reply and is rolled back, so that it does not block later writes."""
     world.quota_mib = 1
     primary = world.start_host()
     world.write(primary, a=1)
@@ -116,7 +122,7 @@ def test_write_that_never_fits_ends_the_term(world: KeeperSimulation) -> None:
 
 
 def test_snapshot_that_does_not_fit_stops_growth(world: KeeperSimulation) -> None:
-    """Commands such as COPY add much data and little log. A higher quota helps."""
+    """Commands such as COPY add a lot of data with only a short log entry."""
     world.quota_mib = 1
     primary = world.start_host()
     primary.valkey.keys["copy"] = "x" * 2 * MIB

@@ -1,4 +1,11 @@
-"""The rules of a term that whole keepers rarely put to the test."""
+"""
+Tests the rules of a term directly, because end-to-end tests rarely reach them.
+
+A term is the period in which one Valkey primary, or one import, may write the log that is stored in
+the Paxos cluster. It begins by replacing the log head, the key that describes the log and the
+snapshot chunks (``parts``), which fences all earlier terms. A keeper is the process that runs a
+Valkey. A deletion notice tells operators that the stored data is gone and must be imported.
+"""
 
 import asyncio
 import io
@@ -22,14 +29,14 @@ PRIMARY = PrimaryEndpoint(host="host", port=1)
 
 
 def begin_term(world: KeeperSimulation, primary: PrimaryEndpoint | None = PRIMARY) -> Term:
-    """Begin a term after whatever is stored."""
+    """Begin a term that succeeds the stored term, if any. An import has no *primary*."""
     stored_log = StoredLog(FakeClusterClient(world).connect, "test", KeeperHost)  # type: ignore[arg-type]
     log_head = world.log_head if KEYS.head in world.keys else None
     return world.loop.run_until_complete(Term.begin(stored_log, log_head, primary))
 
 
 def is_confirmed(world: KeeperSimulation, term: Term) -> bool:
-    """Tell whether *term* would answer a read."""
+    """Return whether *term* would answer a read."""
     try:
         world.loop.run_until_complete(term.confirm())
     except FencedError:
@@ -37,26 +44,26 @@ def is_confirmed(world: KeeperSimulation, term: Term) -> bool:
     return True
 
 
-@pytest.mark.parametrize("share, is_trusted", [(0.5, True), (0.9, False)])
+@pytest.mark.parametrize("fraction, is_lease_valid", [(0.5, True), (0.9, False)])
 def test_the_lease_ends_well_before_a_standby_takes_over(
-    world: KeeperSimulation, share: float, *, is_trusted: bool
+    world: KeeperSimulation, fraction: float, *, is_lease_valid: bool
 ) -> None:
-    """Until then the primary asks nobody, and so misses a term that has begun too early."""
+    """Under its lease, the primary does not read the head, so it misses a premature new term."""
     term = begin_term(world)
     term.uses_lease = True
     world.loop.run_until_complete(term.heartbeat())
     begin_term(world)
 
-    world.run(share * FAILOVER_SECONDS)
+    world.run(fraction * FAILOVER_SECONDS)
 
-    assert is_confirmed(world, term) == is_trusted
+    assert is_confirmed(world, term) == is_lease_valid
 
 
 @pytest.mark.parametrize("has_resigned", [False, True])
 def test_there_is_no_lease_unless_asked_for_and_none_after_resigning(
     world: KeeperSimulation, *, has_resigned: bool
 ) -> None:
-    """A standby follows a primary that has resigned at once."""
+    """A standby takes over immediately when the primary resigns."""
     term = begin_term(world)
     world.loop.run_until_complete(term.heartbeat())
     if has_resigned:
@@ -69,7 +76,6 @@ def test_there_is_no_lease_unless_asked_for_and_none_after_resigning(
 
 
 def test_a_write_of_its_own_term_does_not_fence_a_read(world: KeeperSimulation) -> None:
-    """The read finds a newer head than it knew at its start."""
     term = begin_term(world)
 
     async def overlap() -> None:
@@ -108,8 +114,8 @@ def test_only_a_primary_removes_the_deletion_notice(
 
 
 def test_an_import_that_does_not_fit_leaves_no_chunks(world: KeeperSimulation) -> None:
-    """They would fill the quota."""
-    term, size = begin_term(world, None), 64 * CHUNK_BYTES + 2**21
+    term = begin_term(world, None)
+    size = 64 * CHUNK_BYTES + 2**21
     world.quota_mib = 1
 
     with pytest.raises(ClusterFullError):

@@ -1,4 +1,13 @@
-"""What clients see while primaries change: the safety argument, step by step."""
+"""
+Tests what Valkey's clients see during failovers: no lost write, and no stale read.
+
+A keeper runs a Valkey. During its term as primary, it appends Valkey's writes to a log in the Paxos
+cluster, and its output gate holds replies back until they are stored. The log head is the key that
+names the term and the log chunks (``pieces``).
+
+In the simulation, a request without values is a read, and each reply contains all of Valkey's data.
+``send_request`` returns a list to which the reply is appended later.
+"""
 
 from collections.abc import Callable
 from contextlib import closing
@@ -14,11 +23,11 @@ LONG_VALUE = "x" * 5 * CHUNK_BYTES
 
 
 def test_reply_waits_for_the_log(world: KeeperSimulation) -> None:
-    """While the cluster does not answer, nor does a write, or a read that shows it."""
     primary = world.start_host()
     primary.cluster_client.is_partitioned = True
 
-    write, read = primary.send_request(a=1), primary.send_request()
+    write = primary.send_request(a=1)
+    read = primary.send_request()
     world.run(10)
     assert (write, read) == ([], [])
     primary.cluster_client.is_partitioned = False
@@ -30,7 +39,7 @@ def test_reply_waits_for_the_log(world: KeeperSimulation) -> None:
 def test_concurrent_writes_share_an_append_and_a_single_write_still_completes(
     world: KeeperSimulation,
 ) -> None:
-    """After a crowd was answered, the next append waits for it, but only for a moment."""
+    """After replying to many clients, the primary briefly waits to batch their next writes."""
     primary = world.start_host()
     pending_replies = [primary.send_request(a=number) for number in range(BATCH_CLIENTS_MIN)]
     world.run_until(lambda: all(pending_replies))
@@ -46,8 +55,8 @@ def test_concurrent_writes_share_an_append_and_a_single_write_still_completes(
 
 
 def test_standby_takes_over_within_three_seconds(world: KeeperSimulation) -> None:
-    """It has every acknowledged write."""
-    primary, standby = world.start_host(), world.start_host()
+    primary = world.start_host()
+    standby = world.start_host()
     world.write(primary, a=1)
 
     world.kill(primary)
@@ -57,8 +66,8 @@ def test_standby_takes_over_within_three_seconds(world: KeeperSimulation) -> Non
 
 
 def test_planned_stop_hands_over_at_once(world: KeeperSimulation) -> None:
-    """The standby does not wait for the silence."""
-    primary, standby = world.start_host(), world.start_host()
+    primary = world.start_host()
+    standby = world.start_host()
 
     primary.task.cancel()
     world.hosts.remove(primary)
@@ -68,8 +77,8 @@ def test_planned_stop_hands_over_at_once(world: KeeperSimulation) -> None:
 
 @pytest.mark.parametrize("values", [{}, {"b": "late"}], ids=["read", "write"])
 def test_replaced_primary_answers_nothing(world: KeeperSimulation, values: dict[str, str]) -> None:
-    """It expects silence. The old primary throws its Valkey away, and becomes a standby."""
-    old, new = world.start_host(), world.start_host()
+    old = world.start_host()
+    new = world.start_host()
     old.cluster_client.is_partitioned = True
     world.run_until(lambda: new.is_primary)
     world.write(new, a=1)
@@ -83,8 +92,8 @@ def test_replaced_primary_answers_nothing(world: KeeperSimulation, values: dict[
 
 
 def test_partly_logged_transaction_is_discarded(world: KeeperSimulation) -> None:
-    """The next primary has none of it, and deletes its pieces."""
-    primary, standby = world.start_host(), world.start_host()
+    primary = world.start_host()
+    standby = world.start_host()
     primary.send_request(a=1, long=LONG_VALUE, b=1)
     world.run_until(lambda: len(world.log_head.pieces.incomplete) == 3)
 
@@ -97,7 +106,8 @@ def test_partly_logged_transaction_is_discarded(world: KeeperSimulation) -> None
 
 def test_outage_of_the_cluster_deposes_nobody(world: KeeperSimulation) -> None:
     """A standby does not count the time in which it gets no answer itself."""
-    primary, standby = world.start_host(), world.start_host()
+    primary = world.start_host()
+    standby = world.start_host()
     term = world.log_head.term
 
     primary.cluster_client.is_partitioned = standby.cluster_client.is_partitioned = True
@@ -111,8 +121,8 @@ def test_outage_of_the_cluster_deposes_nobody(world: KeeperSimulation) -> None:
 
 
 def test_long_script_deposes_nobody(world: KeeperSimulation) -> None:
-    """Its messages wait for its end, while the primary shows that it lives."""
-    primary, _ = world.start_host(), world.start_host()
+    primary = world.start_host()
+    world.start_host()  # A standby.
     primary.valkey.is_busy = True
 
     message = primary.send_request()
@@ -124,8 +134,8 @@ def test_long_script_deposes_nobody(world: KeeperSimulation) -> None:
 
 
 def test_standby_that_lags_does_not_take_over(world: KeeperSimulation) -> None:
-    """It first applies the whole log."""
-    primary, standby = world.start_host(), world.start_host()
+    primary = world.start_host()
+    standby = world.start_host()
     standby.valkey.is_busy = True
 
     world.kill(primary)
@@ -136,7 +146,7 @@ def test_standby_that_lags_does_not_take_over(world: KeeperSimulation) -> None:
 
 
 def test_primary_that_cannot_reach_the_cluster_steps_down(world: KeeperSimulation) -> None:
-    """After the timeout it ends its connections, so that clients try another address."""
+    """Stepping down closes the connections, so that clients try another address."""
     primary = world.start_host()
 
     primary.cluster_client.is_partitioned = True
@@ -146,7 +156,7 @@ def test_primary_that_cannot_reach_the_cluster_steps_down(world: KeeperSimulatio
 
 
 def test_write_without_a_reply_is_logged(world: KeeperSimulation) -> None:
-    """As when a key expires."""
+    """Valkey makes such a write when a key expires."""
     primary = world.start_host()
 
     primary.valkey.write(a=1)
@@ -156,8 +166,8 @@ def test_write_without_a_reply_is_logged(world: KeeperSimulation) -> None:
 
 
 def test_clients_wait_while_the_log_lags(world: KeeperSimulation) -> None:
-    """They are read again when it has caught up."""
-    primary, resumed = world.start_host(), []
+    primary = world.start_host()
+    resumed = []
     gate = primary.port.gate
 
     primary.valkey.write(a="x" * 2 * UNLOGGED_BYTES_MAX)
@@ -170,8 +180,8 @@ def test_clients_wait_while_the_log_lags(world: KeeperSimulation) -> None:
 
 @pytest.mark.parametrize("lag", ["none", "until the log has grown again"])
 def test_restore_rolls_back_all_keepers(world: KeeperSimulation, lag: str) -> None:
-    """No Valkey keeps a write that the restored log lacks."""
-    primary, standby = world.start_host(), world.start_host()
+    primary = world.start_host()
+    standby = world.start_host()
     world.write(primary, a=1)
     backup = dict(world.keys)
     world.write(primary, b=1)
@@ -192,7 +202,6 @@ def test_restore_rolls_back_all_keepers(world: KeeperSimulation, lag: str) -> No
 
 
 def test_missing_key_is_reported(world: KeeperSimulation) -> None:
-    """A keeper does not serve what is left of a damaged log."""
     primary = world.start_host()
     world.write(primary, a=1)
     del world.keys[KEYS.log_chunk(world.log_head.pieces.end - 1)]
@@ -202,9 +211,11 @@ def test_missing_key_is_reported(world: KeeperSimulation) -> None:
 
 
 def violations_in_random_run(seed: int) -> list[str]:
-    """Count at whoever believes to be the primary, under cuts, kills and unknown outcomes."""
+    """Increment and read a counter at every self-declared primary, under random faults."""
     with closing(KeeperSimulation(seed)) as world:
-        rng, requests, highest_seen = world.rng, [], 0
+        rng = world.rng
+        requests = []
+        highest_seen = 0
         world.uses_lease = seed % 2 == 1
         for _ in range(3):
             world.start_host().cluster_client.unknown_outcome_probability = 0.1
@@ -234,31 +245,26 @@ def violations_in_random_run(seed: int) -> list[str]:
 
 
 def _violations(requests: list[tuple[int, list[dict[str, str]]]]) -> list[str]:
-    observed = (
-        (expected_min, int(reply.get("n", 0)))
-        for expected_min, received in requests
-        for reply in received
-    )
-    return [
-        f"{number} after {expected_min}"
-        for expected_min, number in observed
-        if number < expected_min
-    ]
+    violations = []
+    for expected_min, replies in requests:
+        for reply in replies:
+            number = int(reply.get("n", 0))
+            if number < expected_min:
+                violations.append(f"{number} after {expected_min}")
+    return violations
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_random_runs_lose_nothing(seed: int) -> None:
-    """No reply shows less than an earlier one, and a new host has all that was shown."""
     assert violations_in_random_run(seed) == []
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("plant", BUGS.values(), ids=BUGS)
+@pytest.mark.parametrize("inject_bug", BUGS.values(), ids=BUGS)
 def test_random_runs_find_an_injected_bug(
-    plant: Callable[..., None], monkeypatch: pytest.MonkeyPatch
+    inject_bug: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each step of the safety argument is needed."""
-    plant(monkeypatch.setattr)
+    inject_bug(monkeypatch.setattr)
 
     assert any(map(violations_in_random_run, range(20)))

@@ -1,4 +1,4 @@
-"""What the tests of waiters and subscribers share."""
+"""The fixture shared by the tests of blocking commands, Pub/Sub and WATCH."""
 
 from pathlib import Path
 
@@ -8,5 +8,5 @@ from harness.virtual.cluster import Cluster
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Cluster:
-    """Return three servers with a master."""
+    """Return three servers, A, B and C, that run in virtual time and have elected a master."""
     return Cluster(tmp_path)

@@ -1,4 +1,8 @@
-"""CLIENT KILL ends connections, and loses nothing."""
+"""
+Tests that CLIENT KILL closes the matching connections without losing a reply.
+
+The servers A, B and C run in virtual time. ``cluster.ask`` sends a command and returns its reply.
+"""
 
 import pytest
 from harness.virtual.cluster import Cluster
@@ -18,34 +22,31 @@ from harness.virtual.cluster import Cluster
 def test_client_kill_closes_the_connections_that_match_all_filters(
     cluster: Cluster, filters: str, still_open: list[bool]
 ) -> None:
-    """The client that asks is spared unless it says otherwise, and gets its reply in any case."""
-    clients = [cluster.connect("A", one) for one in ("SUBSCRIBE news", "BLPOP q 0", "PING")]
+    commands = ("SUBSCRIBE news", "BLPOP q 0", "PING")
+    clients = [cluster.connect("A", command) for command in commands]
     cluster.run()
 
     clients[-1].send(("CLIENT", "KILL", *filters.split()))
     cluster.run()
 
-    assert [one.transport.is_open() for one in clients] == still_open
+    assert [client.transport.is_open() for client in clients] == still_open
     assert clients[-1].read()[-1] == still_open.count(False)
 
 
 def test_a_pop_in_flight_is_answered_before_its_connection_closes(cluster: Cluster) -> None:
-    """Otherwise its element would be lost. The short form names an address."""
+    """Closing the connection first would lose the popped element."""
     cluster.ask("RPUSH q task")
     uid = cluster.followers[0]
     worker = cluster.connect(uid, "LPOP q")
+    address = worker.connection.request_input.client_state.peer_address
 
-    assert (
-        cluster.ask(f"CLIENT KILL {worker.connection.request_input.client_state.peer_address}", uid)
-        == "OK"
-    )
+    assert cluster.ask(f"CLIENT KILL {address}", uid) == "OK"
     cluster.run()
 
     assert (worker.read(), worker.transport.is_open()) == (["task"], False)
 
 
 def test_invalid_filters_close_no_connection(cluster: Cluster) -> None:
-    """Each gets Redis' error."""
     client = cluster.connect("A")
     errors = {
         "nowhere:1": "No such client",

@@ -1,4 +1,9 @@
-"""The log says why the master changed, and that a start follows a crash."""
+"""
+Tests that servers log why the master changed, and whether a start follows a crash.
+
+The servers A, B and C run in virtual time. Those in ``cluster.cut_off`` are partitioned from all
+peers. ``cluster.ask`` sends a command to the master and returns its reply.
+"""
 
 import logging
 import shutil
@@ -20,7 +25,6 @@ def logged_events(caplog: pytest.LogCaptureFixture, event: str) -> list[tuple[st
 def test_all_servers_log_a_hand_over(
     cluster: Cluster, caplog: pytest.LogCaptureFixture, idle_seconds: float
 ) -> None:
-    """At any moment of the lease."""
     caplog.set_level(logging.INFO, "multipaxos")
     old, new = cluster.master, cluster.followers[0]
     cluster.run(2 + idle_seconds)
@@ -33,7 +37,6 @@ def test_all_servers_log_a_hand_over(
 
 
 def test_servers_log_a_failover(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
-    """One that was away does not guess the reason."""
     cluster.run(2)
     caplog.set_level(logging.INFO, "multipaxos")
     old = cluster.master
@@ -51,7 +54,7 @@ def test_servers_log_a_failover(cluster: Cluster, caplog: pytest.LogCaptureFixtu
 def test_a_master_knows_why_it_was_elected_after_an_outage(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It may win before it has found itself ready."""
+    """A server may win the election before it has noticed that the outage is over."""
     old = cluster.master
     cluster.cut_off.update("ABC")
     cluster.run(8)
@@ -66,7 +69,6 @@ def test_a_master_knows_why_it_was_elected_after_an_outage(
 def test_servers_log_the_removal_of_the_master(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Its successor is named in the next line."""
     caplog.set_level(logging.INFO, "multipaxos")
     old = cluster.master
 
@@ -80,7 +82,7 @@ def test_servers_log_the_removal_of_the_master(
 def test_only_a_start_after_a_crash_logs_a_crash(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A copy of the files of running servers is what a crash leaves."""
+    """Copying the files of running servers simulates a crash."""
     caplog.set_level(logging.INFO, "multipaxos")
     with Cluster(tmp_path / "stopped"):
         shutil.copytree(tmp_path / "stopped", tmp_path / "crashed")

@@ -1,4 +1,9 @@
-"""However many clients ask at once, a server attends to its peers and timers in between."""
+"""
+Tests that a server serves clients in time slices, so that they cannot starve its peers and timers.
+
+The cluster runs on a Twisted reactor in virtual time. ``ask`` sends a command and returns its
+reply. ``Answered`` is the master's response to a read that a follower has forwarded.
+"""
 
 from collections.abc import Callable
 
@@ -15,7 +20,7 @@ CLIENT_COUNT = 100
 
 
 def connect_slow_clients(cluster: Cluster) -> list[Client]:
-    """Return clients of the master, to whom each write takes a tenth of a turn."""
+    """Connect clients to the master. Each socket write to them takes a tenth of a time slice."""
 
     def with_delay(write: Callable[[bytes], None]) -> Callable[[bytes], None]:
         def delayed_write(data: bytes) -> None:
@@ -31,7 +36,7 @@ def connect_slow_clients(cluster: Cluster) -> list[Client]:
 
 
 def most_replies_per_iteration(cluster: Cluster, clients: list[Client], *command: str) -> int:
-    """Let all send *command*; return the most replies that one step of the reactor gives."""
+    """Send *command* from all *clients*; return the most replies in one event loop iteration."""
     for client in clients:
         client.send(command)
     counts = []
@@ -48,7 +53,6 @@ def most_replies_per_iteration(cluster: Cluster, clients: list[Client], *command
     "command, reply", [("ECHO a", "a"), ("GET k", LONG_VALUE)], ids=["echo", "get"]
 )
 def test_many_clients_are_served_in_time_slices(cluster: Cluster, command: str, reply: str) -> None:
-    """Whether the time goes into serving its requests, or into long replies."""
     cluster.ask(f"SET k {LONG_VALUE}")
     clients = connect_slow_clients(cluster)
 
@@ -57,7 +61,6 @@ def test_many_clients_are_served_in_time_slices(cluster: Cluster, command: str, 
 
 
 def test_a_deferred_client_is_served_after_it_half_closes(cluster: Cluster) -> None:
-    """Its commands are still served, in order."""
     for client in connect_slow_clients(cluster):
         client.send(("PING",))
     last = cluster.connect(cluster.master, "ECHO a", "INCR n")
@@ -72,13 +75,12 @@ def test_a_deferred_client_is_served_after_it_half_closes(cluster: Cluster) -> N
 def test_costly_reads_at_the_master_are_spread_over_event_loop_iterations(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """At the master, none is ever under way."""
+    """The master answers reads synchronously, so they are never in flight."""
     element = "x" * 20_000
     cluster.ask(f"HSET h f {element}")
+    cost_limit = 5 * SEND_COST_PER_CHARACTER * len(element)
     for module in (admission, admission_queue):
-        monkeypatch.setattr(
-            module, "IN_FLIGHT_COST_MAX", 5 * SEND_COST_PER_CHARACTER * len(element)
-        )
+        monkeypatch.setattr(module, "IN_FLIGHT_COST_MAX", cost_limit)
     monkeypatch.setattr(requests, "GATHERED_MAX", 4)
     clients = [cluster.connect(cluster.master) for _ in range(CLIENT_COUNT)]
 
@@ -89,9 +91,12 @@ def test_costly_reads_at_the_master_are_spread_over_event_loop_iterations(
 def test_a_follower_reads_long_values_from_its_own_state(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, database: int
 ) -> None:
-    """The master only names a link. A follower that lacks that link waits for it."""
-    follower, send, answers = cluster.followers[0], cluster.send, []
-    writer, reader = cluster.connect(cluster.master), cluster.connect(follower)
+    """The master responds with only a link number, which the follower must first catch up to."""
+    follower = cluster.followers[0]
+    send = cluster.send
+    answers = []
+    writer = cluster.connect(cluster.master)
+    reader = cluster.connect(follower)
 
     def recording_send(envelope: Envelope) -> None:
         if isinstance(envelope.message, Answered):

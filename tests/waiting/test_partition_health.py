@@ -1,4 +1,13 @@
-"""Under every cut of three servers, all that reports or acts on health agrees, and is right."""
+"""
+Tests that all health reports are correct under every network partition of three servers.
+
+An unhealthy server must also release its waiting clients: a waiter (blocked in BLPOP), a Pub/Sub
+subscriber, and a watcher (which streams key changes with MULTIPAXOS WATCH).
+
+The cluster runs in virtual time, and ``ask`` returns a command's reply. A server's ``instance`` is
+the number of its next link. ``WhereAreYou`` and ``IAmAt`` are the peers' probe and its response.
+The charter is the replicated membership, and ``since`` is its version.
+"""
 
 import json
 from collections.abc import Iterator
@@ -23,12 +32,13 @@ from multipaxos.runtime.operations.service_manager import ServiceManager
 from multipaxos.system.memory import Headroom
 
 DETECTION_SECONDS = 6
+"""The time within which a server detects a partition."""
 DISCONNECT_SECONDS = 5
-"""A server notices a cut in the first time, and sends away those who wait in the second."""
+"""The additional time within which an unhealthy server releases its waiting clients."""
 
 
 def distinct_partitions(*, has_master: bool) -> Iterator[str]:
-    """Yield each set of one-way cuts, but only one of those that are alike. A is the master."""
+    """Yield each set of blocked routes, such as "A>B,C>A", up to symmetry. A is the master."""
     routes = list(permutations(UIDS, 2))
     orders = [order for order in permutations(UIDS) if order[0] == "A" or not has_master]
     renamings = [str.maketrans("ABC", "".join(order)) for order in orders]
@@ -45,8 +55,9 @@ class ObservedServer:
     """One server, with a waiter, a subscriber, a watcher and its monitors."""
 
     def __init__(self, cluster: Cluster, uid: str) -> None:
-        """Connect to the server *uid*."""
-        self.cluster, self.uid, self.server = cluster, uid, cluster.servers[uid]
+        self.cluster = cluster
+        self.uid = uid
+        self.server = cluster.servers[uid]
         self.waiter = cluster.connect(uid, f"BLPOP jobs-{uid} 0")
         self.subscriber = cluster.connect(uid, "SUBSCRIBE news")
         watch = f"MULTIPAXOS WATCH {self.server.instance} 0 watched"
@@ -57,11 +68,14 @@ class ObservedServer:
 
     def health_reports(self) -> dict[str, bool]:
         """Return whether each report says that the server is healthy."""
-        server, call = self.server, self.cluster.connect(self.uid).ask
+        server = self.server
+        call = self.cluster.connect(self.uid).ask
         monitor = ServerMonitor(server, server.back_end, Metrics(server.machine))
         gauges = {family.name: family.samples for family in monitor.collect()}
-        status, info, role = json.loads(call("MULTIPAXOS", "STATUS")), call("INFO"), call("ROLE")
-        return {
+        status = json.loads(call("MULTIPAXOS", "STATUS"))
+        info = call("INFO")
+        role = call("ROLE")
+        reports = {
             "readyz": monitor.why_not_ready() is None,
             "metrics": gauges["multipaxos_ready"][0].value == 1,
             "status": status["phase"] == "serving",
@@ -71,19 +85,17 @@ class ObservedServer:
             "Sentinel": call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", server.cluster) is not None,
             "Sentinel's flags": "master" in call("SENTINEL", "MASTER", server.cluster),
             "systemd": self._service_status().startswith("Serving"),
-        } | (
-            # A healthy follower too has no link to a master that it does not hear.
-            {}
-            if server.why_not_ready() is None
-            else {
-                "ROLE": role[0] == "master" or "connected" in role,
-                "INFO's role": "role:master" in info or "master_link_status:up" in info,
-            }
-        )
+        }
+        # Even a healthy follower reports the master as down if it receives nothing from it.
+        if server.why_not_ready() is not None:
+            reports["ROLE"] = role[0] == "master" or "connected" in role
+            reports["INFO's role"] = "role:master" in info or "master_link_status:up" in info
+        return reports
 
     def clients_served(self) -> dict[str, bool]:
-        """Return whether each client was served (True) or sent away (False); none may wait on."""
-        popped, pushes = self.waiter.read(), self.watcher.read()
+        """Return whether each client was served or rejected. None may still be waiting."""
+        popped = self.waiter.read()
+        pushes = self.watcher.read()
         has_change = any(push[0] == "change" for push in pushes)
         has_message = ["message", "news", "hello"] in self.subscriber.read()
         assert popped, "the waiter waits"
@@ -99,7 +111,7 @@ class ObservedServer:
         }
 
     def patroni_warns(self) -> bool:
-        """Tell whether a Patroni at this server warns."""
+        """Return whether the Patroni integration would warn of reduced fault tolerance here."""
         members = parse_member_list(self.cluster.ask("MULTIPAXOS MEMBERS CHECK", self.uid))
         return bool(fault_tolerance_warning(members, 3.0, configured_uids=UIDS))
 
@@ -115,8 +127,8 @@ class ObservedServer:
 def assert_healthy(cluster: Cluster, observed: list[ObservedServer], healthy: set[str]) -> None:
     """Assert that the *healthy* servers say so and serve, and that the others do neither."""
 
-    def assert_all(uid: str, findings: dict[str, bool]) -> None:
-        assert findings == dict.fromkeys(findings, uid in healthy), f"at {uid}"
+    def assert_all(uid: str, reports: dict[str, bool]) -> None:
+        assert reports == dict.fromkeys(reports, uid in healthy), f"at {uid}"
 
     cluster.run(DETECTION_SECONDS)
     for server in observed:
@@ -138,16 +150,19 @@ def assert_healthy(cluster: Cluster, observed: list[ObservedServer], healthy: se
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "has_master, cut",
-    [(master, cut) for master in (True, False) for cut in distinct_partitions(has_master=master)],
+    "has_master, partition",
+    [
+        (master, partition)
+        for master in (True, False)
+        for partition in distinct_partitions(has_master=master)
+    ],
 )
 def test_a_server_is_healthy_if_a_peer_answers_it(
-    tmp_path: Path, has_master: bool, cut: str
+    tmp_path: Path, has_master: bool, partition: str
 ) -> None:
-    """That takes both directions of a route. When the cut heals, all are healthy again."""
     with Cluster(tmp_path, has_master=has_master) as cluster:
         names = "".join([cluster.master, *cluster.followers])
-        routes = cut.translate(str.maketrans("ABC", names)).split(",") if cut else []
+        routes = partition.translate(str.maketrans("ABC", names)).split(",") if partition else []
         observed = [ObservedServer(cluster, uid) for uid in UIDS]
         cluster.run()
         blocked = cluster.blocked = {(route[0], route[-1]) for route in routes}
@@ -165,7 +180,7 @@ def test_a_server_is_healthy_if_a_peer_answers_it(
 def test_a_server_that_gets_answers_but_no_links_is_not_healthy(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A firewall may let short datagrams pass, and no connection for a long message."""
+    """A firewall may pass small UDP datagrams, but block TCP connections for large messages."""
     stuck, send = cluster.followers[0], cluster.send
     observed = [ObservedServer(cluster, uid) for uid in UIDS]
     cluster.run()
@@ -201,7 +216,7 @@ def test_a_server_that_missed_the_last_link_fetches_it_and_stays_healthy() -> No
 def test_a_follower_that_receives_nothing_does_not_announce_itself_as_master(
     cluster: Cluster,
 ) -> None:
-    """Sentinel's clients would move to it, and no other server would call them back."""
+    """Sentinel clients would move to the follower, and nothing would redirect them back."""
     follower = cluster.followers[0]
     client = cluster.connect(follower, "SUBSCRIBE +switch-master")
     cluster.run()
@@ -216,7 +231,7 @@ def test_a_follower_that_receives_nothing_does_not_announce_itself_as_master(
 def test_a_follower_that_learns_of_the_master_through_a_peer_keeps_reporting_it(
     cluster: Cluster,
 ) -> None:
-    """The lease lapses there between renewals, but Sentinel's clients must not move each time."""
+    """The follower sees the lease lapse between renewals, but Sentinel clients must not move."""
     master, (follower, _) = cluster.master, cluster.followers
     query = f"SENTINEL GET-MASTER-ADDR-BY-NAME {cluster.servers[master].cluster}"
     address = cluster.ask(query, follower)
@@ -228,19 +243,17 @@ def test_a_follower_that_learns_of_the_master_through_a_peer_keeps_reporting_it(
         assert cluster.ask(query, follower) == address
 
 
-@pytest.mark.parametrize("question, role", [("REPLICAS", "slave"), ("SENTINELS", "sentinel")])
+@pytest.mark.parametrize("subcommand, role", [("REPLICAS", "slave"), ("SENTINELS", "sentinel")])
 def test_sentinel_flags_a_follower_that_is_cut_off(
-    cluster: Cluster, question: str, role: str
+    cluster: Cluster, subcommand: str, role: str
 ) -> None:
-    """Clients that read from replicas pass it over."""
     server = cluster.servers["A"]
     isolated = max(cluster.followers)
 
     def flags() -> str:
-        entries = cluster.ask(f"SENTINEL {question} {server.cluster}", "A")
-        fields = next(
-            entry for entry in entries if str(server.client_addresses()[isolated]) in entry
-        )
+        entries = cluster.ask(f"SENTINEL {subcommand} {server.cluster}", "A")
+        address = str(server.client_addresses()[isolated])
+        fields = next(entry for entry in entries if address in entry)
         return fields[fields.index("flags") + 1]
 
     cluster.blocked = {(isolated, uid) for uid in UIDS}
@@ -252,7 +265,6 @@ def test_sentinel_flags_a_follower_that_is_cut_off(
 
 
 def test_status_names_two_servers_that_do_not_answer_each_other(cluster: Cluster) -> None:
-    """Both are healthy, but they depend on the third."""
 
     def warnings() -> list[str]:
         statuses = {uid: json.loads(server.status()) for uid, server in cluster.servers.items()}
@@ -270,7 +282,6 @@ def test_status_names_two_servers_that_do_not_answer_each_other(cluster: Cluster
 
 @pytest.mark.parametrize("has_master, is_master", [(True, True), (True, False), (False, False)])
 def test_a_removed_server_is_not_healthy(tmp_path: Path, has_master: bool, is_master: bool) -> None:
-    """However well it is connected, no link reaches it any more."""
     with Cluster(tmp_path, has_master=has_master) as cluster:
         removed = cluster.master if is_master else cluster.followers[0]
         observed = [ObservedServer(cluster, uid) for uid in UIDS]
@@ -285,7 +296,6 @@ def test_a_removed_server_is_not_healthy(tmp_path: Path, has_master: bool, is_ma
 
 
 def test_a_server_that_is_short_of_memory_applies_what_the_others_decide(cluster: Cluster) -> None:
-    """It refuses only the writes of its own clients."""
     cluster.servers["B"].requests.admission.headroom = Headroom(4000, lambda _: 0)
 
     cluster.ask("SET k " + "x" * 2001, "A")

@@ -1,4 +1,13 @@
-"""Blocking pops: an element goes to exactly one caller, and a caller that has left takes none."""
+"""
+Tests blocking pops: each element goes to exactly one client, and never to a disconnected client.
+
+A waiter is a blocked client. It waits at its own server, which proposes a pop only once an element
+is available. If the client disconnects, the server withdraws the pop or pushes the element back.
+
+The servers A, B and C run in virtual time. ``ask`` returns a command's reply, and ``read`` returns
+all replies so far. ``forget_links`` forces a lagging server to catch up from a snapshot.
+``MULTIPAXOS PROPOSE`` sends a command with a client id and sequence number, to deduplicate retries.
+"""
 
 from collections import Counter
 from pathlib import Path
@@ -32,7 +41,6 @@ MOVES = [pop for pop in POPS if " to " in pop]
 
 
 def connect_blocked_client(cluster: Cluster, uid: str, *commands: str) -> Client:
-    """Return a client of *uid* that has sent *commands*, and waits."""
     client = cluster.connect(uid, *commands)
     cluster.run()
     assert client.read() == []
@@ -40,15 +48,13 @@ def connect_blocked_client(cluster: Cluster, uid: str, *commands: str) -> Client
 
 
 def queue_contents(cluster: Cluster, push: str) -> Any:
-    """Return what is at the key that *push* has filled."""
     return cluster.ask("LRANGE q 0 -1" if "PUSH" in push else "ZRANGE q 0 -1 WITHSCORES")
 
 
 def has_queued_pop(cluster: Cluster, uid: str) -> bool:
-    """Tell whether the protocol at *uid* has a pop."""
-    return any(
-        update.command[0][0] == "B" for update in cluster.servers[uid].replica.queue.values()
-    )
+    """Return whether server *uid* has queued a blocking pop (B...) for consensus."""
+    queued_updates = cluster.servers[uid].replica.queue.values()
+    return any(update.command[0][0] == "B" for update in queued_updates)
 
 
 # ------------------------------------------------------------------------------------------ waking
@@ -56,8 +62,8 @@ def has_queued_pop(cluster: Cluster, uid: str) -> bool:
 
 @pytest.mark.parametrize("pop", POPS)
 def test_a_push_at_one_server_ends_the_wait_at_another(cluster: Cluster, pop: str) -> None:
-    """Commands that were sent behind the pop wait their turn."""
-    client, (push, expected) = connect_blocked_client(cluster, "B", pop, "PING"), POPS[pop]
+    client = connect_blocked_client(cluster, "B", pop, "PING")
+    push, expected = POPS[pop]
 
     cluster.ask(push, "C")
     cluster.run()
@@ -82,7 +88,6 @@ def test_a_push_at_one_server_ends_the_wait_at_another(cluster: Cluster, pop: st
 def test_any_command_that_adds_an_element_wakes_a_waiter(
     cluster: Cluster, commands: list[str]
 ) -> None:
-    """A value of another type that comes and goes does not end the wait."""
     client = connect_blocked_client(cluster, "B", "BLPOP q 0")
 
     for lines in commands:
@@ -93,7 +98,6 @@ def test_any_command_that_adds_an_element_wakes_a_waiter(
 
 
 def test_a_snapshot_wakes_waiters(cluster: Cluster) -> None:
-    """Their server never sees the push."""
     lagging = cluster.followers[0]
     client = connect_blocked_client(cluster, lagging, "BLPOP q 0")
     cluster.cut_off.add(lagging)
@@ -109,7 +113,7 @@ def test_a_snapshot_wakes_waiters(cluster: Cluster) -> None:
 
 
 def test_the_waiters_of_a_server_are_served_in_order(cluster: Cluster) -> None:
-    """One who loses an element to another server keeps its place."""
+    """A waiter that loses an element to another server keeps its queue position."""
     first, second = (
         connect_blocked_client(cluster, cluster.followers[0], "BLPOP q 0") for _ in range(2)
     )
@@ -119,13 +123,12 @@ def test_the_waiters_of_a_server_are_served_in_order(cluster: Cluster) -> None:
         cluster.ask(push)
         cluster.run()
 
-    assert [client.read() for client in (competitor, first, second)] == [
-        [["q", element]] for element in "abc"
-    ]
+    replies = [client.read() for client in (competitor, first, second)]
+    assert replies == [[["q", element]] for element in "abc"]
 
 
 def test_a_waiter_with_a_large_count_is_not_overtaken(cluster: Cluster) -> None:
-    """Its pop counts as costly, and that of the next waiter does not."""
+    """Admission control treats the first pop as costly, and the second as cheap."""
     first, second = (
         connect_blocked_client(cluster, "B", f"BZMPOP 0 1 q MAX COUNT {count}") for count in (50, 1)
     )
@@ -137,11 +140,8 @@ def test_a_waiter_with_a_large_count_is_not_overtaken(cluster: Cluster) -> None:
 
 
 def test_a_waiter_on_two_keys_leaves_the_second_key_to_the_next_waiter(cluster: Cluster) -> None:
-    """It was first in both lines."""
-    both, second_only = (
-        connect_blocked_client(cluster, "A", "BLPOP a b 0"),
-        connect_blocked_client(cluster, "A", "BLPOP b 0"),
-    )
+    both = connect_blocked_client(cluster, "A", "BLPOP a b 0")
+    second_only = connect_blocked_client(cluster, "A", "BLPOP b 0")
 
     cluster.connect("B", "MULTI", "RPUSH a 1", "RPUSH b 2", "EXEC")
     cluster.run()
@@ -150,23 +150,19 @@ def test_a_waiter_on_two_keys_leaves_the_second_key_to_the_next_waiter(cluster: 
 
 
 def test_an_error_ends_one_wait_and_takes_nothing(cluster: Cluster) -> None:
-    """A key of the wrong type is noticed at once, and a wrong destination when an element comes."""
     cluster.ask("SET text x")
-    mover, next_one = (
-        connect_blocked_client(cluster, "B", "BRPOPLPUSH q text 0"),
-        connect_blocked_client(cluster, "B", "BLPOP q 0"),
-    )
+    mover = connect_blocked_client(cluster, "B", "BRPOPLPUSH q text 0")
+    next_waiter = connect_blocked_client(cluster, "B", "BLPOP q 0")
 
     assert cluster.ask("BLPOP q text 0", "C").startswith("-WRONGTYPE")
     cluster.ask("RPUSH q x")
     cluster.run()
 
     assert mover.read()[0].startswith("-WRONGTYPE")
-    assert next_one.read() == [["q", "x"]]
+    assert next_waiter.read() == [["q", "x"]]
 
 
 def test_nothing_blocks_in_a_transaction_or_a_script(cluster: Cluster) -> None:
-    """As in Redis."""
     client = cluster.connect("B")
 
     replies = client.ask_all(("MULTI",), *(tuple(pop.split()) for pop in POPS), ("EXEC",))
@@ -183,7 +179,6 @@ def test_nothing_blocks_in_a_transaction_or_a_script(cluster: Cluster) -> None:
 def test_a_push_costs_one_pop_for_each_server_with_waiters(
     cluster: Cluster, uids: str, pops: int
 ) -> None:
-    """However many wait. To begin a wait, and to time out, costs no link."""
     clients = [cluster.connect(uids[index % len(uids)], "BLPOP q 5") for index in range(1000)]
     cluster.run(1)
     assert cluster.applied_commands() == []
@@ -196,7 +191,6 @@ def test_a_push_costs_one_pop_for_each_server_with_waiters(
 
 
 def test_many_elements_go_to_many_waiters_in_order(cluster: Cluster) -> None:
-    """More wait than may have a pop under way."""
     numbers = [*map(str, range(2 * POPS_IN_FLIGHT_MAX + 1))]
     clients = [cluster.connect(cluster.followers[0], "BLPOP q 0") for _ in numbers]
 
@@ -209,7 +203,7 @@ def test_many_elements_go_to_many_waiters_in_order(cluster: Cluster) -> None:
 def test_pops_with_many_keys_are_spread_over_links(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each server would look at all their keys in one link, and answer nobody meanwhile."""
+    """A single link with all these keys would stall every server while it is applied."""
     monkeypatch.setattr(waiters, "KEYS_IN_FLIGHT_MAX", 6)
     clients = [connect_blocked_client(cluster, cluster.master, "BLPOP a b q 0") for _ in range(8)]
 
@@ -225,7 +219,6 @@ def test_pops_with_many_keys_are_spread_over_links(
 
 @pytest.mark.parametrize("version, nil", [("2", b"*-1\r\n"), ("3", b"_\r\n")])
 def test_the_timeout_gives_a_null_array(cluster: Cluster, version: str, nil: bytes) -> None:
-    """Not before its time."""
     client = cluster.connect("B")
     client.ask("HELLO", version)
 
@@ -239,7 +232,6 @@ def test_the_timeout_gives_a_null_array(cluster: Cluster, version: str, nil: byt
 
 @pytest.mark.slow
 def test_waiters_and_subscribers_are_exempt_from_the_request_timeout(tmp_path: Path) -> None:
-    """It may wait for longer than any other request. That costs no link without a master either."""
     with Cluster(tmp_path, has_master=False) as cluster:
         links = len(cluster.links["B"])
         client = connect_blocked_client(cluster, "B", "BLPOP q 0")
@@ -256,7 +248,6 @@ def test_waiters_and_subscribers_are_exempt_from_the_request_timeout(tmp_path: P
 
 @pytest.mark.parametrize("has_master", [True, False])
 def test_a_server_that_lags_does_not_answer_nil(tmp_path: Path, has_master: bool) -> None:
-    """The element was there before the wait began."""
     with Cluster(tmp_path, has_master=has_master) as cluster:
         lagging = cluster.followers[-1]
         cluster.cut_off.add(lagging)
@@ -273,7 +264,6 @@ def test_a_server_that_lags_does_not_answer_nil(tmp_path: Path, has_master: bool
 def test_a_server_that_is_cut_off_answers_waiters_with_clusterdown(
     tmp_path: Path, has_master: bool
 ) -> None:
-    """To those who were waiting, and to those who come."""
     with Cluster(tmp_path, has_master=has_master) as cluster:
         early = connect_blocked_client(cluster, "B", "BLPOP q 0")
 
@@ -285,12 +275,10 @@ def test_a_server_that_is_cut_off_answers_waiters_with_clusterdown(
 
 
 def test_a_server_that_was_removed_ends_all_waits(cluster: Cluster) -> None:
-    """It still hears from the others, but learns no more links."""
+    """A removed server still receives messages from its peers, but learns no more links."""
     removed = cluster.followers[0]
-    waiter, subscriber = (
-        connect_blocked_client(cluster, removed, "BLPOP q 0"),
-        cluster.connect(removed, "SUBSCRIBE a"),
-    )
+    waiter = connect_blocked_client(cluster, removed, "BLPOP q 0")
+    subscriber = cluster.connect(removed, "SUBSCRIBE a")
 
     cluster.ask(f"MULTIPAXOS MEMBERS REMOVE 0 {removed}")
     cluster.run(10)
@@ -300,7 +288,6 @@ def test_a_server_that_was_removed_ends_all_waits(cluster: Cluster) -> None:
 
 
 def test_a_pop_whose_outcome_is_unknown_outlasts_its_timeout(cluster: Cluster) -> None:
-    """Its server hears nothing and sends it again and again, but it takes one element."""
     follower = cluster.followers[0]
     cluster.ask("RPUSH q a b")
     cluster.run()
@@ -320,7 +307,7 @@ def test_a_pop_whose_outcome_is_unknown_outlasts_its_timeout(cluster: Cluster) -
 def test_a_popped_element_reaches_its_client_after_a_snapshot_catch_up(
     cluster: Cluster, pop: str
 ) -> None:
-    """The chain remembers a longer result of a pop than of other commands, for each caller."""
+    """Snapshots retain each client's last result, with a higher size limit for pops."""
     follower, task = cluster.followers[0], "x" * 10_000
     cluster.ask(f"RPUSH q {task} {task}")
     cluster.run()
@@ -341,7 +328,7 @@ def test_a_popped_element_reaches_its_client_after_a_snapshot_catch_up(
     "task, is_kept", [("x" * 16_000, True), ("\1" * 3000, False)], ids=["plain", "escaped"]
 )
 def test_a_retry_gets_what_it_has_popped(cluster: Cluster, task: str, is_kept: bool) -> None:
-    """Unless that would take too much of a message."""
+    """The result is retained only if its encoded size is within the limit."""
     cluster.ask(f"ZADD z 1 {task}")
 
     first, again = (cluster.ask("MULTIPAXOS PROPOSE c 1 0 ZPOPMIN z") for _ in range(2))
@@ -350,7 +337,6 @@ def test_a_retry_gets_what_it_has_popped(cluster: Cluster, task: str, is_kept: b
 
 
 def test_a_wait_survives_a_failover(cluster: Cluster) -> None:
-    """At the next master and at the other server."""
     clients = [connect_blocked_client(cluster, uid, "BLPOP q 0") for uid in cluster.followers]
 
     cluster.cut_off.add(cluster.master)
@@ -368,7 +354,7 @@ def test_a_wait_survives_a_failover(cluster: Cluster) -> None:
 def test_popping_what_was_pushed_after_watch_aborts_exec(
     cluster: Cluster, push: str, pop: str
 ) -> None:
-    """The key is missing again, as at WATCH, but the client has seen it otherwise."""
+    """The key is missing again, as it was at WATCH, but the client has seen it exist."""
     client = cluster.connect("B")
     client.ask("WATCH", "q")
     cluster.ask(push)
@@ -379,7 +365,6 @@ def test_popping_what_was_pushed_after_watch_aborts_exec(
 
 @pytest.mark.parametrize("pop", ["LPOP q", "BLPOP q 0.1"])
 def test_a_pop_that_finds_nothing_keeps_the_watch(cluster: Cluster, pop: str) -> None:
-    """It has seen what WATCH saw."""
     client = cluster.connect("B")
     client.ask("WATCH", "q")
 
@@ -387,28 +372,24 @@ def test_a_pop_that_finds_nothing_keeps_the_watch(cluster: Cluster, pop: str) ->
     assert client.ask_all(("MULTI",), ("SET", "done", "1"), ("EXEC",))[-1] == ["OK"]
 
 
-# ----------------------------------------------------------------------------------------- leaving
+# ----------------------------------------------------------------------------------- disconnecting
 
 
 def test_a_waiter_that_has_disconnected_pops_nothing(cluster: Cluster) -> None:
-    """Nor does a pop that it had sent behind another request."""
-    gone, stays = (
-        connect_blocked_client(cluster, "B", "BLPOP q 0"),
-        connect_blocked_client(cluster, "B", "BLPOP q 0"),
-    )
+    disconnected = connect_blocked_client(cluster, "B", "BLPOP q 0")
+    connected = connect_blocked_client(cluster, "B", "BLPOP q 0")
     pipelining = cluster.connect("B", "RPUSH q a b", "BLPOP q 0")
 
-    gone.half_close()
+    disconnected.half_close()
     pipelining.half_close()
     cluster.run()
 
-    assert (gone.read(), pipelining.read(), stays.read()) == ([], [2], [["q", "a"]])
+    assert (disconnected.read(), pipelining.read(), connected.read()) == ([], [2], [["q", "a"]])
     assert cluster.applied_commands() == ["RPUSH", "BLPOP"]
 
 
 @pytest.mark.parametrize("at_master", [False, True])
 def test_a_pop_that_waits_for_a_new_master_is_withdrawn(cluster: Cluster, at_master: bool) -> None:
-    """The old master has proposed it, and returns later."""
     old = cluster.master
     server_uid = old if at_master else cluster.followers[0]
     cluster.ask("RPUSH q x")
@@ -431,7 +412,7 @@ def test_a_pop_that_waits_for_a_new_master_is_withdrawn(cluster: Cluster, at_mas
 
 @pytest.mark.parametrize("move", MOVES)
 def test_a_moved_element_stays_for_the_worker_that_resumes_it(cluster: Cluster, move: str) -> None:
-    """If its old server moved it back, a second worker would get it too."""
+    """If the server moved the element back, a second worker would get it too."""
     server_uid = cluster.followers[0]
     cluster.ask("RPUSH q x")
     cluster.run()
@@ -453,10 +434,10 @@ def test_a_moved_element_stays_for_the_worker_that_resumes_it(cluster: Cluster, 
 def test_an_element_popped_for_a_disconnected_client_is_pushed_back(
     cluster: Cluster, pop: str
 ) -> None:
-    """At the same end, or with the same score."""
     server_uid, (push, _) = cluster.followers[0], POPS[pop]
     cluster.ask(push)
-    before, client = queue_contents(cluster, push), cluster.connect(server_uid, pop)
+    before = queue_contents(cluster, push)
+    client = cluster.connect(server_uid, pop)
     cluster.run_until(lambda: has_queued_pop(cluster, server_uid))
 
     client.half_close()
@@ -466,11 +447,10 @@ def test_an_element_popped_for_a_disconnected_client_is_pushed_back(
     assert (client.read(), queue_contents(cluster, push)) == ([], before)
 
 
-@pytest.mark.parametrize("jumps", [False, True])
+@pytest.mark.parametrize("needs_snapshot", [False, True])
 def test_a_pop_with_an_unknown_outcome_is_pushed_back_when_its_server_returns(
-    cluster: Cluster, jumps: bool
+    cluster: Cluster, needs_snapshot: bool
 ) -> None:
-    """Its caller was told to try elsewhere. The others heard that server withdraw it, too late."""
     server_uid = cluster.followers[0]
     cluster.ask("RPUSH q x")
     cluster.run()
@@ -480,7 +460,7 @@ def test_a_pop_with_an_unknown_outcome_is_pushed_back_when_its_server_returns(
     cluster.run(15)
     assert client.read()[0].startswith("-UNKNOWN")
     assert cluster.ask("DEL q") == 0
-    if jumps:
+    if needs_snapshot:
         cluster.forget_links()
 
     cluster.cannot_receive.clear()
@@ -490,8 +470,8 @@ def test_a_pop_with_an_unknown_outcome_is_pushed_back_when_its_server_returns(
 
 
 def test_a_server_that_stops_ends_the_waits(cluster: Cluster) -> None:
-    """A pop that is under way is answered first."""
-    idle, port = connect_blocked_client(cluster, "B", "BLPOP other 0"), cluster.servers["B"].port
+    idle = connect_blocked_client(cluster, "B", "BLPOP other 0")
+    port = cluster.servers["B"].port
     cluster.ask("RPUSH q x")
     served = cluster.connect("B", "BLPOP q 0")
     cluster.run_until(lambda: has_queued_pop(cluster, "B"))
@@ -505,7 +485,7 @@ def test_a_server_that_stops_ends_the_waits(cluster: Cluster) -> None:
 
 
 def test_a_server_that_stops_gives_no_nil_before_the_timeout(cluster: Cluster) -> None:
-    """A pop under way may find nothing. A caller who waits without a limit expects no nil."""
+    """A pop in flight may find nothing, but a client without a timeout never expects nil."""
     cluster.ask("RPUSH q x")
     waiter = cluster.connect(cluster.followers[0], "BLPOP q 0")
     cluster.run_until(lambda: has_queued_pop(cluster, cluster.followers[0]))
@@ -523,7 +503,7 @@ def test_a_server_that_stops_gives_no_nil_before_the_timeout(cluster: Cluster) -
 def test_a_short_wait_at_a_key_of_another_type_fails(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its time may be up before its turn comes. But Redis would never have let it wait."""
+    """The timeout may expire before the pop is proposed, but Redis would have failed at once."""
     monkeypatch.setattr(waiters, "POPS_IN_FLIGHT_MAX", 1)
     cluster.ask("SET q text")
     clients = [
@@ -538,7 +518,7 @@ def test_a_short_wait_at_a_key_of_another_type_fails(
 
 
 def check_under_faults(cluster: Cluster, rng: Random, steps: int) -> None:
-    """Push, pop, leave and lose messages at random; then account for each element."""
+    """Push, pop, disconnect and drop messages at random; then account for each element."""
     pushers: list[Client] = []
     clients: list[Client] = []
     for number in range(steps):
@@ -551,8 +531,10 @@ def check_under_faults(cluster: Cluster, rng: Random, steps: int) -> None:
         if rng.random() < 0.1:
             cluster.cut_off, cluster.cannot_receive = rng.choice([({uid}, set()), (set(), {uid})])
         elif rng.random() < 0.1:
-            cluster.cut_off, cluster.cannot_receive = set(), set()
-    cluster.cut_off, cluster.cannot_receive = set(), set()
+            cluster.cut_off = set()
+            cluster.cannot_receive = set()
+    cluster.cut_off = set()
+    cluster.cannot_receive = set()
     cluster.run(10)
 
     assert all(isinstance(client.read()[0], list) for client in pushers)
@@ -563,7 +545,6 @@ def check_under_faults(cluster: Cluster, rng: Random, steps: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_under_faults_each_element_is_taken_once_or_stays(tmp_path: Path, seed: int) -> None:
-    """Callers leave at any moment, and servers are cut off, hear nothing, or skip links."""
     with Cluster(tmp_path, has_master=seed > 0, seed=seed) as cluster:
 
         def forget_links() -> None:
@@ -577,7 +558,7 @@ def test_under_faults_each_element_is_taken_once_or_stays(tmp_path: Path, seed: 
 
 @pytest.mark.slow
 def test_the_traces_of_pops_under_faults_are_linearizable(tmp_path: Path) -> None:
-    """They have two commands under the id of each pop that was withdrawn."""
+    """``conform``, the trace checker, sees two commands under the id of each withdrawn pop."""
     with Cluster(tmp_path, seed=2, is_traced=True) as cluster:
         check_under_faults(cluster, Random(2), 20)
     traces = sorted(tmp_path.glob("*.trace"))
@@ -589,14 +570,14 @@ def test_the_traces_of_pops_under_faults_are_linearizable(tmp_path: Path) -> Non
 
 
 def test_blocking_pops_and_publish_are_refused_until_the_version_switch() -> None:
-    """A wait too, because nobody could push."""
+    """Nobody could push while the state machine is at version 5, so the wait would never end."""
     replies = SimulatedStore(version=5).send([(b"BLPOP", b"q", b"0"), (b"PUBLISH", b"a", b"x")])
 
     assert all("until the cluster has switched" in reply for reply in replies)
 
 
 def test_info_counts_the_keys_that_expire(cluster: Cluster) -> None:
-    """A collection is one key, however many pages it has."""
+    """A collection counts as one key, even if it is stored in several entries."""
     for command in ("SET a 1 EX 100", "SET b 1", "RPUSH q x", "EXPIRE q 100"):
         cluster.ask(command)
 
@@ -604,7 +585,7 @@ def test_info_counts_the_keys_that_expire(cluster: Cluster) -> None:
 
 
 def test_the_keys_of_a_blocking_pop_count_against_the_memory_budget(cluster: Cluster) -> None:
-    """Each has a line, which takes far more memory than its name."""
+    """Each key has a wait queue, which takes far more memory than the key's name."""
     budget = cluster.servers["A"].port.memory_budget
     waiter = cluster.connect("A", f"BLPOP {' '.join(map(str, range(1000)))} 0")
     cluster.run()
@@ -620,9 +601,10 @@ def test_the_keys_of_a_blocking_pop_count_against_the_memory_budget(cluster: Clu
 def test_the_idle_timeout_restarts_when_a_wait_ends(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A client that had waited for long was taken for idle, and lost what it had popped."""
+    """Otherwise a client would be closed as idle after a long wait, and lose its element."""
     monkeypatch.setattr("multipaxos.front_end.port.connection.IDLE_SECONDS_MAX", 1)
-    waiter, element = cluster.connect(), "x" * 2**20
+    waiter = cluster.connect()
+    element = "x" * 2**20
     waiter.send(["BLPOP", "q", 0])
     waiter.connection.pauseProducing()
     cluster.run(1.7)

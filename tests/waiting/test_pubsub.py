@@ -1,4 +1,12 @@
-"""A subscriber gets each message once and in the chain's order, or is disconnected."""
+"""
+Tests Pub/Sub: a subscriber gets each message once and in the chain's order, or is disconnected.
+
+The servers A, B and C run in virtual time. ``ask`` returns a command's reply, and ``read`` returns
+all replies so far. ``forget_links`` forces a lagging server to catch up from a snapshot.
+
+Of the ``MULTIPAXOS`` subcommands, ``PROPOSE`` sends a command with a request id, ``RULES SET``
+changes a replicated setting, and ``WATCH`` streams key changes from a link number (``instance``).
+"""
 
 from typing import Any
 
@@ -18,7 +26,7 @@ SET_AND_PUBLISH_SCRIPT = (
 
 
 def received_messages(client: Client) -> list[Any]:
-    """Return the texts of all messages that *client* has got."""
+    """Return the payloads of all messages that *client* has received."""
     pushes = (push for push in client.read() if isinstance(push, list))
     return [push[-1] for push in pushes if push[0] in ("message", "pmessage")]
 
@@ -30,7 +38,6 @@ def publish_at(cluster: Cluster, uid: str, *messages: tuple[str, str]) -> None:
 
 
 def test_all_servers_deliver_in_one_order(cluster: Cluster) -> None:
-    """Whichever servers the publishers use, and whether a channel or a pattern was named."""
     subscribers = [cluster.connect(uid, "SUBSCRIBE A B", "PSUBSCRIBE [C]") for uid in "ABC"]
 
     for uid in "ABC":
@@ -43,8 +50,8 @@ def test_all_servers_deliver_in_one_order(cluster: Cluster) -> None:
 
 
 def test_a_message_is_delivered_only_if_its_transaction_or_script_commits(cluster: Cluster) -> None:
-    """It is not delivered if a watched key has changed, or if the quota refuses the writes."""
-    subscriber, client = cluster.connect("B", "SUBSCRIBE news"), cluster.connect("A")
+    subscriber = cluster.connect("B", "SUBSCRIBE news")
+    client = cluster.connect("A")
     cluster.ask("MULTIPAXOS RULES SET 0 quota_mib 1")
 
     def transact(text: str, value: str) -> Any:
@@ -76,7 +83,6 @@ def test_a_script_that_runs_again_publishes_once(cluster: Cluster) -> None:
 
 
 def test_a_retry_is_not_delivered_again(cluster: Cluster) -> None:
-    """Not even if it reaches two servers at once."""
     subscriber = cluster.connect("C", "SUBSCRIBE news")
 
     for uids in ("AB", "C"):
@@ -88,7 +94,6 @@ def test_a_retry_is_not_delivered_again(cluster: Cluster) -> None:
 
 
 def test_a_subscription_survives_a_failover(cluster: Cluster) -> None:
-    """A message that the old master never saw is delivered too."""
     follower, other = cluster.followers
     subscriber = cluster.connect(follower, "SUBSCRIBE news")
     cluster.ask("PUBLISH news before")
@@ -101,29 +106,30 @@ def test_a_subscription_survives_a_failover(cluster: Cluster) -> None:
     assert subscriber.transport.is_open()
 
 
-@pytest.mark.parametrize("jumps", [False, True])
-def test_a_server_that_lags_delivers_late_or_disconnects(cluster: Cluster, jumps: bool) -> None:
-    """A snapshot has no messages. Sentinel's subscribers have missed nothing."""
+@pytest.mark.parametrize("needs_snapshot", [False, True])
+def test_a_server_that_lags_delivers_late_or_disconnects(
+    cluster: Cluster, needs_snapshot: bool
+) -> None:
+    """A snapshot contains no messages. Sentinel's channels are local, so they have no gap."""
     lagging = cluster.followers[0]
     subscriber = cluster.connect(lagging, "SUBSCRIBE news")
     sentinel_subscriber = cluster.connect(lagging, "SUBSCRIBE +switch-master")
     cluster.cut_off.add(lagging)
     for text in "123":
         cluster.ask(f"PUBLISH news {text}")
-    if jumps:
+    if needs_snapshot:
         cluster.forget_links()
 
     cluster.cut_off.clear()
     cluster.ask("PUBLISH news 4")
     cluster.run(3)
 
-    assert received_messages(subscriber) == ([] if jumps else [*"1234"])
-    assert subscriber.transport.is_open() is not jumps
+    assert received_messages(subscriber) == ([] if needs_snapshot else [*"1234"])
+    assert subscriber.transport.is_open() is not needs_snapshot
     assert sentinel_subscriber.transport.is_open()
 
 
 def test_a_server_that_stays_cut_off_disconnects_its_subscribers(cluster: Cluster) -> None:
-    """Otherwise its subscribers would hear nothing for ever."""
     subscribers = [cluster.connect(uid, "SUBSCRIBE news") for uid in "ABC"]
 
     cluster.cut_off.add("B")
@@ -136,7 +142,7 @@ def test_a_server_that_stays_cut_off_disconnects_its_subscribers(cluster: Cluste
 def test_subscribing_costs_no_link_and_no_request(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Celery does it for each task, with thousands of results outstanding."""
+    """Celery subscribes once for each task, with thousands of results outstanding."""
     sent: list[Envelope] = []
     monkeypatch.setattr(cluster, "send", sent.append)
     names = [f"celery-task-meta-{number}" for number in range(3000)]
@@ -151,7 +157,7 @@ def test_subscribing_costs_no_link_and_no_request(
 
 
 def test_no_message_follows_the_end_of_its_subscription(cluster: Cluster) -> None:
-    """In RESP2, the client would take it for the reply to its next command."""
+    """In RESP2, the client would mistake the message for the reply to its next command."""
     client = cluster.connect("A", "SUBSCRIBE news")
     cluster.connect("A", "PUBLISH news last")
     cluster.run_until(lambda: client.connection.subscriber.backlog_bytes)
@@ -164,7 +170,6 @@ def test_no_message_follows_the_end_of_its_subscription(cluster: Cluster) -> Non
 
 
 def test_in_resp3_a_message_waits_for_the_end_of_a_long_reply(cluster: Cluster) -> None:
-    """The client stops reading in the middle of that reply."""
     client = cluster.connect("A", "HELLO 3", "SUBSCRIBE news")
     client.read()
     client.ask("SET", "k", MEGABYTE)
@@ -183,7 +188,6 @@ def test_in_resp3_a_message_waits_for_the_end_of_a_long_reply(cluster: Cluster) 
 
 
 def test_in_resp3_a_reply_precedes_the_message_that_it_causes(cluster: Cluster) -> None:
-    """As in Redis."""
     client = cluster.connect("B", "HELLO 3", "SUBSCRIBE news")
     client.transport.take()
 
@@ -197,7 +201,6 @@ def test_in_resp3_a_reply_precedes_the_message_that_it_causes(cluster: Cluster) 
 def test_a_slow_subscriber_gets_every_message_or_is_disconnected(
     cluster: Cluster, limit: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It gets all that it missed while it did not read, until that is too much to keep."""
     port = cluster.servers["A"].port
     slow, quick = (cluster.connect("A", "SUBSCRIBE news") for _ in range(2))
     if limit == "budget":
@@ -228,8 +231,9 @@ def test_a_slow_subscriber_gets_every_message_or_is_disconnected(
 def test_the_log_counts_what_a_dropped_subscriber_left_in_its_buffer(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A long message leaves the backlog at once. The subscriber itself is within its limit."""
-    port, slow = cluster.servers["A"].port, cluster.connect("A", "SUBSCRIBE news")
+    """A large message moves from the backlog to the transport's buffer at once."""
+    port = cluster.servers["A"].port
+    slow = cluster.connect("A", "SUBSCRIBE news")
     publish_at(cluster, "A", ("news", MEGABYTE))
     cluster.run(0)
     port.memory_budget.bytes_max = 2**19
@@ -242,13 +246,13 @@ def test_the_log_counts_what_a_dropped_subscriber_left_in_its_buffer(
 def test_a_burst_is_delivered_in_time_slices(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nothing is delivered inside the link, and a new subscriber gets only what comes after it."""
     monkeypatch.setattr(time_slices, "SLICE_SECONDS", 0)  # Each slice is a single step.
     early = [cluster.connect("A", "SUBSCRIBE a", "PSUBSCRIBE [ab]") for _ in range(20)]
     burst = [("ab"[number // 150 % 2], str(number)) for number in range(600)]
 
     publish_at(cluster, "A", *burst)
-    late, leaving = cluster.connect("A", "SUBSCRIBE a"), early.pop()
+    late = cluster.connect("A", "SUBSCRIBE a")
+    leaving = early.pop()
     leaving.send(("UNSUBSCRIBE",), ("PUNSUBSCRIBE",))
     assert not any(
         subscriber.connection.subscriber.backlog_bytes or received_messages(subscriber)
@@ -262,21 +266,17 @@ def test_a_burst_is_delivered_in_time_slices(
     cluster.run()
 
     expected = [text for channel, text in burst for _ in range(2 if channel == "a" else 1)]
-    assert [received_messages(subscriber) for subscriber in early] == [
-        [*expected, "last", "last"]
-    ] * len(early)
+    for subscriber in early:
+        assert received_messages(subscriber) == [*expected, "last", "last"]
     assert (received_messages(leaving), received_messages(late)) == (expected, ["last"])
 
 
 def test_a_server_that_cannot_keep_up_disconnects_its_subscribers(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Its queue stays bounded, and nobody gets a message after one that was left out."""
     monkeypatch.setattr(channels, "UNDELIVERED_BYTES_MAX", 3 * 2**20)
-    subscriber, queue = (
-        cluster.connect("A", "SUBSCRIBE a"),
-        cluster.servers["A"].port.channels.queue,
-    )
+    subscriber = cluster.connect("A", "SUBSCRIBE a")
+    queue = cluster.servers["A"].port.channels.queue
     former = cluster.connect("A", "SUBSCRIBE a")
 
     for number in range(20):
@@ -291,7 +291,6 @@ def test_a_server_that_cannot_keep_up_disconnects_its_subscribers(
 
 
 def test_a_subscriber_whose_patterns_make_too_many_copies_is_disconnected(cluster: Cluster) -> None:
-    """A subscriber would get a copy for each of its patterns."""
     greedy = cluster.connect("A", *(f"PSUBSCRIBE a{'*' * count}" for count in range(40)))
     modest = cluster.connect("A", "PSUBSCRIBE a* a**")
 
@@ -303,7 +302,6 @@ def test_a_subscriber_whose_patterns_make_too_many_copies_is_disconnected(cluste
 
 
 def test_many_subscriptions_are_changed_and_counted_in_steps(cluster: Cluster) -> None:
-    """The results are the same as at once."""
     names = [f"c{number}" for number in range(2500)]
     patterns = [f"c*{number}" for number in range(1000)]
     client = cluster.connect(
@@ -321,8 +319,9 @@ def test_many_subscriptions_are_changed_and_counted_in_steps(cluster: Cluster) -
 
 
 def test_no_client_can_announce_a_master(cluster: Cluster) -> None:
-    """Sentinel's clients would follow it to any address."""
-    subscriber, client = cluster.connect("A", "PSUBSCRIBE *"), cluster.connect("A")
+    """Sentinel clients would follow a forged announcement to any address."""
+    subscriber = cluster.connect("A", "PSUBSCRIBE *")
+    client = cluster.connect("A")
     forged = ("PUBLISH", "+switch-master", "x")
 
     replies = [
@@ -338,7 +337,6 @@ def test_no_client_can_announce_a_master(cluster: Cluster) -> None:
 
 
 def test_publish_does_not_count_as_a_key_change(cluster: Cluster) -> None:
-    """Watchers are not told of it, and a key with the channel's name is not touched."""
     watcher = cluster.connect("B", f"MULTIPAXOS WATCH {cluster.servers['B'].instance} 0")
     client = cluster.connect("A", "SET news old", "WATCH news")
     cluster.run()
@@ -353,9 +351,9 @@ def test_publish_does_not_count_as_a_key_change(cluster: Cluster) -> None:
 
 
 def test_binary_channels_and_messages_arrive_as_they_were_sent(cluster: Cluster) -> None:
-    """Patterns match bytes. A script sends the same bytes as a client."""
     channel, text = b"\xc3\xa9\xff", b"\0mpx64:\xff\x00"
-    subscriber, client = cluster.connect("B"), cluster.connect("A")
+    subscriber = cluster.connect("B")
+    client = cluster.connect("A")
     subscriber.ask_all(("SUBSCRIBE", channel), ("PSUBSCRIBE", b"??\xff"))
 
     client.ask("PUBLISH", channel, text)
@@ -366,7 +364,6 @@ def test_binary_channels_and_messages_arrive_as_they_were_sent(cluster: Cluster)
 
 
 def test_pubsub_and_info_describe_this_server(cluster: Cluster) -> None:
-    """Subscriptions end with their connection."""
     cluster.connect("A", "SUBSCRIBE one two", "PSUBSCRIBE t*")
     cluster.connect("A", "SUBSCRIBE two", "PSUBSCRIBE t*")
     cluster.connect("A", "SUBSCRIBE gone", "PSUBSCRIBE g*").connection.connectionLost()

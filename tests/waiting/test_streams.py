@@ -1,4 +1,10 @@
-"""Readers of streams wait at any server, and neither ids nor idle times go back in a failover."""
+"""
+Tests blocking reads of Redis streams, and that ids and idle times never decrease in a failover.
+
+The servers A, B and C run in virtual time. ``ask`` returns a command's reply, and ``read`` returns
+all replies so far. Streams need version 7 of the state machine, which a cluster switches to when
+its upgrade is finished.
+"""
 
 import time
 from typing import Any
@@ -24,13 +30,12 @@ def replies_with_entry(entry_id: str) -> Any:
 
 
 def fail_over(cluster: Cluster) -> None:
-    """Cut the master off, and wait for the next."""
+    """Partition the master from its peers, and wait for a new master."""
     cluster.cut_off = {cluster.master}
     cluster.run_until(lambda: cluster.master)
 
 
 def test_all_blocked_readers_get_a_new_entry_and_need_no_link(cluster: Cluster) -> None:
-    """Neither to begin, nor to wait, read, time out or leave. Others wait for a later id."""
     cluster.ask("XADD s 1 a 1")
     readers = [cluster.connect(uid, "XREAD BLOCK 0 STREAMS s $") for uid in "AB" + "C" * 200]
     readers.append(connect_blocked_client(cluster, "B", "XREAD BLOCK 0 STREAMS none s s $ 1 7"))
@@ -45,7 +50,6 @@ def test_all_blocked_readers_get_a_new_entry_and_need_no_link(cluster: Cluster) 
 
 
 def test_a_reader_waits_in_its_own_database(cluster: Cluster) -> None:
-    """There it also finds the last id."""
     cluster.connect("A", "XADD s 8 a 1", "SELECT 3", "XADD s 1 a 1", CREATE_GROUP)
     cluster.run()
     reads = "XREAD BLOCK 0 STREAMS s $", group_read_command("ann")
@@ -59,7 +63,6 @@ def test_a_reader_waits_in_its_own_database(cluster: Cluster) -> None:
 
 
 def test_an_entry_wakes_one_consumer_at_each_server(cluster: Cluster) -> None:
-    """Only one gets it, also after a failover."""
     cluster.ask(CREATE_GROUP)
     servers = enumerate(cluster.followers * 5)
     consumers = [
@@ -71,14 +74,12 @@ def test_an_entry_wakes_one_consumer_at_each_server(cluster: Cluster) -> None:
     cluster.ask("XADD s 1 a 1")
     cluster.run()
 
-    assert [reply for consumer in consumers if (reply := consumer.read())] == [
-        replies_with_entry("1-0")
-    ]
+    replies = [consumer.read() for consumer in consumers]
+    assert [reply for reply in replies if reply] == [replies_with_entry("1-0")]
     assert 1 <= cluster.applied_commands().count("XREADGROUP") - before <= 2
 
 
 def test_an_idle_consumers_seen_time_is_updated_only_periodically(cluster: Cluster) -> None:
-    """But often enough that nobody takes it for dead."""
     cluster.ask(CREATE_GROUP)
 
     for _ in range(7):
@@ -95,7 +96,6 @@ def test_an_idle_consumers_seen_time_is_updated_only_periodically(cluster: Clust
 def test_a_blocked_consumer_gets_an_error_when_its_group_is_deleted(
     cluster: Cluster, command: str, error: str
 ) -> None:
-    """A plain reader goes on waiting, as in Redis."""
     cluster.ask(CREATE_GROUP)
     consumer = connect_blocked_client(cluster, "B", group_read_command("ann"))
     reader = connect_blocked_client(cluster, "B", "XREAD BLOCK 0 STREAMS s $")
@@ -109,7 +109,6 @@ def test_a_blocked_consumer_gets_an_error_when_its_group_is_deleted(
 def test_ids_grow_although_the_next_master_is_an_hour_behind(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They are Unix milliseconds again once its clock has passed the last one."""
 
     def add_at(seconds: int) -> Any:
         monkeypatch.setattr(time, "time_ns", lambda: (1_800_000_000 + seconds) * 10**9)
@@ -123,11 +122,13 @@ def test_ids_grow_although_the_next_master_is_an_hour_behind(
 
 
 @pytest.mark.parametrize("before", [(), ("XLEN s",)], ids=["alone", "pipeline"])
-@pytest.mark.parametrize("read, place", [("XPENDING s g - + 1", 2), ("XINFO CONSUMERS s g", 5)])
+@pytest.mark.parametrize(
+    "read, idle_index", [("XPENDING s g - + 1", 2), ("XINFO CONSUMERS s g", 5)]
+)
 def test_a_reported_idle_time_is_made_durable_by_a_link(
-    cluster: Cluster, before: tuple[str, ...], read: str, place: int
+    cluster: Cluster, before: tuple[str, ...], read: str, idle_index: int
 ) -> None:
-    """A server that restarts goes on from the time of the last link, so it cannot tell less."""
+    """A restarted server resumes from the last link's time, so the idle time cannot decrease."""
     for command in (CREATE_GROUP, "XADD s 1 a 1", group_read_command("ann")):
         cluster.ask(command)
     replica = cluster.servers[cluster.followers[0]].replica
@@ -137,11 +138,11 @@ def test_a_reported_idle_time_is_made_durable_by_a_link(
     client = cluster.connect(cluster.master, *before, read)
     cluster.run()
 
-    assert 2000 < client.read()[-1][0][place] <= replica.snapshot.time // 1000 - delivered // 1000
+    idle_ms = client.read()[-1][0][idle_index]
+    assert 2000 < idle_ms <= replica.snapshot.time // 1000 - delivered // 1000
 
 
 def test_stream_commands_are_refused_until_the_upgrade_is_finished() -> None:
-    """The error says so at once, also to a reader that would wait for ever."""
     lines = (
         "XADD s * a 1",
         "XREAD BLOCK 0 STREAMS s $",

@@ -1,4 +1,10 @@
-"""Every server counts the subscribers of the whole cluster."""
+"""
+Tests that PUBLISH and PUBSUB count the subscribers of the whole cluster.
+
+Each server reports its own counts to its peers in ``Subscribers`` messages. The servers A, B and C
+run in virtual time. ``ask`` returns a command's reply. ``MULTIPAXOS PROPOSE`` sends a command with
+a request id, as the Python client does.
+"""
 
 from typing import Any
 
@@ -18,7 +24,8 @@ def subscriber_counts(cluster: Cluster, channel: str = "news") -> list[Any]:
 @pytest.fixture
 def reports(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> list[Envelope]:
     """Return the list that collects the reports to B."""
-    sent, send = list[Envelope](), cluster.send
+    sent = list[Envelope]()
+    send = cluster.send
 
     def record(envelope: Envelope) -> None:
         if isinstance(envelope.message, Subscribers) and envelope.receiver == "B":
@@ -31,7 +38,6 @@ def reports(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> list[Envelope]
 
 @pytest.mark.parametrize("verb, count", [("PUBLISH", 6), ("SPUBLISH", 3)])
 def test_publishing_counts_all_receivers(cluster: Cluster, verb: str, count: int) -> None:
-    """At every server, and by every way in."""
     for uid in "AAB":
         cluster.connect(uid, "SUBSCRIBE news", "PSUBSCRIBE n* other", "SSUBSCRIBE news")
     cluster.run()
@@ -48,7 +54,6 @@ def test_publishing_counts_all_receivers(cluster: Cluster, verb: str, count: int
 
 
 def test_pubsub_names_each_channel_once(cluster: Cluster) -> None:
-    """However many servers have subscribers of it."""
     for uid in "AB":
         cluster.connect(uid, f"SUBSCRIBE news {uid}", "PSUBSCRIBE n*", "SSUBSCRIBE shard")
     cluster.run()
@@ -61,7 +66,6 @@ def test_pubsub_names_each_channel_once(cluster: Cluster) -> None:
 
 
 def test_shard_channels_are_separate_from_ordinary_channels(cluster: Cluster) -> None:
-    """They have their own messages and their own count, and no pattern matches them."""
     client = cluster.connect("A", "SUBSCRIBE news", "PSUBSCRIBE *", "SSUBSCRIBE news")
 
     cluster.connect("B", "SPUBLISH news 1", "PUBLISH news 2")
@@ -78,7 +82,6 @@ def test_shard_channels_are_separate_from_ordinary_channels(cluster: Cluster) ->
 def test_subscription_changes_reach_all_servers_in_batched_reports(
     cluster: Cluster, reports: list[Envelope]
 ) -> None:
-    """Many changes share a report, a late one changes nothing, and an idle server sends none."""
     clients = [cluster.connect("A", "SUBSCRIBE news") for _ in range(50)]
     cluster.run(0.01)
     assert subscriber_counts(cluster) == [50, 50, 50]
@@ -98,7 +101,7 @@ def test_subscription_changes_reach_all_servers_in_batched_reports(
 def test_a_lost_report_is_repeated_and_an_unresponsive_servers_count_expires(
     cluster: Cluster,
 ) -> None:
-    """Otherwise Socket.IO would wait for too few answers, or for too many."""
+    """Socket.IO uses the count to decide how many responses to wait for."""
     cluster.cannot_receive.add("B")
     cluster.connect("A", "SUBSCRIBE news")
     cluster.run()
@@ -116,22 +119,19 @@ def test_a_lost_report_is_repeated_and_an_unresponsive_servers_count_expires(
 def test_a_truncated_report_keeps_the_oldest_channels(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
 ) -> None:
-    """The others count only at their own server."""
     monkeypatch.setattr(cluster_subscribers, limit, value)
 
     cluster.connect("A", "SUBSCRIBE news later")
     cluster.run()
 
-    assert (subscriber_counts(cluster), subscriber_counts(cluster, "later")) == (
-        [1, 1, 1],
-        [1, 0, 0],
-    )
+    assert subscriber_counts(cluster) == [1, 1, 1]
+    assert subscriber_counts(cluster, "later") == [1, 0, 0]
 
 
 def test_nothing_is_reported_before_the_upgrade_is_finished(
     cluster: Cluster, reports: list[Envelope], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An older member would call the report malformed."""
+    """A server older than NOTICES_RELEASE would reject the report as malformed."""
     monkeypatch.setattr("multipaxos.runtime.server.NOTICES_RELEASE", RELEASE + 1)
 
     cluster.connect("A", "SUBSCRIBE news")

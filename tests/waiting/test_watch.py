@@ -1,4 +1,13 @@
-"""WATCH notices every write, even one that was undone. arq's workers claim jobs in this way."""
+"""
+Tests that WATCH detects every write, even if it was undone. The job queue arq relies on this.
+
+A transaction carries an ``UNWRITTEN`` condition: its keys were not written since a given link. The
+proposer checks it against a bounded history of writes. Until an upgrade from version 7 or older of
+the state machine is finished, the client's own server checks the keys instead.
+
+The servers A, B and C run in virtual time. ``ask`` returns a command's reply, and ``ask_all`` the
+replies to a pipeline. ``forget_links`` forces a lagging server to catch up from a snapshot.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -29,16 +38,16 @@ def connect_watching_worker(cluster: Cluster, uid: str, database: str = "0") -> 
 
 
 def try_claim(worker: Client) -> Any:
-    """Return the reply to its transaction."""
+    """Try to claim the job in a transaction, and return the reply to EXEC."""
     return worker.ask_all(*CLAIM_TRANSACTION)[-1]
 
 
 @pytest.mark.parametrize("database", ["0", "3"])
 @pytest.mark.parametrize("lag", ["none", "links", "snapshot"])
 def test_a_finished_job_is_not_claimed_again(cluster: Cluster, lag: str, database: str) -> None:
-    """Not even if the worker's server hears of the other worker only after EXEC was sent."""
     uid = cluster.followers[0]
-    worker, other = connect_watching_worker(cluster, uid, database), cluster.connect(cluster.master)
+    worker = connect_watching_worker(cluster, uid, database)
+    other = cluster.connect(cluster.master)
 
     cluster.cannot_receive = set() if lag == "none" else {uid}
     other.ask_all(("SELECT", database), ("SET", "claim", "theirs"))
@@ -55,7 +64,7 @@ def test_a_finished_job_is_not_claimed_again(cluster: Cluster, lag: str, databas
 def test_a_server_that_is_cut_off_refuses_the_transaction(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Before the upgrade is finished, it waits for its peers first, but not for ever."""
+    """During an upgrade, the server first waits for its peers, and that wait must time out."""
     for module in ("machines.pipelines", "runtime.serving.back_end"):
         monkeypatch.setattr(f"multipaxos.{module}.supports_watches", lambda _: False)
     uid = cluster.followers[0]
@@ -69,7 +78,6 @@ def test_a_server_that_is_cut_off_refuses_the_transaction(
 
 
 def test_an_undone_change_fails_only_earlier_watches(cluster: Cluster) -> None:
-    """To watch the key a second time does not help, but to begin again does."""
     worker = connect_watching_worker(cluster, cluster.master)
     cluster.ask("SET claim theirs")
     cluster.ask("DEL claim")
@@ -81,7 +89,6 @@ def test_an_undone_change_fails_only_earlier_watches(cluster: Cluster) -> None:
 
 
 def test_a_key_that_was_only_read_may_change(cluster: Cluster) -> None:
-    """As in Redis. Nor does it count to delete a watched key that is missing."""
     worker = connect_watching_worker(cluster, cluster.followers[0])
 
     cluster.ask("DEL queue claim")
@@ -113,7 +120,6 @@ def transaction(key: str, value: str, *, has_script: bool) -> list[tuple[str, ..
 def test_the_proposer_detects_a_write_that_the_clients_server_has_not_learned(
     cluster: Cluster, writes: str, has_script: bool
 ) -> None:
-    """Also if the writes share a link, and leave the key as it was."""
     cluster.ask("SET guard free")
     uid = cluster.followers[0]
     watcher = cluster.connect(uid)
@@ -151,7 +157,6 @@ def test_the_proposer_detects_a_write_that_the_clients_server_has_not_learned(
 def test_a_key_that_vanishes_counts_as_written_and_a_failed_write_does_not(
     cluster: Cluster, before: str, between: str, is_aborted: bool
 ) -> None:
-    """A key that was missing at WATCH cannot expire or be flushed."""
     cluster.ask("SET string 1")
     cluster.ask(before)
     cluster.run()
@@ -179,7 +184,7 @@ def any_cluster(
 def race_transactions(
     cluster: Cluster, keys: list[str], scripts: list[bool], gap: float
 ) -> list[Any]:
-    """Let a client watch each of *keys*, and set it after another *gap*; return their verdicts."""
+    """Watch and set each key from its own client, *gap* seconds apart; return the EXEC replies."""
     proxy = ProxyHarness(cluster)
     uids = [cluster.master or "A"] * 3 + ["A", "B", "C", ""]
     clients = [cluster.connect(uid) if uid else proxy.connect() for uid in uids]
@@ -190,8 +195,9 @@ def race_transactions(
         client.send(*transaction(key, "mine", has_script=has_script))
         if gap:
             cluster.run(gap)
-    cluster.run_until(lambda: all(len(one.read()) == len(CLAIM_TRANSACTION) for one in clients))
-    return [one.replies[-1] for one in clients]
+    reply_count = len(CLAIM_TRANSACTION)
+    cluster.run_until(lambda: all(len(client.read()) == reply_count for client in clients))
+    return [client.replies[-1] for client in clients]
 
 
 @pytest.mark.slow
@@ -200,9 +206,8 @@ def race_transactions(
 def test_of_transactions_that_race_for_a_key_exactly_one_wins(
     any_cluster: Cluster, scripts: str, gap: float
 ) -> None:
-    """They meet in one link, or in links in flight. Those with keys of their own all succeed."""
     any_cluster.ask("SET shared mine")
-    have_scripts = [one == "s" for one in scripts]
+    have_scripts = [flag == "s" for flag in scripts]
 
     shared = race_transactions(any_cluster, ["shared"] * 7, have_scripts, gap)
     separate = race_transactions(any_cluster, [*"abcdefg"], have_scripts, gap)
@@ -213,14 +218,13 @@ def test_of_transactions_that_race_for_a_key_exactly_one_wins(
 
 @pytest.mark.parametrize("condition", [(UNWRITTEN,), (UNWRITTEN, "soon", "key")])
 def test_a_watch_without_the_number_of_a_link_is_refused(condition: Command) -> None:
-    """Any client of the servers' own protocol could send one."""
+    """Any client that speaks the internal protocol could send such a condition."""
     transaction = pack_conditional([condition], [("SET", "a", "1")])
 
     assert find_machine("dictionary").refusal(transaction) == MALFORMED
 
 
 def test_a_proposer_without_a_write_history_aborts_the_transaction(cluster: Cluster) -> None:
-    """It cannot rule out a write."""
     watcher = connect_watching_worker(cluster, cluster.followers[0])
     cluster.servers[cluster.master].replica.write_history = None
 
@@ -228,7 +232,6 @@ def test_a_proposer_without_a_write_history_aborts_the_transaction(cluster: Clus
 
 
 def test_transactions_on_different_keys_share_a_link(cluster: Cluster) -> None:
-    """Otherwise each would cost a round trip."""
     race_transactions(cluster, [*"abcdefg"], [False] * 7, gap=0)
 
     counts = [
@@ -244,9 +247,9 @@ def test_transactions_on_different_keys_share_a_link(cluster: Cluster) -> None:
 def test_constant_no_op_writes_to_a_watched_key_neither_abort_nor_starve_exec(
     cluster: Cluster, other: tuple[str, ...]
 ) -> None:
-    """The transaction waits until it is the oldest request, which no other precedes."""
     cluster.ask("SET claim 1")
-    watcher, others = cluster.connect(cluster.master), [cluster.connect(uid) for uid in "ABCABC"]
+    watcher = cluster.connect(cluster.master)
+    others = [cluster.connect(uid) for uid in "ABCABC"]
     watcher.ask("WATCH", "claim")
 
     def keep_busy() -> bool:
@@ -269,9 +272,9 @@ def test_constant_no_op_writes_to_a_watched_key_neither_abort_nor_starve_exec(
 def test_a_slow_script_stays_valid_while_writes_to_unwatched_keys_overtake_it(
     cluster: Cluster, key: str
 ) -> None:
-    """A write to its watched key waits until it is done."""
     cluster.connect().ask_all(["SET", "guard", "free", "EX", 99], ["SET", "other", 1, "EX", 99])
-    watcher, other = cluster.connect(cluster.master), cluster.connect(cluster.master)
+    watcher = cluster.connect(cluster.master)
+    other = cluster.connect(cluster.master)
     watcher.ask("WATCH", "guard")
     watcher.replies = []
     watcher.send(
@@ -282,7 +285,7 @@ def test_a_slow_script_stays_valid_while_writes_to_unwatched_keys_overtake_it(
     other.send(("SET", key, "taken", "EX", 99))
     cluster.run()
 
-    assert other.read() == ["OK"] * (key == "other")
+    assert other.read() == (["OK"] if key == "other" else [])
     cluster.run_until(lambda: len(watcher.read()) == len(CLAIM_TRANSACTION))
     assert watcher.replies[-1] == ["free"]
 
@@ -293,14 +296,16 @@ def test_a_slow_script_stays_valid_while_writes_to_unwatched_keys_overtake_it(
 def test_a_watch_survives_the_eviction_of_other_keys_from_the_write_history(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, keys_at_once: int, is_written: bool
 ) -> None:
-    """The server that was asked follows the watched keys for as long as it takes."""
+    """The server that received WATCH tracks the watched keys separately from recent writes."""
     monkeypatch.setattr(watches, "RECENT_KEYS_MAX", 4)
     watcher = cluster.connect(cluster.followers[0])
     watcher.ask("WATCH", "guard")
 
     for number in range(30):
         keys = [f"{number}-{index} 1" for index in range(keys_at_once)]
-        cluster.ask(f"MSET {' '.join(keys)}{' guard 1' * (is_written and number == 3)}")
+        if is_written and number == 3:
+            keys.append("guard 1")
+        cluster.ask(f"MSET {' '.join(keys)}")
         cluster.ask("DEL guard")
     cluster.run()
 
@@ -324,7 +329,6 @@ def test_a_link_with_too_many_keys_counts_as_a_write_of_every_key(
 def test_a_watched_key_evicted_from_the_write_history_counts_as_written(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The history is bounded, and errs on the safe side."""
     monkeypatch.setattr(watches, "RECENT_KEYS_MAX", 1)
     monkeypatch.setattr(watches, "WATCHED_KEYS_MAX", 1)
     watcher = cluster.connect(cluster.master)
@@ -338,7 +342,6 @@ def test_a_watched_key_evicted_from_the_write_history_counts_as_written(
 
 @pytest.mark.parametrize("is_written", [False, True])
 def test_a_watch_through_a_proxy_survives_a_failover(cluster: Cluster, is_written: bool) -> None:
-    """The next server has the history too."""
     proxy = ProxyHarness(cluster)
     cluster.ask("SET guard free")
     watcher = proxy.connect()
@@ -354,14 +357,15 @@ def test_a_watch_through_a_proxy_survives_a_failover(cluster: Cluster, is_writte
 @pytest.mark.slow
 @pytest.mark.parametrize("version, has_script", [(2, False), (7, False), (7, True)])
 @pytest.mark.parametrize(
-    "writes, verdict", [("SET other 1", ["OK"]), ("SET guard x; SET guard free", None)]
+    "writes, exec_reply", [("SET other 1", ["OK"]), ("SET guard x; SET guard free", None)]
 )
 def test_before_the_upgrade_is_finished_the_clients_server_checks_watched_keys(
-    version: int, has_script: bool, writes: str, verdict: object
+    version: int, has_script: bool, writes: str, exec_reply: object
 ) -> None:
     """An older proposer would refuse the new condition, so the transaction compares values."""
     cluster = Cluster(version=version)
-    watcher, other = cluster.connect(cluster.followers[0]), cluster.connect(cluster.master)
+    watcher = cluster.connect(cluster.followers[0])
+    other = cluster.connect(cluster.master)
     assert watcher.ask_all(("SET", "guard", "free"), ("WATCH", "guard")) == ["OK", "OK"]
 
     cluster.cut_off = {cluster.followers[0]}
@@ -371,7 +375,7 @@ def test_before_the_upgrade_is_finished_the_clients_server_checks_watched_keys(
 
     replies = watcher.ask_all(*transaction("claim", "mine", has_script=has_script))
 
-    assert replies[-1] == verdict
+    assert replies[-1] == exec_reply
     assert cluster.servers["A"].replica.machine.version == version
 
 
@@ -382,7 +386,7 @@ def test_before_the_upgrade_is_finished_the_clients_server_checks_watched_keys(
 def test_the_empty_key_can_be_watched_in_any_database(
     cluster: Cluster, route: str, keys: tuple[str, ...], write: tuple[str, ...]
 ) -> None:
-    """Its stored name is just the tag of its database, with which a command may end too."""
+    """The empty key is stored as just its database prefix, which may also end a command."""
     proxy = ProxyHarness(cluster)
     uid = cluster.master if route == "master" else cluster.followers[0]
     worker = proxy.connect() if route == "proxy" else cluster.connect(uid)
@@ -392,17 +396,15 @@ def test_the_empty_key_can_be_watched_in_any_database(
 
     cluster.connect(cluster.master).ask_all(("SELECT", "1"), write)
 
-    assert (setup_replies, try_claim(worker)) == (["OK"] * 4, ["OK"] if write[0] == "GET" else None)
+    assert setup_replies == ["OK"] * 4
+    assert try_claim(worker) == (["OK"] if write[0] == "GET" else None)
 
 
 @pytest.mark.parametrize("keys", [("",), ("a", "")])
 def test_the_empty_key_can_be_watched_before_the_upgrade_is_finished(keys: tuple[str, ...]) -> None:
-    """The transaction then compares fingerprints."""
     cluster = Cluster(version=7)
     worker = cluster.connect()
 
-    assert worker.ask_all(("SELECT", "1"), ("WATCH", *keys), *CLAIM_TRANSACTION)[1::3] == [
-        "OK",
-        ["OK"],
-    ]
+    replies = worker.ask_all(("SELECT", "1"), ("WATCH", *keys), *CLAIM_TRANSACTION)
+    assert replies[1::3] == ["OK", ["OK"]]
     assert worker.ask_all(("WATCH", *keys), ("SET", "", "new"), *CLAIM_TRANSACTION)[-1] is None

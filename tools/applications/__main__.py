@@ -18,7 +18,7 @@ from multipaxos.instruments.cli.processes import interrupt_on_first_signal
 def version_and_result(
     program: Program, scenario: Callable[[Program, Processes], str]
 ) -> tuple[str, str]:
-    """Install *program*, and run the *scenario*. After a failure, its logs stay."""
+    """Install *program*, and run the *scenario*. The logs are kept only after a failure."""
     try:
         version = program.install()
     except NotInstalledError as error:
@@ -48,11 +48,17 @@ def main() -> int:
         help="instead, run them on multipaxos valkey, and kill its primary",
     )
     options = parser.parse_args()
-    # "make celery" runs Celery through a failover.
-    available = QUEUES if options.full else [name for name in PROGRAMS if name != "celery"]
-    scenario = partial(drain, has_proxy=options.full == "proxy") if options.full else fail_over
+    scenario: Callable[[Program, Processes], str]
     if options.valkey:
-        available, scenario = [*PROGRAMS], fail_over_valkey
+        available = [*PROGRAMS]
+        scenario = fail_over_valkey
+    elif options.full:
+        available = [*QUEUES]
+        scenario = partial(drain, has_proxy=options.full == "proxy")
+    else:
+        # "make celery" runs Celery through a failover.
+        available = [name for name in PROGRAMS if name != "celery"]
+        scenario = fail_over
     names = options.program or available
     if unknown := [name for name in names if name not in available]:
         parser.error(f"there is no program {unknown[0]!r}: choose from {', '.join(available)}")

@@ -1,9 +1,9 @@
 """
-The programs, their versions, and how each is installed.
+The Redis applications that are tested against multipaxos, and how each is installed.
 
-All have one shape. An *instance* is a worker or a web server: for each job it appends the job's
-number, its own name and the time to runs.txt. The *sender* submits numbered jobs, notes each in
-sent.txt, and then checks their results; it fails at the first error. Both get $REDIS_URL.
+Each has instances and a sender. An instance is a worker or a web server: for each job it appends
+the job's number, its own name and the time to runs.txt. The sender submits numbered jobs, records
+them in sent.txt, and then checks their results; it fails at the first error. Both get $REDIS_URL.
 """
 
 import os
@@ -23,21 +23,21 @@ class NotInstalledError(Exception):
 
 @dataclass(frozen=True)
 class Program:
-    """
-    What runs as *title*, once its *installer* has fetched the *packages*.
-
-    An *instance* is one or more shell commands, and the *sender* is one.
-    """
+    """An application under test."""
 
     title: str
     installer: str
+    """The package manager: pip, npm or apt-get."""
     packages: str
+    """The packages to install, separated by spaces."""
     instance: tuple[str, ...]
+    """One shell command for each process of an instance."""
     sender: str
+    """The shell command that runs the sender."""
 
     @property
     def home(self) -> Path:
-        """Where its packages are."""
+        """The directory into which the packages are installed."""
         return BUILD / "".join(filter(str.isalnum, self.title.lower()))
 
     def environment(self) -> dict[str, str]:
@@ -50,11 +50,13 @@ class Program:
         }
 
     def install(self) -> str:
-        """Install it unless that is done, and return the version of its first package."""
+        """Install the program if necessary, and return the version of its first package."""
         if self.installer == "apt-get":
-            _require_command(name := self.instance[0].split()[0], self.packages)
-            return _output_of(name, "--version").split()[-1]
-        marker_file, packages = self.home / "installed.txt", self.packages.split()
+            executable = self.instance[0].split()[0]
+            _require_command(executable, self.packages)
+            return _output_of(executable, "--version").split()[-1]
+        marker_file = self.home / "installed.txt"
+        packages = self.packages.split()
         if not (marker_file.exists() and marker_file.read_text() == self.packages):
             shutil.rmtree(self.home, ignore_errors=True)
             if self.installer == "npm":
@@ -112,7 +114,7 @@ PROGRAMS = {
         "celery_jobs",
         "celery -A celery_jobs worker --hostname $INSTANCE",
     ),
-    # notes has no settings. The worker imports it once, so that no forked work horse has to.
+    # programs/notes.py has no settings. "--config" only preloads it, before the worker forks.
     "rq": _python(
         "RQ", "rq==3.1.0 redis==8.2.1", "rq_jobs", "rq worker --url $REDIS_URL --config notes"
     ),

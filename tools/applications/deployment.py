@@ -1,4 +1,9 @@
-"""A program's instances and its sender, and what they have done."""
+"""
+Runs a Redis application under test, and counts its lost and repeated jobs.
+
+A sender process submits numbered jobs, and instances (workers or web servers) run them. Both record
+each job in a file.
+"""
 
 from collections import Counter
 from collections.abc import Collection, Mapping
@@ -25,8 +30,9 @@ class Deployment:
     """An installed *program* among *processes*, with an instance for each name in *urls*."""
 
     def __init__(self, program: Program, processes: Processes, urls: Mapping[str, str]) -> None:
-        """Start nothing yet."""
-        self._program, self._processes, self._urls = program, processes, urls
+        self._program = program
+        self._processes = processes
+        self._urls = urls
         self._ports = {
             name: str(server.client.port) for name, server in loopback_servers([*urls]).items()
         }
@@ -35,24 +41,26 @@ class Deployment:
         self._records_and_offsets: dict[str, tuple[list[JobRecord], int]] = {}
 
     def start(self, only: Collection[str] = ()) -> None:
-        """Start the instances, or *only* these of their processes."""
+        """Start all processes of all instances, or just the processes named in *only*."""
         for name, url in self._urls.items():
             for position, command in enumerate(self._program.instance, 1):
                 environment = {"REDIS_URL": url, "INSTANCE": name, "PORT": self._ports[name]}
-                if (process := f"instance-{name}{position}") in only or not only:
+                process = f"instance-{name}{position}"
+                if not only or process in only:
                     self._start(process, command, environment)
 
     def send(self, url: str, jobs: int, *, pause_seconds: float = 0) -> None:
-        """Begin to send so many *jobs* to *url*, in turn. Any earlier sender ends."""
+        """Start a sender that submits this many *jobs* to *url*. Kills any earlier sender."""
         for flag in ("checked", "enough"):
             (self._processes.directory / flag).unlink(missing_ok=True)
         environment = {
             "REDIS_URL": url,
             "INSTANCE": SENDER,
             "PORTS": " ".join(self._ports.values()),
+            "JOBS": str(jobs),
+            "PAUSE_SECONDS": str(pause_seconds),
+            "FIRST": str(self._first_number),
         }
-        environment |= {"JOBS": str(jobs), "PAUSE_SECONDS": str(pause_seconds)}
-        environment |= {"FIRST": str(self._first_number)}
         self._first_number += jobs
         self._start(SENDER, f"{self._program.sender} && touch checked", environment)
 
@@ -61,16 +69,16 @@ class Deployment:
         return [name for name in self._started if name != SENDER]
 
     def kill(self, name: str) -> None:
-        """Kill that process for good."""
+        """Kill the process *name*, without counting it as failed."""
         self._processes.kill(name)
         self._started.remove(name)
 
     def stop_sending(self) -> None:
-        """Have the sender go on to check its results."""
+        """Signal the sender to stop submitting jobs and check their results."""
         (self._processes.directory / "enough").touch()
 
     def is_checked(self) -> bool:
-        """Tell whether the sender has found all results right."""
+        """Return whether the sender has verified all results."""
         return (self._processes.directory / "checked").exists()
 
     def failed(self) -> list[str]:
@@ -88,13 +96,14 @@ class Deployment:
 
     def lost(self) -> int:
         """Return how many acknowledged jobs have not run."""
-        return len(
-            {record.number for record in self.sent()} - {record.number for record in self.runs()}
-        )
+        sent_numbers = {record.number for record in self.sent()}
+        run_numbers = {record.number for record in self.runs()}
+        return len(sent_numbers - run_numbers)
 
     def repeated(self) -> int:
         """Return how many jobs have run more than once."""
-        return sum(count > 1 for count in Counter(record.number for record in self.runs()).values())
+        run_counts = Counter(record.number for record in self.runs())
+        return sum(count > 1 for count in run_counts.values())
 
     def _start(self, name: str, command: str, environment: Mapping[str, str]) -> None:
         if name in self._started:

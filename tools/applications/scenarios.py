@@ -1,4 +1,8 @@
-"""What a program must get through: the death of the master, or a store that it has filled."""
+"""
+The scenarios that a Redis application must survive on multipaxos: a failover, and a full store.
+
+In each, a sender process submits numbered jobs, and instances (workers or web servers) run them.
+"""
 
 import time
 from collections.abc import Callable
@@ -15,7 +19,7 @@ from tools.applications.deployment import SENDER, Deployment
 from multipaxos.instruments.cli.processes import PROGRAM, loopback_servers, wait_until
 
 JOBS = 50
-"""At least so many run before the kill, and so many are sent after it."""
+"""The minimum number of jobs that run before the kill, and that are sent after it."""
 PAUSE_SECONDS = 0.1
 WAIT_SECONDS = 120
 RECONNECT_SECONDS = 15
@@ -34,15 +38,17 @@ def fail_over(program: Program, processes: Processes) -> str:
     servers = Multipaxos(processes, loopback_servers("ABC"))
     servers.start_all()
     master = servers.wait_for_master()
-    urls = {uid: f"redis://{one.client}" for uid, one in servers.addresses.items() if uid != master}
+    urls = {
+        uid: f"redis://{addresses.client}"
+        for uid, addresses in servers.addresses.items()
+        if uid != master
+    }
     deployment = Deployment(program, processes, urls)
     wait_for = partial(_wait_for, deployment)
 
     deployment.start()
     deployment.send(min(urls.values()), 100 * JOBS, pause_seconds=PAUSE_SECONDS)
-    wait_for(
-        "a job at each instance", lambda: {one.instance for one in deployment.runs()} == {*urls}
-    )
+    wait_for("a job at each instance", lambda: _active_instances(deployment) == {*urls})
     wait_for("the first jobs", lambda: len(deployment.runs()) >= JOBS)
     if servers.wait_for_master() != master:
         raise FailedError("the master has changed before the kill; is this machine overloaded?")
@@ -59,7 +65,7 @@ def fail_over(program: Program, processes: Processes) -> str:
 
 def fail_over_valkey(program: Program, processes: Processes) -> str:
     """
-    Run *program* at two keepers of a Valkey, and kill a third, the primary. Raises FailedError.
+    Run *program* on a replicated Valkey, and kill the primary. Raises FailedError.
 
     Connections close, as with Redis. So the sender may fail, and another takes its place. Instances
     that exit are started again, as a service manager would do.
@@ -74,9 +80,7 @@ def fail_over_valkey(program: Program, processes: Processes) -> str:
 
     deployment.start()
     deployment.send(urls["two"], 100 * JOBS, pause_seconds=PAUSE_SECONDS)
-    wait_for(
-        "a job at each instance", lambda: {run.instance for run in deployment.runs()} == {*urls}
-    )
+    wait_for("a job at each instance", lambda: _active_instances(deployment) == {*urls})
     wait_for("the first jobs", lambda: len(deployment.runs()) >= JOBS)
     servers.programs.kill("primary")
     time.sleep(RECONNECT_SECONDS)
@@ -90,8 +94,11 @@ def fail_over_valkey(program: Program, processes: Processes) -> str:
         raise FailedError(
             f"{deployment.lost()} jobs never ran; a worker may have lost a pop's reply"
         )
-    remarks = ["an instance exited, and was restarted"] * bool(exited)
-    remarks += [f"{deployment.repeated()} jobs ran twice"] * bool(deployment.repeated())
+    remarks = []
+    if exited:
+        remarks.append("an instance exited, and was restarted")
+    if repeated := deployment.repeated():
+        remarks.append(f"{repeated} jobs ran twice")
     return "; ".join(["passed", *remarks])
 
 
@@ -99,7 +106,7 @@ def drain(program: Program, processes: Processes, *, has_proxy: bool) -> str:
     """
     Fill a quota of 1 MiB with jobs, and only then start workers. Raises FailedError.
 
-    A cache takes all room that they free, so each retry and each delayed job meets a full store.
+    A cache refills any space that they free, so each retry and delayed job finds the store full.
     """
     servers = Multipaxos(processes, loopback_servers("ABC"))
     servers.start_all()
@@ -120,7 +127,7 @@ def drain(program: Program, processes: Processes, *, has_proxy: bool) -> str:
         keep_full()
         return len(deployment.runs()) > than
 
-    (processes.directory / "detours").touch()
+    (processes.directory / "detours").touch()  # Makes the program retry and delay some jobs.
     processes.start("rules", [*PROGRAM, "rules", "set", "quota_mib", "1", "--config=cluster.toml"])
     _wait_for(deployment, "the quota", lambda: cache.info()["quota_bytes"] == MIB)
     jobs = _send_until_refused(deployment, url, processes)
@@ -136,6 +143,10 @@ def drain(program: Program, processes: Processes, *, has_proxy: bool) -> str:
     if any(_was_refused(name, processes) for name in deployment.instances()):
         raise FailedError("a worker was refused")
     return f"passed: {jobs} jobs, at most {max(sizes) / MIB:.2f} MiB"
+
+
+def _active_instances(deployment: Deployment) -> set[str]:
+    return {run.instance for run in deployment.runs()}
 
 
 def _send_until_refused(deployment: Deployment, url: str, processes: Processes) -> int:

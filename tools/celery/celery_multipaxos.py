@@ -29,11 +29,11 @@ from redis import SSLConnection, exceptions
 from redis.sentinel import SentinelManagedConnection
 
 POLL_SECONDS = 0.25
-"""BLMOVE waits at only one list, so an idle worker looks at its other lists this often."""
+"""BLMOVE blocks on only one list, so an idle worker polls its other lists at this interval."""
 ABANDONED_SECONDS = 5.0
 """A task that stays in ``taken`` for this long has not reached its worker."""
 FULL_SECONDS = 1.0
-"""How often a worker tries again what a full store has refused."""
+"""The interval between retries of a write that a full store has refused."""
 
 
 @contextmanager
@@ -60,7 +60,7 @@ class Connection(SentinelManagedConnection):
     """Leaves a server that is cut off from the others, so that Celery retries at the new master."""
 
     def read_response(self, *arguments: Any, **options: Any) -> Any:
-        """Return the next reply; raise a ConnectionError if it says that the server is alone."""
+        """Return the next reply; raise ConnectionError if the server has lost its quorum."""
         try:
             return super().read_response(*arguments, **options)
         except exceptions.ResponseError as error:
@@ -72,17 +72,17 @@ class Connection(SentinelManagedConnection):
 
 
 class SecureConnection(Connection, SSLConnection):
-    """The same with TLS."""
+    """A :class:`Connection` over TLS."""
 
 
 class Backend(SentinelBackend):
-    """Keeps results through our connections."""
+    """A result backend that retries after a failover, and while the store is full."""
 
     connection_class_ssl = SecureConnection
 
     def on_chord_part_return(self, *arguments: Any, **options: Any) -> Any:
         """Count a finished task of a chord, with retries. Celery ignores a second count."""
-        # A count whose reply was lost may have claimed the chord's callback, for so long.
+        # An attempt whose reply was lost may hold a claim on the chord's callback for this long.
         claim_seconds = max(5, 2 * (self.app.conf.result_chord_join_timeout or 5))
         while True:
             with _unless_full(), suppress(exceptions.ConnectionError, exceptions.TimeoutError):
@@ -101,19 +101,16 @@ class Backend(SentinelBackend):
 
 
 class QoS(redis.QoS):
-    """
-    Keeps the records of unacknowledged tasks.
-
-    State: when this worker first saw each task that is in ``taken``.
-    """
+    """Tracks unacknowledged tasks, and restores tasks that were abandoned in ``taken``."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
+        # When this worker first saw each task that is in ``taken``.
         self._seen_at: dict[bytes, float] = {}
 
     @contextmanager
     def pipe_or_acquire(self, pipe: Any = None, client: Any = None) -> Iterator[Any]:
-        """Yield a transaction. The first after a fetch records the task, so it also releases it."""
+        """Yield a transaction. After a fetch, it also removes the new task from ``taken``."""
         with super().pipe_or_acquire(pipe, client) as transaction:
             if (task := self.channel.arriving) is not None:
                 self.channel.arriving = None
@@ -144,17 +141,14 @@ class QoS(redis.QoS):
 
 
 class Channel(redis.SentinelChannel):
-    """
-    Fetches tasks with BLMOVE.
-
-    State: the list of the current fetch, or of the last one if that got a task; and the *arriving*
-    task, until it leaves ``taken``.
-    """
+    """Fetches tasks with BLMOVE."""
 
     QoS = QoS
     connection_class = Connection
     connection_class_ssl = SecureConnection
+    # The task that was just fetched, until it is removed from ``taken``.
     arriving: bytes | None = None
+    # The list of the current fetch, or of the last fetch if it returned a task.
     _source: str | None = None
 
     @property
@@ -210,6 +204,6 @@ class Channel(redis.SentinelChannel):
 
 
 class Transport(redis.SentinelTransport):
-    """Carries tasks through our channels."""
+    """The Sentinel transport, with this file's :class:`Channel`."""
 
     Channel = Channel

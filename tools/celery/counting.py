@@ -1,4 +1,4 @@
-"""A Celery application whose only task notes that it ran. Workers get its settings as JSON."""
+"""A Celery application whose only task records that it ran. Workers get its settings as JSON."""
 
 import json
 import os

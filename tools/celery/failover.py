@@ -20,7 +20,7 @@ LAST_TASKS_SECONDS = 60
 def fail_over(
     directory: Path, *, tasks: int = 1000, workers: int = 2, has_proxy: bool = True
 ) -> bool:
-    """Run it all in *directory*; return whether every task ran and has its result."""
+    """Run the failover in *directory*; return whether every task ran and has its result."""
     with Processes(directory) as processes:
         print("Starting three servers and Celery's workers ...", flush=True)
         servers = Multipaxos(processes, loopback_servers("ABC"))
@@ -40,7 +40,8 @@ def fail_over(
         wait_for("the workers to finish", workload.is_idle)
         # By default, Celery acknowledges a task before it runs.
         wait_until(lambda: not workload.without_result(), seconds=LAST_TASKS_SECONDS)
-        lost, without_result = workload.lost(), workload.without_result()
+        lost = workload.lost()
+        without_result = workload.without_result()
         print(
             f"{lost} are lost, {workload.repeated()} ran twice, and {without_result} lack a result."
         )

@@ -1,4 +1,4 @@
-"""Celery's workers, the threads that send them numbered tasks, and the count of what ran."""
+"""Runs Celery workers on multipaxos, sends numbered tasks, and counts lost and repeated tasks."""
 
 import itertools
 import json
@@ -20,13 +20,13 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 SENDERS = 4
 PREFIXES = ("broker_", "task_", "result_", "redis_", "worker_")
-"""The other names in celeryconfig.py are no settings."""
+"""The prefixes that distinguish Celery's settings from other variables in celeryconfig.py."""
 QUICK_RESTORE = {
     "visibility_timeout": 10,
     "unacked_restore_interval": 2,
     "unacked_mutex_expire": 5,
 }
-"""These tasks are short, so nobody needs to wait an hour for the ones that a fault interrupted."""
+"""Redelivers interrupted tasks after seconds instead of an hour, since these tasks are short."""
 
 logging.getLogger("celery").setLevel(logging.CRITICAL)  # It logs each retry of a sender.
 
@@ -40,12 +40,12 @@ class Run(NamedTuple):
 
 
 def default_settings(url: str) -> dict[str, Any]:
-    """Return Celery's own settings, with the *url* of a proxy."""
+    """Return Celery's default settings, with the *url* of a multipaxos proxy."""
     return {"broker_url": url, "result_backend": url, counting.HAS_ADAPTER: False}
 
 
 def settings_for(servers: Multipaxos) -> dict[str, Any]:
-    """Return the settings of celeryconfig.py for *servers*, with the adapter."""
+    """Return the settings of celeryconfig.py for *servers*, with the adapter celery_multipaxos."""
     os.environ["SERVERS"] = ",".join(f"{host}:{port}" for host, port in servers.sentinels())
     os.environ["CLUSTER"] = CLUSTER
     variables = runpy.run_path(str(HERE / "celeryconfig.py"))
@@ -55,16 +55,13 @@ def settings_for(servers: Multipaxos) -> dict[str, Any]:
 
 
 class Workload:
-    """
-    Runs Celery on *servers*, with these *settings* and a number of *workers* of one process each.
-
-    State: the numbers of the tasks whose sending was *acknowledged*.
-    """
+    """Runs Celery on *servers*, with a number of single-process *workers*."""
 
     def __init__(self, servers: Multipaxos, settings: dict[str, Any], workers: int) -> None:
         self.servers = servers
         self.workers = [f"worker{number}" for number in range(1, workers + 1)]
         self.acknowledged: list[int] = []
+        """The numbers of the tasks that the broker has accepted."""
         self._app = counting.application(settings)
         self._numbers = itertools.count()
         self._runs = servers.programs.directory / counting.RUNS
@@ -72,15 +69,16 @@ class Workload:
         (servers.programs.directory / counting.SETTINGS).write_text(json.dumps(settings))
 
     def start(self) -> None:
-        """Start the workers, and wait until each has joined the others."""
+        """Start the workers, and wait until each has run a task."""
         program = [sys.executable, "-m", counting.__name__]
         for name in self.workers:
             self.servers.programs.start(name, program, WORKER=name, PYTHONPATH=str(ROOT))
         wait_for("the workers", lambda: not self.silent_workers(seconds=1))
 
     def silent_workers(self, *, seconds: float) -> set[str]:
-        """Send a few tasks at a time for so many *seconds*; return the workers that ran none."""
-        began, silent = time.monotonic(), set(self.workers)
+        """Send probe tasks for up to *seconds*; return the workers that ran none."""
+        began = time.monotonic()
+        silent = set(self.workers)
         while silent and time.monotonic() < began + seconds:
             for _ in self.workers:
                 self._send_one(-1)
@@ -105,7 +103,8 @@ class Workload:
 
     def is_idle(self) -> bool:
         """Return whether the servers hold no task, neither queued nor unacknowledged."""
-        master, keys = self.servers.master(), ("celery", "taken", "unacked")
+        master = self.servers.master()
+        keys = ("celery", "taken", "unacked")
         return master is not None and self.servers.try_command(master, "EXISTS", *keys) == 0
 
     def runs(self) -> list[Run]:

@@ -52,8 +52,10 @@ def main(
     hold: bool,
     keep_logs: bool,
 ) -> None:
-    """Play the chosen parts, or all."""
-    suites, began, cache = [*map(_parse_suite, chosen)], time.monotonic(), cache.resolve()
+    """Run the chosen suites, or all. The help calls a suite a "part", and a scenario an "act"."""
+    suites = [*map(_parse_suite, chosen)]
+    began = time.monotonic()
+    cache = cache.resolve()
     if why_not := why_no_sandbox():
         raise click.UsageError(why_not)
     if seconds is not None:
@@ -61,7 +63,8 @@ def main(
         print(f"The seed is {seed}.")
         suites.append(soak(seconds=seconds, seed=seed))
     commit = resolve_commit(commit)
-    engines, images = fetch_engines(cache), build_images(cache, commit)
+    engines = fetch_engines(cache)
+    images = build_images(cache, commit)
     run = Path(mkdtemp(prefix="run-", dir=cache))
     print(f"Playing {commit} as process {os.getpid()}, with logs in {run}\n{HEADER}", flush=True)
 
@@ -81,27 +84,22 @@ def main(
 
 
 def _parse_suite(text: str) -> Suite[Any]:
-    name, _, wanted = text.partition(":")
+    name, _, scenario_names = text.partition(":")
     try:
         suite = {suite.name: suite for suite in SUITES}[name]
         scenarios = {scenario.name: scenario for scenario in suite.scenarios}
-        return (
-            replace(
-                suite, scenarios=[scenarios[scenario_name] for scenario_name in wanted.split(",")]
-            )
-            if wanted
-            else suite
-        )
+        if not scenario_names:
+            return suite
+        selected = [scenarios[scenario_name] for scenario_name in scenario_names.split(",")]
+        return replace(suite, scenarios=selected)
     except KeyError as error:
         raise click.UsageError(f"There is no part or act {error}.") from error
 
 
 def _run_suite(suite: Suite[Any], sandbox: Sandbox, *, hold: bool) -> bool:
-    """Return whether all acts have passed. A failed call does not stop the later acts."""
-    deployment, scenario = (
-        suite.deployment(sandbox),
-        Scenario("deploy", suite.deployment.deploy, OUTAGE),
-    )
+    """Return whether all scenarios passed. A failed client call does not stop the suite."""
+    deployment = suite.deployment(sandbox)
+    scenario = Scenario("deploy", suite.deployment.deploy, OUTAGE)
     try:
         sandbox.run(deployment.start_engine)
         has_passed = scenario.run(deployment, suite.name)

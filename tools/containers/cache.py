@@ -1,4 +1,4 @@
-"""Fetches the engines once, and builds the images once for each state of the product."""
+"""Caches the engines (Docker, Kubernetes) and the images that the container tests need."""
 
 import fcntl
 import hashlib
@@ -44,6 +44,7 @@ def build_images(cache: Path, commit: str) -> Path:
         _run("git", "archive", "--prefix=source/", "--output", folder / "source.tar", commit)
         _run("tar", "--extract", "--file", folder / "source.tar", "--directory", folder)
         _run(SCRIPTS / "fetch-wheels.sh", sys.executable, folder)
+        # "hall" is the manual's example application.
         (folder / "hall/project/hall").mkdir(parents=True)
         for name, text in programs.items():
             (folder / "hall" / name).write_text(text, encoding="utf-8")
@@ -61,7 +62,7 @@ def build_images(cache: Path, commit: str) -> Path:
 
 
 def resolve_commit(commit: str) -> str:
-    """Return the id of *commit*, which stays the same if the branch moves during the play."""
+    """Return the id of *commit*, which stays the same if the branch moves during the run."""
     return _run("git", "rev-parse", "--short", commit).strip()
 
 

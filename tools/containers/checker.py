@@ -1,5 +1,5 @@
 """
-Checks the writers' calls, and measures their stalls.
+Checks the container tests' writes for losses and duplicates, and measures client stalls.
 
 Each writer increments a counter that nobody else writes, one call at a time. So each acknowledged
 call adds exactly one, and any other call adds at most one.
@@ -32,7 +32,7 @@ class Call:
 
 @dataclass(kw_only=True)
 class Measurement:
-    """What the writers saw during one act."""
+    """What the writers saw during one scenario."""
 
     acknowledged: int = 0
     failed: int = 0
@@ -46,7 +46,7 @@ class Measurement:
 
 def check_writes(calls: Iterable[Call], stored: Mapping[str, int], *, read_at: float) -> None:
     """
-    Raise PlayError if a write was lost or doubled.
+    Raise ScenarioError if a write was lost or doubled.
 
     The read of the *stored* counters began at *read_at*. The *calls* must reach beyond its end.
     """
@@ -55,15 +55,17 @@ def check_writes(calls: Iterable[Call], stored: Mapping[str, int], *, read_at: f
         for call in writer_calls:
             if call.count is not None:
                 _check_count(key, call.count, least=count + 1, most=count + call.number - number)
-                number, count = call.number, call.count
-                least = count if call.at < read_at else least
+                number = call.number
+                count = call.count
+                if call.at < read_at:
+                    least = count
         # A writer may have been killed during one more call.
         most = count + writer_calls[-1].number - number + 1
         _check_count(key, stored.get(key, 0), least=least, most=most)
 
 
 def check_none_lost(calls: Iterable[Call], stored: Mapping[str, int]) -> None:
-    """Raise PlayError unless the *stored* counters include all acknowledged *calls*."""
+    """Raise ScenarioError unless the *stored* counters include all acknowledged *calls*."""
     for call in calls:
         if (count := stored.get(call.key, 0)) < (call.count or 0):
             raise ScenarioError(f"a write was lost: {call.key} is {count}, and was {call.count}")
@@ -73,9 +75,11 @@ def measure(calls: Iterable[Call], *, since: float) -> Measurement:
     """Sum up the *calls* that ended after *since*."""
     measurement = Measurement()
     for writer_calls in _by_writer(calls).values():
-        has_started, waits_since = False, None
+        has_started = False
+        waits_since = None
         for call in writer_calls:
-            waits_since = call.began if waits_since is None else waits_since
+            if waits_since is None:
+                waits_since = call.began
             if call.at >= since:
                 measurement.acknowledged += call.count is not None
                 measurement.failed_at_start += call.count is None and not has_started
@@ -85,7 +89,8 @@ def measure(calls: Iterable[Call], *, since: float) -> Measurement:
                     measurement.failed += 1
                     measurement.example = f"{call.replica} at {call.at:.1f}: {call.error}"
             if call.count is not None:
-                has_started, waits_since = True, None
+                has_started = True
+                waits_since = None
     return measurement
 
 

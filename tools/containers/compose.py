@@ -1,4 +1,4 @@
-"""The guide's Compose file, under Docker."""
+"""Deploys "hall", the manual's example application, with the Compose file in docs/deploy.md."""
 
 import yaml
 from tools.containers.deployment import JoinedDeployment
@@ -61,9 +61,11 @@ class Compose(JoinedDeployment):
         peers = ", ".join(f"app-{number}" for number in range(listed))
         file = yaml.safe_load(self._file().replace("app-0, app-1, app-2", peers))
         for number in range(3, services):
-            name, volume = f"app-{number}", f"data-{number}"
+            name = f"app-{number}"
+            volume = f"data-{number}"
             overrides = {"hostname": name, "volumes": [f"{volume}:/data"]}
-            file["services"][name], file["volumes"][volume] = file["x-app"] | overrides, {}
+            file["services"][name] = file["x-app"] | overrides
+            file["volumes"][volume] = {}
         (self.sandbox.home / "compose.yaml").write_text(yaml.safe_dump(file), encoding="utf-8")
 
     @override
@@ -72,7 +74,7 @@ class Compose(JoinedDeployment):
 
     @override
     def procedure(self, heading: str) -> list[str]:
-        # Each command gets a new shell, which must know the guide's function.
+        # Each command runs in a new shell, so define the manual's shell function each time.
         _, define_roll = commands(DEPLOY, "With Compose", self.kind)
         return [f"{define_roll}\n{command}" for command in super().procedure(heading)]
 

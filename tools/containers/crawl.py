@@ -1,4 +1,9 @@
-"""A crawler overflows the cache of the Django project, while users log in and book seats."""
+"""
+A container test in which a crawler overflows a Django cache, while users log in and book seats.
+
+The project is the example in docs/django.md. Each booking queues a Celery task that sends a ticket.
+The replica "extra" is only a client; the others are voters.
+"""
 
 import re
 import time
@@ -22,7 +27,7 @@ PROCESSES = {
     "gunicorn": "gunicorn",
     "Celery": "celery",
 }
-"""A process has the first name whose pattern matches its command line."""
+"""Labels for processes. The first pattern that matches the command line decides."""
 
 
 def crawl(project: DjangoProject) -> None:
@@ -99,7 +104,7 @@ def _check_schedule(project: DjangoProject, *, since: float, victim: str) -> Non
 
 
 def _report_memory(project: DjangoProject, replica: str) -> None:
-    """Print the peak of the largest process of each kind. Raises PlayError if one was killed."""
+    """Print the peak memory of each kind of process. Raises ScenarioError after an OOM kill."""
     container = project.run(f"docker compose ps --quiet {replica}").strip()
     group = f"/sys/fs/cgroup/memory/docker/{container}"
     if int(project.run(f"cat {group}/memory.limit_in_bytes")) != MEMORY_BYTES:
@@ -112,7 +117,9 @@ def _report_memory(project: DjangoProject, replica: str) -> None:
     )
     peaks = Counter[str]()
     for kib, command in re.findall(r"VmHWM: (\d+) kB (.*)", listing):
-        if names := [name for name, pattern in PROCESSES.items() if re.search(pattern, command)]:
-            peaks[names[0]] = max(peaks[names[0]], 1024 * int(kib))
+        for name, pattern in PROCESSES.items():
+            if re.search(pattern, command):
+                peaks[name] = max(peaks[name], 1024 * int(kib))
+                break
     figures = ", ".join(f"{name} {size / 1e6:.0f} MB" for name, size in peaks.most_common())
     print(f"  peak memory in {replica}: {figures}", flush=True)

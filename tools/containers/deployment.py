@@ -1,4 +1,8 @@
-"""What the play needs from a deployment, and what the guide's two deployments have in common."""
+"""
+Base classes of the deployments that the container tests run on an engine (Docker or Kubernetes).
+
+A replica is a container of the application. Each runs a writer, which keeps incrementing a counter.
+"""
 
 import json
 from abc import ABC, abstractmethod
@@ -20,10 +24,11 @@ class Deployment(ABC):
     """The command that shows the containers and their logs."""
 
     def __init__(self, sandbox: Sandbox) -> None:
-        self.sandbox, self.load = sandbox, Load(sandbox)
+        self.sandbox = sandbox
+        self.load = Load(sandbox)
         self.run = sandbox.run
         self.paused: set[str] = set()
-        """The replicas that the current act has paused. Their calls are not measured."""
+        """The replicas that the current scenario has paused. Their calls are not measured."""
 
     @abstractmethod
     def deploy(self) -> None:
@@ -39,10 +44,10 @@ class Deployment(ABC):
 
 
 class JoinedDeployment(Deployment):
-    """The replicas of docs/deploy.md."""
+    """Application replicas that form their own cluster with ``join()``, as in docs/deploy.md."""
 
     kind: ClassVar[str]
-    """The word that marks this engine's blocks in the guide."""
+    """The tag of this engine's code blocks in the manual."""
     voter_count = 3
 
     @property
@@ -71,22 +76,23 @@ class JoinedDeployment(Deployment):
         """Replace all replicas together, with one more *variable*. Do not wait for them."""
 
     def edit_file(self, *, services: int = 3, listed: int = 3) -> None:
-        """Make the edits that the guide describes in words. Does nothing by default."""
+        """Define this many *services*, with *listed* of them as peers. Does nothing by default."""
 
     def set_new_image_tag(self) -> None:
         """Make the edit that precedes a new release. Does nothing by default."""
 
     def procedure(self, heading: str) -> list[str]:
         """Return this engine's commands under *heading* in the guide."""
-        return commands(DEPLOY if heading.startswith("With ") else OPERATE, heading, self.kind)
+        page = DEPLOY if heading.startswith("With ") else OPERATE
+        return commands(page, heading, self.kind)
 
     def run_procedure(self, heading: str) -> None:
-        """Type the commands under *heading*."""
+        """Run the commands under *heading*."""
         for command in self.procedure(heading):
             self.run(command)
 
     def status(self) -> list[dict[str, Any]]:
-        """Return what each server says of itself."""
+        """Return the status of each server."""
         return [*json.loads(self.run_in("app-0", "multipaxos status --json")).values()]
 
     def metrics(self, voter: str) -> dict[str, float]:

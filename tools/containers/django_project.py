@@ -1,4 +1,9 @@
-"""The guide's Django project, in the guide's Compose file. Its writers use only ``redis_url``."""
+"""
+Deploys the seat-booking project of docs/django.md with Compose, for the container tests.
+
+Writer threads in each replica keep updating a session and sending tasks, through ordinary Redis
+clients. The replicas app-0 to app-2 are voters, and "extra" is only a client.
+"""
 
 import json
 import time
@@ -25,7 +30,7 @@ class DjangoProject(Compose):
         super().__init__(sandbox)
         self._kills = 0
         self._lost: set[str] = set()
-        """The tasks that killed workers have taken with them."""
+        """The tasks that were lost because their workers were killed."""
 
     @override
     def set_new_image_tag(self) -> None:
@@ -38,10 +43,12 @@ class DjangoProject(Compose):
     @override
     def wait_until_healthy(self) -> None:
         super().wait_until_healthy()
-        now, count = time.monotonic(), WRITERS * len(self.writers())
+        now = time.monotonic()
+        count = WRITERS * len(self.writers())
 
         def all_write() -> bool:
-            return len({it.key for it in self.load.calls() if it.began > now and it.count}) == count
+            keys = {call.key for call in self.load.calls() if call.began > now and call.count}
+            return len(keys) == count
 
         wait_until(all_write, "all writers of all replicas write")
         sent = self._unfinished() - self._lost
@@ -49,10 +56,14 @@ class DjangoProject(Compose):
         def have_run() -> bool:
             sent.intersection_update(self._unfinished())
             queues = [task.partition("/")[0] for task in sent]
-            return all(queues.count(it) <= self._kills * most for it, most in TAKEN_TASKS.items())
+            return all(
+                queues.count(queue) <= self._kills * tasks_per_kill
+                for queue, tasks_per_kill in TAKEN_TASKS.items()
+            )
 
         wait_until(have_run, "each acknowledged task has run, unless a killed worker had taken it")
-        self._lost, self._kills = self._lost | sent, 0
+        self._lost = self._lost | sent
+        self._kills = 0
 
     def smoke_test(self) -> None:
         """Book a seat at two replicas, run the project's tests in a third, and read the logs."""
@@ -93,7 +104,6 @@ class DjangoProject(Compose):
         if json.loads(answer) != expected:
             raise ScenarioError(f"{path} at {replica} gives {answer}")
 
-    def _curl(self, replica: str, rest: str) -> str:
-        return self.run(
-            f"curl -fsS --retry 5 --retry-connrefused {self.load.address_of(replica)}:{rest}"
-        )
+    def _curl(self, replica: str, port_and_path: str) -> str:
+        address = self.load.address_of(replica)
+        return self.run(f"curl -fsS --retry 5 --retry-connrefused {address}:{port_and_path}")

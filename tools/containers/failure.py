@@ -1,4 +1,4 @@
-"""How the play fails, and how long it waits before it does."""
+"""The error that fails a container test, and a polling helper that raises it on a timeout."""
 
 import time
 from collections.abc import Callable
@@ -11,12 +11,13 @@ TIMEOUT_SECONDS = 420
 
 
 class ScenarioError(Exception):
-    """A command has failed, or the product has broken a promise."""
+    """A command has failed, or multipaxos has violated a guarantee."""
 
 
 def wait_until(condition: Callable[[], T | None], what: str) -> T:
-    """Return the first true result of *condition*, which may raise PlayError until then."""
-    deadline, reason = time.monotonic() + TIMEOUT_SECONDS, ""
+    """Return the first true result of *condition*, which may raise ScenarioError until then."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    reason = ""
     while time.monotonic() < deadline:
         try:
             if result := condition():

@@ -1,4 +1,4 @@
-"""What happens to a deployment in everyday life. The victim is the master, unless one is named."""
+"""The routine faults that the container tests inject. The default victim is the master."""
 
 import time
 
@@ -45,7 +45,8 @@ def scale(pods: Kubernetes) -> None:
 def evict(pods: Kubernetes, victim: str = "") -> None:
     """Evict a voter, and check that Kubernetes refuses to evict a second one meanwhile."""
     victim = victim or pods.master()
-    second, uid = max({*pods.voters} - {victim}), pods.uid_of(victim)
+    second = max({*pods.voters} - {victim})
+    uid = pods.uid_of(victim)
     pods.evict(victim)
     try:
         pods.evict(second)
@@ -63,7 +64,7 @@ def kill(replicas: JoinedDeployment, victim: str = "") -> None:
 
 
 def pause(replicas: JoinedDeployment, victim: str = "") -> None:
-    """Freeze a voter for longer than a call waits. Its connections stay open."""
+    """Freeze a voter for longer than the client timeout. Its connections stay open."""
     victim = victim or replicas.master()
     replicas.paused.add(victim)
     replicas.signal(victim, "STOP")

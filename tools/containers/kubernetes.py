@@ -1,4 +1,4 @@
-"""The guide's manifests, on a Kubernetes of one node."""
+"""Deploys "hall", the example application of docs/deploy.md, on a single-node Kubernetes."""
 
 import json
 
@@ -8,6 +8,7 @@ from tools.containers.manual import DEPLOY, blocks, commands
 from typing_extensions import override
 
 MAINTENANCE = "Reach a volume without the program"
+"""The heading in docs/deploy.md under which the maintenance pod is defined."""
 
 
 class Kubernetes(JoinedDeployment):
@@ -76,7 +77,7 @@ class Kubernetes(JoinedDeployment):
         return f"{definition}\n{command}"
 
     def evict(self, pod: str) -> None:
-        """Ask to evict *pod*, as a node's drain does. Raises PlayError if that is refused."""
+        """Ask to evict *pod*, as a node's drain does. Raises ScenarioError if that is refused."""
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
         path = f"/api/v1/namespaces/default/pods/{pod}/eviction"
         self.run(f"echo '{json.dumps(eviction)}' | kubectl create --raw {path} --filename -")

@@ -1,4 +1,8 @@
-"""Follows the writers in one sandbox, and gives their calls to the checker."""
+"""
+Collects and verifies the writes of a container test.
+
+Each replica runs a writer, which keeps incrementing its own counter and reports each call.
+"""
 
 import json
 import time
@@ -14,10 +18,11 @@ class Load:
 
     def __init__(self, sandbox: Sandbox) -> None:
         self._sandbox = sandbox
-        self._path, self._offset = sandbox.logs / "writers.jsonl", 0
+        self._path = sandbox.logs / "writers.jsonl"
+        self._offset = 0
         self._calls: list[Call] = []
         self._restored_at = 0.0
-        """Calls that began earlier may have been taken back on purpose."""
+        """When the last restore was verified. It may have rolled back any earlier call."""
         self._path.touch()
         sandbox.run(
             "ip address add 192.0.2.1/32 dev lo && "
@@ -30,7 +35,8 @@ class Load:
             file.seek(self._offset)
             while (line := file.readline()).endswith(b"\n"):
                 self._offset += len(line)
-                if "log" not in (report := json.loads(line)):
+                report = json.loads(line)
+                if "log" not in report:
                     self._calls.append(Call(**report))
         return self._calls
 
@@ -50,7 +56,8 @@ class Load:
     def verify_writes(self, replicas: Collection[str]) -> None:
         """Check all writes against the counters, which one of the running *replicas* reads."""
         self.wait_for(replicas)
-        read_at, stored = time.monotonic(), self._counters(min(replicas))
+        read_at = time.monotonic()
+        stored = self._counters(min(replicas))
         self.wait_for(replicas)
         calls = (call for call in self.calls() if call.began > self._restored_at)
         check_writes(calls, stored, read_at=read_at)
@@ -60,7 +67,7 @@ class Load:
         return [call for call in self.calls() if call.began > self._restored_at and call.count]
 
     def verify_restore(self, replicas: Collection[str], acknowledged: Collection[Call]) -> None:
-        """Check that the calls in *acknowledged* have survived. Other writes up to now may be lost."""
+        """Check that the *acknowledged* calls survived. Other writes up to now may be lost."""
         assert acknowledged, "without any calls, an empty cluster would pass"
         self.wait_for(replicas)
         check_none_lost(acknowledged, self._counters(min(replicas)))

@@ -1,4 +1,4 @@
-"""Takes files and commands from the manual, so that the play runs what a reader would copy."""
+"""Extracts files and commands from the manual, so that tests run what a reader would copy."""
 
 import re
 from functools import cache
@@ -7,8 +7,10 @@ from pathlib import Path
 from tools.containers.failure import ScenarioError
 
 ROOT = Path(__file__).resolve().parents[2]
-GUIDE, DJANGO = "docs/join.md", "docs/django.md"
-DEPLOY, OPERATE = "docs/deploy.md", "docs/operate.md"
+GUIDE = "docs/join.md"
+DJANGO = "docs/django.md"
+DEPLOY = "docs/deploy.md"
+OPERATE = "docs/operate.md"
 
 
 def blocks(page: str, heading: str, kind: str) -> list[str]:

@@ -1,4 +1,9 @@
-"""The procedures of docs/operate.md, and what must be true after each."""
+"""
+Container tests that run the procedures of docs/operate.md, and check their results.
+
+The application is "hall", the manual's seat-booking example. Its replicas write throughout, and
+``load`` records these writes. A procedure is named by its heading in the manual.
+"""
 
 import json
 import uuid
@@ -14,7 +19,8 @@ NIGHTLY = "Every night, with Kubernetes"
 def serve_pages(replicas: JoinedDeployment) -> None:
     """Book one seat at each voter's application, and read its server's metrics and health."""
     for voter in replicas.voters:
-        address, booking = replicas.load.address_of(voter), json.dumps({"who": voter})
+        address = replicas.load.address_of(voter)
+        booking = json.dumps({"who": voter})
         holder = json.loads(replicas.run(f"curl -fsS {address}:8000/seats/7F --json '{booking}'"))
         if holder != {"who": "app-0"}:
             raise ScenarioError(f"{voter} has sold the seat again, to {holder}")
@@ -61,8 +67,9 @@ def change_release(replicas: JoinedDeployment) -> None:
 
 
 def restore(replicas: JoinedDeployment) -> None:
-    """Back up, make a mistake, and take the mistake back."""
-    acknowledged, mistake = replicas.load.acknowledged(), uuid.uuid4().hex
+    """Back up, make an unwanted write, and undo it by restoring the backup."""
+    acknowledged = replicas.load.acknowledged()
+    mistake = uuid.uuid4().hex
     replicas.run_procedure("Back up")
     replicas.run_in("app-0", f"multipaxos set {mistake} made")
     replicas.run_procedure("Restore a backup")
@@ -109,7 +116,8 @@ def restore_nightly_backup(pods: Kubernetes) -> None:
     acknowledged = pods.load.acknowledged()
     pods.run("kubectl create job second --from cronjob/hall-backup")
     pods.run("kubectl wait --for=condition=Complete --timeout=5m job/second")
-    if (after := in_backups("ls *.backup"))[:-1] != before[-6:]:
+    after = in_backups("ls *.backup")
+    if after[:-1] != before[-6:]:
         raise ScenarioError(f"these are not the last seven backups: {after}")
 
     pods.run_in("app-0", "multipaxos set next-day made")
@@ -138,7 +146,7 @@ def copy_to_staging(replicas: JoinedDeployment) -> None:
 def recover(replicas: JoinedDeployment) -> None:
     """Lose two volumes, wait until status says so, and continue with the survivor."""
     acknowledged = replicas.load.acknowledged()
-    replicas.wait_until_healthy()  # By its end, the survivor has learned of those calls.
+    replicas.wait_until_healthy()  # Gives the survivor time to learn the acknowledged writes.
     replicas.lose_volumes("app-1", "app-2")
     wait_until(
         lambda: "waiting cannot help" in replicas.run_in("app-0", "multipaxos status 2>&1"),

@@ -1,4 +1,4 @@
-"""Namespaces without a route out, in which one engine runs. scripts/sandbox.sh does the work."""
+"""Isolates an engine (Docker or Kubernetes) in Linux namespaces, using scripts/sandbox.sh."""
 
 import os
 import shutil
@@ -15,7 +15,7 @@ COMMAND_SECONDS_MAX = 900
 
 
 def why_no_sandbox() -> str:
-    """Say what this machine lacks, or return an empty string."""
+    """Return why this machine cannot run a sandbox, or an empty string if it can."""
     if not Path("/sys/fs/cgroup/memory/tasks").exists() or os.geteuid() != 0:
         return "The engines need root, on Linux with cgroup v1."
     if not (shutil.which("unshare") and shutil.which("nsenter")):
@@ -27,12 +27,13 @@ class Sandbox:
     """A running sandbox, whose files are in *folder*."""
 
     def __init__(self, folder: Path) -> None:
-        self.home, self.logs = folder / "home", folder / "logs"
+        self.home = folder / "home"
+        self.logs = folder / "logs"
         self.enter = [str(SCRIPTS / "sandbox.sh"), "enter", str(folder)]
-        """These words run the command that follows them inside the sandbox."""
+        """The prefix that runs a command inside the sandbox."""
 
     def run(self, command: str) -> str:
-        """Type *command* into bash, and return its output. Raises PlayError if it fails."""
+        """Run *command* in bash, and return its output. Raises ScenarioError if it fails."""
         self._log(f"[{time.monotonic():.1f}] $ {command}\n")
         completed = subprocess.run(  # noqa: S603 - our own commands
             [*self.enter, "timeout", "--verbose", str(COMMAND_SECONDS_MAX), "bash", "-c", command],
@@ -62,7 +63,7 @@ class Sandbox:
 @contextmanager
 def running_sandbox(folder: Path, *, engines: Path, images: Path) -> Iterator[Sandbox]:
     """
-    Keep a sandbox with the *engines* and *images* in these folders.
+    Run a sandbox with the *engines* and *images* in these folders.
 
     The sandbox removes itself when our pipe closes, so also if this process is killed.
     """

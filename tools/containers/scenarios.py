@@ -1,4 +1,8 @@
-"""Plays one act, and compares what the writers saw with the act's goal."""
+"""
+Runs one scenario of the container tests, and checks its effect on clients that keep writing.
+
+The printed table calls a suite a "part", and a scenario an "act".
+"""
 
 import time
 from collections.abc import Callable
@@ -15,14 +19,14 @@ HEADER = f"{'part':19}{'act':16}{'took':>7}{'writes':>8}{'failed':>8}{'stall':>9
 
 @dataclass(frozen=True, kw_only=True)
 class Goal:
-    """What an act may do to the calls of the replicas that keep running."""
+    """How much a scenario may disrupt the calls of the replicas that keep running."""
 
     allows_failed_calls: bool = False
     stall_seconds: float = inf
-    """A longer stall is reported, but does not fail the play, because the machine may be busy."""
+    """A longer stall is reported, but does not fail the run, because the machine may be busy."""
 
     def is_broken_by(self, measurement: Measurement) -> bool:
-        """Tell whether the play must fail."""
+        """Return whether the scenario has failed."""
         return measurement.failed > 0 and not self.allows_failed_calls
 
     def verdict(self, measurement: Measurement) -> str:
@@ -32,23 +36,26 @@ class Goal:
             goal += f", {self.stall_seconds:g} s"
         if self.is_broken_by(measurement):
             return f"{goal}: FAILED, as in {measurement.example}"
-        return f"{goal}: {'met' if measurement.stall_seconds <= self.stall_seconds else 'SLOWER'}"
+        outcome = "met" if measurement.stall_seconds <= self.stall_seconds else "SLOWER"
+        return f"{goal}: {outcome}"
 
 
-ROLLOUT, FAULT = Goal(stall_seconds=2), Goal(stall_seconds=3)
-NO_FAILED_CALL, OUTAGE = Goal(), Goal(allows_failed_calls=True)
+ROLLOUT = Goal(stall_seconds=2)
+FAULT = Goal(stall_seconds=3)
+NO_FAILED_CALL = Goal()
+OUTAGE = Goal(allows_failed_calls=True)
 
 
 @dataclass(frozen=True)
 class Scenario(Generic[D_contra]):
-    """Something that is done to a working deployment, which must work again afterwards."""
+    """A fault or procedure, after which the deployment must become healthy again."""
 
     name: str
     action: Callable[[D_contra], None]
     goal: Goal
 
     def run(self, deployment: D_contra, suite: str) -> bool:
-        """Print one line, and return whether the act has passed. Raises PlayError."""
+        """Run the scenario, print a row, and return whether it passed. Raises ScenarioError."""
         began = time.monotonic()
         deployment.paused.clear()
         self.action(deployment)
@@ -58,7 +65,8 @@ class Scenario(Generic[D_contra]):
         measurement = measure(calls, since=began)
         line = (
             f"{suite:19}{self.name:16}{time.monotonic() - began:5.0f} s{measurement.acknowledged:8}"
-            f"{measurement.failed:8}{measurement.stall_seconds:7.1f} s  {self.goal.verdict(measurement)}"
+            f"{measurement.failed:8}{measurement.stall_seconds:7.1f} s  "
+            f"{self.goal.verdict(measurement)}"
         )
         if measurement.failed_at_start and not self.goal.allows_failed_calls:
             line += f" (failed calls in starting replicas: {measurement.failed_at_start})"

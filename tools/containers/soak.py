@@ -1,4 +1,4 @@
-"""Random acts on Kubernetes. A restart would hide a leak, so app-0 is only ever paused."""
+"""A soak test with random faults on Kubernetes. app-0 never restarts, so that leaks show there."""
 
 import time
 from collections.abc import Iterator
@@ -14,13 +14,14 @@ SCENARIOS_BETWEEN_REPORTS = 10
 
 
 def soak(*, seconds: float, seed: int) -> Suite[Kubernetes]:
-    """Return a part that begins new acts for this many *seconds*."""
+    """Return a suite that keeps starting random scenarios for *seconds*."""
     return Suite("soak", Kubernetes, _scenarios(seconds, Random(seed)))
 
 
 def _scenarios(seconds: float, rng: Random) -> Iterator[Scenario[Kubernetes]]:
     memory = Scenario("memory", _report_memory, NO_FAILED_CALL)
-    deadline, count = time.monotonic() + seconds, 0
+    deadline = time.monotonic() + seconds
+    count = 0
     while time.monotonic() < deadline:
         if count % SCENARIOS_BETWEEN_REPORTS == 0:
             yield memory

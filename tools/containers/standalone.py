@@ -1,4 +1,8 @@
-"""Servers in containers of their own: packaging/container, and docs/kubernetes.md."""
+"""
+Container tests of standalone servers, as in packaging/container and docs/kubernetes.md.
+
+A client container named "shop" runs a writer, which keeps incrementing a counter.
+"""
 
 import json
 import shlex
@@ -26,7 +30,8 @@ print(proxy.makefile().read().splitlines()[1])
 class ComposeServers(Deployment):
     """The shipped Compose file, with a writer at its published ports."""
 
-    start_engine, describe = Compose.start_engine, Compose.describe
+    start_engine = Compose.start_engine
+    describe = Compose.describe
 
     @override
     def deploy(self) -> None:
@@ -67,7 +72,8 @@ class ComposeServers(Deployment):
 class KubernetesServers(Deployment):
     """The manifests of ``multipaxos setup``, with a writer in another namespace."""
 
-    start_engine, describe = Kubernetes.start_engine, Kubernetes.describe
+    start_engine = Kubernetes.start_engine
+    describe = Kubernetes.describe
 
     @override
     def deploy(self) -> None:
@@ -126,7 +132,8 @@ class KubernetesServers(Deployment):
     def restore(self) -> None:
         """Back up and restore, while the writer and the sidecar keep running."""
         back_up, restore = commands(PAGE, "Back up and restore")
-        acknowledged, visits = self.load.acknowledged(), self._count_visit()
+        acknowledged = self.load.acknowledged()
+        visits = self._count_visit()
         self.run(back_up)
         self._count_visit()
         self.sandbox.edit("main/cluster.toml", old="multipaxos/state", new="multipaxos/monday")

@@ -1,4 +1,9 @@
-"""The parts of the play. Each has an engine of its own, so they can run side by side."""
+"""
+The container test suites. Each has its own Docker or Kubernetes, so they can run in parallel.
+
+A scenario's last argument is its goal: ROLLOUT and FAULT allow a short stall but no failed call,
+NO_FAILED_CALL allows any stall, and OUTAGE only requires that the data survives.
+"""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -19,7 +24,7 @@ D = TypeVar("D", bound=Deployment)
 
 @dataclass(frozen=True)
 class Suite(Generic[D]):
-    """A new deployment, and the acts that are played on it."""
+    """A new deployment, and the scenarios that run on it."""
 
     name: str
     deployment: type[D]
@@ -43,7 +48,7 @@ PROCEDURES = [
     Scenario("crashes", procedures.restore_after_crashes, OUTAGE),
 ]
 
-# The longest parts come first.
+# The longest suites come first.
 SUITES: list[Suite[Any]] = [
     Suite(
         "rollouts",

@@ -1,4 +1,9 @@
-"""The fuzzer: awkward commands by every way in, guided by coverage and compared with Redis."""
+"""
+A coverage-guided fuzzer for the servers' Redis interface, which can compare replies with Redis.
+
+Each input is a session: the commands that two clients send to an empty cluster. A finding is a
+crash, a hang, a failed check, or an undocumented difference from Redis.
+"""
 
 import gc
 import os
@@ -26,24 +31,25 @@ INSTRUMENTED_MODULES = (
     "multipaxos.runtime.scripting",
     "multipaxos.proxy",
 )
-"""The modules whose coverage guides the fuzzer. That of the protocol would only add noise."""
+"""The modules whose coverage guides the fuzzer. Coverage of Paxos itself would only add noise."""
 SESSION_BYTES_MAX = 2**18
 SESSION_SECONDS_MAX = 120
 """A session that takes longer counts as a hang, and ends the run."""
 
 
 class Fuzzer:
-    """Plays sessions, and keeps the first finding of each kind in a *directory*."""
+    """Runs sessions, and saves the first finding of each kind in *directory*."""
 
     def __init__(self, servers: Servers, redis: real_redis.Redis | None, directory: Path) -> None:
-        """Use these *servers*, and compare with *redis* if it is given."""
-        self._servers, self._redis, self._directory = servers, redis, directory
+        self._servers = servers
+        self._redis = redis
+        self._directory = directory
         self.counts: Counter[str] = Counter()
         self.kinds: Counter[str] = Counter()
         """How often each kind of finding has come up."""
 
     def run(self, text: bytes) -> None:
-        """Play the session in *text*. Shrink, save and print a new kind of finding."""
+        """Run the session in *text*. Shrink, save and print a new kind of finding."""
         session = Session.parse(text)
         self.counts.update(sessions=1, commands=len(session.steps))
         finding = run_session(session, self._servers, self._redis, self.counts)
@@ -84,12 +90,15 @@ def main(*, seconds: int, redis: str | None, directory: Path, sessions: Sequence
 
     The exit code is 1 after any finding. A later run goes on with the corpus of this one.
     """
-    corpus, findings = directory / "corpus", directory / "findings"
+    corpus = directory / "corpus"
+    findings = directory / "findings"
     for folder in (corpus, findings):
         folder.mkdir(parents=True, exist_ok=True)
     with ExitStack() as stack:
-        stack.callback((servers := Servers()).close)
-        fuzzer = Fuzzer(servers, redis and stack.enter_context(real_redis.running(redis)), findings)
+        servers = Servers()
+        stack.callback(servers.close)
+        reference = stack.enter_context(real_redis.running(redis)) if redis else None
+        fuzzer = Fuzzer(servers, reference, findings)
         for path in sessions:
             fuzzer.run(path.read_bytes())
         if sessions:
@@ -105,10 +114,11 @@ def _fuzz(fuzzer: Fuzzer, corpus: Path, seconds: int, stack: ExitStack) -> None:
             stack.close()
             os._exit(fuzzer.report())
 
+    def mutate_bytes(argument: bytes) -> bytes:
+        return atheris.Mutate(argument, len(argument) + 16)
+
     def mutate(text: bytes, size_max: int, seed: int) -> bytes:
-        mutator = Mutator(
-            Random(seed), lambda argument: atheris.Mutate(argument, len(argument) + 16)
-        )
+        mutator = Mutator(Random(seed), mutate_bytes)
         mutated = mutator.mutate(Session.parse(text)).text()
         return mutated if len(mutated) <= size_max else text
 
@@ -126,11 +136,12 @@ def _fuzz(fuzzer: Fuzzer, corpus: Path, seconds: int, stack: ExitStack) -> None:
 
 
 def _instrument() -> None:
-    """Have each function of the guiding modules report its branches and comparisons."""
+    """Make each function in INSTRUMENTED_MODULES report its branches and comparisons."""
     for function in gc.get_objects():
-        if type(function) is FunctionType and (function.__module__ or "").startswith(
-            INSTRUMENTED_MODULES
-        ):
+        if type(function) is not FunctionType:
+            continue
+        module_name = function.__module__ or ""
+        if module_name.startswith(INSTRUMENTED_MODULES):
             atheris.instrument_func(function)
 
 

@@ -1,4 +1,4 @@
-"""The fuzzer's commands, which are drawn from their declarations, and its awkward words."""
+"""Generates the fuzzer's Redis commands from their usage strings, and edge-case arguments."""
 
 from hashlib import sha1
 from random import Random
@@ -32,8 +32,10 @@ from multipaxos.machines.keyspace.pages import (
 from multipaxos.machines.texts import BASE64_PREFIX, value_from_bytes
 from multipaxos.machines.texts.sizes import SIZE_LIMIT_PREFIX
 
-PASSWORD, USER = "secret", "limited"
-"""The password of the default user, and of a second user who has few rights."""
+PASSWORD = "secret"  # noqa: S105 - only for the fuzzer's own servers
+"""The password of both the default user and USER."""
+USER = "limited"
+"""A user with restricted permissions."""
 
 
 def _split(text: str) -> tuple[bytes, ...]:
@@ -72,7 +74,7 @@ NUMBERS = (
 TEXTS = (
     *(b"", b" ", b"\0", b"\r\n", b"a b", b"'", b'"', b"\\", b"\t\v\f", b"\x1c", b"%s", b"{}"),
     *(b"\xff", b"\xc3", b"\xed\xa0\x80", b"\xf4\x8f\xbf\xbf", b"\xf4\x90\x80\x80", b"\xc0\x80"),
-    *(one.encode() for one in (*NEW_CHARACTERS, *LOOKALIKES.values(), "\x85", "\u2028", "ß")),
+    *(char.encode() for char in (*NEW_CHARACTERS, *LOOKALIKES.values(), "\x85", "\u2028", "ß")),
     *_split(r"* ? [ [] [^] [a- [a-] [z-a] [\] []a] [^a *[ a\ *?*?* [\xff-a] -> *-> #->a $ > + - ~"),
     *(b"x" * length for length in (129, 257, 1025, 4096, 4097, 70_000)),
     *(b"is_err", b"rq:job:1", b"bull:q:active", b"q:__heartbeats__", b"q.msgs", b"huey.redis.q"),
@@ -81,51 +83,43 @@ TEXTS = (
 MARKERS = tuple(
     marker.encode()
     for marker in (
-        *(
-            BASE64_PREFIX,
-            BASE64_PREFIX + "QQ==",
-            BASE64_PREFIX + "Q",
-            value_from_bytes(BASE64_PREFIX.encode()),
-        ),
-        *(
-            DATABASE_MARKER,
-            DATABASE_PREFIXES[1],
-            DATABASE_PREFIXES[1] + "a",
-            DATABASE_MARKER + "00",
-            DATABASE_MARKER + "16",
-            SIZE_LIMIT_PREFIX,
-            SIZE_LIMIT_PREFIX + "1",
-            SIZE_LIMIT_PREFIX + "-1",
-        ),
-        *(
-            HEADER_PREFIX,
-            CollectionHeader("list", 1, 2).serialize("a"),
-            CollectionHeader("hash", 9, 9, "0", PAGE_PREFIX + "0").serialize(),
-        ),
-        *(
-            PAGE_PREFIX,
-            PAGE_PREFIX + "0",
-            OTHER_DATABASES_KEY,
-            NOW_KEYWORD,
-            SEED_KEYWORD,
-            *pipelines.PLACEHOLDER_COMMAND,
-            pipelines.SCRIPT,
-        ),
+        BASE64_PREFIX,
+        BASE64_PREFIX + "QQ==",
+        BASE64_PREFIX + "Q",
+        value_from_bytes(BASE64_PREFIX.encode()),
+        DATABASE_MARKER,
+        DATABASE_PREFIXES[1],
+        DATABASE_PREFIXES[1] + "a",
+        DATABASE_MARKER + "00",
+        DATABASE_MARKER + "16",
+        SIZE_LIMIT_PREFIX,
+        SIZE_LIMIT_PREFIX + "1",
+        SIZE_LIMIT_PREFIX + "-1",
+        HEADER_PREFIX,
+        CollectionHeader("list", 1, 2).serialize("a"),
+        CollectionHeader("hash", 9, 9, "0", PAGE_PREFIX + "0").serialize(),
+        PAGE_PREFIX,
+        PAGE_PREFIX + "0",
+        OTHER_DATABASES_KEY,
+        NOW_KEYWORD,
+        SEED_KEYWORD,
+        *pipelines.PLACEHOLDER_COMMAND,
+        pipelines.SCRIPT,
         *sorted(pipelines.PIPELINE_NAMES | pipelines.CONDITIONS),
         *source_broadcast(b"return 1"),
-        *(
-            HELD_LOCK_VALUE.decode(),
-            FREE_LOCK_VALUE.decode(),
-            WAITING_PREFIX,
-            "a" + TOKEN_COUNTER_SUFFIX,
-            "a" + READERS_INFIX,
-            SESSION_KEY_PREFIX,
-            "a#bell/x",
-        ),
-        *("+switch-master", "user:1", "\1"),
+        HELD_LOCK_VALUE.decode(),
+        FREE_LOCK_VALUE.decode(),
+        WAITING_PREFIX,
+        "a" + TOKEN_COUNTER_SUFFIX,
+        "a" + READERS_INFIX,
+        SESSION_KEY_PREFIX,
+        "a#bell/x",  # The key that wakes a lock's waiter.
+        "+switch-master",
+        "user:1",
+        "\1",
     )
 )
-"""What servers use among themselves. From a client, each is just a word."""
+"""Strings with a special meaning inside the servers. From a client, each must be ordinary data."""
 EDGE_CASES = (
     _split("0 1 -1 2 inf -inf"),
     (b"", b"", b"\0", b"\xff", b"private"),
@@ -152,7 +146,7 @@ INTERNAL_USAGES = (
     *["EVAL script 1 key argument argument"] * 10,
     "EVALSHA digest 1 key argument argument",
 )
-"""Requests whose words no declaration gives, or not exactly enough."""
+"""Usage strings for requests that the command table omits, or describes too loosely."""
 USAGES = (
     *(row.form.usage for rows in COMMAND_TABLE.values() for row in rows.values()),
     *INTERNAL_USAGES,
@@ -184,7 +178,7 @@ SCRIPTS = tuple(
         "#!lua name=a\nreturn 1",
     )
 )
-"""They hand their arguments to the host, and to the libraries that are our own."""
+"""Lua scripts that pass their arguments to the server, and to the Lua libraries we implement."""
 _SCRIPT_ARGUMENTS = (
     *_split(r'[1,"a",null] {"a":{"b":1e3}} "\ud83d\ude00" "\udc00" "\u0000" [1,] true %a+ (.)%1'),
     *(b"\x92\x01\xa1a", b"\x81\xc0\x01", b"\xcb\x7f\xf8" + bytes(6), b"\xdd" + b"\xff" * 4),
@@ -196,7 +190,7 @@ _ARGUMENTS_BY_NAME = {
     "username": (b"default", USER.encode()),
     "password": (PASSWORD.encode(),),
     "script": SCRIPTS,
-    "digest": [sha1(one, usedforsecurity=False).hexdigest().encode() for one in SCRIPTS],
+    "digest": [sha1(script, usedforsecurity=False).hexdigest().encode() for script in SCRIPTS],
     "argument": _SCRIPT_ARGUMENTS,
     "numkeys": (b"0", b"1"),
     "database": (b"0", b"1", b"1", b"15"),
@@ -213,25 +207,25 @@ _ARGUMENTS_BY_NAME = {
     "value": (b"1", b"text"),
     **dict.fromkeys(("key", "channel", "prefix", "message", "client"), (b"a", b"b", b"al", b"q")),
 }
-"""Words for the arguments in USAGES. Any other gets a small number."""
+"""Values for the placeholders in USAGES. Any other placeholder gets a small number."""
 
 
 def equalize_scores_command(range_command: RawCommand) -> RawCommand:
-    """Return what gives equal scores to the sorted set that a command *range_command* reads."""
-    key = range_command[1 + (range_command[0].upper() == b"ZRANGESTORE")]
+    """Return a command that zeroes all scores in the sorted set that *range_command* reads."""
+    has_destination = range_command[0].upper() == b"ZRANGESTORE"
+    key = range_command[2] if has_destination else range_command[1]
     return b"ZUNIONSTORE", key, b"1", key, b"WEIGHTS", b"0"
 
 
 class CommandGenerator:
-    """Draws commands and words with *rng*."""
+    """Generates random commands and arguments."""
 
     def __init__(self, rng: Random) -> None:
-        """Draw all of today's commands."""
         self.rng = rng
         self._generator = RedisCommandGenerator(rng, COMMANDS)
 
     def key_command(self, name: str | None = None) -> RawCommand:
-        """Return a command of the state machine. Its server usually adds the random number."""
+        """Return a command on keys. Usually omits the random seed, which the server then adds."""
         command = self._generator.command(name)
         has_seed = SEED_KEYWORD.encode() in command[-2:-1]
         return command[:-2] if has_seed and self.rng.random() < 0.9 else command
@@ -249,18 +243,14 @@ class CommandGenerator:
         return tuple(argument for name in names for argument in self._arguments_for(name))
 
     def edge_case(self, argument: bytes = b"") -> bytes:
-        """Return an awkward word, which may resemble *argument*."""
+        """Return an edge-case argument, which may resemble *argument*."""
         rng = self.rng
         other = rng.choice(rng.choice(EDGE_CASES))
-        plain = rng.choice(
-            [characters for characters in LOOKALIKES if characters in argument] or [*LOOKALIKES]
-        )
-        lookalike = (argument or other).replace(plain, LOOKALIKES[plain].encode(), 1)
-        return rng.choice(
-            [other] * 7
-            + [lookalike] * 2
-            + [argument.swapcase(), argument + other, other + argument]
-        )
+        replaceable = [characters for characters in LOOKALIKES if characters in argument]
+        replaced = rng.choice(replaceable or [*LOOKALIKES])
+        lookalike = (argument or other).replace(replaced, LOOKALIKES[replaced].encode(), 1)
+        variants = [argument.swapcase(), argument + other, other + argument]
+        return rng.choice([other] * 7 + [lookalike] * 2 + variants)
 
     def _arguments_for(self, name: str) -> RawCommand:
         if name == "command":

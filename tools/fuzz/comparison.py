@@ -1,4 +1,4 @@
-"""Compares what a session's clients hear, and the data that they leave, with Redis."""
+"""Compares our replies and final data with Redis, for a fuzzer session (two clients' commands)."""
 
 import re
 from collections import Counter, deque
@@ -32,14 +32,14 @@ READ_COMMANDS = {
     b"zset": b"ZRANGE key 0 -1 WITHSCORES",
     b"stream": b"XINFO STREAM key FULL COUNT 0",
 }
-"""The command that shows all of a key, by its type."""
+"""The command that reads a key's whole value, for each type."""
 
 _SUBSCRIBING = re.compile(rb"[ps]?(un)?subscribe", re.IGNORECASE)
 _PUSH = re.compile(rb"[ps]?((un)?subscribe|message)")
 
 
 class _DivergedError(Exception):
-    """The two sides have differed as the manual says, and may differ in anything from now on."""
+    """A documented difference may have left the two sides in different states."""
 
 
 class _Client:
@@ -70,29 +70,33 @@ class _Client:
 
 
 class Comparison:
-    """Follows one session, up to its first difference."""
+    """Mirrors one session to Redis, until the two sides diverge."""
 
     def __init__(self, servers: Servers, redis: Redis, counts: Counter[str]) -> None:
-        """Empty *redis*. *counts* gets the number of replies, and of each stated difference."""
+        """Empty *redis*. *counts* counts the replies, and each documented difference."""
         self.finding: FindingError | None = None
-        """The difference, unless the manual states it."""
-        self._servers, self._redis, self._counts = servers, redis, counts
+        """The first undocumented difference."""
+        self._servers = servers
+        self._redis = redis
+        self._counts = counts
         self._clients = _Client(), _Client()
         self._sent = self._raw = b""
         self._has_ended = False
         redis.reset()
 
     def mirror(self, transmission: Transmission, ours: list[ClientObservation]) -> None:
-        """Send to Redis what our servers have answered with *ours*, and compare."""
-        self._has_ended |= transmission.mode == "later"  # Its clock cannot move.
+        """Send *transmission* to Redis too, and compare the outcome with *ours*."""
+        # The mode "later" advances the time, but Redis' clock is frozen.
+        self._has_ended |= transmission.mode == "later"
         self._has_ended |= cannot_be_compared(ours)
         if self._has_ended:
             return
         self._sent += transmission.content
-        self._raw += transmission.content if self._raw or transmission.mode == "bytes" else b""
+        if self._raw or transmission.mode == "bytes":
+            self._raw += transmission.content
         try:
             theirs = self._redis.send(transmission, ours)
-        except MalformedReplyError:  # Redis lets a line break into the error of a script.
+        except MalformedReplyError:  # Redis does not escape a line break in a script's error.
             self._has_ended = True
             return
         with self._until_they_differ():
@@ -121,7 +125,8 @@ class Comparison:
         except _DivergedError:
             self._has_ended = True
         except FindingError as finding:
-            self._has_ended, self.finding = True, finding
+            self._has_ended = True
+            self.finding = finding
 
     def _compare_observations(self, client: _Client, *sides: ClientObservation) -> None:
         client.unanswered += sides[0].requests
@@ -132,7 +137,8 @@ class Comparison:
             self._compare(request, ours, theirs, client.queued if is_exec else ())
         if not sides[0].is_blocked:
             client.skip_subscriptions()
-        if any(pushes := [[*filter(_is_push, side.replies)] for side in sides]):
+        pushes = [[*filter(_is_push, side.replies)] for side in sides]
+        if any(pushes):
             self._compare((b"(pushes)",), *pushes)
         if _state_of(sides[0]) != _state_of(sides[1]):
             self._compare((b"(connection)",), *map(_state_of, sides))
@@ -170,15 +176,18 @@ def _is_push(reply: Any) -> bool:
 
 
 def _state_of(observation: ClientObservation) -> str:
-    return "closed" if observation.is_closed else "blocked" if observation.is_blocked else "open"
+    if observation.is_closed:
+        return "closed"
+    return "blocked" if observation.is_blocked else "open"
 
 
 def _commands_in_script(command: RawCommand) -> list[RawCommand]:
-    """Return the commands in a script that only passes them on."""
-    calls, arguments = (
-        [],
-        command[3:] if command[1:2] in ((CALL_ALL_SCRIPT,), (CALL_ALL_IN_RESP3,)) else (),
-    )
+    """Return the commands that *command* wraps, if it is an EVAL of a pass-through script."""
+    if command[1:2] not in ((CALL_ALL_SCRIPT,), (CALL_ALL_IN_RESP3,)):
+        return []
+    calls = []
+    arguments = command[3:]
+    # Each wrapped command is preceded by its length.
     while arguments and arguments[0].isdigit():
         end = 1 + int(arguments[0][:9])
         calls.append(arguments[1:end] or (b"",))
@@ -187,7 +196,6 @@ def _commands_in_script(command: RawCommand) -> list[RawCommand]:
 
 
 def _reply_kind(reply: Any) -> str:
-    """Return what kind of reply this is."""
     if isinstance(reply, Exception):
         return " ".join(re.findall(r"[A-Za-z]+", str(reply).partition("'")[0])[:5])
     return reply if isinstance(reply, str) else type(reply).__name__

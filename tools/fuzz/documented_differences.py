@@ -1,7 +1,8 @@
 """
-The differences from Redis 7.2 that the manual states. Any other is a finding.
+Recognizes the documented differences from Redis 7.2. The fuzzer reports any other as a bug.
 
-Each quotes the manual, and a test checks that the manual still says so.
+Each predicate quotes the manual, and a test checks that the quotation is still there. "Ours" is the
+reply of multipaxos, and "theirs" is the reply of Redis. ``Dictionary`` is our state machine.
 """
 
 import re
@@ -39,10 +40,10 @@ PARAMETERS = {
     *(b"appendonly", b"databases", b"maxclients", b"maxmemory", b"maxmemory-policy", b"save"),
     *(b"notify-keyspace-events", b"proto-max-bulk-len", b"replica-read-only"),
 }
-_LIMITED = re.compile(
+_LIMIT_ERROR = re.compile(
     rf"REFUSED|OOM|NOPERM user {USER}|ERR .* (at most \d|more than \d|too large|maximum allowed)"
 )
-_NO_NUMBER = "float|double|need numeric|Invalid stream ID|string range item"
+_NUMBER_ERROR = "float|double|need numeric|Invalid stream ID|string range item"
 
 
 class Difference(NamedTuple):
@@ -52,18 +53,18 @@ class Difference(NamedTuple):
     ours: Any
     theirs: Any
     sent: bytes
-    """All that the session has sent so far."""
+    """All bytes that the fuzzer's clients have sent so far."""
     raw: bytes
-    """The same, from the first bytes on that may be no request."""
+    """The tail of *sent*, starting at the first bytes that may be malformed."""
 
     @property
     def name(self) -> str:
-        """The command's name in capitals."""
+        """The command's name in upper case."""
         return self.command[0].upper().decode("latin-1")
 
     @property
     def arguments(self) -> RawCommand:
-        """Its arguments in capitals."""
+        """The command's arguments in upper case."""
         return tuple(map(bytes.upper, self.command[1:]))
 
     @property
@@ -88,13 +89,15 @@ class Difference(NamedTuple):
 
     @property
     def validation_error(self) -> str:
-        """Why the state machine refuses it whatever the keys hold, if it does."""
-        machine, command = Dictionary(), (self.name, *map(text_of, self.command[1:]))
-        return machine.refusal(machine.dated(command, NOW_MILLISECONDS)) or ""
+        """The error that the state machine returns regardless of the data, if any."""
+        machine = Dictionary()
+        command = (self.name, *map(text_of, self.command[1:]))
+        timestamped = machine.dated(command, NOW_MILLISECONDS)
+        return machine.refusal(timestamped) or ""
 
     @property
     def is_harmless(self) -> bool:
-        """Whether both sides are still in the same state. An error may spoil a transaction."""
+        """Whether both sides are still in the same state. An error may abort a transaction."""
         if NO_REPLY in (self.ours, self.theirs) or re.search("Protocol error|^OTHER", self.errors):
             return False
         if self.errors and b"MULTI\r" in self.sent.upper():
@@ -105,27 +108,29 @@ class Difference(NamedTuple):
 
 
 DOCUMENTED: dict[str, Callable[[Difference], object]] = {}
-"""Each quotation, and the function that tells whether it explains a case."""
+"""Maps each quotation to a predicate for the differences that it explains."""
 
 
 def explanation_of(case: Difference) -> str | None:
-    """Return the words of the manual that explain *case*, if any do."""
+    """Return the quotation from the manual that explains *case*, if any."""
     return next((quotation for quotation, explains in DOCUMENTED.items() if explains(case)), None)
 
 
 def cannot_be_compared(ours: Sequence[ClientObservation]) -> bool:
     """
-    Tell whether Redis must not get the bytes after which our clients have heard *ours*.
+    Return whether the requests that led to *ours* must not be sent to Redis.
 
-    The manual gives the three reasons. Beyond our limits and rights, Redis would go on and might
-    fill the memory. In a pipeline, it leaves out the reply to a wrong password, and serves a waiter
-    before the next command.
+    There are three documented reasons. Redis lacks our limits and permissions, and might run out of
+    memory. In a pipeline, it omits the reply to a wrong password. It also serves a blocked client
+    before the pipeline's next command.
     """
-    is_piped = any(
+    is_pipeline = any(
         len(client.requests) > 1 and client.requests[0] != (b"MULTI",) for client in ours
     )
     has_woken = any(client.has_waited and client.replies and not client.requests for client in ours)
-    return (is_piped and has_woken) or any(
+    if is_pipeline and has_woken:
+        return True
+    return any(
         _is_limited(client.replies) or "Exception('WRONGPASS" in repr(client.replies[1:])
         for client in ours
     )
@@ -133,7 +138,7 @@ def cannot_be_compared(ours: Sequence[ClientObservation]) -> bool:
 
 def _is_limited(reply: Any) -> bool:
     if isinstance(reply, Exception):
-        return bool(_LIMITED.match(str(reply)))
+        return bool(_LIMIT_ERROR.match(str(reply)))
     return isinstance(reply, list) and any(map(_is_limited, reply))
 
 
@@ -146,8 +151,9 @@ def _items(reply: Any) -> Any:
 
 
 def _sorted(reply: Any, group_size: int = 1) -> Any:
-    """Return the type of a list and its items in order, taken *group_size*."""
-    if not isinstance(items := _items(reply), list):
+    """Return the type of a list reply, and its items sorted in groups of *group_size*."""
+    items = _items(reply)
+    if not isinstance(items, list):
         return repr(reply)
     rows = (repr(items[at : at + group_size]) for at in range(0, len(items), group_size))
     return _type_of(reply), sorted(rows)
@@ -163,8 +169,9 @@ def _types_in(reply: Any) -> Any:
 
 
 def _scores_in(reply: Any) -> Any:
-    """Return *reply* with a number in place of each text that is one."""
-    if isinstance(items := _items(reply), list):
+    """Return *reply* with each numeric string converted to a number."""
+    items = _items(reply)
+    if isinstance(items, list):
         return _type_of(reply), [*map(_scores_in, items)]
     is_number = isinstance(items, bytes) and re.fullmatch(rb"[-\d][-+.e\d]*", items)
     return _type_of(reply), _number_in(items) if is_number else repr(items)
@@ -187,7 +194,7 @@ def _number_in(argument: bytes) -> float:
         return 0
 
 
-# -------------------------------------------------------------------------------- what only one has
+# ------------------------------------------------------------------------ features of only one side
 
 
 @_documented("except for these extensions")
@@ -207,8 +214,8 @@ def _injected_argument(case: Difference) -> bool:
         return False
     syntax = COMMANDS[case.name].syntax
     takes = {SEED_KEYWORD: syntax.needs_seed, NOW_KEYWORD: syntax.takes_unix_time}
-    has_word = any(argument.encode() in case.arguments for argument in takes if takes[argument])
-    return has_word or bool(syntax.injected and len(case.arguments) > len(syntax.required))
+    has_keyword = any(keyword.encode() in case.arguments for keyword in takes if takes[keyword])
+    return has_keyword or bool(syntax.injected and len(case.arguments) > len(syntax.required))
 
 
 @_documented("Only `XGROUP`, `XINFO`, `OBJECT` and `SLOWLOG` have `HELP`, which lists their usage")
@@ -243,8 +250,8 @@ def _not_in_transactions(case: Difference) -> bool:
 @_documented("An invalid request may get another error than from Redis")
 def _error_wording(case: Difference) -> bool:
     is_refused = case.validation_error or case.error.startswith(("ERR Can't execute", "NOAUTH"))
-    is_of_script = "@user_script" in case.errors
-    return bool(case.error and case.their_error and is_refused) and not is_of_script
+    is_script_error = "@user_script" in case.errors
+    return bool(case.error and case.their_error and is_refused) and not is_script_error
 
 
 @_documented("`struct`, `bit` and `redis` are worded differently")
@@ -272,39 +279,42 @@ def _repeated_option(case: Difference) -> bool:
 
 @_documented("arguments are checked before any key is looked at")
 def _missing_key(case: Difference) -> bool:
-    is_nothing = case.theirs in (None, 0, -1, [], [b"0", []], TypedReply(b"_", b""))
+    is_empty = case.theirs in (None, 0, -1, [], [b"0", []], TypedReply(b"_", b""))
     names = "GETEX", "HSCAN", "SSCAN", "ZSCAN", "XDEL", "XACK", "BITCOUNT", "BITPOS", "GEORADIUSBY"
-    return case.name.startswith(names) and bool(case.validation_error) and is_nothing
+    return case.name.startswith(names) and bool(case.validation_error) and is_empty
 
 
 @_documented("A zero byte does not end an option, a name or a number")
 def _zero_byte(case: Difference) -> bool:
-    cut = case._replace(command=tuple(argument.partition(b"\0")[0] for argument in case.command))
-    is_about_it = case.validation_error != cut.validation_error or re.search(_NO_NUMBER, case.error)
-    is_of_connection = case.name in COMMAND_TABLE and not case.name.startswith(("EVAL", "WATCH"))
-    is_affected = (case.error and (is_about_it or is_of_connection)) or case.name == "CONFIG"
-    return bool(is_affected) and cut.command != case.command
+    command = tuple(argument.partition(b"\0")[0] for argument in case.command)
+    truncated = case._replace(command=command)
+    changes_validation = case.validation_error != truncated.validation_error
+    causes_error = changes_validation or re.search(_NUMBER_ERROR, case.error)
+    is_server_command = case.name in COMMAND_TABLE and not case.name.startswith(("EVAL", "WATCH"))
+    is_affected = (case.error and (causes_error or is_server_command)) or case.name == "CONFIG"
+    return bool(is_affected) and truncated.command != case.command
 
 
 @_documented("nor a script's error or status")
 def _zero_from_script(case: Difference) -> bool:
-    return case.name.startswith("EVAL") and _truncate_at_zero_byte(
-        case.ours
-    ) == _truncate_at_zero_byte(case.theirs)
+    if not case.name.startswith("EVAL"):
+        return False
+    return _truncate_at_zero_byte(case.ours) == _truncate_at_zero_byte(case.theirs)
 
 
 @_documented("numbers are decimal, without spaces, and with an exponent of at most 4932")
 def _number(case: Difference) -> bool:
-    odd = re.compile(rb"[(\[]?([-+]?0X.*|\s.*|.*\s|[-+.\d]+E[-+]?\d{4,})", re.DOTALL)
-    return bool(re.search(_NO_NUMBER, case.errors)) and any(map(odd.fullmatch, case.arguments))
+    pattern = re.compile(rb"[(\[]?([-+]?0X.*|\s.*|.*\s|[-+.\d]+E[-+]?\d{4,})", re.DOTALL)
+    return bool(re.search(_NUMBER_ERROR, case.errors)) and any(
+        map(pattern.fullmatch, case.arguments)
+    )
 
 
 @_documented("an id has no sign and no space")
 def _id(case: Difference) -> bool:
-    odd = re.compile(rb"\(?(\d+-)?[-+\s]+\d.*", re.DOTALL)
-    return case.error.startswith("ERR Invalid stream ID") and any(
-        map(odd.fullmatch, case.arguments)
-    )
+    pattern = re.compile(rb"\(?(\d+-)?[-+\s]+\d.*", re.DOTALL)
+    is_rejected = case.error.startswith("ERR Invalid stream ID")
+    return is_rejected and any(map(pattern.fullmatch, case.arguments))
 
 
 @_documented("Redis ignores surplus words of `XPENDING`")
@@ -319,14 +329,14 @@ def _sentinel_channel(case: Difference) -> bool:
 
 @_documented("a cursor is 0, or one that a scan has returned")
 def _cursor(case: Difference) -> bool:
-    return case.name.endswith("SCAN") and case.arguments[case.name != "SCAN" :][:1] != (b"0",)
+    cursor = case.arguments[:1] if case.name == "SCAN" else case.arguments[1:2]
+    return case.name.endswith("SCAN") and cursor != (b"0",)
 
 
 @_documented("no duration exceeds 73,000 years")
 def _duration(case: Difference) -> bool:
-    is_long = any(
-        abs(_number_in(argument)) > TTL_MICROSECONDS_MAX // SECOND for argument in case.arguments
-    )
+    seconds_max = TTL_MICROSECONDS_MAX // SECOND
+    is_long = any(abs(_number_in(argument)) > seconds_max for argument in case.arguments)
     return is_long and bool(re.search("invalid expire time|timeout is out of", case.errors))
 
 
@@ -339,8 +349,8 @@ def _almost_zero(case: Difference) -> bool:
 def _malformed(case: Difference) -> bool:
     is_sooner = "Protocol error" in case.error and case.theirs == NO_REPLY
     is_silent = NO_REPLY in (case.ours, case.theirs) or case.name == "(PUSHES)"
-    is_of_framing = "Protocol error" in case.errors or is_silent
-    return is_sooner or (is_of_framing and bool(re.search(rb"\0|\r(?!\n)", case.raw)))
+    is_framing_error = "Protocol error" in case.errors or is_silent
+    return is_sooner or (is_framing_error and bool(re.search(rb"\0|\r(?!\n)", case.raw)))
 
 
 @_documented("An inline request (a command sent as a plain line of text): 64 KiB")
@@ -359,9 +369,9 @@ def _before_login(case: Difference) -> bool:
 
 def _are_integers(reply: Any) -> bool:
     items = _items(reply)
-    return isinstance(items, list) and all(
-        try_parse_int(text_of(item)) is not None for item in items
-    )
+    if not isinstance(items, list):
+        return False
+    return all(try_parse_int(text_of(item)) is not None for item in items)
 
 
 @_documented("Redis returns them in the order of insertion")
@@ -371,8 +381,9 @@ def _order(case: Difference) -> bool:
         numbers = [*map(int, _items(case.ours))]
         if numbers != sorted(numbers):
             return False
-    group_size = 2 if case.name == "HGETALL" else case.name in names
-    return bool(group_size) and _sorted(case.ours, group_size) == _sorted(case.theirs, group_size)
+    if case.name == "HGETALL":
+        return _sorted(case.ours, group_size=2) == _sorted(case.theirs, group_size=2)
+    return case.name in names and _sorted(case.ours) == _sorted(case.theirs)
 
 
 @_documented("`PUBSUB` lists channels in another order than Redis")
@@ -389,24 +400,24 @@ def _scan(case: Difference) -> bool:
     is_complete = case.ours[0] == case.theirs[0] == b"0"
     if case.name == "ZSCAN" and is_complete and max(map(len, case.ours[1]), default=0) <= 64:
         return _scores_in(case.ours) == _scores_in(case.theirs)  # It is in the order of scores.
-    return not is_complete or _sorted(case.ours[1], group_size) == _sorted(
-        case.theirs[1], group_size
-    )
+    if not is_complete:
+        return True
+    return _sorted(case.ours[1], group_size) == _sorted(case.theirs[1], group_size)
 
 
 @_documented("Redis leaves the order open among equal texts, and in a set that is not sorted")
 def _sort_ties(case: Difference) -> bool:
     has_by = any(argument == b"BY" and b"*" not in by for argument, by in pairwise(case.arguments))
     if case.name.startswith("SORT") and (has_by or b"ALPHA" in case.arguments):
-        same = _types_in if b"LIMIT" in case.arguments else _sorted
-        return not case.errors and same(case.ours) == same(case.theirs)
+        normalize = _types_in if b"LIMIT" in case.arguments else _sorted
+        return not case.errors and normalize(case.ours) == normalize(case.theirs)
     is_stored = case.name == "LRANGE" and re.search(rb"(?s)SORT\r.*STORE\r", case.sent.upper())
     return bool(is_stored) and b"ALPHA" in case.sent.upper() and len(case.ours) == len(case.theirs)
 
 
 @_documented("`OBJECT` has only `ENCODING`")
 def _encoding(case: Difference) -> bool:
-    """Its answer does not depend on what the key held before, as the manual goes on to say."""
+    # The manual also says that our encoding does not depend on the key's earlier values.
     if case.name != "OBJECT" or case.arguments[:1] != (b"ENCODING",):
         return case.name == "OBJECT"
     return case.theirs in (b"raw", b"embstr", b"listpack", b"quicklist", b"hashtable", b"skiplist")
@@ -414,9 +425,8 @@ def _encoding(case: Difference) -> bool:
 
 @_documented("`PFCOUNT` only reads, so it leaves no cached count in the string")
 def _cached_count(case: Difference) -> bool:
-    is_read = case.name in ("GET", "MGET", "GETDEL", "GETEX", "GETSET", "SET") or re.search(
-        "BIT|RANGE|SORT", case.name
-    )
+    string_reads = ("GET", "MGET", "GETDEL", "GETEX", "GETSET", "SET")
+    is_read = case.name in string_reads or re.search("BIT|RANGE|SORT", case.name)
     return b"PFCOUNT" in case.sent.upper() and bool(is_read) and not case.errors
 
 
@@ -436,14 +446,15 @@ def _stored_distance(case: Difference) -> bool:
 @_documented("Members at the same distance may come in another order")
 def _same_distance(case: Difference) -> bool:
     is_search = case.name.startswith(("GEORADIUS", "GEOSEARCH")) and not case.errors
-    is_cut = b"COUNT" in case.arguments and _types_in(case.ours) == _types_in(case.theirs)
+    is_truncated = b"COUNT" in case.arguments and _types_in(case.ours) == _types_in(case.theirs)
     has_ties = re.search(rb"ZADD|ZINCRBY", case.sent.upper()) or case.sent.count(b"GEOADD") > 1
-    return is_search and is_cut and bool(has_ties)
+    return is_search and is_truncated and bool(has_ties)
 
 
 @_documented("only estimates the sizes of a radix tree")
 def _radix(case: Difference) -> bool:
-    ours, theirs = (re.sub(r"(radix-tree-\w+'), \d+", r"\1", repr(reply)) for reply in case[1:3])
+    replies = (case.ours, case.theirs)
+    ours, theirs = (re.sub(r"(radix-tree-\w+'), \d+", r"\1", repr(reply)) for reply in replies)
     return case.name == "XINFO" and ours == theirs
 
 
@@ -462,16 +473,18 @@ def _random(case: Difference) -> bool:
 def _float_sum(case: Difference) -> bool:
     if not (case.name.endswith("BYFLOAT") and type(case.ours) is type(case.theirs) is bytes):
         return False
-    ours, theirs, added = (Decimal(number.decode()) for number in (*case[1:3], case.command[-1]))
+    ours = Decimal(case.ours.decode())
+    theirs = Decimal(case.theirs.decode())
+    added = Decimal(case.command[-1].decode())
     return abs(ours - theirs) <= max(abs(ours), abs(added), 1) * Decimal("2e-17")
 
 
 @_documented("A `[` that is never closed matches itself")
 def _character_class(case: Difference) -> bool:
-    """Or a range has a byte above 127, which the manual mentions beside that."""
-    odd = re.compile(rb"\[(\\.|[^\]\\])*(\\?\Z|[\x80-\xff]-|-[\x80-\xff\]\\])", re.DOTALL)
+    # This also covers ranges with a byte above 127, which the same passage mentions.
+    pattern = re.compile(rb"\[(\\.|[^\]\\])*(\\?\Z|[\x80-\xff]-|-[\x80-\xff\]\\])", re.DOTALL)
     has_pattern = case.name in ("KEYS", "CONFIG", "PUBSUB") or b"MATCH" in case.arguments
-    return has_pattern and not case.errors and any(map(odd.search, case.arguments))
+    return has_pattern and not case.errors and any(map(pattern.search, case.arguments))
 
 
 @_documented("Redis 7.2 may write the same number with other digits. A score of `-0` becomes `0`")
@@ -489,9 +502,8 @@ def _long_number(case: Difference) -> bool:
 def _unequal_scores(case: Difference) -> bool:
     if not ("LEX" in case.name or b"BYLEX" in case.arguments) or case.errors:
         return False
-    _, equalized, since = case.sent.rpartition(
-        encode_commands([equalize_scores_command(case.command)])
-    )
+    equalize_request = encode_commands([equalize_scores_command(case.command)])
+    _, equalized, since = case.sent.rpartition(equalize_request)
     return not equalized or bool(re.search(b"ZADD|ZINCRBY|STORE|SELECT|RENAME", since.upper()))
 
 
@@ -518,6 +530,6 @@ def _unknown_user(case: Difference) -> bool:
 
 @_documented("describe this server, with fewer details than Redis gives")
 def _description(case: Difference) -> bool:
-    is_alike = _type_of(case.ours) == _type_of(case.theirs) and not case.error
-    is_about_it = case.name in ABOUT_THE_SERVER and case.name != "CONFIG"
-    return is_alike and is_about_it and b"GETNAME" not in case.arguments
+    has_same_type = _type_of(case.ours) == _type_of(case.theirs) and not case.error
+    describes_server = case.name in ABOUT_THE_SERVER and case.name != "CONFIG"
+    return has_same_type and describes_server and b"GETNAME" not in case.arguments

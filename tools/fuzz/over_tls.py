@@ -1,4 +1,4 @@
-"""The clients of the route "tls". They talk to a server through real TLS, in memory."""
+"""The fuzzer's TLS clients. They use real TLS over in-memory connections."""
 
 from pathlib import Path
 from typing import Any
@@ -25,18 +25,17 @@ class Certificates:
 
 
 class EncryptedClient:
-    """Stands in for both a plain client and its transport, and shows what was decrypted."""
+    """Replaces both a plaintext test client and its transport, and exposes the decrypted bytes."""
 
     def __init__(self, cluster: Cluster, uid: str, certificates: Certificates) -> None:
         """Connect to the server *uid*."""
-        port, clock = cluster.servers[uid].port, cluster.reactor
+        port = cluster.servers[uid].port
+        clock = cluster.reactor
         tls = TlsConnections(
             port, certificates.server_certificate, clock=clock, plaintext_reply=PLAINTEXT_REPLY
         )
-        others, self._client = (
-            {*port.connections},
-            TlsClient(tls, clock, certificates.client_context),
-        )
+        others = {*port.connections}
+        self._client = TlsClient(tls, clock, certificates.client_context)
         self._unread = self._client.exchange()
         self.connection: Any = next(
             connection for connection in port.connections if connection not in others
@@ -51,11 +50,12 @@ class EncryptedClient:
 
     def take(self) -> bytes:
         """Return what the server has sent since the last time."""
-        written, self._unread = self.written, b""
+        written = self.written
+        self._unread = b""
         return written
 
     def is_open(self) -> bool:
-        """Tell whether the server has not begun to close the connection."""
+        """Return whether the server has not begun to close the connection."""
         return self._client.is_open
 
     def send_bytes(self, content: bytes) -> None:
@@ -63,5 +63,5 @@ class EncryptedClient:
         self._unread += self._client.exchange(content)
 
     def disconnect(self) -> None:
-        """Close the socket without a word."""
+        """Close the socket abruptly."""
         self._client.disconnect()

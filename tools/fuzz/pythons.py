@@ -1,4 +1,8 @@
-"""Replays the same links with several Pythons, and compares digests, states and results."""
+"""
+Checks that the state machines are deterministic across Python versions and environments.
+
+It replays the same random links with each interpreter, and compares digests, states and results.
+"""
 
 import json
 import os
@@ -31,12 +35,16 @@ ENVIRONMENTS = (
     {"PYTHONHASHSEED": "1", "LC_ALL": "C.UTF-8"},
     {"PYTHONHASHSEED": "2", "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONINTMAXSTRDIGITS": "640"},
 )
-"""The Pythons get these in turn."""
+"""The interpreters alternate between these environments."""
 _MACHINE = PipelinedMachine(Dictionary())
 
 
 def _unicode_sensitive_commands(character: str) -> list[list[Command]]:
-    """Return the commands that ask what kind of *character* it is, or put it into a digest."""
+    """
+    Return command sequences that classify or hash *character*.
+
+    STAMP (version stamps), TIE (attached keys), LOCK and ACQUIRE are extensions to Redis.
+    """
     return [
         [("FLUSHALL",), ("SET", character), ("GET",)],
         [("SET", "a", "1"), ("STAMP", "a", character)],
@@ -58,19 +66,21 @@ def _requests(rng: Random) -> Iterator[Command]:
     while True:
         if rng.random() < 0.1:
             yield from rng.choice(_unicode_sensitive_commands(rng.choice(CHARACTERS)))
-        database, commands = rng.choice((0, 0, 0, 1)), []
+        database = rng.choice((0, 0, 0, 1))
+        commands = []
         for _, (name, *arguments) in mutator.new_steps():
             if name.decode("latin-1") in COMMANDS:
                 command = decode_command(_MACHINE, name.decode(), arguments)
                 command = _MACHINE.dated(command, NOW_MILLISECONDS)
                 commands.append(bind_to_database(_MACHINE, command, database))
         if commands:
-            units = [pack(commands, reads=False)], [pack_conditional([], commands)]
-            yield from rng.choice((commands, *units, units[0]))
+            as_pipeline = [pack(commands, reads=False)]
+            as_transaction = [pack_conditional([], commands)]
+            yield from rng.choice((commands, as_pipeline, as_transaction, as_pipeline))
 
 
 def links(seed: int, version: int) -> Iterator[str]:
-    """Yield the lines of chains in that *version*, for ``tests/commands/replay.py``."""
+    """Yield random chains for a state machine *version*, as input to tests/commands/replay.py."""
     rng = Random(seed)
     while True:
         kind = rng.choice(("register", "dictionary"))
@@ -82,14 +92,9 @@ def links(seed: int, version: int) -> Iterator[str]:
 def _checksums(uv: str, python: str, path: Path, environment: dict[str, str]) -> list[str]:
     needed = [f"--with={name}" for name in ("immutables", "pybase64", "typing_extensions")]
     uv_command = [uv, "run", "--quiet", "--system-certs", "--no-project", "--isolated", *needed]
+    replay_script = ROOT / "tests/commands/replay.py"
     return subprocess.check_output(  # noqa: S603 - the programs that were asked for
-        [
-            *uv_command,
-            f"--python={python}",
-            "python",
-            str(ROOT / "tests/commands/replay.py"),
-            str(path),
-        ],
+        [*uv_command, f"--python={python}", "python", str(replay_script), str(path)],
         env={**os.environ, **environment, "PYTHONPATH": f"{ROOT / 'src'}{os.pathsep}{ROOT}"},
         text=True,
     ).split()

@@ -1,4 +1,4 @@
-"""A Redis 7.2 whose clock stands still, and which gets the same bytes as our servers."""
+"""The fuzzer's reference: a Redis 7.2 with a frozen clock, sent the same bytes as our servers."""
 
 import os
 import re
@@ -22,8 +22,8 @@ from multipaxos.instruments.simulation.workloads.redis.command_generator import 
     RawCommand,
 )
 
-ALLOWED = "~* &* +@all -@admin -migrate +client|list +client|kill +config|get +role"
-"""A fuzzed client can reach no file and no other host."""
+CLIENT_ACL = "~* &* +@all -@admin -migrate +client|list +client|kill +config|get +role"
+"""ACL rules that keep the fuzzer's clients away from files and other hosts."""
 OBSERVER = b"observer", b"unknown-to-the-fuzzer"
 STOPPED_CLOCK = f"""
 #include <sys/time.h>
@@ -37,7 +37,8 @@ int gettimeofday(struct timeval *now, void *zone) {{
 
 class _Connection:
     def __init__(self, path: str) -> None:
-        self.socket, self.is_closed = socket.socket(socket.AF_UNIX), False
+        self.socket = socket.socket(socket.AF_UNIX)
+        self.is_closed = False
         self._reader = ReplyReader()
         self.socket.connect(path)
 
@@ -64,7 +65,7 @@ class _Connection:
 
 
 class Redis:
-    """The two clients of a session, and an observer who sees what becomes of them."""
+    """The fuzzer's two client connections, and an observer connection that inspects them."""
 
     def __init__(self, path: str) -> None:
         """Use the server at the socket *path*."""
@@ -77,7 +78,8 @@ class Redis:
         """Close all connections."""
         for connection in filter(None, (*self._clients.values(), self._observer)):
             connection.socket.close()
-        self._clients, self._observer = {}, None
+        self._clients = {}
+        self._observer = None
 
     def reset(self) -> None:
         """Empty the server, and connect new clients."""
@@ -93,10 +95,12 @@ class Redis:
     def send(
         self, transmission: Transmission, ours: list[ClientObservation]
     ) -> list[ClientObservation]:
-        """Return what each client hears. A wait that has ended for *ours* times out here too."""
-        [*self._clients.values()][transmission.client].send(transmission.content)
+        """Return what each client receives. A wait that has ended in *ours* times out here too."""
+        sender = [*self._clients.values()][transmission.client]
+        sender.send(transmission.content)
         replies: dict[bytes, list[Any]] = {number: [] for number in self._clients}
-        states, before = self._states(), None
+        states = self._states()
+        before = None
         while states != before:
             for (number, client), observation in zip(self._clients.items(), ours, strict=True):
                 replies[number] += client.replies()
@@ -104,15 +108,16 @@ class Redis:
                 if _is_blocked(states, number) and is_behind and observation.has_waited:
                     self._execute((b"CLIENT", b"UNBLOCK", number))
                     states = {}
-            before, states = states, self._states()
-            if any(b"w" in one[b"events"] for one in states.values()):
-                before = None
-        return [
-            ClientObservation(
-                replies[number] + one.replies(), _is_blocked(states, number), one.is_closed
-            )
-            for number, one in self._clients.items()
-        ]
+            before = states
+            states = self._states()
+            if any(b"w" in state[b"events"] for state in states.values()):
+                before = None  # Redis still has output to write.
+        observations = []
+        for number, client in self._clients.items():
+            replies[number] += client.replies()
+            is_blocked = _is_blocked(states, number)
+            observations.append(ClientObservation(replies[number], is_blocked, client.is_closed))
+        return observations
 
     def read(self, database: int, *command: bytes) -> Any:
         """Return the reply to a read in *database*."""
@@ -128,14 +133,15 @@ class Redis:
         }
 
     def _execute(self, *commands: RawCommand) -> list[Any]:
-        """Return the replies that the observer gets."""
+        """Run *commands* on the observer connection, and return the replies."""
         while True:
             if self._observer is None or self._observer.is_closed:  # A client may have killed it.
                 self._observer = _Connection(self._path)
                 self._observer.send(encode_commands([(b"AUTH", *OBSERVER)]))
                 self._observer.replies(1)
             self._observer.send(encode_commands(commands))
-            if len(replies := self._observer.replies(len(commands))) == len(commands):
+            replies = self._observer.replies(len(commands))
+            if len(replies) == len(commands):
                 return replies
             self._observer.socket.close()
 
@@ -163,7 +169,7 @@ def running(program: str) -> Iterator[Redis]:
             "port 0",
             'save ""',
             "client-output-buffer-limit normal 64mb 0 0",
-            *(f"user {name} on >{PASSWORD} {ALLOWED}" for name in ("default", USER)),
+            *(f"user {name} on >{PASSWORD} {CLIENT_ACL}" for name in ("default", USER)),
             f"user {OBSERVER[0].decode()} on >{OBSERVER[1].decode()} ~* &* +@all",
         ]
         config.write_text("\n".join(settings))

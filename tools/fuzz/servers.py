@@ -1,4 +1,10 @@
-"""Plays sessions at three whole servers and a proxy, in virtual time."""
+"""
+The fuzzer's target: three complete servers and a proxy, in virtual time.
+
+It runs sessions (the commands of two clients), and checks for crashes, hangs, diverged replicas and
+permission violations. A snapshot's charter holds the members and the replicated settings ("rules"),
+and its ``tally`` is the recorded size of its data. A replica's ``instance`` is its next link.
+"""
 
 import logging
 from collections.abc import Iterable, Iterator, Sequence
@@ -46,12 +52,13 @@ from multipaxos.runtime.serving.cluster_subscribers import REPORT_INTERVAL_SECON
 from multipaxos.strategies.expiry import Expiring
 
 IDLE_SECONDS = 0.02
-"""The servers have come to rest if they send nothing for this long, and owe no reply."""
+"""The servers are idle once they have sent nothing for this long, and no reply is pending."""
 HANG_SECONDS = 20
 PAUSE_SECONDS = 2.5
 UNANSWERED = "a request is never answered"
-PREFIXES, DATABASES = ("a", "q"), (0, 1)
-"""Where the restricted user may read and write."""
+PREFIXES = ("a", "q")
+DATABASES = (0, 1)
+"""The restricted user may read and write only these key prefixes and databases."""
 PRIVATE = b"private", b"for the default user alone"
 """A key that the restricted user may neither read nor change, and its value."""
 CLOSE_METHODS = "", "evict", "abort", "close", "close_gracefully"
@@ -62,33 +69,35 @@ _COMMAND_CONFIG = CommandConfig(machine=Dictionary(), value_bytes_max=VALUE_LIMI
 
 
 class FindingError(Exception):
-    """A session has shown a fault. Findings of one *kind* probably have the same cause."""
+    """A session has revealed a bug. Findings of one *kind* probably have the same cause."""
 
     def __init__(self, kind: str, details: str = "") -> None:
-        """Describe it."""
         super().__init__(f"{kind}\n{details}".rstrip())
         self.kind = kind
 
 
 class ClientObservation(NamedTuple):
-    """What a client has got since the last sending, and what has become of it."""
+    """A client's replies since the previous observation, and the state of its connection."""
 
     replies: list[Any]
     is_blocked: bool
     is_closed: bool
     has_waited: bool = False
-    """Whether it was blocked at any time in between."""
+    """Whether the client was blocked at any time since the previous observation."""
     requests: Sequence[RawCommand] = ()
-    """What it has sent in between."""
+    """The requests that the client has sent since the previous observation."""
 
 
 class _ObservedClient:
-    """Follows what a *client* sends and gets."""
+    """Records what *client* sends and receives."""
 
     def __init__(self, client: Client | EncryptedClient) -> None:
-        self.client, self.connection, self.transport = client, client.connection, client.transport
+        self.client = client
+        self.connection = client.connection
+        self.transport = client.transport
         self.has_waited = False
-        self._request_reader, self._reply_reader = RequestReader(), ReplyReader()
+        self._request_reader = RequestReader()
+        self._reply_reader = ReplyReader()
         self._requests: list[RawCommand] = []
         self._pending_replies = 0
         """At least this many replies have yet to come."""
@@ -110,7 +119,8 @@ class _ObservedClient:
             self.client.send_bytes(content)
 
     def take_observation(self) -> ClientObservation:
-        reader, replies = self._reply_reader, []
+        reader = self._reply_reader
+        replies = []
         reader.feed(self.transport.take())
         while (reply := reader.gets()) is not False:
             replies.append(reply)
@@ -129,7 +139,8 @@ class _ObservedClient:
         self._pending_replies = max(0, self._pending_replies + len(expecting_reply) - len(replies))
         if self._pending_replies and not (self.is_blocked or is_closed):
             raise FindingError(UNANSWERED)
-        self._requests, self.has_waited = [], self.is_blocked
+        self._requests = []
+        self.has_waited = self.is_blocked
         return observation
 
 
@@ -141,24 +152,24 @@ class _Cluster(Cluster):
 
 
 class Servers:
-    """A cluster with a proxy. It is emptied for each session, and replaced after a fault."""
+    """A cluster with a proxy. It is emptied for each session, and replaced after a finding."""
 
     def __init__(self) -> None:
-        """Start nothing yet."""
         self._running: ExitStack | None = None
         self._internal_errors: list[Exception] = []
         self._clients: list[_ObservedClient] = []
         self._is_restricted = False
-        """Whether the session's clients lack the right to the private key."""
+        """Whether the session's clients lack permission for the PRIVATE key."""
         self._is_time_frozen = True
-        """The chain's time stands still except in a pause, as the clock of our Redis does."""
+        """The chain's time is frozen, like the reference Redis' clock, except during a pause."""
 
     def close(self) -> None:
         """Stop the servers."""
         if self._running is not None:
             with suppress(Exception):  # A finding may have left them in any state.
                 self._running.close()
-        self._running, self._clients = None, []
+        self._running = None
+        self._clients = []
 
     @contextmanager
     def running_session(self, session: Session) -> Iterator[None]:
@@ -167,12 +178,13 @@ class Servers:
             self._begin(session)
             yield
             self._end(session)
-        except (Exception, pytest.fail.Exception) as error:  # noqa: BLE001 - a halt is the latter
+        # A server that halts calls pytest.fail.
+        except (Exception, pytest.fail.Exception) as error:  # noqa: BLE001
             self.close()
             raise _finding_of(next(iter(self._internal_errors), error)) from None
 
     def send(self, transmission: Transmission) -> list[ClientObservation]:
-        """Send, let the servers come to rest, and return what each client has heard."""
+        """Send, wait until the servers are idle, and return what each client has received."""
         if transmission.mode == "later":
             self._pause(PAUSE_SECONDS)
         self._clients[transmission.client].send(transmission.content)
@@ -189,22 +201,22 @@ class Servers:
 
     @property
     def is_reconfigured(self) -> bool:
-        """Whether the session has changed the members or rules, so that it cannot go on."""
+        """Whether the session has changed the members or settings, so that it cannot continue."""
         return any(snapshot.charter != self._charter for snapshot in self._snapshots())
 
     def read(self, database: int, *command: bytes) -> Any:
-        """Return the reply to a read in *database*, without the way through a server."""
+        """Return the reply to a read in *database*, directly from the state machine."""
         replica = max(self._replicas(), key=attrgetter("instance"))
-        machine, reader = replica.machine.at(replica.snapshot.time), ReplyReader()
-        arguments = append_database(
-            machine.dated(tuple(map(text_of, command)), NOW_MILLISECONDS), database
-        )
+        machine = replica.machine.at(replica.snapshot.time)
+        reader = ReplyReader()
+        timestamped = machine.dated(tuple(map(text_of, command)), NOW_MILLISECONDS)
+        arguments = append_database(timestamped, database)
         _, result = machine.apply(replica.snapshot.value, arguments)
         reader.feed(_COMMAND_CONFIG.reply_encoding(arguments, Encoding()).result(result))
         return reader.gets()
 
     def keys(self) -> list[tuple[int, bytes]]:
-        """Return each key behind its database, in order."""
+        """Return all (database, key) pairs, in order."""
         numbers = database_numbers(self._snapshots()[0].value)
         return [(number, key) for number in numbers for key in self.read(number, b"KEYS", b"*")]
 
@@ -230,10 +242,10 @@ class Servers:
             _Cluster(Path(running.enter_context(directory)), client_password=PASSWORD)
         )
         for server in cluster.servers.values():
-            server.logins.set_users(
-                {USER: make_user(PASSWORD, write=PREFIXES, databases=DATABASES)}
-            )
-        self._front, self._certificates = ProxyHarness(cluster), Certificates(cluster.directory)
+            user = make_user(PASSWORD, write=PREFIXES, databases=DATABASES)
+            server.logins.set_users({USER: user})
+        self._proxy_harness = ProxyHarness(cluster)
+        self._certificates = Certificates(cluster.directory)
         since = str(self._snapshots()[0].charter.since)
         self._run_as_admin(("MULTIPAXOS", "RULES", "SET", since, "quota_mib", "1"))
         cluster.run()
@@ -242,31 +254,31 @@ class Servers:
     def _begin(self, session: Session) -> None:
         if self._running is None:
             self._start()
-        cluster, self._is_restricted = self._cluster, session.user != "default"
-        self._run_as_admin(("FLUSHALL",), *[("SET", *PRIVATE)] * self._is_restricted)
-        for back_end in (
-            *(server.back_end for server in cluster.servers.values()),
-            *self._login_contexts(),
-        ):
+        cluster = self._cluster
+        self._is_restricted = session.user != "default"
+        private_writes = [("SET", *PRIVATE)] if self._is_restricted else []
+        self._run_as_admin(("FLUSHALL",), *private_writes)
+        back_ends = [server.back_end for server in cluster.servers.values()]
+        for back_end in (*back_ends, *self._login_contexts()):
             back_end.scripts.cache.clear()
         uid = cluster.master if session.route == "master" else cluster.followers[0]
         connect = {
-            "proxy": self._front.connect,
+            "proxy": self._proxy_harness.connect,
             "tls": partial(EncryptedClient, cluster, uid, self._certificates),
         }.get(session.route, partial(cluster.connect, uid))
         self._clients = [_ObservedClient(connect()), _ObservedClient(connect())]
 
     def _end(self, session: Session) -> None:
-        for number, one in enumerate(self._clients, len(session.steps)):
-            # The server may be about to send a client away just as that client leaves.
+        for number, observed in enumerate(self._clients, len(session.steps)):
+            # Race the server's closing of the connection against the client's disconnect.
             if close_method := CLOSE_METHODS[number % len(CLOSE_METHODS)]:
-                self._cluster.reactor.callLater(0, getattr(one.connection, close_method))
-            one.client.disconnect()
+                self._cluster.reactor.callLater(0, getattr(observed.connection, close_method))
+            observed.client.disconnect()
         if self.is_reconfigured and not self._internal_errors:
             self.close()
             return
         self._pause(IDLE_SECONDS)
-        self._cluster.run_until(lambda: len({one.instance for one in self._replicas()}) == 1)
+        self._cluster.run_until(lambda: len({peer.instance for peer in self._replicas()}) == 1)
         if self._has_subscribers():
             self._cluster.run(REPORT_INTERVAL_SECONDS + IDLE_SECONDS)
         if self._internal_errors:
@@ -274,16 +286,14 @@ class Servers:
         self._check_state()
         for database, key in self.keys():
             beginning = self.read(database, b"GETRANGE", key, b"0", b"%d" % (len(HELD_PREFIX) - 1))
-            if beginning == HELD_PREFIX.encode():  # FLUSHALL would spare it.
+            if beginning == HELD_PREFIX.encode():  # FLUSHALL does not delete held locks.
                 self._run_as_admin(("SELECT", str(database)), ("DEL", key))
 
     def _check_state(self) -> None:
         if self._has_subscribers():
             raise FindingError("a subscription has outlived its connection")
         first, *others = snapshots = self._snapshots()
-        if any(
-            (snapshot.digest, snapshot.value) != (first.digest, first.value) for snapshot in others
-        ):
+        if any((other.digest, other.value) != (first.digest, first.value) for other in others):
             raise FindingError("the servers' states differ")
         if any(snapshot.tally() != measure_state(first.value) for snapshot in snapshots):
             raise FindingError("a server has miscounted its state")
@@ -315,7 +325,7 @@ class Servers:
         return [replica.snapshot for replica in self._replicas()]
 
     def _login_contexts(self) -> Iterable[Any]:
-        return self._front.proxy.login_contexts.values()
+        return self._proxy_harness.proxy.login_contexts.values()
 
     def _run_as_admin(self, *commands: tuple[str | bytes, ...]) -> None:
         self._cluster.run_until(lambda: self._cluster.master)  # It may have handed over.
@@ -324,7 +334,7 @@ class Servers:
         client.connection.connectionLost()
 
     def _run_while_watching(self) -> None:
-        """Let a moment pass, and note which clients are blocked in it."""
+        """Run for IDLE_SECONDS, and record which clients are blocked at any point."""
         end = self._cluster.reactor.callLater(IDLE_SECONDS, lambda: None)
 
         def has_ended() -> bool:
@@ -340,11 +350,9 @@ class Servers:
         self._is_time_frozen = True
 
     def _check_no_unauthorized_read(self) -> None:
-        if any(
-            client.connection.request_input.client_state.login.user == "default"
-            for client in self._clients
-        ):
-            self._is_restricted = False  # It knows the password.
+        logins = (client.connection.request_input.client_state.login for client in self._clients)
+        if any(login.user == "default" for login in logins):
+            self._is_restricted = False  # A client has logged in as the unrestricted user.
         has_read = any(PRIVATE[1] in client.transport.written for client in self._clients)
         if self._is_restricted and has_read:
             raise FindingError("a user has read a key without the right")
@@ -353,7 +361,9 @@ class Servers:
 def _finding_of(error: BaseException) -> FindingError:
     if isinstance(error, FindingError):
         return error
-    cause = (isinstance(error, pytest.fail.Exception) and error.__context__) or error
+    cause = error
+    if isinstance(error, pytest.fail.Exception) and error.__context__:
+        cause = error.__context__
     last = extract_tb(cause.__traceback__)[-1]
     kind = f"{type(cause).__name__} in {last.name} of {Path(last.filename).name}"
     return FindingError(kind, "".join(format_exception(error)))

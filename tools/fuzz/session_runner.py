@@ -1,4 +1,4 @@
-"""Plays one session, and says what it shows."""
+"""Runs one fuzzer session (the commands of two clients), and returns the bug it finds, if any."""
 
 from collections import Counter
 
@@ -11,7 +11,7 @@ from tools.fuzz.sessions import Session
 def run_session(
     session: Session, servers: Servers, redis: Redis | None, counts: Counter[str]
 ) -> FindingError | None:
-    """Play *session* at our *servers*, and beside *redis* if it is given."""
+    """Run *session* on our *servers*, and compare with *redis* if it is given."""
     comparison = redis and Comparison(servers, redis, counts)
     try:
         with servers.running_session(session):

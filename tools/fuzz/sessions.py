@@ -1,8 +1,8 @@
 """
 The fuzzer's input is a *session*: what two clients send to an empty cluster.
 
-Its text has a line of JSON for each step, with one character for each byte. The fuzzer changes
-whole words and steps, so nearly every input gets past the protocol's parser.
+A session is stored as one line of JSON per step, with bytes decoded as Latin-1. The fuzzer mutates
+whole arguments and steps, so nearly every input gets past the RESP parser.
 """
 
 import json
@@ -36,16 +36,16 @@ USERS = ("default",) * 12 + (USER,) * 3 + ("nobody",)
 _DEFAULT_ROUTE_AND_USER = ROUTES[0], USERS[0]
 STEPS_MAX = 64
 VARIATIONS = 16
-"""Commands in one link cost little, so a command is often sent this many times, each changed."""
+"""How many mutations of a command are sent in a batch. Commands that share a link are cheap."""
 CALL_ALL_IN_RESP3 = b"redis.setresp(3)" + CALL_ALL_SCRIPT.replace(b"last))", b"last)) or false")
 """In RESP3 a command may return nil, which would end the list of replies."""
 
 _SEQUENCES = count(1)
-"""The cluster outlives a session, and would take a repeated id for a retry."""
+"""Request sequence numbers. The cluster outlives a session, and treats a repeated id as a retry."""
 
 
 class Step(NamedTuple):
-    """A command, and the *mode* in which it is sent. Neighbours of one way are sent together."""
+    """A command, and its key in SEND_MODES. Consecutive steps of one *mode* are sent together."""
 
     mode: str
     command: RawCommand
@@ -69,25 +69,25 @@ class Session(NamedTuple):
     @classmethod
     def parse(cls, text: bytes) -> Self:
         """Invert :meth:`text`. An empty text is an empty session."""
-        (route, user), *lines = [*map(json.loads, text.strip().splitlines())] or [
-            _DEFAULT_ROUTE_AND_USER
-        ]
-        steps = (
-            Step(mode, (*(argument.encode("latin-1") for argument in arguments),))
-            for mode, *arguments in lines
-        )
+        lines = [json.loads(line) for line in text.strip().splitlines()]
+        route, user = lines[0] if lines else _DEFAULT_ROUTE_AND_USER
+        steps = []
+        for mode, *arguments in lines[1:]:
+            command = tuple(argument.encode("latin-1") for argument in arguments)
+            steps.append(Step(mode, command))
         return cls(route, user, tuple(steps))
 
     def text(self) -> bytes:
-        """Return the session as it stands in a file."""
+        """Serialize the session."""
         steps = (
             [mode, *(argument.decode("latin-1") for argument in arguments)]
             for mode, arguments in self.steps
         )
-        return "".join(f"{json.dumps(line)}\n" for line in (self[:2], *steps)).encode()
+        header = (self.route, self.user)
+        return "".join(f"{json.dumps(line)}\n" for line in (header, *steps)).encode()
 
     def transmissions(self) -> Iterator[Transmission]:
-        """Yield what the clients send. Each time, the servers have come to rest."""
+        """Yield what the clients send. The caller waits for idle servers after each item."""
         if self.user != "nobody":
             login = encode_commands([(b"AUTH", self.user.encode(), PASSWORD.encode())])
             yield from (Transmission("alone", login, client) for client in (0, 1))
@@ -96,7 +96,7 @@ class Session(NamedTuple):
                 yield Transmission(mode, content, client=int(mode == "other client"))
 
 
-# --------------------------------------------------------------------------------------------- ways
+# --------------------------------------------------------------------------------------- send modes
 
 
 def _one_by_one(commands: Sequence[RawCommand]) -> list[bytes]:
@@ -108,7 +108,7 @@ def _in_transaction(commands: Sequence[RawCommand]) -> list[bytes]:
 
 
 def _after_watch(commands: Sequence[RawCommand]) -> list[bytes]:
-    """Watch some words of the last command, send the others, and then it in a transaction."""
+    """WATCH the last command's likely keys, send the other commands, then the last in MULTI."""
     watch = (b"WATCH", b"a", *commands[-1][1:3])
     return _one_by_one([watch, *commands[:-1]]) + _in_transaction(commands[-1:])
 
@@ -119,17 +119,15 @@ def _in_resp3_script(commands: Sequence[RawCommand]) -> list[bytes]:
 
 def _inline(commands: Sequence[RawCommand]) -> list[bytes]:
     def quoted(argument: bytes) -> bytes:
-        return (
-            argument
-            if argument.isalnum()
-            else b'"%b"' % b"".join(b"\\x%02x" % byte for byte in argument)
-        )
+        if argument.isalnum():
+            return argument
+        return b'"%b"' % b"".join(b"\\x%02x" % byte for byte in argument)
 
     return [b" ".join(map(quoted, command)) + b"\r\n" for command in commands]
 
 
 def _with_prefix(*prefix: bytes) -> Callable[[Sequence[RawCommand]], list[bytes]]:
-    """Return the way of the Python client that puts the *first* words before each command."""
+    """Return a send mode that wraps each command in MULTIPAXOS *prefix*, like the Python client."""
     return lambda commands: _one_by_one(
         [(b"MULTIPAXOS", *prefix, *command) for command in commands]
     )
@@ -141,10 +139,10 @@ def _with_id(commands: Sequence[RawCommand]) -> list[bytes]:
 
 
 def _as_batch(commands: Sequence[RawCommand]) -> list[bytes]:
+    """Send a JSON batch (TOGETHER), without and with base64 for binary values (PACKED)."""
     text = json.dumps([[*map(text_of, command)] for command in commands]).encode()
-    return _one_by_one([(b"MULTIPAXOS", b"PACKED")]) + _with_id(
-        [(b"MULTIPAXOS", b"TOGETHER", text), (b"MULTIPAXOS", b"TOGETHER", text, b"PACKED")]
-    )
+    batch = (b"MULTIPAXOS", b"TOGETHER", text)
+    return _one_by_one([(b"MULTIPAXOS", b"PACKED")]) + _with_id([batch, (*batch, b"PACKED")])
 
 
 def _as_transaction_command(commands: Sequence[RawCommand]) -> list[bytes]:
@@ -152,7 +150,7 @@ def _as_transaction_command(commands: Sequence[RawCommand]) -> list[bytes]:
 
 
 def _as_proxy_messages(commands: Sequence[RawCommand]) -> list[bytes]:
-    """Speak as a proxy does, whose words are texts with markers in them."""
+    """Use the proxy protocol, in which internal markers reach the server unescaped."""
     messages: list[proxy_protocol.ProxyMessage] = []
     for command in commands:
         texts = tuple(argument.decode(errors="ignore") for argument in command)
@@ -177,7 +175,7 @@ SEND_MODES: dict[str, Callable[[Sequence[RawCommand]], list[bytes]]] = {
     ),
     "inline": _inline,
     "bytes": lambda commands: [piece for command in commands for piece in command],
-    "later": _one_by_one,
+    "later": _one_by_one,  # The servers' clock advances first.
     "with an id": _with_id,
     "stale": _with_prefix(b"STALE"),
     "together": _as_batch,
@@ -213,18 +211,18 @@ _PREPARATIONS = [
     [Step("pipeline", (b"SCRIPT", b"LOAD", script)) for script in SCRIPTS[:11]],
     *([Step("alone", command) for command in locking] for locking in LOCK_SETUPS),
 ]
-"""They change what later commands meet, and random commands would seldom do the same."""
+"""Steps that set up states which random commands would rarely reach."""
 
 
 # ---------------------------------------------------------------------------------------- mutations
 
 
 class Mutator:
-    """Changes sessions at random. Atheris adds its own way to *change_bytes*."""
+    """Mutates sessions at random. The fuzzing engine, Atheris, supplies *change_bytes*."""
 
     def __init__(self, rng: Random, change_bytes: Callable[[bytes], bytes] | None = None) -> None:
-        """Draw with *rng*."""
-        self._rng, self._generator = rng, CommandGenerator(rng)
+        self._rng = rng
+        self._generator = CommandGenerator(rng)
         self._change_bytes = change_bytes or self._generator.edge_case
 
     def new(self) -> Session:
@@ -236,7 +234,7 @@ class Mutator:
         return Session(rng.choice(ROUTES), rng.choice(USERS), tuple(steps))
 
     def mutate(self, session: Session) -> Session:
-        """Return *session* with several changes, because to play it is slow; or a new one."""
+        """Return a new session, or *session* with several mutations, since each run is slow."""
         if not session.steps or self._rng.random() < 0.4:
             return self.new()
         for _ in range(4):
@@ -244,7 +242,8 @@ class Mutator:
         return session
 
     def _with_change(self, session: Session) -> Session:
-        rng, steps = self._rng, [*session.steps]
+        rng = self._rng
+        steps = [*session.steps]
         index = rng.randrange(len(steps))
         mode, arguments = steps[index]
         match rng.randrange(12):
@@ -267,30 +266,25 @@ class Mutator:
         return session._replace(steps=tuple(steps[:STEPS_MAX]))
 
     def new_steps(self) -> list[Step]:
-        """Return a command, perhaps with awkward words, behind those that give it data."""
+        """Return steps for a random command, possibly mutated and preceded by setup commands."""
         rng = self._rng
-        command = (
-            self._generator.server_command()
-            if rng.random() < 0.25
-            else self._generator.key_command()
-        )
+        if rng.random() < 0.25:
+            command = self._generator.server_command()
+        else:
+            command = self._generator.key_command()
         setup_commands = setup_commands_for(command[0].decode()) if rng.random() < 0.5 else []
         if command[0].startswith(b"Z") and b"LEX" in b" ".join(command):
-            setup_commands = [
-                *setup_commands,
-                equalize_scores_command(command),
-            ]  # Only then has it an order by bytes.
+            # Lexicographic ranges are defined only if all scores are equal.
+            setup_commands = [*setup_commands, equalize_scores_command(command)]
         steps = [Step("pipeline", setup) for setup in setup_commands]
         if rng.random() < 0.3:
             mode = rng.choice(("pipeline", "pipeline", "script"))
             return steps + [Step(mode, self._mutate_command(command)) for _ in range(VARIATIONS)]
-        if (
-            setup_commands and rng.random() < 0.3
-        ):  # What a command does to a stream shows only in others.
+        if setup_commands and rng.random() < 0.3:
+            # A command's effect on a stream shows only in the replies to other commands.
             mode = self._random_mode()
-            return steps + [
-                Step(mode, self._generator.related_command(command)) for _ in range(VARIATIONS)
-            ]
+            related = [self._generator.related_command(command) for _ in range(VARIATIONS)]
+            return steps + [Step(mode, related_command) for related_command in related]
         for _ in range(rng.choice((0, 1, 1, 2))):
             command = self._mutate_command(command)
         return [*steps, Step(self._random_mode(), command)]
@@ -299,8 +293,10 @@ class Mutator:
         return self._rng.choices([*_WEIGHTS], [*_WEIGHTS.values()])[0]
 
     def _mutate_command(self, command: RawCommand) -> RawCommand:
-        rng, arguments = self._rng, [*command]
-        index = rng.randrange(len(arguments) > 1 and rng.random() < 0.97, len(arguments))
+        rng = self._rng
+        arguments = [*command]
+        keeps_name = len(arguments) > 1 and rng.random() < 0.97
+        index = rng.randrange(1 if keeps_name else 0, len(arguments))
         span = slice(max(1, index), index + rng.randint(1, 3))
         name = arguments[0].decode(errors="ignore")
         match rng.randrange(12):
@@ -308,11 +304,12 @@ class Mutator:
                 del arguments[span]
             case 1:
                 arguments.insert(index + 1, self._generator.edge_case())
-            case 2 | 3:  # Options come in another order.
-                moved, arguments[span] = arguments[span], []
+            case 2 | 3:  # Reorder the options.
+                moved = arguments[span]
+                arguments[span] = []
                 index = rng.randint(1, len(arguments))
                 arguments[index:index] = moved
-            case 4 if name in COMMANDS:  # It gets further options.
+            case 4 if name in COMMANDS:  # Add more options.
                 arguments[index + 1 : index + 1] = self._generator.key_command(name)[span]
             case 5 | 6:
                 arguments[index] = self._change_bytes(arguments[index])
@@ -321,7 +318,7 @@ class Mutator:
         return tuple(arguments)
 
     def _split_and_corrupt(self, step: Step) -> RawCommand:
-        """Return the bytes of *step*, cut in three, of which the middle piece is changed."""
+        """Split the bytes of *step* into three chunks, and corrupt the middle chunk."""
         request_bytes = b"".join(SEND_MODES[step.mode]([step.command]))
         begin = self._rng.randint(0, len(request_bytes))
         end = begin + self._rng.randrange(4)
@@ -344,7 +341,7 @@ def _simpler(session: Session) -> Iterator[Session]:
     for size in (8, 3, 1):
         for index in reversed(range(0, len(steps), size)):
             yield session._replace(steps=steps[:index] + steps[index + size :])
-    if session[:2] != _DEFAULT_ROUTE_AND_USER:
+    if (session.route, session.user) != _DEFAULT_ROUTE_AND_USER:
         yield Session(*_DEFAULT_ROUTE_AND_USER, steps)
     for index, (mode, arguments) in enumerate(steps):
         if mode != "alone":

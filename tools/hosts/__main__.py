@@ -1,4 +1,8 @@
-"""Plays the operator's manual on Debian hosts in containers: ``python -m tools.hosts --help``."""
+"""
+Tests the operator's manual on Debian hosts in containers: ``python -m tools.hosts --help``.
+
+A "play" is one run through the manual's procedures, while a client keeps writing.
+"""
 
 import os
 import shlex
@@ -45,23 +49,23 @@ def main(context: click.Context, folder: Path) -> None:
 @click.pass_context
 def play(context: click.Context, first: str, last: str) -> None:
     """Play the manual under a load. After a failure or a pause, the machines stay up."""
-    you: Operator = context.obj
-    journals = you.machine.folder / "journals"
+    operator: Operator = context.obj
+    journals = operator.machine.folder / "journals"
     if first == STEP_NAMES[0]:
         context.invoke(down)
         shutil.rmtree(journals, ignore_errors=True)
-        make_image(you.machine.folder)
-    elif not you.machine.is_on:
+        make_image(operator.machine.folder)
+    elif not operator.machine.is_on:
         sys.exit("There is no play to resume.")
-    you.prepare_machine()
+    operator.prepare_machine()
     try:
         for name in STEP_NAMES[STEP_NAMES.index(first) : STEP_NAMES.index(last) + 1]:
             log(f"======== {name}: {STEPS[name].__doc__}")
             since = time.time()
-            STEPS[name](you)
-            you.check_writes(since)
+            STEPS[name](operator)
+            operator.check_writes(since)
     finally:
-        for host in you.hosts.values():
+        for host in operator.hosts.values():
             host.save_journal()
         log(f"The servers' journals are in {journals}.")
     if last == STEP_NAMES[-1]:
@@ -81,44 +85,47 @@ def django(context: click.Context) -> None:
 @main.command()
 @hosts_argument
 @click.pass_obj
-def up(you: Operator, hosts: tuple[str, ...]) -> None:
+def up(operator: Operator, hosts: tuple[str, ...]) -> None:
     """Boot the operator's machine and these hosts, or A, B and C. New ones are bare."""
-    if not you.machine.is_on:
-        make_image(you.machine.folder)
-    you.prepare_machine()
-    you.boot("".join(hosts) or "ABC")
+    if not operator.machine.is_on:
+        make_image(operator.machine.folder)
+    operator.prepare_machine()
+    operator.boot("".join(hosts) or "ABC")
 
 
 @main.command()
 @click.argument("line", required=False)
 @click.pass_obj
-def shell(you: Operator, line: str | None) -> None:
+def shell(operator: Operator, line: str | None) -> None:
     """Open a shell in the checkout on the operator's machine, or run LINE there."""
-    if not you.machine.is_on:
+    if not operator.machine.is_on:
         sys.exit("The machines are not up.")
-    command = you.machine.ssh() + ([f"bash --login -c {shlex.quote(line)}"] if line else [])
+    command = operator.machine.ssh()
+    if line:
+        command.append(f"bash --login -c {shlex.quote(line)}")
     os.execvp(command[0], command)  # noqa: S606
 
 
 @main.command()
 @hosts_argument
 @click.pass_obj
-def cut(you: Operator, hosts: tuple[str, ...]) -> None:
+def cut(operator: Operator, hosts: tuple[str, ...]) -> None:
     """Cut the power of these hosts."""
     for name in hosts:
-        you.hosts[name].switch_off()
+        operator.hosts[name].switch_off()
 
 
 @main.command()
 @hosts_argument
 @click.pass_obj
-def down(you: Operator, hosts: tuple[str, ...]) -> None:
+def down(operator: Operator, hosts: tuple[str, ...]) -> None:
     """Destroy these hosts, or all machines. Their journals are kept."""
-    for name in hosts or you.hosts:
-        you.hosts[name].destroy()
+    for name in hosts or operator.hosts:
+        operator.hosts[name].destroy()
     if not hosts:
-        you.machine.destroy()  # If the deletion is interrupted, no half of a system is booted.
-        shutil.rmtree(you.machine.root.parent, ignore_errors=True)
+        # This renames the root directory, so a half-deleted system can never be booted.
+        operator.machine.destroy()
+        shutil.rmtree(operator.machine.root.parent, ignore_errors=True)
 
 
 main()

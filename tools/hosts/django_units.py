@@ -1,4 +1,9 @@
-"""Runs the Django project with the units of docs/deploy.md, and stops them while tasks run."""
+"""
+Tests that stopping the systemd units of docs/deploy.md loses no Celery task.
+
+The units run "hall", the manual's Django project. Each booked seat queues a task that logs a
+ticket. The first unit to start on a host also spawns the multipaxos server and proxy.
+"""
 
 import re
 import secrets

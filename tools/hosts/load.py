@@ -1,7 +1,7 @@
 """
-The application, on the operator's machine: ``write`` until it is stopped, or ``count`` the losses.
+The client of the host tests: ``write`` until it is stopped, or ``count`` the applied writes.
 
-Each write increments a new key, so a lost one leaves nothing there, and a doubled one 2.
+Each write increments a new key, so the key is missing after a lost write, and 2 after a duplicate.
 """
 
 import json
@@ -21,13 +21,14 @@ BATCH = 500
 
 
 def write() -> None:
-    """Write through one client, which only a new password replaces."""
+    """Keep writing through one client, and replace the client only when the password changes."""
     file = CLIENTS / "app.password"
     with RECORD.open("a", buffering=1) as record:
         while password := file.read_text():
             with connect(CLIENTS / "cluster.toml", timeout_seconds=TIMEOUT_SECONDS) as store:
                 while file.read_text() == password:
-                    began, outcome = time.time(), "done"
+                    began = time.time()
+                    outcome = "done"
                     try:
                         store.increment(str(began))
                     except ClientError as error:

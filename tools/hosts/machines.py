@@ -1,5 +1,5 @@
 """
-Debian machines under systemd-nspawn: the operator's, and hosts at the manual's addresses.
+Debian test machines under systemd-nspawn: an operator's workstation, and the hosts A to G.
 
 Each has its own network namespace. They share a bridge, and have no route to anything else.
 """
@@ -43,7 +43,7 @@ def run(*arguments: object, stdin: bytes = b"") -> bytes:
 
 
 def wait_for(what: str, condition: Callable[[], object]) -> None:
-    """Wait until *what* is so; exit if it never is."""
+    """Wait until *condition* holds. On a timeout, exit with a message that names *what*."""
     deadline = time.monotonic() + WAIT_SECONDS
     while not condition():
         if time.monotonic() > deadline:
@@ -53,7 +53,8 @@ def wait_for(what: str, condition: Callable[[], object]) -> None:
 
 def make_image(folder: Path) -> None:
     """Make the system that all machines start from, and wheels for its Python, once."""
-    image, wheels = folder / "image", folder / "wheels"
+    image = folder / "image"
+    wheels = folder / "wheels"
     key = image / "root/.ssh/id_ed25519"
     if not key.exists():
         shutil.rmtree(image, ignore_errors=True)
@@ -77,12 +78,12 @@ class Machine:
 
     @property
     def root(self) -> Path:
-        """Its file system."""
+        """The machine's root directory."""
         return self.folder / "machines" / self.name
 
     @property
     def address(self) -> str:
-        """Its address on the bridge."""
+        """The machine's IP address on the bridge."""
         return f"10.0.0.{NUMBERS[self.name]}"
 
     @property
@@ -96,14 +97,14 @@ class Machine:
         return Path("/run/netns", self.namespace).exists()
 
     def ssh(self, *options: str) -> list[str]:
-        """Return the words that log in there, from inside its own network namespace."""
+        """Return the ssh command that logs in to the machine from its own network namespace."""
         arguments = ["ip", "netns", "exec", self.namespace, "ssh", "-q", "-F", "none", *options]
         arguments += ["-i", str(self.folder / "image/root/.ssh/id_ed25519")]
         arguments += ["-o", f"UserKnownHostsFile={self.folder}/image/root/.ssh/known_hosts"]
         return [*arguments, "-o", "StrictHostKeyChecking=accept-new", "root@127.0.0.1"]
 
     def shell(self, line: str) -> subprocess.CompletedProcess[str]:
-        """Run *line* in root's login shell there."""
+        """Run *line* in root's login shell on the machine."""
         return subprocess.run(  # noqa: S603
             [*self.ssh("-n"), f"bash --login -e -o pipefail -c {shlex.quote(line)} 2>&1"],
             capture_output=True,
@@ -132,7 +133,7 @@ class Machine:
         wait_for(f"a boot; see {self.root}.log", lambda: self.shell("true").returncode == 0)
 
     def switch_off(self) -> None:
-        """Cut its power, and unplug it."""
+        """Simulate a power failure, and remove the machine from the network."""
         if not self.is_on:
             return
         for pid in run("ip", "netns", "pids", self.namespace).split():
@@ -146,29 +147,29 @@ class Machine:
         run("ip", "netns", "delete", self.namespace)
 
     def block(self, others: Iterable["Machine"]) -> None:
-        """Let it send to all machines but the *others*."""
+        """Drop outgoing packets to *others*, and unblock all remaining machines."""
         run("ip", "-n", self.namespace, "route", "flush", "type", "blackhole")
         for other in others:
             run("ip", "-n", self.namespace, "route", "add", "blackhole", other.address)
 
     def save_journal(self) -> None:
-        """Save its units' log, also if it is off, under the time when it was installed."""
-        where = f"--directory={self.root}/var/log/journal"
+        """Save the multipaxos journal, named by installation time, even if the machine is off."""
+        directory_option = f"--directory={self.root}/var/log/journal"
         unit = "--unit=multipaxos*"
         if any(self.root.glob("opt/multipaxos*")):
             installed_at = time.gmtime((self.root / "etc/hostname").stat().st_mtime)
-            path = (
-                self.folder
-                / f"journals/{time.strftime('%Y%m%dT%H%M', installed_at)}-{self.name}.log"
-            )
+            timestamp = time.strftime("%Y%m%dT%H%M", installed_at)
+            path = self.folder / f"journals/{timestamp}-{self.name}.log"
             path.parent.mkdir(exist_ok=True)
-            path.write_bytes(run("journalctl", where, unit, "--utc", "--output=short-iso"))
+            path.write_bytes(
+                run("journalctl", directory_option, unit, "--utc", "--output=short-iso")
+            )
 
     def destroy(self) -> None:
-        """Let it die with its disk. It will be bare when it is switched on again."""
+        """Switch the machine off and discard its disk. The next boot uses a fresh image."""
         self.switch_off()
         self.save_journal()
-        if self.root.exists():  # Deleting it now would hold up the play.
+        if self.root.exists():  # Deleting the directory now would delay the test.
             self.root.rename(f"{self.root}.destroyed-{time.time_ns()}")
 
     def _install(self) -> None:
@@ -178,29 +179,28 @@ class Machine:
             "etc/hostname": f"{self.name}\n",
             "etc/hosts": f"127.0.0.1 localhost {self.name}\n",
         }
-        for name, text in (
-            FILES | host_files | (OPERATORS_FILES if self.name == OPERATOR else {})
-        ).items():
+        files = FILES | host_files
+        if self.name == OPERATOR:
+            files |= OPERATORS_FILES
+        for name, text in files.items():
             (self.root / name).write_text(text)
 
     def _connect(self) -> None:
         run("ip", "netns", "add", self.namespace)
-        here, hub = ("ip", "-n", self.namespace), Machine(self.folder, OPERATOR).namespace
-        add_interface = [
-            "link",
-            "add",
-            "eth0",
-            "address",
-            f"02:00:00:00:00:{NUMBERS[self.name]:02x}",
-        ]
+        ip_command = ("ip", "-n", self.namespace)
+        hub = Machine(self.folder, OPERATOR).namespace
+        mac_address = f"02:00:00:00:00:{NUMBERS[self.name]:02x}"
+        add_interface = ["link", "add", "eth0", "address", mac_address]
         if self.name == OPERATOR:
-            run(*here, *add_interface, "type", "bridge")
+            run(*ip_command, *add_interface, "type", "bridge")
         else:
-            run(*here, *add_interface, "type", "veth", "peer", f"to-{self.name}", "netns", hub)
+            run(
+                *ip_command, *add_interface, "type", "veth", "peer", f"to-{self.name}", "netns", hub
+            )
             run("ip", "-n", hub, "link", "set", f"to-{self.name}", "master", "eth0", "up")
-        run(*here, "address", "add", f"{self.address}/24", "dev", "eth0")
+        run(*ip_command, "address", "add", f"{self.address}/24", "dev", "eth0")
         for link in ("lo", "eth0"):
-            run(*here, "link", "set", link, "up")
+            run(*ip_command, "link", "set", link, "up")
 
     def _cgroups(self) -> list[Path]:
         trees = (CGROUPS, CGROUPS / "systemd", CGROUPS / "unified")

@@ -1,4 +1,9 @@
-"""The operator, who types the manual's commands and checks what became of the writes."""
+"""
+A scripted operator, which runs the manual's commands against test hosts.
+
+Meanwhile a background client, the load, keeps writing. The operator checks that no write fails, is
+lost, or is applied twice. The file "excused" lists the periods in which the manual allows losses.
+"""
 
 import json
 import re
@@ -15,7 +20,7 @@ LOAD_SECONDS_MAX = 7200
 
 
 class Write(NamedTuple):
-    """A write of the load: its times, what its client was told, and how often it was applied."""
+    """A write of the load: its times, the outcome at the client, and how often it was applied."""
 
     began: float
     ended: float
@@ -43,7 +48,7 @@ def log(text: str) -> None:
 
 
 class Operator:
-    """Works with the machines in *folder*. All state is on them, so a play can be resumed."""
+    """Operates the machines in *folder*. They hold all state, so a run can be resumed."""
 
     def __init__(self, folder: Path) -> None:
         self.machine = Machine(folder, OPERATOR)
@@ -61,7 +66,7 @@ class Operator:
                 shutil.copy2(CHECKOUT / name, copy)
 
     def run(self, *lines: str, code: int = 0, expect: str = "") -> str:
-        """Type *lines*, and return their output. Exit unless it has the *code*, and *expect* that."""
+        """Return the output of *lines*. Exit unless each returns *code* and *expect* is printed."""
         output = ""
         for line in lines:
             log(f"$ {line}")
@@ -90,7 +95,7 @@ class Operator:
             self.hosts[name].switch_off()
 
     def await_output(self, line: str, expect: str) -> None:
-        """Repeat *line* until its output *expect* that, and show it."""
+        """Repeat *line* until its output contains *expect*, and log the output."""
         wait_for(
             f"{expect!r} from {line}",
             lambda: expect in " ".join(self.machine.shell(line).stdout.split()),
@@ -98,7 +103,7 @@ class Operator:
         log(f"$ {line}\n{self.machine.shell(line).stdout}")
 
     def destroy(self, names: str) -> None:
-        """Let the hosts with these *names* die for good."""
+        """Destroy the hosts with these *names*, including their disks."""
         log(f"{', '.join(names)}: gone for good")
         for action in (Machine.switch_off, Machine.destroy):
             for name in names:
@@ -123,7 +128,7 @@ class Operator:
         self.run(f"systemd-run --quiet --collect --same-dir --unit=load {limit} {LOAD} write")
 
     def allow_write_loss(self, since: float) -> None:
-        """Note that the manual lets writes from *since* until now fail, or get lost."""
+        """Record that writes from *since* until now may fail or be lost."""
         with (self.home / "excused").open("a") as file:
             print(json.dumps([since, time.time()]), file=file)
 
@@ -149,8 +154,12 @@ class Operator:
         if counted.returncode:
             sys.exit(counted.stdout)
         writes = [Write(*json.loads(line)) for line in counted.stdout.splitlines()]
-        spans = [json.loads(line) for line in (self.home / "excused").read_text().splitlines()]
-        required = [w for w in writes if not any(a <= w.ended and w.began <= b for a, b in spans)]
+        periods = [json.loads(line) for line in (self.home / "excused").read_text().splitlines()]
+
+        def may_be_lost(write: Write) -> bool:
+            return any(start <= write.ended and write.began <= end for start, end in periods)
+
+        required = [write for write in writes if not may_be_lost(write)]
         wrong = {
             "lost": [write for write in required if write.outcome == "done" and not write.applied],
             "doubled": [write for write in writes if write.applied > 1],

@@ -1,4 +1,15 @@
-"""The steps of the play, in order. Faults and checks are ours; the work is the manual's."""
+"""
+An end-to-end test of the operator's manual, as steps that run in order and print their docstrings.
+
+The procedures are read from the manual; this file adds faults and checks. A client, the load, keeps
+writing. The hosts A to G are at 10.0.0.1 to 10.0.0.7, and G runs a proxy named "shop". The folder
+~/main holds the deployment's configuration, which ``multipaxos install`` copies to the hosts.
+
+A drill is a practice restore on a spare host. To recover is to force a new cluster after losing the
+majority; the old chain is then "given up". A hold keeps an upgrade reversible until it is finished.
+A keeper runs a Valkey and stores its log in the cluster, described by the "head" key. A forwarder
+only relays clients to the primary keeper.
+"""
 
 import re
 import shlex
@@ -11,11 +22,12 @@ from pathlib import Path
 from tools.hosts.machines import CHECKOUT, WAIT_SECONDS, run, wait_for
 from tools.hosts.operator import Operator, blocks, manual_commands
 
-LAST_RELEASE, LAST_VERSION = "418bc40b", "0.9.0"
-"""The last release with an older state machine, so that the upgrade has a switch to finish."""
+LAST_RELEASE = "418bc40b"
+LAST_VERSION = "0.9.0"
+"""The last release with an older state machine, so that the upgrade must switch versions."""
 
-FIRST_DAY = "running.md#Three servers on three hosts"
-SET_UP, DOWNLOAD = manual_commands(FIRST_DAY)
+SETUP_SECTION = "running.md#Three servers on three hosts"
+SET_UP, DOWNLOAD = manual_commands(SETUP_SECTION)
 (INSTALL,) = manual_commands("running.md#Change a host")
 (BACK_UP,) = manual_commands("running.md#Back up")
 (RESTORE,) = manual_commands("disasters.md#Restore")
@@ -24,7 +36,9 @@ UPGRADE, FINISH, GO_BACK = manual_commands("upgrading.md#The steps")
 GO_BACK = [re.sub(r"\d+\.\d+\.\d+", LAST_VERSION, line) for line in GO_BACK]
 (HAND_OVER,) = manual_commands("running.md#Move the master")
 REPLACE, GROW, RETIRE = manual_commands("running.md#Change the members")
-LOOK, RECOVER, FORGET = manual_commands("disasters.md#When a majority is gone for good")
+BEFORE_RECOVERY, RECOVER, REMOVE_LOST_SERVERS = manual_commands(
+    "disasters.md#When a majority is gone for good"
+)
 (UNDO,) = manual_commands("disasters.md#Undo a recovery")
 (ADD_PROXY,) = manual_commands("proxy.md#Run it as a service")
 (ADD_VALKEY,) = manual_commands("valkey.md#Run it in production")
@@ -77,7 +91,8 @@ def add_proxy(operator: Operator) -> None:
 @step
 def reboot(operator: Operator) -> None:
     """Reboot the master, and then cut its power."""
-    host, query = operator.hosts["B"], "cat /proc/sys/kernel/random/boot_id"
+    host = operator.hosts["B"]
+    query = "cat /proc/sys/kernel/random/boot_id"
     before = host.shell(query).stdout
     operator.run(*HAND_OVER, f"ssh {host.address} systemd-run --quiet --on-active=1 reboot")
     wait_for("the reboot", lambda: host.shell(query).stdout not in ("", before))
@@ -147,9 +162,8 @@ def old_users(operator: Operator) -> None:
     )
     operator.await_output(PROXY_LOG, "ends the connections of user leaver")
     for name in "ABC":
-        operator.run(
-            f"ssh {operator.hosts[name].address} 'cat >/etc/multipaxos/users.toml' <~/old-users.toml"
-        )
+        address = operator.hosts[name].address
+        operator.run(f"ssh {address} 'cat >/etc/multipaxos/users.toml' <~/old-users.toml")
     operator.run("ssh 10.0.0.2 systemctl restart multipaxos@B")
     operator.await_output(STATUS, "A ignores its users' file")
     _log_in(operator, "leaver", "~/leaver.password", works=False)
@@ -239,7 +253,8 @@ def restore(operator: Operator) -> None:
 @step
 def mistype_backup(operator: Operator) -> None:
     """Paste the runbook with a wrong name, then type on after a failure. Nothing begins empty."""
-    since, invocation_ids = time.time(), _invocation_ids(operator)
+    since = time.time()
+    invocation_ids = _invocation_ids(operator)
     operator.run("rm -f monday.backup", "multipaxos set before-slip yes", *BACK_UP)
     pasted = blocks("disasters.md#Restore")[0].removeprefix("$ ")
     operator.run(f"bash -c {shlex.quote(pasted.replace('monday', 'mondya'))}", code=2)
@@ -250,16 +265,14 @@ def mistype_backup(operator: Operator) -> None:
     operator.run(restore.replace("monday", "mondya"), code=1)
     operator.run(install, code=1, expect="neither a state nor a backup on A, B, C")
     operator.run("mv ~/main/cluster.origin ~/origin; mv ~/main/cluster.chain ~/chain || :")
-    operator.run(
-        install, code=1, expect="neither a state nor a backup"
-    )  # As with a folder of 0.9.0.
+    # Without these two files, the folder looks like one from release 0.9.0.
+    operator.run(install, code=1, expect="neither a state nor a backup")
     operator.run("mv ~/origin ~/main/cluster.origin; mv ~/chain ~/main/cluster.chain || :")
     operator.run(f"{STATUS} --check", code=1)
     operator.run(f"{install} A B C", expect="No server was started")
     for name in "ABC":  # As a reboot would.
-        operator.run(
-            f"ssh {operator.hosts[name].address} systemctl start --no-block multipaxos@{name}"
-        )
+        address = operator.hosts[name].address
+        operator.run(f"ssh {address} systemctl start --no-block multipaxos@{name}")
     operator.await_serving("ABC")
     operator.run(install, code=1, expect="a new one has begun without data on A, B, C")
     operator.run(f"bash -c {shlex.quote(pasted)}")
@@ -295,19 +308,20 @@ def rebuild_all(operator: Operator) -> None:
 @step
 def drill_behind_firewall(operator: Operator) -> None:
     """Forget --copy on a spare host that cannot reach production. Then the firewall opens."""
-    invocation_ids, (copy, set_up, *start, restore, install, status) = (
-        _invocation_ids(operator),
-        DRILL,
-    )
-    replacing, spare = restore.replace(" --copy", ""), operator.hosts["D"]
+    invocation_ids = _invocation_ids(operator)
+    copy, set_up, *start, restore, install, status = DRILL
+    restore_without_copy = restore.replace(" --copy", "")
+    spare = operator.hosts["D"]
     operator.boot("D")
     spare.block(operator.hosts[name] for name in "ABC")
     operator.run("rm -rf monday.backup ~/drill", *BACK_UP, copy)
-    operator.run(set_up.partition(" --remove")[0], *start, replacing)
+    operator.run(set_up.partition(" --remove")[0], *start, restore_without_copy)
     operator.run(set_up, expect="the cluster still serves there")
     operator.run(install, code=1, expect="its backup would stop the cluster")
     operator.run(start[-1], *start)
-    operator.run(replacing, code=2, expect="was last seen serving at 10.0.0.")  # In any order.
+    operator.run(
+        restore_without_copy, code=2, expect="was last seen serving at 10.0.0."
+    )  # In any order.
     operator.run(restore, install)
     spare.block([])
     operator.run("sleep 5", f"{status} --check", f"{STATUS} --check", *WIPE)
@@ -322,7 +336,8 @@ def drill_behind_firewall(operator: Operator) -> None:
 @step
 def other_state_dir(operator: Operator) -> None:
     """Run a cluster of one with its state in unusual places, and give its server an option."""
-    config, on_host = "~/other/cluster.toml", "ssh 10.0.0.4"
+    config = "~/other/cluster.toml"
+    on_host = "ssh 10.0.0.4"
     operator.boot("D")
     operator.run("rm -rf ~/other", "multipaxos setup ~/other D=10.0.0.4 --wheel ~/main/*.whl")
     operator.run("cp -r ~/main/wheels ~/other")
@@ -349,17 +364,17 @@ def other_state_dir(operator: Operator) -> None:
 @step
 def drill(operator: Operator) -> None:
     """Restore a copy on a spare host, with the usual mistakes. No real server or client notices."""
-    invocation_ids, (copy, set_up, *start, restore, install, status) = (
-        _invocation_ids(operator),
-        DRILL,
-    )
+    invocation_ids = _invocation_ids(operator)
+    copy, set_up, *start, restore, install, status = DRILL
     operator.boot("D")
     operator.run("rm -rf monday.backup ~/drill", *BACK_UP, copy)
     operator.run(set_up, expect="the cluster still serves there")
     operator.run(*start)
-    replacing = restore.replace(" --copy", "")
+    restore_without_copy = restore.replace(" --copy", "")
     operator.run("ssh 10.0.0.4 'echo 10.0.0.1:7101 >/etc/multipaxos/cluster.former'")
-    operator.run(replacing, code=2, expect="the old cluster still runs at 10.0.0.1:7101, and")
+    operator.run(
+        restore_without_copy, code=2, expect="the old cluster still runs at 10.0.0.1:7101, and"
+    )
     operator.run(restore, install, status, f"{status} --json", expect="copy-")
     operator.run("multipaxos install ~/drill", code=1, expect="has none of the proxy's servers")
     operator.run("rm -rf ~/app; cp -a ~/drill/clients ~/app")
@@ -408,7 +423,7 @@ def lost_hosts_return(operator: Operator) -> None:
     operator.run(RECOVER[-1])
     operator.allow_write_loss(since)
     operator.run(RECOVER[-1], code=1, expect="enough")
-    operator.run(*FORGET, *CHANGE_KEY, *CHANGE_KEY)
+    operator.run(*REMOVE_LOST_SERVERS, *CHANGE_KEY, *CHANGE_KEY)
     operator.boot("BC")
     _await_halt(operator, "BC")
     since = time.time()
@@ -424,12 +439,12 @@ def lost_hosts_return(operator: Operator) -> None:
 @step
 def recover_by_mistake(operator: Operator) -> None:
     """Recover while B and C are only frozen or cut off. The proxy reaches all. Then undo it."""
-    since, (first, second, third) = time.time() - 1, (operator.hosts[name] for name in "ABC")
+    since = time.time() - 1
+    first, second, third = (operator.hosts[name] for name in "ABC")
     for signal in ("STOP", "CONT"):
         for name in "BC":
-            operator.run(
-                f"ssh {operator.hosts[name].address} systemctl kill -s {signal} multipaxos@{name}"
-            )
+            address = operator.hosts[name].address
+            operator.run(f"ssh {address} systemctl kill -s {signal} multipaxos@{name}")
         if signal == "STOP":
             operator.run(RECOVER[-1], code=1, expect="a majority may be alive")
     operator.await_serving("ABC")
@@ -516,12 +531,14 @@ def recover(operator: Operator) -> None:
     """Lose all but A, recover, and grow to three. That gives up what A had not yet seen."""
     since = time.time() - 1
     operator.destroy("DEF")
-    back_up, look, accept = *LOOK, *RECOVER
+    back_up, dry_run, accept_loss = *BEFORE_RECOVERY, *RECOVER
     operator.run("rm -f survivor.backup", back_up)
-    operator.run(look, code=3)
-    operator.run(accept)
+    operator.run(dry_run, code=3)
+    operator.run(accept_loss)
     operator.allow_write_loss(since)
-    operator.run(*(line.replace("B --remove C", "D --remove E --remove F") for line in FORGET))
+    operator.run(
+        *(line.replace("B --remove C", "D --remove E --remove F") for line in REMOVE_LOST_SERVERS)
+    )
     operator.boot("EF")
     operator.run(*CHANGE_KEY, *CHANGE_KEY, *GROW)
     operator.await_serving("AEF")
@@ -533,13 +550,9 @@ def last_release(operator: Operator) -> None:
     operator.run("systemctl stop load || :", "rm -rf ~/main ~/old; mkdir ~/old")
     operator.destroy("ABCDEFG")
     operator.boot("ABCG")
-    run(
-        "tar",
-        "-xC",
-        operator.home / "old",
-        stdin=run("git", "-C", CHECKOUT, "archive", LAST_RELEASE),
-    )
-    (*prepare, install, _), download = manual_commands(FIRST_DAY, operator.home / "old")
+    archive = run("git", "-C", CHECKOUT, "archive", LAST_RELEASE)
+    run("tar", "-xC", operator.home / "old", stdin=archive)
+    (*prepare, install, _), download = manual_commands(SETUP_SECTION, operator.home / "old")
     for line in (*prepare, *download, install):
         operator.run(line if line.startswith("export ") else f"cd ~/old; {line}")
     operator.run("cp ~/old/dist/* dist", *ADD_PROXY)
@@ -591,19 +604,18 @@ def finish(operator: Operator) -> None:
 @step
 def add_valkey(operator: Operator) -> None:
     """Give two servers' hosts a Valkey, and a bare one a forwarder. Cut each primary's power."""
-    set_up, move_in, install = ADD_VALKEY
+    set_up, import_data, install = ADD_VALKEY
     operator.boot("D")
     operator.run(set_up.replace("shop=10.0.0.7", "till=10.0.0.4"))
     operator.run("ln -sf redis-check-rdb /usr/bin/redis-server")
     operator.run("redis-server --port 0 --unixsocket ~/old.sock --daemonize yes")
     operator.await_output("redis-cli -s ~/old.sock SET moved in", "OK")
-    operator.run("redis-cli -s ~/old.sock SHUTDOWN SAVE", move_in)
+    operator.run("redis-cli -s ~/old.sock SHUTDOWN SAVE", import_data)
     operator.run(install, code=1, expect="valkey-server")
     for name in "AB":
-        # That is all that Debian's package redis-server adds to the programs of redis-tools.
-        operator.run(
-            f"ssh {operator.hosts[name].address} ln -s redis-check-rdb /usr/bin/redis-server"
-        )
+        address = operator.hosts[name].address
+        # This symlink is all that Debian's redis-server adds to the programs of redis-tools.
+        operator.run(f"ssh {address} ln -s redis-check-rdb /usr/bin/redis-server")
     operator.run(install)
     query = f"ssh 10.0.0.4 {VALKEY_CLI}"
     operator.await_output(f"{query} GET moved | sed s/^/moved=/", "moved=in")
@@ -613,9 +625,8 @@ def add_valkey(operator: Operator) -> None:
         operator.await_output(f"{query} LINDEX cut -1 | sed s/^/last=/", f"last={name}")
         operator.boot(name)
         operator.await_serving("ABC")
-        operator.await_output(
-            f"ssh {operator.hosts[name].address} systemctl status multipaxos-valkey", "(running)"
-        )
+        address = operator.hosts[name].address
+        operator.await_output(f"ssh {address} systemctl status multipaxos-valkey", "(running)")
     operator.run("echo 'maxmemory 100mb' >>~/main/valkey.conf", set_up.partition(" --")[0], install)
     operator.await_output(f"{query} CONFIG GET maxmemory", str(100 * 2**20))
     operator.await_output(f"{query} LRANGE cut 0 -1", "A B")
@@ -668,7 +679,7 @@ def drill_with_valkey(operator: Operator) -> None:
 
 
 def _install_until_pip_works(operator: Operator, name: str, folder: Path) -> None:
-    """Begin to install *name*, and return once pip has taken the old program away in *folder*."""
+    """Start to install *name*, and return once pip has moved the old package in *folder* aside."""
     operator.run(f"setsid {INSTALL[0]} {name} >~/said 2>&1 & echo $! >~/installing")
     deadline = time.monotonic() + WAIT_SECONDS
     while not any(folder.glob(".venv*/lib/*/site-packages/~ultipaxos*")):
@@ -678,7 +689,7 @@ def _install_until_pip_works(operator: Operator, name: str, folder: Path) -> Non
 
 
 def _invocation_ids(operator: Operator) -> list[str]:
-    """Return systemd's names for the present runs of the servers and the proxy."""
+    """Return the systemd ids of the proxy and the servers, which change at each restart."""
     query = "systemctl show -P InvocationID multipaxos@{}"
     return [
         _proxy_invocation_id(operator),
@@ -696,13 +707,12 @@ def _write_through_proxy(operator: Operator) -> None:
 
 
 def _proxy_invocation_id(operator: Operator) -> str:
-    return (
-        operator.hosts["G"].shell("systemctl show -P InvocationID multipaxos-proxy").stdout.strip()
-    )
+    query = "systemctl show -P InvocationID multipaxos-proxy"
+    return operator.hosts["G"].shell(query).stdout.strip()
 
 
 def _await_halt(operator: Operator, names: str) -> None:
-    """Wait until these servers have stopped for their successor; they must still have a state."""
+    """Wait until these servers halt because their chain was replaced. Their state must remain."""
     for name in names:
         ssh = f"ssh {operator.hosts[name].address}"
         operator.await_output(f"{ssh} systemctl show -P ExecMainStatus multipaxos@{name}", "5")

@@ -1,4 +1,4 @@
-"""arq, whose workers compete for a job with WATCH."""
+"""Test jobs for arq, whose workers compete with WATCH. ``notes`` records each job in a file."""
 
 import asyncio
 
@@ -13,7 +13,7 @@ async def run(_context: object, number: int) -> int:
 
 
 class WorkerSettings:
-    """What the worker reads."""
+    """The configuration of arq's worker."""
 
     functions = (run,)
     redis_settings = RedisSettings.from_dsn(notes.URL)

@@ -1,10 +1,12 @@
-"""Celery, with results."""
+"""Test jobs for Celery, with a result backend. ``notes`` records each job in a file."""
 
 import notes
 from celery import Celery
 
 app = Celery(broker=notes.URL, backend=notes.URL)
-retries = {"autoretry_for": [RuntimeError], "default_retry_delay": 1} if notes.HAS_DETOURS else {}
+retries: dict[str, object] = {}
+if notes.HAS_DETOURS:
+    retries = {"autoretry_for": [RuntimeError], "default_retry_delay": 1}
 run = app.task(notes.run, **retries)
 
 

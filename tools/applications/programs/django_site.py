@@ -1,8 +1,9 @@
 """
 A Django site, with its cache, sessions and Channels in database 0, and Celery in 1 and 2.
 
-A job is a visit. It counts in the session and in the cache, and sends a task, which tells the
-WebSockets at all instances.
+It tests multipaxos as a replacement for Redis. Each job is a page visit, which increments counters
+in the session and the cache, and sends a task that notifies the WebSockets of all web servers.
+``notes`` records each job in a file.
 """
 
 import json
@@ -49,7 +50,7 @@ app = Celery(broker=f"{notes.URL}/1", backend=f"{notes.URL}/2")
 
 
 class Listener(AsyncJsonWebsocketConsumer):
-    """A WebSocket that hears of each visit."""
+    """A WebSocket that is notified of each visit."""
 
     groups = ("all",)
 
@@ -60,7 +61,7 @@ class Listener(AsyncJsonWebsocketConsumer):
 
 @app.task
 def announce(number: int) -> int:
-    """Tell all WebSockets of a visit."""
+    """Notify all WebSockets of a visit."""
     async_to_sync(get_channel_layer().group_send)("all", {"type": "visited", "number": number})
     return notes.run(number)
 
@@ -78,11 +79,12 @@ application = ProtocolTypeRouter({"http": get_asgi_application(), "websocket": L
 
 
 def send() -> None:
-    """Visit the instances in turn. Then clear the cache, which must spare tasks and results."""
+    """Visit the web servers in turn. Then clear the cache, which must keep tasks and results."""
     ports = os.environ["PORTS"].split()
-    listeners, tasks = [*map(_listen, ports)], []
+    listeners = [*map(_listen, ports)]
+    tasks = []
     browser = build_opener(HTTPCookieProcessor(), ProxyHandler({}))
-    earlier = cache.get("visits", 0) if notes.FIRST else 0  # Those of a sender before this one.
+    earlier = cache.get("visits", 0) if notes.FIRST else 0  # Visits by an earlier sender.
     for visits, number in enumerate(notes.numbers(), start=1):
         page = json.load(browser.open(f"http://127.0.0.1:{ports[number % len(ports)]}/{number}"))
         assert page["counts"] == [visits, earlier + visits], (number, page)

@@ -1,4 +1,4 @@
-"""Dramatiq, whose broker is one script. By default it keeps no results."""
+"""Test jobs for Dramatiq, which keeps no results. ``notes`` records each job in a file."""
 
 import dramatiq
 import notes

@@ -1,4 +1,4 @@
-"""RQ, which keeps results in streams."""
+"""Test jobs for RQ, which keeps results in streams. ``notes`` records each job in a file."""
 
 import notes
 from redis import Redis

@@ -1,4 +1,4 @@
-"""SAQ, which announces results on channels."""
+"""Test jobs for SAQ, which publishes results by Pub/Sub. ``notes`` records each job in a file."""
 
 import asyncio
 

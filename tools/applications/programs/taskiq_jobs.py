@@ -1,4 +1,4 @@
-"""taskiq, whose workers form a consumer group."""
+"""Test jobs for taskiq, which uses a consumer group. ``notes`` records each job in a file."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""More views for the guide's Django project: large cached pages, and a login."""
+"""Views that the container tests add to the project of docs/django.md: large pages, and a login."""
 
 import secrets
 
@@ -13,7 +13,7 @@ user_logged_in.disconnect(dispatch_uid="update_last_login")
 
 
 def page(request: HttpRequest) -> HttpResponse:
-    """Return a random text of the size that is asked for."""
+    """Return a random string of the requested size."""
     return HttpResponse(secrets.token_hex(int(request.GET["bytes"]) // 2))
 
 
@@ -24,7 +24,7 @@ def log_in(request: HttpRequest) -> HttpResponse:
 
 
 def user_name(request: HttpRequest) -> HttpResponse:
-    """Say who is logged in."""
+    """Return the name of the logged-in user."""
     return HttpResponse(request.user.get_username())
 
 

@@ -1,4 +1,9 @@
-"""Runs beside the guide's Django project: counts in the cache and in a session, and sends tasks."""
+"""
+Generates load on "hall", the project of docs/django.md, during the container tests.
+
+Writer threads increment counters in the cache and in a session, and send Celery and RQ tasks.
+``write`` repeats a call forever, and reports each outcome to the test driver.
+"""
 
 import os
 import threading
@@ -26,7 +31,7 @@ client = redis.Redis.from_url(redis_url(store, database=4), socket_timeout=None)
 
 
 def finish(task: str) -> None:
-    """Note that *task* has run."""
+    """Record that *task* has run."""
     client.sadd("done", task)
 
 
@@ -59,14 +64,15 @@ def count_in_session(key: str) -> int:
 
 
 def send(queue: str, key: str) -> int:
-    """Send a task to *queue*. Once that is acknowledged, note the task, and increment *key*."""
-    SENDERS[queue](task := f"{queue}/{uuid.uuid4().hex}")
+    """Send a task to *queue*. Once that is acknowledged, record the task, and increment *key*."""
+    task = f"{queue}/{uuid.uuid4().hex}"
+    SENDERS[queue](task)
     client.sadd("sent", task)
     return count_in_cache(key)
 
 
 def with_writers() -> FastAPI:
-    """Start the writers, and return an application that shows what has become of their writes."""
+    """Start the writers, and return an application that lists counters and unfinished tasks."""
     ReportingHandler.install()
     threading.Thread(target=write, args=(count_in_session, 0.5), daemon=True).start()
     for step in (partial(send, queue) for queue in SENDERS):

@@ -1,4 +1,9 @@
-"""Runs in each replica: increments a counter of its own, and reports each call to collect.py."""
+"""
+Generates load in each replica during the container tests.
+
+A writer thread increments its own counter, and reports each call to scripts/collect.py over UDP.
+``join`` forms a cluster with the other replicas. Like ``connect``, it returns a client (``Value``).
+"""
 
 import importlib
 import itertools
@@ -30,7 +35,7 @@ def report(**fields: object) -> None:
 
 
 class ReportingHandler(logging.Handler):
-    """Puts the program's log between the reports of its calls."""
+    """Sends log records to the collector, interleaved with the call reports."""
 
     @classmethod
     def install(cls) -> None:
@@ -46,7 +51,9 @@ def write(increment: Callable[[str], int], pause_seconds: float = PAUSE_SECONDS)
     """Increment a new counter for ever."""
     key = f"counters/{socket.gethostname()}/{uuid.uuid4().hex[:8]}"
     for number in itertools.count(1):
-        began, count, error = time.monotonic(), None, ""
+        began = time.monotonic()
+        count = None
+        error = ""
         try:
             count = increment(key)
         except Exception as raised:  # noqa: BLE001 - any exception is a failed call

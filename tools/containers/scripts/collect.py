@@ -1,4 +1,4 @@
-"""Runs in a sandbox: prints the writers' reports, so that they outlast their containers."""
+"""Prints the UDP reports of the test clients (image/writer.py), so they outlive the containers."""
 
 import json
 import socket
