@@ -1,8 +1,8 @@
 """
 Replays the links in a file, and prints a checksum of each link's effect.
 
-It runs with the code of any release: ``python replay.py LINKS`` under an earlier release prints the
-checksums that later releases must match.
+In the checkout of a release, ``python -m tests.commands.replay LINKS`` prints the checksums that
+later releases must match.
 
 Each line is JSON. An object starts a new chain, and gives its state machine and replicated settings
 (the ``Rules`` in its ``Charter``). An array is one link: the elapsed time, and then a command.

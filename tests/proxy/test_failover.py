@@ -521,3 +521,23 @@ def test_an_element_is_pushed_back_once_even_if_the_push_times_out(
     cluster.run(15)
 
     assert cluster.ask("LRANGE q 0 -1") == ["job"]
+
+
+def test_a_new_master_is_announced_although_a_client_of_the_proxy_subscribes_too(
+    cluster: Cluster, harness: ProxyHarness
+) -> None:
+    """The proxy's client is only a placeholder among the server's subscribers."""
+    old_master = cluster.master
+    for uid in cluster.followers:
+        harness.kill(uid)  # Only for the proxy, which must stay with the old master.
+    harness.connect("SUBSCRIBE +switch-master")
+    cluster.run(1)
+    subscriber = cluster.connect(old_master, "SUBSCRIBE +switch-master")
+
+    cluster.cut_off.add(old_master)
+    cluster.run(5)
+    cluster.cut_off.clear()
+    cluster.run(5)
+
+    assert cluster.master != old_master
+    assert [push[0] for push in subscriber.read()] == ["subscribe", "message"]
