@@ -142,6 +142,22 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
             file.write(" ".join(report.longrepr[2].split()) + "\n")
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_report_to_serializable() -> Generator[None, Any, Any]:
+    """Some tests print invalid Unicode, which would crash xdist when a worker sends the report."""
+    return _escape_surrogates((yield))
+
+
+def _escape_surrogates(value: Any) -> Any:
+    if isinstance(value, str):
+        return value.encode(errors="backslashreplace").decode()
+    if isinstance(value, dict):
+        return {key: _escape_surrogates(item) for key, item in value.items()}
+    if type(value) in (list, tuple):
+        return type(value)(map(_escape_surrogates, value))
+    return value
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the options that rewrite golden files. Review the diff before committing it."""
     parser.addoption(
