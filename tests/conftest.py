@@ -50,7 +50,7 @@ def pytest_configure(config: pytest.Config) -> None:
     """
     config.addinivalue_line(
         "markers",
-        "uncounted: tries more cases of lines that other tests count (see `make coverage`)",
+        "no_coverage: tries more cases of lines that other tests count (see `make coverage`)",
     )
     signal.signal(signal.SIGINT, signal.default_int_handler)
     for number in (signal.SIGQUIT, signal.SIGTERM, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
@@ -127,8 +127,8 @@ def pytest_fixture_setup(request: pytest.FixtureRequest) -> Generator[None, obje
 
 @pytest.hookimpl(wrapper=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, object]:
-    """Trace each test, unless it is marked ``uncounted``."""
-    is_traced = pyfuncitem.get_closest_marker("uncounted") is None
+    """Trace each test, unless it is marked ``no_coverage``."""
+    is_traced = pyfuncitem.get_closest_marker("no_coverage") is None
     with _tracing(pyfuncitem.config.stash[TRACER] if is_traced else None):
         return (yield)
 

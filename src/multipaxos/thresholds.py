@@ -68,7 +68,7 @@ CLIENT_SLICE_SECONDS = 0.025
 """How long clients are served in one event loop iteration, before peers and timers run."""
 INLINE_SECONDS_MAX = 0.1
 """How long a link or a script may block the event loop before it continues in a thread."""
-GATHERED_MAX = 64
+SUBMIT_BATCH_MAX = 64
 """
 A batch of this many requests is submitted without waiting for the event loop iteration to end.
 

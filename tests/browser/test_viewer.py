@@ -337,7 +337,7 @@ def test_no_labels_overlap_on_a_phone(page: Page) -> None:
 
         assert page.run_js(OVERLAPPING_LABELS_JS) == []
     assert "✗ two different values are chosen" in [
-        element.text for element in page.all(".st-pill-words")
+        element.text for element in page.find_all(".st-pill-words")
     ]
 
 

@@ -149,7 +149,7 @@ def test_append_refuses_to_exceed_the_size_limit() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted  # Runs without coverage tracing.
+@pytest.mark.no_coverage
 @given(
     stored=generators.strings,
     suffix=st.text(alphabet='x"\\\n\x01\x7fé😀'),
@@ -230,7 +230,7 @@ def test_a_pattern_finds_the_keys_that_it_would_find_in_redis(
     assert found_keys == ((key,) if matches else ())
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @given(st.text(alphabet=r"ab*?[]^-\!", max_size=8), st.text(alphabet="ab*[]^-\\", max_size=6))
 def test_any_string_is_a_valid_pattern(pattern: str, key: str) -> None:
     _, found_keys = MACHINE.apply(Map({key: "v"}), ("KEYS", pattern))

@@ -54,7 +54,7 @@ def read(command: Command, scan_index: ScanIndex | None = None) -> Result:
     return result
 
 
-@pytest.mark.uncounted  # Runs without coverage tracing.
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "command",
     [

@@ -158,7 +158,7 @@ def test_lock_refuses_an_invalid_lease(milliseconds: str) -> None:
     assert (state, type(result)) == (Map(), Failure)
 
 
-@pytest.mark.uncounted  # Runs without coverage tracing.
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("name", ["LOCK", "UNLOCK", "MGET", "GETEX"])
 @pytest.mark.parametrize(
     "key", ["", "k", "k" * KEY_CHARACTERS_MAX, "k" * (KEY_CHARACTERS_MAX + 1)], ids=len
@@ -194,7 +194,7 @@ def test_only_a_waiter_for_a_held_lock_may_be_delayed(
     assert MACHINE.can_wait(Map(state), command) is can_wait
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("first", ["", "x:1 "], ids=["all gone", "gone behind one that waits"])
 def test_a_command_searches_only_a_part_of_an_overlong_queue(first: str) -> None:
     """Version 4 searched the whole queue, however long that took."""

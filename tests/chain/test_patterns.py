@@ -9,7 +9,7 @@ from multipaxos.machines.texts.patterns import escape_pattern, matcher
 STRINGS = st.text("ab*?[]\\^-", max_size=8)
 
 
-@pytest.mark.uncounted  # Runs without coverage tracing.
+@pytest.mark.no_coverage
 @given(STRINGS, STRINGS)
 def test_an_escaped_pattern_matches_only_its_own_string(text: str, other: str) -> None:
     matches = matcher(escape_pattern(text))

@@ -147,7 +147,7 @@ commands = st.one_of(
 )
 
 
-@pytest.mark.uncounted  # Runs without coverage tracing.
+@pytest.mark.no_coverage
 @given(
     st.sampled_from(["dictionary", "register"]),
     st.lists(st.lists(commands, min_size=1, max_size=3), max_size=6),

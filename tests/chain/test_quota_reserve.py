@@ -295,7 +295,7 @@ def test_a_push_gains_nothing_from_a_pop_in_the_same_pipeline(version: int) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted  # Runs without coverage tracing.
+@pytest.mark.no_coverage
 def test_workers_record_every_task_while_others_take_all_free_space() -> None:
     store = Store()
     rng = Random(0)

@@ -67,7 +67,7 @@ def test_the_register_also_holds_values_by_key(commands: list[Command]) -> None:
     assert keyed_results == results_of(Dictionary(), by_key)
 
 
-@pytest.mark.uncounted  # Runs without coverage tracing.
+@pytest.mark.no_coverage
 @given(st.lists(st.one_of(KEYLESS_COMMANDS, KEYED_COMMANDS)))
 def test_apply_all_equals_applying_each_command(commands: list[Command]) -> None:
     state = MACHINE.initial()

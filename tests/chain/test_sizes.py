@@ -91,7 +91,7 @@ def test_sessions_remember_what_they_did_before_results_had_a_limit(
     assert after.sessions["client"].result == remembered
 
 
-@pytest.mark.uncounted  # Runs without coverage tracing.
+@pytest.mark.no_coverage
 @given(st.lists(st.tuples(st.none() | st.integers(0, 40), st.text('x"\0é', max_size=4))))
 def test_a_batch_of_changes_is_bounded_like_each_one_alone(
     changes: list[tuple[int | None, str]],

@@ -48,14 +48,14 @@ def test_any_bytes_round_trip_through_a_string(data: bytes) -> None:
     assert text.encode().decode() == text
 
 
-@pytest.mark.uncounted  # Runs without coverage tracing.
+@pytest.mark.no_coverage
 @given(BYTE_STRINGS, BYTE_STRINGS)
 def test_different_bytes_give_different_strings(first: bytes, second: bytes) -> None:
     assert (text_of(first) == text_of(second)) is (first == second)
 
 
 @given(st.text())
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_valid_utf_8_is_unchanged(text: str) -> None:
     """The last 128 code points are excluded, because they serve as escapes."""
     plain = "".join(character for character in text if character < "\U0010ff80")

@@ -8,7 +8,7 @@ be a tuple with an expiry time, or with the lease key to which it is ``ATTACHED`
 
 A cluster switches to the newest version, ``RELEASE``, once no member is cut off. The version is a
 replicated setting (the ``Rules`` in the ``Charter``). ``REQUEST_PATHS`` are the ways to send
-commands, such as a pipeline or a transaction. The mark ``uncounted`` turns off coverage tracing.
+commands, such as a pipeline or a transaction.
 """
 
 from json import loads
@@ -55,7 +55,7 @@ MACHINE_V4 = Dictionary().of_version(4)
 @pytest.mark.slow
 @pytest.mark.parametrize("request_path", REQUEST_PATHS)
 @pytest.mark.parametrize("version", [3, 4])
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_binary_keys_and_values_survive_a_version_switch(version: int, request_path: str) -> None:
     store = SimulatedStore(version=version)
     encode_key = escapes.text_of if version == 3 else text_of

@@ -35,7 +35,7 @@ from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.runtime.node import admission, costly_reads
 from multipaxos.system.memory import READ_FRACTION
 
-pytestmark = pytest.mark.uncounted  # Runs without coverage tracing.
+pytestmark = pytest.mark.no_coverage
 
 COLLECTION_SIZE = 1000
 """Large enough for collections to be stored in pages. Cost and memory are extrapolated from it."""

@@ -4,7 +4,6 @@ Each Redis command is charged for the time and memory that it really uses.
 Cost is a deterministic estimate of processor time. Limits on cost therefore bound time and memory.
 A server may also abandon a costly request midway, and run it again in the background.
 ``populated_state()`` has keys of every type, such as ``s:text`` (a set) and ``r:several`` (a list).
-Tests marked ``uncounted`` run without coverage tracing.
 """
 
 import tracemalloc
@@ -47,7 +46,7 @@ COPIES_PER_FREED_BYTE = 3
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("name", COMMANDS)
 def test_a_command_pays_for_its_work_as_it_goes(name: str) -> None:
     """
@@ -170,7 +169,7 @@ def padded_transaction(*templates: str) -> Command:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "templates",
     [
@@ -233,7 +232,7 @@ def test_the_largest_element_can_be_moved_next_to_another(byte: bytes) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_command_stores_as_many_long_elements_as_in_version_6() -> None:
     adds = (("ZADD", "z", "1", str(number) * 2_000_000) for number in range(10))
     state, _ = MACHINE.apply_all(MACHINE.initial(), adds)

@@ -5,8 +5,7 @@ A collection is a tree of pages. Each page is a hidden entry of the state, and t
 key holds a header. ``Dictionary`` is the state machine that executes Redis commands. It is
 versioned, and a released version must never change its behavior. The "register" machine also has a
 value without a key. ``ends`` returns a state's expiry times, and ``set_rules`` presets a cluster's
-state and replicated settings. Cost is a deterministic estimate of processor time. Tests marked
-``uncounted`` run without coverage tracing.
+state and replicated settings. Cost is a deterministic estimate of processor time.
 """
 
 from contextlib import closing
@@ -81,7 +80,7 @@ def apply_lines(state: Entries, *lines: str, time: int = 0) -> tuple[Entries, tu
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("line", SMALL_WRITES)
 def test_a_small_write_to_a_large_collection_touches_few_pages(line: str) -> None:
     state = populated_state(LARGE_COUNT)
@@ -170,7 +169,7 @@ def test_each_write_frees_a_bounded_number_of_pages() -> None:
     assert apply_lines(after, "SET a 1")[0] == Map(a="1")
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_renamed_or_copied_collection_keeps_its_expiry() -> None:
     lines = ["EXPIRE list 9", "COPY list a", "RENAME list b", "RPOP a", "TTL a", "TTL b", "LLEN b"]
 
@@ -186,7 +185,7 @@ def test_a_renamed_or_copied_collection_keeps_its_expiry() -> None:
     assert_no_page_is_leaked(state)
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_the_fingerprint_shows_each_change() -> None:
     """The second HSET changes neither the number of elements nor the number of bytes."""
     _, (before, _, same, _, after) = apply_lines(
@@ -296,7 +295,7 @@ def test_storages_keep_collections(
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("last", ["SET a 1", "FLUSHDB"])
 @pytest.mark.parametrize("repeats", [0, 3, 20])
 def test_sqlite_writes_many_pages_in_steps(

@@ -9,7 +9,7 @@ their declarations, which are checked too.
 also has a value without a key. ``dated`` adds the time of day to a command, and ``tally()`` returns
 a snapshot's state with its tracked size. An entry is a string, or a tuple of the string and its
 expiry. An ``ATTACHED`` entry carries a lease key or a version stamp instead, and ``HIDDEN_EXPIRY``
-marks internal entries. Tests marked ``uncounted`` run without coverage tracing.
+marks internal entries.
 """
 
 import time
@@ -178,7 +178,7 @@ def truncate_at_quota(
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(4))
 def test_all_request_paths_give_the_same_replies_state_and_changes(
     seed: int, monkeypatch: pytest.MonkeyPatch
@@ -309,7 +309,7 @@ if left > 0 then redis.call('set', KEYS[2], 'moved', 'px', left) end
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_slow_script_extends_no_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Cluster, "hop_seconds", 0.05)
     generator = RedisCommandGenerator(Random(1), COMMANDS_WITHOUT_TTL)
@@ -335,7 +335,7 @@ def test_a_slow_script_extends_no_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
         assert all(any(abs(new - old) <= 500 for old in before) for new in expiry_times()), commands
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("uid", ["master", "follower"])
 @pytest.mark.parametrize("seconds", [0.004, 0.05, 0.5])
 def test_a_ttl_read_by_a_slow_script_is_linearizable(
@@ -364,7 +364,7 @@ def test_a_ttl_read_by_a_slow_script_is_linearizable(
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "name",
     [
@@ -427,7 +427,7 @@ STATES = [
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("name", MACHINE_COMMANDS)
 def test_a_command_does_what_is_declared(name: str) -> None:
     declaration = MACHINE_COMMANDS[name]
@@ -474,7 +474,7 @@ def test_a_command_does_what_is_declared(name: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "name",
     [name for name, declaration in MACHINE_COMMANDS.items() if not declaration.crosses_databases],

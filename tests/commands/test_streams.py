@@ -4,7 +4,7 @@ Redis streams: the cases that generated tests and the comparison with real Redis
 ``Dictionary`` is the state machine that executes Redis commands. Its method ``dated`` appends the
 time of day to a command, as ``NOW milliseconds``. Chain time is the replicated clock that links
 carry. Pages are the nodes of the tree that stores a collection. Cost is a deterministic estimate of
-processor time. Tests marked ``uncounted`` run without coverage tracing.
+processor time.
 """
 
 import json
@@ -65,7 +65,7 @@ def state_with_stream(count: int) -> Entries:
 # --------------------------------------------------------------------------------------------- size
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "line",
     [

@@ -4,8 +4,7 @@ The keyspace enforces the limit on value sizes, even for commands that do not ch
 ``Dictionary`` is the state machine that executes Redis commands. It is versioned, and a released
 version must never change its behavior. ``Register`` is the variant that also has a value without a
 key. ``forms`` declares a machine's commands. ``bounded`` injects a server's limit into a command,
-and ``dated`` injects the time of day. ``ACQUIRE`` and ``RELEASE`` are our own lock commands. Tests
-marked ``uncounted`` run without coverage tracing.
+and ``dated`` injects the time of day. ``ACQUIRE`` and ``RELEASE`` are our own lock commands.
 """
 
 from typing import Any
@@ -55,7 +54,7 @@ def _with_unchecked_commands(monkeypatch: pytest.MonkeyPatch) -> None:
             monkeypatch.setitem(machine.forms, name, declaration.form)
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("path", REQUEST_PATHS)
 @pytest.mark.parametrize("limit", [5000, VALUE_BYTES_DEFAULT])
 def test_the_value_limit_holds_for_a_command_that_does_not_check_it(path: str, limit: int) -> None:

@@ -3,7 +3,7 @@ Tests of ``ReplicatedValue``, a server embedded in an asyncio or Twisted applica
 
 ``state="dictionary"`` selects the key-value state machine, and ``set`` and ``get`` without a key
 use a single register. ``extra`` and ``without`` add and remove strategies (protocol mixins).
-``GATHERED_MAX`` is the most requests in one batch, and a link's "holds" is its content.
+``SUBMIT_BATCH_MAX`` is the most requests in one batch, and a link's "holds" is its content.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ from multipaxos.runtime.node import change_log
 from multipaxos.runtime.node.health import Health
 from multipaxos.runtime.ports import NotStartedError, StorageError
 from multipaxos.runtime.server import Server
-from multipaxos.thresholds import GATHERED_MAX
+from multipaxos.thresholds import SUBMIT_BATCH_MAX
 
 TOO_LARGE = "x" * (16 * 2**20 + 1)
 
@@ -125,15 +125,15 @@ def test_requests_of_one_event_loop_iteration_are_batched_into_one_link(tmp_path
         (store,) = make_servers(tmp_path, "A")
         async with running_servers(store):
             await store.set("alone")
-            await asyncio.gather(*(store.set(str(n)) for n in range(GATHERED_MAX + 9)))
+            await asyncio.gather(*(store.set(str(n)) for n in range(SUBMIT_BATCH_MAX + 9)))
             assert store.server is not None
             links = json.loads(store.server.history(100))
         counts = [len(link["holds"]["updates"]) for link in links if "updates" in link["holds"]]
-        assert counts == [1, GATHERED_MAX, 9]
+        assert counts == [1, SUBMIT_BATCH_MAX, 9]
         written_values = [
             update["command"][1] for link in links for update in link["holds"].get("updates", ())
         ]
-        assert written_values == ["alone", *map(str, range(GATHERED_MAX + 9))]
+        assert written_values == ["alone", *map(str, range(SUBMIT_BATCH_MAX + 9))]
 
     run_async(main())
 
@@ -161,7 +161,7 @@ def test_a_callback_may_submit_again_at_once(tmp_path: Path) -> None:
 
             for store in stores:
                 assert store.server is not None
-                for caller in range(2 * GATHERED_MAX):
+                for caller in range(2 * SUBMIT_BATCH_MAX):
                     submit(store.server, caller, 1)
             target_count = 0
 
@@ -169,8 +169,8 @@ def test_a_callback_may_submit_again_at_once(tmp_path: Path) -> None:
                 return bool(halted) or answers >= target_count
 
             # Wait in steps, because on a busy machine the total may exceed one timeout.
-            while target_count < 10 * 6 * GATHERED_MAX and not halted:
-                target_count += 6 * GATHERED_MAX
+            while target_count < 10 * 6 * SUBMIT_BATCH_MAX and not halted:
+                target_count += 6 * SUBMIT_BATCH_MAX
                 await poll_until(has_reached_target)
             assert halted == []
 

@@ -88,7 +88,7 @@ def test_the_container_tests_cover_each_procedure_of_the_guide() -> None:
     headings = re.findall(r"(?m)^## (.+)", read(OPERATE))
     source = (ROOT / "tools/containers/procedures.py").read_text(encoding="utf-8")
 
-    assert {*re.findall(r'follow\("(.+)"\)', source)} == {*headings}
+    assert {*re.findall(r'run_procedure\("(.+)"\)', source)} == {*headings}
     for heading in headings:
         assert commands(OPERATE, heading, "compose")
         assert commands(OPERATE, heading, "kubernetes")

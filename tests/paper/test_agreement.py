@@ -6,7 +6,7 @@ servers may restart. All invariants are checked after every step. The injected b
 that the checks can fail.
 
 A value named "wish of A" is the value that A itself wants to propose. ``LOWEST`` is below all
-proposal numbers, and stands for "none". The mark ``uncounted`` turns off coverage measurement.
+proposal numbers, and stands for "none".
 """
 
 import dataclasses
@@ -30,7 +30,7 @@ from composable_paxos import (
     Quorums,
 )
 
-pytestmark = pytest.mark.uncounted
+pytestmark = pytest.mark.no_coverage
 SCHEDULES = 500
 SCHEDULES_TO_FIND_A_BUG = 2000
 STEPS = 60

@@ -3,8 +3,7 @@ Tests of the size limits: by default 16 MiB per value, and very many arguments p
 
 The proxy forwards Redis clients' commands to the servers. ``harness`` runs a proxy in front of
 ``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
-``ask`` sends a command and waits for its reply. The mark ``uncounted`` turns off coverage
-measurement.
+``ask`` sends a command and waits for its reply.
 """
 
 from random import Random
@@ -18,7 +17,7 @@ from multipaxos.front_end.commands import actions
 from multipaxos.machines.pipelines import LargeRequest
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT as LIMIT
 
-pytestmark = pytest.mark.uncounted
+pytestmark = pytest.mark.no_coverage
 
 PATTERNS = {"binary": Random(0).randbytes(4096), "emoji": "😀".encode(), "escapes": b"\x1f"}
 ARGUMENT_COUNT = 100_000

@@ -8,7 +8,7 @@ The proxy forwards Redis clients' commands to the servers. ``harness`` runs a pr
 ``cluster``, in virtual time. ``connect`` returns a client that has sent the given commands, and
 ``ask`` sends a command and waits for its reply. Towards the proxy, a killed (``dead``) server
 refuses connections, and a ``frozen`` server stops reading. ``login_contexts[()]`` is the proxy's
-state for clients without a password. The mark ``uncounted`` turns off coverage measurement.
+state for clients without a password.
 """
 
 import gc
@@ -256,7 +256,7 @@ def test_a_request_whose_reply_was_evicted_is_not_executed_again(
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("storage", ["log", "sqlite", "json"])
 def test_replies_survive_a_chunked_snapshot_and_a_restart(
     tmp_path: Path, storage: str, monkeypatch: pytest.MonkeyPatch
@@ -294,7 +294,7 @@ def test_the_least_recently_used_session_is_evicted(monkeypatch: pytest.MonkeyPa
     assert ([*later.sessions], later.forgotten_before, refusal) == (["c"], 3, TOO_LONG_TO_KEEP)
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_many_clients_share_few_sessions_and_leak_nothing(
     cluster: Cluster, harness: ProxyHarness
 ) -> None:

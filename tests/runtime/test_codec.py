@@ -7,7 +7,6 @@ server. WhereAreYou is a probe, and IAmAt is its reply. A bid identifies one att
 master. An update is a client request, and its ``since`` is the earliest link that could contain it.
 The charter holds the members and replicated settings.
 
-Tests marked ``uncounted`` run without coverage measurement.
 """
 
 import json
@@ -218,7 +217,7 @@ def test_every_type_of_message_is_tested() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("type_", generators.messages)
 def test_envelopes_survive_the_round_trip(type_: str) -> None:
 
@@ -249,14 +248,14 @@ def test_a_message_that_is_encoded_again_gets_its_new_envelope() -> None:
     assert [decode_envelope(encoder.encode(envelope)) for envelope in sent] == sent
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @given(generators.links)
 def test_links_survive_the_round_trip(link: Link) -> None:
     assert codec.decode_link(codec.encode_link(link)) == link
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @settings(max_examples=50)
 @given(generators.durable_states)
 def test_durable_state_survives_the_round_trip(state: DurableState) -> None:
@@ -300,7 +299,7 @@ json_values = st.recursive(
 )
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @settings(max_examples=50)
 @given(json_values)
 def test_random_json_raises_only_the_malformed_error(value: Any) -> None:
@@ -315,7 +314,7 @@ def json_paths(value: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, ..
             yield from json_paths(part, (*path, key))
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @settings(max_examples=50)
 @given(generators.envelopes(), json_values, st.data())
 def test_a_datagram_with_a_replaced_field_raises_only_the_malformed_error(
@@ -331,7 +330,7 @@ def test_a_datagram_with_a_replaced_field_raises_only_the_malformed_error(
     decode_or_refuse(json.dumps(document).encode())
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @settings(max_examples=50)
 @given(generators.envelopes(), st.data())
 def test_a_datagram_with_changed_bytes_raises_only_the_malformed_error(

@@ -6,8 +6,7 @@ new version names its predecessor in ``earlier``, and converts the state in ``up
 switch activates it by changing the charter (the members and the replicated settings, called rules).
 The guard is a wrapper that validates what a machine returns.
 
-``Cluster`` runs complete servers, named by single letters, in virtual time. Tests marked
-``uncounted`` run without coverage measurement.
+``Cluster`` runs complete servers, named by single letters, in virtual time.
 """
 
 from dataclasses import replace
@@ -314,7 +313,7 @@ def test_a_key_cannot_be_watched_without_a_changes_method() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "arguments, fails, expected",
     [

@@ -96,7 +96,7 @@ class SaveObserver:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @FOR_EACH_STRATEGY_SET
 def test_a_rollback_is_detected_exactly_if_a_live_peer_knows_of_a_later_save(
     strategies: tuple[str, ...],
@@ -132,7 +132,7 @@ def test_a_rollback_is_detected_exactly_if_a_live_peer_knows_of_a_later_save(
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @FOR_EACH_STRATEGY_SET
 @pytest.mark.parametrize("crash_point", CrashPoint)
 def test_no_crash_is_mistaken_for_a_rollback(

@@ -79,7 +79,7 @@ def test_batched_scripts_run_together_and_keep_their_databases(
     assert threads.execution_count == 1
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "script, reply",
     [

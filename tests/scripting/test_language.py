@@ -43,7 +43,7 @@ def test_a_result_becomes_a_reply(result: str, resp2: bytes, resp3: bytes | None
     assert encoded_reply(f"return {result}", 3) == (resp3 or resp2)
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "expression, reply",
     [
@@ -182,7 +182,7 @@ def test_the_script_cache_evicts_the_least_recently_used() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_stack_overflow_in_the_debug_hook_is_reported_as_a_script_error(client: Client) -> None:
     """The loops vary the instruction at which Lua calls the debug hook."""
     recursion = "local function f() return 1 + f() end f()"

@@ -11,7 +11,7 @@ def reply_to(script: str) -> Any:
     return SimulatedStore().send([(b"EVAL", script.encode(), b"0")])[0]
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "expression, reply",
     [
@@ -65,7 +65,7 @@ def test_a_library_returns_what_it_does_in_redis(expression: str, reply: Any) ->
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "script, expected_error",
     [

@@ -53,7 +53,7 @@ RUNAWAY_SCRIPTS = (
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("script", RUNAWAY_SCRIPTS)
 def test_a_runaway_script_is_stopped(script: str) -> None:
     host = FakeSandboxHost(stop_checks_max=500)
@@ -92,7 +92,7 @@ def test_a_script_can_be_stopped_while_it_is_compiled() -> None:
     assert (reason, host.run(source)) == (AbortReason.TIME, b":1\r\n")
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "script, reply",
     [
@@ -295,7 +295,7 @@ return found
 """
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_the_interruptible_pattern_matcher_agrees_with_luas() -> None:
     """A long character class that matches nothing forces the use of the interruptible matcher."""
     rng = Random(1)

@@ -43,7 +43,7 @@ def replies_after_skipped_link(
     return [reply for client in clients for reply in client.read()]
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "pipelines, replies, count",
     [

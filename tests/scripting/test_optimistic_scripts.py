@@ -18,7 +18,7 @@ from multipaxos.runtime.scripting.optimistic_scripts import QUEUE_HEAD_SECONDS_M
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("version", [2, 6])
 def test_servers_take_turns_at_a_hot_key(version: int) -> None:
     cluster = Cluster(version=version)
@@ -39,7 +39,7 @@ def test_servers_take_turns_at_a_hot_key(version: int) -> None:
     assert len(counts) > 6 * 20 + 20
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_no_increment_is_lost_or_repeated_across_failovers() -> None:
     cluster = Cluster(version=6)
     rng = Random(1)
@@ -54,7 +54,7 @@ def test_no_increment_is_lost_or_repeated_across_failovers() -> None:
     assert drain_clients(cluster, clients) == list(range(1, 37))
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "script, reply", [(GET_SCRIPT, "1"), ("return #redis.call('keys', '*')", 1)]
 )
@@ -68,7 +68,7 @@ def test_a_script_at_a_stale_server_sees_the_newest_write(script: str, reply: ob
     assert cluster.connect(stale).eval(script, "k") == reply
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_writing_back_a_time_to_live_does_not_prolong_a_key() -> None:
     cluster = Cluster(version=6)
     client = cluster.connect(cluster.followers[0])

@@ -53,7 +53,7 @@ def test_an_absolute_expiry_is_kept_exactly(client: Client) -> None:
     assert client.ask("PEXPIRETIME", "k") == 4000000000123
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_writing_back_a_time_to_live_does_not_prolong_a_key(cluster: Cluster) -> None:
     """Otherwise each call would extend the TTL by the latency of its link."""
     client = cluster.connect(cluster.followers[0])
@@ -224,7 +224,7 @@ def test_a_master_gets_a_script_that_it_lacks(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("has_master", [True, False])
 def test_scripts_and_plain_writes_on_a_hot_key_lose_nothing(has_master: bool) -> None:
     cluster = Cluster(has_master=has_master)
@@ -288,7 +288,7 @@ def test_a_script_is_shared_with_peers_although_plain_writes_alternate_with_it(
     assert client.read()[1:] == [1]
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("hop_seconds", [0.0002, 0.02])
 def test_a_script_runs_once_and_its_writes_once_at_each_server(
     hop_seconds: float, monkeypatch: pytest.MonkeyPatch

@@ -97,7 +97,7 @@ def test_short_and_long_transactions_are_parsed_alike(value: str) -> None:
         )
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_script_that_outlasts_each_master_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner, "ATTEMPTS_MAX", 2)
     monkeypatch.setattr(InlineScriptThreads, "slow_seconds", 4)
@@ -119,7 +119,7 @@ def test_a_script_that_outlasts_each_master_is_refused(monkeypatch: pytest.Monke
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize(
     "placement", ["alone", "on its key", "on its connection", "in a transaction"]
@@ -132,7 +132,7 @@ def test_waiting_behind_a_slow_transaction_does_not_shift_an_absolute_expiry(
     connect = connector(cluster, route)
     wall_clock_ms = lambda: int(expiry_ms - 100_000 + 1000 * cluster.reactor.seconds())  # noqa: E731
     monkeypatch.setattr("time.time_ns", lambda: wall_clock_ms() * 10**6)
-    monkeypatch.setattr(slow_link_thread, "is_large_request", lambda words, **_: words > 100)
+    monkeypatch.setattr(slow_link_thread, "is_large_request", lambda arguments, **_: arguments > 100)
     monkeypatch.setattr(slow_link_thread, "in_thread", lambda work: work)
 
     def begin_delayed(work: Any, then: Any) -> Any:

@@ -51,7 +51,7 @@ def test_a_slow_script_runs_once_and_blocks_writes_to_its_keys(cluster: Cluster)
     assert cluster.script_threads[cluster.master].execution_count == 3
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "renewal", [("PEXPIRE", "lock", 300), ("EVAL", RENEW_LOCK_SCRIPT, 1, "lock", "me")]
 )
@@ -82,7 +82,7 @@ def renewals_during(cluster: Cluster, slow: Client, holder: Client) -> list[Any]
     return renewed
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_lock_outlasts_a_slow_script_whose_key_expires(cluster: Cluster) -> None:
     slow = cluster.connect()
     holder = cluster.connect()
@@ -93,7 +93,7 @@ def test_a_lock_outlasts_a_slow_script_whose_key_expires(cluster: Cluster) -> No
     assert (slow.read(), cluster.script_threads[cluster.master].execution_count) == ([0], 2)
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_commands_before_a_lock_renewal_do_not_wait_for_a_slow_script(cluster: Cluster) -> None:
     """Many clients have one connection, and load a lock's script when they first need it."""
     slow = cluster.connect()
@@ -109,7 +109,7 @@ def test_commands_before_a_lock_renewal_do_not_wait_for_a_slow_script(cluster: C
     assert not slow.read()
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_script_invalidated_by_a_write_runs_again(cluster: Cluster) -> None:
     """Patching ``has_read`` simulates a write that arrives before the script reads the key."""
     slow, other, holder = (cluster.connect() for _ in range(3))
@@ -226,7 +226,7 @@ def test_scripts_pause_once_the_inline_time_budget_is_used_up(
     assert repeated == [1, 0, 0]
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_slow_script_that_fills_the_queue_does_not_deadlock_with_key_expiry(
     cluster: Cluster,
 ) -> None:
@@ -239,7 +239,7 @@ def test_a_slow_script_that_fills_the_queue_does_not_deadlock_with_key_expiry(
     assert reply in range(890, 901)
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_slow_scripts_run_in_sequence_and_survive_a_failover(cluster: Cluster) -> None:
     clients = [cluster.connect(cluster.followers[0]) for _ in range(3)]
     for client in clients:
@@ -254,7 +254,7 @@ def test_slow_scripts_run_in_sequence_and_survive_a_failover(cluster: Cluster) -
 # ----------------------------------------------------------------------------------------- backlogs
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_script_is_exempt_from_the_command_cost_limit_of_version_8() -> None:
     """The scheduler of the task queue Huey pops all due tasks like this."""
     script = """
@@ -272,7 +272,7 @@ def test_a_script_is_exempt_from_the_command_cost_limit_of_version_8() -> None:
     assert client.ask("ZCARD", "z") == 800
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "use, reply",
     [
@@ -295,7 +295,7 @@ def test_a_long_array_is_a_table_like_any_other(client: Client, use: str, reply:
     assert client.ask("EVAL", script, 0, *range(1, 1501)) == reply
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_script_may_have_many_arguments(client: Client) -> None:
     """A worker of the task queue Dramatiq requeues all its messages in one call."""
     arguments = ["x" * 200] * 17_000
@@ -329,7 +329,7 @@ def test_merged_writes_have_the_same_effect_as_separate_ones(
         assert client.ask_all(["FLUSHDB"], ["EVAL", script, 0], *reads)[2:] == expected, commands
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_many_writes_to_few_collections_are_merged_in_the_link(cluster: Cluster) -> None:
     """The task queue Dramatiq requeues messages like this."""
     script = "for n = 1, 600 do redis.call('srem', 's', n) redis.call('rpush', 'q', n) end"

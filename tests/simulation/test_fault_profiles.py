@@ -98,7 +98,7 @@ def test_a_fault_profile_exposes_an_injected_bug_without_an_audit(
     assert violated_invariant(replace(failing, bug=None)) is None
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("name", ["fast path learns a stale vote", "promise taken for a vote"])
 def test_an_ordinary_campaign_finds_a_stale_vote_that_is_learned(name: str) -> None:
     runs = all_runs(CampaignPlan(seed=1, runs=FIRST_GENERATION_SIZE, has_service=False))

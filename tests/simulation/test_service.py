@@ -61,7 +61,7 @@ from multipaxos.proxy.session import ProxyClientSession
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.serving import backups
 
-pytestmark = pytest.mark.uncounted
+pytestmark = pytest.mark.no_coverage
 
 
 def short_plan(profile: str, seed: int, **changes: object) -> RunPlan:

@@ -154,7 +154,7 @@ def test_a_bid_for_mastership_is_not_mixed_with_updates() -> None:
     assert list(server.replica.queue) == [request()]
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_hundred_clients_of_a_master_need_few_links() -> None:
     cluster, master = cluster_with_master()
     cluster.run_for(0.1)

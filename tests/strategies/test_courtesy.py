@@ -85,7 +85,7 @@ def test_a_textbook_peer_gets_full_acceptances(
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("textbook_uids", ["C", "BC", "A", "AB"])
 def test_textbook_and_optimized_servers_work_together(textbook_uids: str) -> None:
     replica_specs = {

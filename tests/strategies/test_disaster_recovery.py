@@ -73,7 +73,7 @@ def test_the_survivor_keeps_all_its_data(recovered: SimulatedCluster) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_the_survivor_recovers_in_the_middle_of_a_round(seed: int) -> None:
     cluster = SimulatedCluster("ABC", strategies=strategy_names(master=True), seed=seed)
     cluster.start()

@@ -198,7 +198,7 @@ WRITES = (
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("has_slow_links", [False, True])
 def test_the_expiry_index_matches_a_full_scan_after_random_writes(
@@ -295,7 +295,7 @@ def test_an_expired_key_stays_readable_until_a_link_removes_it() -> None:
     assert replica.machine.at(time).apply(state, ("GET", "a"))[1] == "1"
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("master", [False, True])
 @pytest.mark.parametrize("end", ["DEL list", "PEXPIRE list 100"])
 def test_an_idle_chain_frees_the_pages_of_a_collection(

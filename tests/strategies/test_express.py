@@ -228,7 +228,7 @@ class DifferentialDriver(Driver):
     ],
     ids=lambda plan: f"{plan.seed}-{plan.faults}",
 )
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_the_fast_path_behaves_like_the_strategies(plan: RunPlan) -> None:
     DifferentialDriver.event_counts.clear()
 
@@ -436,7 +436,7 @@ def private_names(*layers: type) -> set[str]:
     return set(re.findall(r"(?:self\.|def )(_[a-z]\w*)", sources))
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("strategy", Express.__bases__, ids=lambda mixin: mixin.strategy.name)
 def test_the_fast_path_uses_nothing_private_of_another_strategy(strategy: type) -> None:
     shared = private_names(*SpeedHooks.__mro__[:-1])

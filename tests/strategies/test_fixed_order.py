@@ -88,7 +88,7 @@ def test_bootstrap_works_with_a_fixed_order() -> None:
     assert cluster.run_until(lambda: call.answered, limit_seconds=5.0)
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(5))
 def test_five_clients_at_once_cause_no_dueling_proposers(seed: int) -> None:
     cluster = SimulatedCluster("ABC", seed=seed, strategies=STRATEGY_NAMES, founded=True)

@@ -380,7 +380,7 @@ def test_a_follower_that_is_cut_off_from_the_master_alone_is_served(blocked_dire
     assert cluster.trusting() == [master]
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("blocked_direction", ["both", "to the master", "from the master"])
 def test_updates_are_relayed_through_peers_at_once_until_the_master_answers(
     blocked_direction: str,

@@ -347,7 +347,7 @@ def test_a_link_that_the_own_vote_decides_is_saved_at_once() -> None:
 # ---------------------------------------------------------------------------------- in a cluster
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("when", list(CrashPoint))
 def test_a_master_that_dies_at_its_save_loses_nothing(when: CrashPoint) -> None:
     cluster, master = cluster_with_master()

@@ -39,7 +39,7 @@ def becomes_master(cluster: SimulatedCluster, uid: PeerID) -> bool:
     )
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(4))
 def test_the_successor_is_master_within_a_few_round_trips(seed: int) -> None:
     cluster, master = cluster_with_master(seed)
@@ -54,7 +54,7 @@ def test_the_successor_is_master_within_a_few_round_trips(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_no_request_waits_for_a_timer_during_a_hand_over() -> None:
     """Each server gets more requests than it can forward in one message."""
     cluster, master = cluster_with_master()
@@ -176,7 +176,7 @@ def test_only_the_master_hands_over() -> None:
     assert not becomes_master(cluster, third)
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(4))
 def test_a_master_that_stops_leaves_an_elected_successor(seed: int) -> None:
     cluster, master = cluster_with_master(seed, "ABCDE")
@@ -193,7 +193,7 @@ def test_a_master_that_stops_leaves_an_elected_successor(seed: int) -> None:
     assert cluster.run_until(lambda: write.answered, limit_seconds=FEW_ROUND_TRIPS_SECONDS)
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("elects", [True, False], ids=["with masters", "without"])
 def test_a_textbook_server_can_be_the_successor(*, elects: bool) -> None:
     """A successor without elections proposes for the other servers until they elect a master."""

@@ -366,7 +366,7 @@ def test_a_read_in_the_event_of_a_renewal_is_checked_by_the_new_lease() -> None:
 # -- a cluster -------------------------------------------------------------------------------------
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("servers, down", [("A", 0), ("ABC", 0), ("ABC", 1), ("ABCDE", 2)])
 def test_an_idle_cluster_writes_nothing(servers: str, down: int) -> None:
     cluster, uid = cluster_with_master(servers=servers)
@@ -382,7 +382,7 @@ def test_an_idle_cluster_writes_nothing(servers: str, down: int) -> None:
     assert trace_events(cluster, "saved", since=since) == trace_events(cluster, "lease ended") == []
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("is_restarted", [False, True])
 @pytest.mark.parametrize("seconds_apart", [0.0, 0.3])
 def test_replayed_messages_of_a_dead_master_do_not_delay_the_election(
@@ -420,7 +420,7 @@ def test_replayed_messages_of_a_dead_master_do_not_delay_the_election(
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_under_load_no_link_renews_the_lease() -> None:
     cluster, uid = cluster_with_master()
     bid = cluster.servers[uid].replica.snapshot.master
@@ -446,7 +446,7 @@ def test_a_settings_change_behind_a_write_costs_one_lease_link_and_no_election()
     assert "Prepare" not in message_counts(cluster, since=since)
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("without", [SHORTCUTS, "heartbeats"])
 def test_a_server_without_heartbeats_gets_links_for_as_long_as_it_runs(without: str) -> None:
     cluster, uid = cluster_with_master()

@@ -75,7 +75,7 @@ def run_with_read_checks(seed: int, faults: str) -> Counter[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed, faults", [(1, "none"), (2, "calm"), (3, "rough")])
 def test_reads_find_the_newest_chosen_value(seed: int, faults: str) -> None:
     counts = run_with_read_checks(seed, faults)
@@ -117,7 +117,7 @@ def test_changes_are_reported_as_soon_as_the_state_shows_them() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_master_that_ignores_the_keys_in_flight_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

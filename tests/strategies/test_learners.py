@@ -152,7 +152,7 @@ def test_the_master_sends_its_accept_before_its_save_and_its_vote_after(
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("round_trip", [0.0004, 0.002, 0.04])
 def test_a_write_at_a_follower_takes_one_round_trip(round_trip: float) -> None:
     cluster, _ = wan_cluster(round_trip)
@@ -171,7 +171,7 @@ def test_a_write_at_a_follower_takes_one_round_trip(round_trip: float) -> None:
     assert not counts.keys() & {"Decided", "CatchUp"}
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("busy", ["A", "C"])
 def test_a_follower_also_gets_the_votes_on_the_links_before_its_own(busy: str) -> None:
     """A follower learns links in order."""
@@ -207,7 +207,7 @@ def test_writes_that_arrive_together_share_the_masters_vote_on_the_first_link() 
     ]
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("is_flexible, round_trips", [(False, 2), (True, 1)])
 def test_five_servers_take_one_round_trip_only_if_two_votes_decide(
     round_trips: int, *, is_flexible: bool

@@ -149,7 +149,7 @@ def test_a_distant_master_proposes_a_waiter_early_behind_a_link_in_flight() -> N
     assert scenario.latency_seconds(scenario.lock("bob")) < 0.04 + LINGER_SECONDS
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_busy_lock_takes_one_link_per_handoff_and_no_sync_messages(
     scenario: ContendedLock,
 ) -> None:
@@ -193,7 +193,7 @@ def test_a_waiter_outlives_a_master_that_dies_while_it_lingers(scenario: Contend
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed, faults", [(1, "none"), (2, "calm"), (3, "rough"), (4, "cruel")])
 def test_random_runs_in_which_every_write_lingers_keep_all_invariants(
     seed: int, faults: str

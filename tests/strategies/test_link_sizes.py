@@ -48,7 +48,7 @@ def test_the_size_limits_are_consistent() -> None:
     assert COMMAND_BYTES_MAX + 2**20 <= LINK_BYTES_MAX <= MESSAGE_BYTES_MAX - 2**20
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "arguments",
     [("x" * TINY_LINK_BYTES,), ("\0" * 400,), ("€" * 700,), ("",) * 700],

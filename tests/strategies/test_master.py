@@ -163,7 +163,7 @@ def test_a_bid_that_another_value_displaced_is_made_again() -> None:
     assert server.bid.bid != first.bid
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_running_cluster_has_one_master() -> None:
     cluster, master = cluster_with_master()
     assert cluster.time.now < 1.0
@@ -545,7 +545,7 @@ def test_a_renewal_that_comes_due_before_its_lease_was_won_follows_at_once() -> 
     assert timers(outbox)[SECOND_LEASE_TIMER] == pytest.approx(HELD_LEASE_SECONDS)
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_master_on_a_slow_network_keeps_its_lease() -> None:
     cluster = SimulatedCluster(
         strategies=WITH_MASTER,
@@ -562,7 +562,7 @@ def test_a_master_on_a_slow_network_keeps_its_lease() -> None:
     assert len(cluster.trusting()) == 1
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_slow_renewals_alternate_with_client_links() -> None:
     """If each renewal is due before the previous renewal is decided, clients could starve."""
     cluster = SimulatedCluster(
@@ -582,7 +582,7 @@ def _is_answered(call: ClientCall) -> bool:
     return call.answered
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_busy_master_keeps_its_lease() -> None:
     cluster, master = cluster_with_master()
 
@@ -675,7 +675,7 @@ def test_a_master_that_restarts_is_master_again_soon() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(3))
 def test_a_partitioned_masters_lease_ends_before_the_next_lease_begins(seed: int) -> None:
     cluster = SimulatedCluster(

@@ -504,7 +504,7 @@ def has_all_keys(cluster: SimulatedCluster, uid: str = "C", keys: int = 60) -> b
     return len(cluster.servers[uid].replica.snapshot.value) >= keys
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 def test_a_server_that_was_away_for_long_fetches_a_large_state(
     master: bool, monkeypatch: pytest.MonkeyPatch
@@ -528,7 +528,7 @@ def test_a_server_that_was_away_for_long_fetches_a_large_state(
     assert len(trace_events(cluster, "caught up", server="C", since=since)) == 1
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 @pytest.mark.parametrize("loses_power", [False, True])
 def test_a_fetched_state_is_saved_in_the_background(
@@ -559,7 +559,7 @@ def test_a_fetched_state_is_saved_in_the_background(
     assert len(set(current_link_numbers(cluster))) == 1
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(6))
 def test_a_transfer_survives_loss_duplicates_and_the_senders_crash(
     seed: int, monkeypatch: pytest.MonkeyPatch

@@ -13,8 +13,7 @@ which is called a recovery.
 
 A ``founded`` cluster starts already bootstrapped. ``weather`` is the simulated network's model.
 ``equipment`` gives single servers their own class and settings. ``hurry`` fires a timer early.
-``SHORTCUTS`` stands for all strategies that are only optimizations. Tests marked ``uncounted`` run
-without coverage measurement.
+``SHORTCUTS`` stands for all strategies that are only optimizations.
 """
 
 from collections import Counter
@@ -245,7 +244,7 @@ def max_latency(calls: list[ClientCall]) -> float:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("round_trip", [0.004, 0.04, 0.2])
 def test_every_write_takes_about_one_round_trip(round_trip: float) -> None:
     cluster, master = wan_cluster(round_trip)
@@ -269,7 +268,7 @@ def test_the_window_stays_closed_between_close_servers() -> None:
     assert "AcceptEarly" not in message_counts(cluster)
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("delay, opens", [(0.002, False), (0.02, True)])
 def test_a_longer_route_opens_the_window_but_busy_servers_do_not(
     delay: float, *, opens: bool
@@ -323,7 +322,7 @@ def test_a_window_is_closed_until_a_round_trip_was_measured() -> None:
         assert vars(follower(strategy).replica)["has_open_window"] is False
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_updates_are_batched_while_links_take_much_longer_than_a_round_trip() -> None:
     cluster, master = wan_cluster()
     usual_network = cluster.network.weather
@@ -374,7 +373,7 @@ def test_a_chain_of_an_older_version_sees_no_new_message() -> None:
     assert not message_counts(cluster).keys() & {"Probe", "AcceptEarly"}
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_follower_reads_and_writes_in_one_round_trip() -> None:
     """A read waits only for the links in flight that touch its key."""
     cluster, master = wan_cluster()
@@ -444,7 +443,7 @@ def test_the_masters_time_never_goes_back_while_links_are_in_flight() -> None:
     assert times[-1] - times[0] > 4 * ROUND_TRIP_SECONDS * 10**6
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_sort_waits_for_the_keys_that_it_does_not_name() -> None:
     """A follower may already have acknowledged a write to one of them."""
     cluster, master = wan_cluster()
@@ -459,7 +458,7 @@ def test_a_sort_waits_for_the_keys_that_it_does_not_name() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize(
     "strategies",
     [strategy_names(master=True, without=(name,)) for name in ("pipelining", SHORTCUTS)],
@@ -504,7 +503,7 @@ def test_a_read_is_made_again_if_its_event_also_renews_the_lease() -> None:
     assert [read.lease for read in replica.take_outbox().reads] == [replica.lease]
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_votes_that_overtake_each_other_count_when_their_link_is_reached() -> None:
     cluster, master = wan_cluster(
         weather=replace(ROUGH, loss=0.0, detour_seconds_max=ROUND_TRIP_SECONDS)
@@ -572,7 +571,7 @@ def test_a_master_that_is_cut_off_stops_filling_its_window(size: int) -> None:
         assert len(links) <= 8
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("round_trip, grows", [(0.04, True), (0.2, False)])
 def test_links_outgrow_a_datagram_only_if_tcp_gets_up_to_speed_in_time(
     round_trip: float, *, grows: bool
@@ -602,7 +601,7 @@ def test_writes_that_a_dead_master_acknowledged_survive_in_early_votes() -> None
     assert result_of(read) == "3"
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("servers", ["ABC", "ABCDE"])
 def test_the_survivors_learn_a_whole_window_from_each_other(servers: str) -> None:
     """A round for each link would add seconds to a failover between distant servers."""
@@ -656,7 +655,7 @@ def test_a_recovery_drops_early_votes_behind_a_gap() -> None:
     assert (server.state.snapshot.value, server.state.early_votes) == (None, ())
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_master_hands_over_once_its_window_is_empty() -> None:
     cluster, master = wan_cluster()
     calls = submit_increments(cluster, master, 10)

@@ -5,7 +5,7 @@ The charter holds the members and the replicated settings (``rules``). A ``found
 already bootstrapped. ``equipment`` gives single servers their own class and settings.
 ``trusting()`` lists the servers that believe they hold the master's lease. A textbook peer
 (``speaks_plainly``) needs unoptimized Paxos messages. ``OtherChain`` reports that its sender is on
-a different chain. Tests marked ``uncounted`` run without coverage measurement.
+a different chain.
 """
 
 import pytest
@@ -51,7 +51,7 @@ def deliver_to_a(
     driver.receive(Envelope(**header, sender=sender, receiver="A", message=message))  # type: ignore[arg-type]
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("candidates, uid", [("A", "A"), ("C", "C"), ("AC", "A"), ("ABC", "B")])
 def test_a_member_that_is_removed_and_added_again_serves_and_leads(
     candidates: str, uid: str

@@ -7,8 +7,7 @@ alternately for its own lease.
 
 ``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
 and timers that it caused. An ``instance`` is a link's number. A request's ``since`` is the earliest
-link that can contain it. ``paxos.wish`` is the value that a server wants to propose. Tests marked
-``uncounted`` run without coverage measurement.
+link that can contain it. ``paxos.wish`` is the value that a server wants to propose.
 """
 
 import pytest
@@ -284,7 +283,7 @@ def test_a_read_at_another_server_is_answered_by_the_master() -> None:
     assert message_counts(cluster, since=since) == {"Forward": 1, "Answered": 1}
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_master_paused_between_reading_and_answering_does_not_answer() -> None:
     """The lease expires during the pause, and a new master overwrites the value."""
     cluster, master = cluster_with_master()
@@ -306,7 +305,7 @@ def test_a_master_paused_between_reading_and_answering_does_not_answer() -> None
     assert trace_events(cluster, "lease ended", server=master) != []
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_reads_and_writes_are_linearizable_across_a_change_of_masters() -> None:
     cluster, master = cluster_with_master()
     calls = []

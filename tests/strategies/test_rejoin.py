@@ -12,8 +12,7 @@ comes from a release that did not store its members.
 ``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
 and timers that it caused. An ``instance`` is a link's number. ``paxos.wish`` is the value that a
 server wants to propose. ``go_on_alone`` forces a new one-member cluster, which is called a
-recovery. A ``founded`` cluster starts already bootstrapped. Tests marked ``uncounted`` run without
-coverage measurement.
+recovery. A ``founded`` cluster starts already bootstrapped.
 """
 
 from dataclasses import replace
@@ -703,7 +702,7 @@ def voters(cluster: SimulatedCluster) -> set[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("strategies", [WITHOUT_MASTER, WITH_MASTER], ids=["plain", "master"])
 def test_a_cluster_grows_from_one_to_five_and_shrinks_to_three(strategies: tuple[str, ...]) -> None:
     cluster = SimulatedCluster("ABCDE", founders="A", strategies=strategies)
@@ -795,7 +794,7 @@ def test_a_late_server_delays_the_bootstrap() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(20))
 def test_a_server_that_loses_its_disk_during_bootstrap_does_not_break_it(seed: int) -> None:
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, seed=seed)

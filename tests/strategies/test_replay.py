@@ -8,8 +8,7 @@ with its initial members (``founders``).
 ``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
 and timers that it caused. An ``instance`` is a link's number. ``LEASE_LEFT`` and ``LEASE_RIGHT``
 are the two timers that a master uses alternately for its own lease. ``FOREIGN_LEASE`` times another
-server's lease. ``weather`` is the simulated network's model. Tests marked ``uncounted`` run without
-coverage measurement.
+server's lease. ``weather`` is the simulated network's model.
 """
 
 import pytest
@@ -164,7 +163,7 @@ def test_links_longer_than_a_datagram_are_sent_four_at_a_time() -> None:
     assert sent(outbox) == [("B", decided_message(*large_links[:4]))]
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_the_number_of_kept_links_is_limited() -> None:
     sender = new_server()
     for _ in range(replay.KEPT_LINKS_MAX + 1):
@@ -417,7 +416,7 @@ def test_one_lost_request_costs_one_sync_and_one_reply() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(5))
 def test_no_server_stays_behind_on_a_lossy_network(seed: int) -> None:
     cluster, master = cluster_with_master(seed=seed)

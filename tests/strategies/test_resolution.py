@@ -7,8 +7,7 @@ responding.
 ``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
 and timers that it caused. An ``instance`` is a link's number. ``paxos.wish`` is the value that a
 server wants to propose. ``votes_from`` is the first link on which a server may vote. A ``founded``
-cluster starts already bootstrapped. ``weather`` is the simulated network's model. Tests marked
-``uncounted`` run without coverage measurement.
+cluster starts already bootstrapped. ``weather`` is the simulated network's model.
 """
 
 import pytest
@@ -125,7 +124,7 @@ def test_more_requests_do_not_restart_the_round() -> None:
     assert server.write("1", client="one") == Outbox()
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_a_flood_of_requests_is_answered() -> None:
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True)
     cluster.start()
@@ -193,7 +192,7 @@ def test_nothing_is_retransmitted_without_a_round() -> None:
     assert sent(server.timeout(Timer.RETRANSMIT)) == []
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(3))
 def test_requests_survive_a_lossy_network(seed: int) -> None:
     cluster = SimulatedCluster(
@@ -290,7 +289,7 @@ def test_the_backoff_window_resets_with_each_instance() -> None:
     assert server.replica.backoff_seconds == server.settings.backoff_seconds_min
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(3))
 def test_duelling_servers_all_get_their_values_in(seed: int) -> None:
     cluster = SimulatedCluster(strategies=WITHOUT_MASTER, founded=True, seed=seed)

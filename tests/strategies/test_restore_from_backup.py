@@ -9,8 +9,7 @@ after its ``GRACE`` timer has fired.
 
 ``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
 and timers that it caused. An ``instance`` is a link's number. ``weather`` is the simulated
-network's model. ``equipment`` gives single servers their own class and settings. Tests marked
-``uncounted`` run without coverage measurement.
+network's model. ``equipment`` gives single servers their own class and settings.
 """
 
 from collections.abc import Mapping
@@ -152,7 +151,7 @@ def test_a_backup_does_not_replace_an_existing_chain() -> None:
     assert result_of(read) == "newest"
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(6))
 def test_crashes_and_message_loss_during_a_restore_leave_one_chain(seed: int) -> None:
     network_model = NetworkModel(loss=0.2, duplication=0.1)

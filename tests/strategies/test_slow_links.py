@@ -5,7 +5,7 @@ A ``founded`` cluster starts already bootstrapped. ``weather`` is the simulated 
 ``trusting()`` lists the servers that believe they hold the master's lease. Strategies are the
 replica's mixins; "heartbeats" renews the lease without a link. ``SHORTCUTS`` stands for all
 strategies that are only optimizations. ``CatchUp`` and ``Decided`` send a lagging server a snapshot
-or links. Tests marked ``uncounted`` run without coverage measurement.
+or links.
 """
 
 from collections import Counter
@@ -71,7 +71,7 @@ def _seconds_for(seconds: float, updates: Iterable[Update]) -> float:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("delay", [1e-4, 0.02], ids=["near", "distant"])
 @pytest.mark.parametrize("server_index", [0, -1], ids=["master", "follower"])
 @pytest.mark.parametrize("seconds", [(6,), (4, 7, 7), (7, 4, 4), (5, 4, 7, 6, 7)], ids=str)
@@ -192,7 +192,7 @@ def test_a_server_catches_up_through_slow_links() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("seed", range(2))
 def test_random_runs_with_slow_links_keep_all_invariants(seed: int) -> None:
     assert RandomRun(plan_with_profile("applying", seed, seconds=2.0)).play().answered > 5

@@ -8,8 +8,7 @@ link 0, which bootstraps a chain with its initial members (``founders``).
 
 ``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
 and timers that it caused. An ``instance`` is a link's number. A ``founded`` cluster starts already
-bootstrapped. ``equipment`` gives single servers their own class and settings. Tests marked
-``uncounted`` run without coverage measurement.
+bootstrapped. ``equipment`` gives single servers their own class and settings.
 """
 
 from typing import Any
@@ -272,7 +271,7 @@ def test_a_proposer_that_is_behind_learns_and_then_gets_its_value_in() -> None:
     assert message_counts(cluster, since=2.0)["CatchUp"] >= 1
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("missing", OPTIONAL_CATCH_UP_STRATEGIES)
 def test_a_server_that_lacks_one_catch_up_strategy_still_catches_up(missing: str) -> None:
     limits = {"part_characters": 10}

@@ -13,8 +13,7 @@ is called a recovery.
 
 ``ManualReplica`` is server A, driven by hand: each call returns an outbox with the messages, saves
 and timers that it caused. An ``instance`` is a link's number. ``SHORTCUTS`` stands for all
-strategies that are only optimizations. A ``founded`` cluster starts already bootstrapped. Tests
-marked ``uncounted`` run without coverage measurement.
+strategies that are only optimizations. A ``founded`` cluster starts already bootstrapped.
 """
 
 from dataclasses import replace
@@ -63,7 +62,7 @@ def lose_disk(cluster: SimulatedCluster) -> None:
     cluster.start("A")
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 @pytest.mark.parametrize("strategies", [TEXTBOOK, WITHOUT_MASTER, WITH_MASTER])
 def test_first_member_that_lost_its_disk_rejoins_the_grown_cluster(
     strategies: tuple[str, ...],
@@ -78,7 +77,7 @@ def test_first_member_that_lost_its_disk_rejoins_the_grown_cluster(
     assert cluster.servers["A"].replica.is_member
 
 
-@pytest.mark.uncounted
+@pytest.mark.no_coverage
 def test_first_member_that_hears_of_its_earlier_chain_too_late_halts() -> None:
     cluster = cluster_grown_from_a(WITHOUT_MASTER)
     # For a while there are two chains.

@@ -11,11 +11,11 @@ from multipaxos.valkey import term
 
 
 @pytest.fixture
-def world() -> Iterator[KeeperSimulation]:
+def simulation() -> Iterator[KeeperSimulation]:
     """Yield a simulation with an empty cluster and no keepers yet."""
-    world = KeeperSimulation()
-    yield world
-    world.close()
+    simulation = KeeperSimulation()
+    yield simulation
+    simulation.close()
 
 
 @pytest.fixture(autouse=True)

@@ -62,11 +62,11 @@ def _no_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(KeeperPort, "_dial", dial)
 
 
-def connect(world: KeeperSimulation, host: KeeperHost, address: str = "127.0.0.1") -> Any:
+def connect(simulation: KeeperSimulation, host: KeeperHost, address: str = "127.0.0.1") -> Any:
     """Connect a client from *address*. The result's ``counterpart`` is the upstream connection."""
     client = ClientConnection(host.port)
-    world.loop.call_soon(client.connection_made, FakeTransport(address))
-    world.run(0.1)
+    simulation.loop.call_soon(client.connection_made, FakeTransport(address))
+    simulation.run(0.1)
     return client
 
 
@@ -75,80 +75,80 @@ def connect(world: KeeperSimulation, host: KeeperHost, address: str = "127.0.0.1
     [("127.0.0.1", False), ("::ffff:127.0.0.1", False), ("::1", False), ("10.0.0.5", True)],
 )
 def test_protected_mode_sees_the_real_address(
-    world: KeeperSimulation, address: str, is_denied: bool
+    simulation: KeeperSimulation, address: str, is_denied: bool
 ) -> None:
     """The primary's mode applies, even at a standby whose own Valkey has a password."""
-    primary = world.start_host()
-    standby = world.start_host()
-    assert connect(world, standby, address).counterpart is not None
+    primary = simulation.start_host()
+    standby = simulation.start_host()
+    assert connect(simulation, standby, address).counterpart is not None
 
     primary.valkey.is_open_to_all = False
-    world.run(1)
+    simulation.run(1)
 
     for host in (primary, standby):
-        client = connect(world, host, address)
+        client = connect(simulation, host, address)
         assert client.transport.written == (DENIED if is_denied else b"")
         assert (client.counterpart is None) == is_denied
 
 
-def test_connection_ends_with_its_term(world: KeeperSimulation) -> None:
-    primary = world.start_host()
-    standby = world.start_host()
-    before = connect(world, standby)
+def test_connection_ends_with_its_term(simulation: KeeperSimulation) -> None:
+    primary = simulation.start_host()
+    standby = simulation.start_host()
+    before = connect(simulation, standby)
     standby.valkey.is_busy = True
     primary.task.cancel()
-    world.hosts.remove(primary)
-    world.run(1)
+    simulation.hosts.remove(primary)
+    simulation.run(1)
 
-    between = connect(world, standby)
+    between = connect(simulation, standby)
     between.data_received(b"PING\r\n")
     standby.valkey.is_busy = False
-    world.run(1)
+    simulation.run(1)
 
     assert before.transport.is_closed
     assert between.counterpart.transport.written == b"PING\r\n"
     assert between.transport.is_reading
 
 
-def test_invalidation_is_held_back_even_during_the_handshake(world: KeeperSimulation) -> None:
+def test_invalidation_is_held_back_even_during_the_handshake(simulation: KeeperSimulation) -> None:
     """Another connection can redirect its invalidations to this one."""
-    primary = world.start_host()
-    client = connect(world, primary)
+    primary = simulation.start_host()
+    client = connect(simulation, primary)
     primary.cluster_client.is_partitioned = True
 
     client.data_received(b"HELLO 3\r\n")
     client.counterpart.data_received(b"+hello\r\n")
     client.counterpart.data_received(b">2\r\n$10\r\ninvalidate\r\n")
-    world.run(1)
+    simulation.run(1)
 
     assert client.transport.written == b"+hello\r\n"
 
 
 def test_busy_error_is_sent_at_once_unless_an_earlier_reply_is_held_back(
-    world: KeeperSimulation,
+    simulation: KeeperSimulation,
 ) -> None:
     busy = b"-BUSY Valkey is busy running a script. You can only call SCRIPT KILL.\r\n"
-    primary = world.start_host()
-    client = connect(world, primary)
+    primary = simulation.start_host()
+    client = connect(simulation, primary)
     primary.valkey.is_busy = True
     client.data_received(b"GET a\r\n")
 
     for output in (busy, b"+OK\r\n", busy):
         client.counterpart.data_received(output)
-    world.run(1)
+    simulation.run(1)
 
     assert client.transport.written == busy
 
 
-def test_valkey_is_not_read_faster_than_its_client(world: KeeperSimulation) -> None:
-    client = connect(world, world.start_host())
+def test_valkey_is_not_read_faster_than_its_client(simulation: KeeperSimulation) -> None:
+    client = connect(simulation, simulation.start_host())
     upstream = client.counterpart
     client.data_received(b"GET a\r\n")
 
     upstream.data_received(bytes(HELD_BYTES_MAX + 1))
     assert not upstream.transport.is_reading
     client.pause_writing()
-    world.run(1)
+    simulation.run(1)
     assert not upstream.transport.is_reading
     client.resume_writing()
 
@@ -156,31 +156,33 @@ def test_valkey_is_not_read_faster_than_its_client(world: KeeperSimulation) -> N
     assert len(client.transport.written) == HELD_BYTES_MAX + 1
 
 
-def test_new_client_is_not_forwarded_to_an_unresponsive_primary(world: KeeperSimulation) -> None:
+def test_new_client_is_not_forwarded_to_an_unresponsive_primary(
+    simulation: KeeperSimulation,
+) -> None:
     """A frozen primary still accepts connections, and they would close at the takeover."""
-    primary = world.start_host()
-    standby = world.start_host()
-    world.kill(primary)
-    world.run(1.3)
+    primary = simulation.start_host()
+    standby = simulation.start_host()
+    simulation.kill(primary)
+    simulation.run(1.3)
 
-    client = connect(world, standby)
+    client = connect(simulation, standby)
     client.data_received(b"PING\r\n")
-    world.run(3)
+    simulation.run(3)
 
     assert not client.transport.is_closed
     assert client.counterpart.transport.written == b"PING\r\n"
 
 
-def test_refusal_says_oom_even_if_space_has_just_been_freed(world: KeeperSimulation) -> None:
+def test_refusal_says_oom_even_if_space_has_just_been_freed(simulation: KeeperSimulation) -> None:
     """Valkey's own error would misleadingly blame missing replicas."""
-    primary = world.start_host()
-    client = connect(world, primary)
+    primary = simulation.start_host()
+    client = connect(simulation, primary)
     quota_guard = primary.port.gate.quota
 
     quota_guard.is_full = True
     client.data_received(b"DEL a\r\n")
     quota_guard.is_full = False
     client.counterpart.data_received(b"-NOREPLICAS Not enough good replicas to write.\r\n")
-    world.run(1)
+    simulation.run(1)
 
     assert client.transport.written.startswith(b"-OOM the cluster has no room")

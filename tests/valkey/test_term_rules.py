@@ -28,17 +28,17 @@ from multipaxos.valkey.term import Term
 PRIMARY = PrimaryEndpoint(host="host", port=1)
 
 
-def begin_term(world: KeeperSimulation, primary: PrimaryEndpoint | None = PRIMARY) -> Term:
+def begin_term(simulation: KeeperSimulation, primary: PrimaryEndpoint | None = PRIMARY) -> Term:
     """Begin a term that succeeds the stored term, if any. An import has no *primary*."""
-    stored_log = StoredLog(FakeClusterClient(world).connect, "test", KeeperHost)  # type: ignore[arg-type]
-    log_head = world.log_head if KEYS.head in world.keys else None
-    return world.loop.run_until_complete(Term.begin(stored_log, log_head, primary))
+    stored_log = StoredLog(FakeClusterClient(simulation).connect, "test", KeeperHost)  # type: ignore[arg-type]
+    log_head = simulation.log_head if KEYS.head in simulation.keys else None
+    return simulation.loop.run_until_complete(Term.begin(stored_log, log_head, primary))
 
 
-def is_confirmed(world: KeeperSimulation, term: Term) -> bool:
+def is_confirmed(simulation: KeeperSimulation, term: Term) -> bool:
     """Return whether *term* would answer a read."""
     try:
-        world.loop.run_until_complete(term.confirm())
+        simulation.loop.run_until_complete(term.confirm())
     except FencedError:
         return False
     return True
@@ -46,37 +46,37 @@ def is_confirmed(world: KeeperSimulation, term: Term) -> bool:
 
 @pytest.mark.parametrize("fraction, is_lease_valid", [(0.5, True), (0.9, False)])
 def test_the_lease_ends_well_before_a_standby_takes_over(
-    world: KeeperSimulation, fraction: float, *, is_lease_valid: bool
+    simulation: KeeperSimulation, fraction: float, *, is_lease_valid: bool
 ) -> None:
     """Under its lease, the primary does not read the head, so it misses a premature new term."""
-    term = begin_term(world)
+    term = begin_term(simulation)
     term.uses_lease = True
-    world.loop.run_until_complete(term.heartbeat())
-    begin_term(world)
+    simulation.loop.run_until_complete(term.heartbeat())
+    begin_term(simulation)
 
-    world.run(fraction * FAILOVER_SECONDS)
+    simulation.run(fraction * FAILOVER_SECONDS)
 
-    assert is_confirmed(world, term) == is_lease_valid
+    assert is_confirmed(simulation, term) == is_lease_valid
 
 
 @pytest.mark.parametrize("has_resigned", [False, True])
 def test_there_is_no_lease_unless_asked_for_and_none_after_resigning(
-    world: KeeperSimulation, *, has_resigned: bool
+    simulation: KeeperSimulation, *, has_resigned: bool
 ) -> None:
     """A standby takes over immediately when the primary resigns."""
-    term = begin_term(world)
-    world.loop.run_until_complete(term.heartbeat())
+    term = begin_term(simulation)
+    simulation.loop.run_until_complete(term.heartbeat())
     if has_resigned:
         term.uses_lease = True
-        world.loop.run_until_complete(term.resign())
+        simulation.loop.run_until_complete(term.resign())
 
-    begin_term(world)
+    begin_term(simulation)
 
-    assert not is_confirmed(world, term)
+    assert not is_confirmed(simulation, term)
 
 
-def test_a_write_of_its_own_term_does_not_fence_a_read(world: KeeperSimulation) -> None:
-    term = begin_term(world)
+def test_a_write_of_its_own_term_does_not_fence_a_read(simulation: KeeperSimulation) -> None:
+    term = begin_term(simulation)
 
     async def overlap() -> None:
         writing = asyncio.create_task(term.heartbeat())
@@ -84,42 +84,42 @@ def test_a_write_of_its_own_term_does_not_fence_a_read(world: KeeperSimulation) 
         await term.confirm()
         await writing
 
-    world.loop.run_until_complete(overlap())
+    simulation.loop.run_until_complete(overlap())
 
 
-def test_each_write_is_counted_across_terms(world: KeeperSimulation) -> None:
+def test_each_write_is_counted_across_terms(simulation: KeeperSimulation) -> None:
     """A lower count shows that the cluster was restored."""
     counts = []
 
     for _ in range(2):
-        term = begin_term(world)
-        counts.append(world.log_head.writes)
+        term = begin_term(simulation)
+        counts.append(simulation.log_head.writes)
         for _ in range(2):
-            world.loop.run_until_complete(term.heartbeat())
-            counts.append(world.log_head.writes)
+            simulation.loop.run_until_complete(term.heartbeat())
+            counts.append(simulation.log_head.writes)
 
     assert counts == [1, 2, 3, 4, 5, 6]
 
 
 @pytest.mark.parametrize("primary", [PRIMARY, None])
 def test_only_a_primary_removes_the_deletion_notice(
-    world: KeeperSimulation, primary: PrimaryEndpoint | None
+    simulation: KeeperSimulation, primary: PrimaryEndpoint | None
 ) -> None:
     """An import may still fail after its term has begun."""
-    world.keys[KEYS.deletion_notice] = b"note"
+    simulation.keys[KEYS.deletion_notice] = b"note"
 
-    begin_term(world, primary)
+    begin_term(simulation, primary)
 
-    assert (KEYS.deletion_notice in world.keys) == (primary is None)
+    assert (KEYS.deletion_notice in simulation.keys) == (primary is None)
 
 
-def test_an_import_that_does_not_fit_leaves_no_chunks(world: KeeperSimulation) -> None:
-    term = begin_term(world, None)
+def test_an_import_that_does_not_fit_leaves_no_chunks(simulation: KeeperSimulation) -> None:
+    term = begin_term(simulation, None)
     size = 64 * CHUNK_BYTES + 2**21
-    world.quota_mib = 1
+    simulation.quota_mib = 1
 
     with pytest.raises(ClusterFullError):
-        world.loop.run_until_complete(term.replace_all(RdbFile(io.BytesIO(bytes(size)), size)))
+        simulation.loop.run_until_complete(term.replace_all(RdbFile(io.BytesIO(bytes(size)), size)))
 
-    assert KEYS.snapshot_chunk(0) not in world.keys
-    assert not world.log_head.parts.incomplete
+    assert KEYS.snapshot_chunk(0) not in simulation.keys
+    assert not simulation.log_head.parts.incomplete

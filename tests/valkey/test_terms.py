@@ -22,225 +22,231 @@ from multipaxos.valkey.stored_format import CHUNK_BYTES
 LONG_VALUE = "x" * 5 * CHUNK_BYTES
 
 
-def test_reply_waits_for_the_log(world: KeeperSimulation) -> None:
-    primary = world.start_host()
+def test_reply_waits_for_the_log(simulation: KeeperSimulation) -> None:
+    primary = simulation.start_host()
     primary.cluster_client.is_partitioned = True
 
     write = primary.send_request(a=1)
     read = primary.send_request()
-    world.run(10)
+    simulation.run(10)
     assert (write, read) == ([], [])
     primary.cluster_client.is_partitioned = False
-    world.run_until(lambda: read)
+    simulation.run_until(lambda: read)
 
-    assert write == read == [world.reload_on_new_host()] == [{"a": "1"}]
+    assert write == read == [simulation.reload_on_new_host()] == [{"a": "1"}]
 
 
 def test_concurrent_writes_share_an_append_and_a_single_write_still_completes(
-    world: KeeperSimulation,
+    simulation: KeeperSimulation,
 ) -> None:
     """After replying to many clients, the primary briefly waits to batch their next writes."""
-    primary = world.start_host()
+    primary = simulation.start_host()
     pending_replies = [primary.send_request(a=number) for number in range(BATCH_CLIENTS_MIN)]
-    world.run_until(lambda: all(pending_replies))
-    before, pending_replies = world.log_head.pieces.end, []
+    simulation.run_until(lambda: all(pending_replies))
+    before, pending_replies = simulation.log_head.pieces.end, []
 
     for number in range(BATCH_CLIENTS_MIN):
         pending_replies.append(primary.send_request(b=number))
-        world.run(BATCH_WAIT_SECONDS / BATCH_CLIENTS_MIN / 2)
-    world.run_until(lambda: all(pending_replies))
+        simulation.run(BATCH_WAIT_SECONDS / BATCH_CLIENTS_MIN / 2)
+    simulation.run_until(lambda: all(pending_replies))
 
-    assert world.log_head.pieces.end == before + 1
-    assert world.write(primary, a=0, b=0) == {"a": "0", "b": "0"}
-
-
-def test_standby_takes_over_within_three_seconds(world: KeeperSimulation) -> None:
-    primary = world.start_host()
-    standby = world.start_host()
-    world.write(primary, a=1)
-
-    world.kill(primary)
-
-    assert world.run_until(lambda: standby.is_primary) < 3
-    assert world.write(standby) == {"a": "1"}
+    assert simulation.log_head.pieces.end == before + 1
+    assert simulation.write(primary, a=0, b=0) == {"a": "0", "b": "0"}
 
 
-def test_planned_stop_hands_over_at_once(world: KeeperSimulation) -> None:
-    primary = world.start_host()
-    standby = world.start_host()
+def test_standby_takes_over_within_three_seconds(simulation: KeeperSimulation) -> None:
+    primary = simulation.start_host()
+    standby = simulation.start_host()
+    simulation.write(primary, a=1)
+
+    simulation.kill(primary)
+
+    assert simulation.run_until(lambda: standby.is_primary) < 3
+    assert simulation.write(standby) == {"a": "1"}
+
+
+def test_planned_stop_hands_over_at_once(simulation: KeeperSimulation) -> None:
+    primary = simulation.start_host()
+    standby = simulation.start_host()
 
     primary.task.cancel()
-    world.hosts.remove(primary)
+    simulation.hosts.remove(primary)
 
-    assert world.run_until(lambda: standby.is_primary) < 0.2
+    assert simulation.run_until(lambda: standby.is_primary) < 0.2
 
 
 @pytest.mark.parametrize("values", [{}, {"b": "late"}], ids=["read", "write"])
-def test_replaced_primary_answers_nothing(world: KeeperSimulation, values: dict[str, str]) -> None:
-    old = world.start_host()
-    new = world.start_host()
+def test_replaced_primary_answers_nothing(
+    simulation: KeeperSimulation, values: dict[str, str]
+) -> None:
+    old = simulation.start_host()
+    new = simulation.start_host()
     old.cluster_client.is_partitioned = True
-    world.run_until(lambda: new.is_primary)
-    world.write(new, a=1)
+    simulation.run_until(lambda: new.is_primary)
+    simulation.write(new, a=1)
 
     replies = old.send_request(**values)
     old.cluster_client.is_partitioned = False
-    world.run(10)
+    simulation.run(10)
 
     assert replies == []
     assert (old.is_primary, old.valkey.keys) == (False, {"a": "1"})
 
 
-def test_partly_logged_transaction_is_discarded(world: KeeperSimulation) -> None:
-    primary = world.start_host()
-    standby = world.start_host()
+def test_partly_logged_transaction_is_discarded(simulation: KeeperSimulation) -> None:
+    primary = simulation.start_host()
+    standby = simulation.start_host()
     primary.send_request(a=1, long=LONG_VALUE, b=1)
-    world.run_until(lambda: len(world.log_head.pieces.incomplete) == 3)
+    simulation.run_until(lambda: len(simulation.log_head.pieces.incomplete) == 3)
 
-    world.kill(primary)
-    world.run_until(lambda: standby.is_primary)
+    simulation.kill(primary)
+    simulation.run_until(lambda: standby.is_primary)
 
-    assert world.write(standby, c=1) == world.reload_on_new_host() == {"c": "1"}
-    assert max(map(len, world.keys.values())) < CHUNK_BYTES
+    assert simulation.write(standby, c=1) == simulation.reload_on_new_host() == {"c": "1"}
+    assert max(map(len, simulation.keys.values())) < CHUNK_BYTES
 
 
-def test_outage_of_the_cluster_deposes_nobody(world: KeeperSimulation) -> None:
+def test_outage_of_the_cluster_deposes_nobody(simulation: KeeperSimulation) -> None:
     """A standby does not count the time in which it gets no answer itself."""
-    primary = world.start_host()
-    standby = world.start_host()
-    term = world.log_head.term
+    primary = simulation.start_host()
+    standby = simulation.start_host()
+    term = simulation.log_head.term
 
     primary.cluster_client.is_partitioned = standby.cluster_client.is_partitioned = True
-    world.run(1.9)
+    simulation.run(1.9)
     standby.cluster_client.is_partitioned = False
-    world.run(0.3)
+    simulation.run(0.3)
     primary.cluster_client.is_partitioned = False
-    world.run(10)
+    simulation.run(10)
 
-    assert world.log_head.term == term
+    assert simulation.log_head.term == term
 
 
-def test_long_script_deposes_nobody(world: KeeperSimulation) -> None:
-    primary = world.start_host()
-    world.start_host()  # A standby.
+def test_long_script_deposes_nobody(simulation: KeeperSimulation) -> None:
+    primary = simulation.start_host()
+    simulation.start_host()  # A standby.
     primary.valkey.is_busy = True
 
     message = primary.send_request()
-    world.run(20)
+    simulation.run(20)
     assert message == []
     primary.valkey.is_busy = False
 
-    assert world.run_until(lambda: message) < 1
+    assert simulation.run_until(lambda: message) < 1
 
 
-def test_standby_that_lags_does_not_take_over(world: KeeperSimulation) -> None:
-    primary = world.start_host()
-    standby = world.start_host()
+def test_standby_that_lags_does_not_take_over(simulation: KeeperSimulation) -> None:
+    primary = simulation.start_host()
+    standby = simulation.start_host()
     standby.valkey.is_busy = True
 
-    world.kill(primary)
-    world.run(10)
+    simulation.kill(primary)
+    simulation.run(10)
 
     assert not standby.is_primary
     assert standby.keeper.why_not_ready() == "there is no primary"
 
 
-def test_primary_that_cannot_reach_the_cluster_steps_down(world: KeeperSimulation) -> None:
+def test_primary_that_cannot_reach_the_cluster_steps_down(simulation: KeeperSimulation) -> None:
     """Stepping down closes the connections, so that clients try another address."""
-    primary = world.start_host()
+    primary = simulation.start_host()
 
     primary.cluster_client.is_partitioned = True
 
-    assert world.run_until(lambda: not primary.is_primary) == pytest.approx(TIMEOUT_SECONDS, abs=1)
+    assert simulation.run_until(lambda: not primary.is_primary) == pytest.approx(
+        TIMEOUT_SECONDS, abs=1
+    )
     assert str(primary.keeper.why_not_ready()).startswith("it cannot use the cluster")
 
 
-def test_write_without_a_reply_is_logged(world: KeeperSimulation) -> None:
+def test_write_without_a_reply_is_logged(simulation: KeeperSimulation) -> None:
     """Valkey makes such a write when a key expires."""
-    primary = world.start_host()
+    primary = simulation.start_host()
 
     primary.valkey.write(a=1)
-    world.run(1)
+    simulation.run(1)
 
-    assert world.reload_on_new_host() == {"a": "1"}
+    assert simulation.reload_on_new_host() == {"a": "1"}
 
 
-def test_clients_wait_while_the_log_lags(world: KeeperSimulation) -> None:
-    primary = world.start_host()
+def test_clients_wait_while_the_log_lags(simulation: KeeperSimulation) -> None:
+    primary = simulation.start_host()
     resumed = []
     gate = primary.port.gate
 
     primary.valkey.write(a="x" * 2 * UNLOGGED_BYTES_MAX)
-    world.run_until(lambda: gate.is_congested)
+    simulation.run_until(lambda: gate.is_congested)
     gate.when_uncongested(lambda: resumed.append(len(gate.stream)))
-    world.run_until(lambda: resumed)
+    simulation.run_until(lambda: resumed)
 
     assert resumed == [0]
 
 
 @pytest.mark.parametrize("lag", ["none", "until the log has grown again"])
-def test_restore_rolls_back_all_keepers(world: KeeperSimulation, lag: str) -> None:
-    primary = world.start_host()
-    standby = world.start_host()
-    world.write(primary, a=1)
-    backup = dict(world.keys)
-    world.write(primary, b=1)
-    world.run(1)
+def test_restore_rolls_back_all_keepers(simulation: KeeperSimulation, lag: str) -> None:
+    primary = simulation.start_host()
+    standby = simulation.start_host()
+    simulation.write(primary, a=1)
+    backup = dict(simulation.keys)
+    simulation.write(primary, b=1)
+    simulation.run(1)
     standby.cluster_client.is_partitioned = lag != "none"
 
-    world.keys, world.chain = backup, "restored"
+    simulation.keys, simulation.chain = backup, "restored"
     stale = primary.send_request()
-    world.run(5)
-    (successor,) = (host for host in world.hosts if host.is_primary)
+    simulation.run(5)
+    (successor,) = (host for host in simulation.hosts if host.is_primary)
     for number in range(3):
-        world.write(successor, c=number)
+        simulation.write(successor, c=number)
     standby.cluster_client.is_partitioned = False
-    world.run(10)
+    simulation.run(10)
 
     assert stale == []
     assert primary.valkey.keys == standby.valkey.keys == {"a": "1", "c": "2"}
 
 
-def test_missing_key_is_reported(world: KeeperSimulation) -> None:
-    primary = world.start_host()
-    world.write(primary, a=1)
-    del world.keys[KEYS.log_chunk(world.log_head.pieces.end - 1)]
+def test_missing_key_is_reported(simulation: KeeperSimulation) -> None:
+    primary = simulation.start_host()
+    simulation.write(primary, a=1)
+    del simulation.keys[KEYS.log_chunk(simulation.log_head.pieces.end - 1)]
 
     with pytest.raises(AssertionError, match="the log that it needs next is gone"):
-        world.reload_on_new_host()
+        simulation.reload_on_new_host()
 
 
 def violations_in_random_run(seed: int) -> list[str]:
     """Increment and read a counter at every self-declared primary, under random faults."""
-    with closing(KeeperSimulation(seed)) as world:
-        rng = world.rng
+    with closing(KeeperSimulation(seed)) as simulation:
+        rng = simulation.rng
         requests = []
         highest_seen = 0
-        world.uses_lease = seed % 2 == 1
+        simulation.uses_lease = seed % 2 == 1
         for _ in range(3):
-            world.start_host().cluster_client.unknown_outcome_probability = 0.1
+            simulation.start_host().cluster_client.unknown_outcome_probability = 0.1
         for _ in range(120):
-            host = rng.choice(world.hosts)
+            host = rng.choice(simulation.hosts)
             if rng.random() < 0.15:
                 host.cluster_client.is_partitioned = not host.cluster_client.is_partitioned
-            for host in world.hosts:
+            for host in simulation.hosts:
                 if host.is_primary and rng.random() < 0.5:
                     number = int(host.valkey.keys.get("n", 0))
                     is_write = rng.random() < 0.2
                     replies = host.send_request(n=number + 1) if is_write else host.send_request()
                     requests.append((highest_seen + is_write, replies))
-            world.run(rng.choice([0.001, 0.02, 1]))
+            simulation.run(rng.choice([0.001, 0.02, 1]))
             highest_seen = max(
                 (int(reply.get("n", 0)) for _, received in requests for reply in received),
                 default=0,
             )
         recovery_problems = [
-            host.keeper.recovery.problem for host in world.hosts if host.keeper.recovery.problem
+            host.keeper.recovery.problem
+            for host in simulation.hosts
+            if host.keeper.recovery.problem
         ]
         return (
             recovery_problems
             or _violations(requests)
-            or _violations([(highest_seen, [world.reload_on_new_host()])])
+            or _violations([(highest_seen, [simulation.reload_on_new_host()])])
         )
 
 

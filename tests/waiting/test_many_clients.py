@@ -81,7 +81,7 @@ def test_costly_reads_at_the_master_are_spread_over_event_loop_iterations(
     cost_limit = 5 * SEND_COST_PER_CHARACTER * len(element)
     for module in (admission, admission_queue):
         monkeypatch.setattr(module, "IN_FLIGHT_COST_MAX", cost_limit)
-    monkeypatch.setattr(requests, "GATHERED_MAX", 4)
+    monkeypatch.setattr(requests, "SUBMIT_BATCH_MAX", 4)
     clients = [cluster.connect(cluster.master) for _ in range(CLIENT_COUNT)]
 
     assert most_replies_per_iteration(cluster, clients, "HGET", "h", "f") <= 5

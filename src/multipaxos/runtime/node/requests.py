@@ -23,7 +23,7 @@ from multipaxos.runtime.node.admission import Admission
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.costly_reads import READ_BARRIER, CostlyReads
 from multipaxos.runtime.node.rolling_upgrade import to_compatible_request
-from multipaxos.thresholds import GATHERED_MAX
+from multipaxos.thresholds import SUBMIT_BATCH_MAX
 from multipaxos.trace.events import TraceObserver
 
 FULL_QUEUE_POLL_SECONDS = 0.002
@@ -130,7 +130,7 @@ class ServerRequests:
             self._traced[request_id] = command
             self._trace.called(request_id, command)
         self.admission.admit((request_id, command, since), is_divisible=is_divisible)
-        if len(self._batch) >= GATHERED_MAX:
+        if len(self._batch) >= SUBMIT_BATCH_MAX:
             self.flush()
         elif self._batch and not (will_flush or self._is_flush_scheduled):
             self._is_flush_scheduled = True

@@ -26,7 +26,7 @@ THRESHOLDS: Mapping[str, tuple[float, ...]] = {
     "thresholds.DRY_RUN_SECONDS": (-1,),
     "thresholds.NEAR_LIMIT_MIB": (4096,),
     "thresholds.INLINE_SECONDS_MAX": (-1,),
-    "thresholds.GATHERED_MAX": (1, 3),
+    "thresholds.SUBMIT_BATCH_MAX": (1, 3),
     "chain.evaluation.EVALUATED_MAX": (1, 2),
     "chain.expiry_index.BUCKET_SIZE_MAX": (2,),
     "chain.watches.RECENT_KEYS_MAX": (4, 50),
