@@ -88,6 +88,19 @@ def pytest_collection() -> Generator[None, object, object]:
         os.umask(umask)
 
 
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """
+    Keep the examples of a property test independent of the tests that its worker has run before.
+
+    Hypothesis mixes in constants from all imported modules, and has no public way to fix that set.
+    """
+    providers = sys.modules.get("hypothesis.internal.conjecture.providers")
+    find_constants = getattr(providers, "_get_local_constants", None)
+    if find_constants and any(hasattr(item.obj, "hypothesis") for item in items):
+        constants = find_constants()
+        providers._get_local_constants = lambda: constants  # noqa: SLF001
+
+
 def pytest_collection_finish() -> None:
     """Exempt the objects of the collected tests from garbage collection, as they stay alive."""
     gc.collect()

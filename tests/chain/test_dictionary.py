@@ -6,6 +6,8 @@ values, and ``forms`` is the command table. ``of_version`` returns the machine o
 release. ``text_of`` and ``value_from_bytes`` encode arbitrary bytes as strings.
 """
 
+import re
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -160,7 +162,8 @@ def test_the_size_limit_counts_bytes(
     version: int, stored: str, suffix: str, spare_bytes: int
 ) -> None:
     """Up to version 7, the limit counted the bytes of the JSON encoding."""
-    stored = stored.replace("\0", "0")  # A value with a zero byte is stored in another form.
+    # A value with a zero byte, or with one of the last code points, is stored in base64.
+    stored = re.sub("[\0\U0010f000-\U0010ffff]", "0", stored)
     size = value_bytes(stored + suffix) if version == 7 else len(bytes_of(stored + suffix))
     append = "APPEND", "k", suffix, str(size + spare_bytes)
     state, result = MACHINE.of_version(version).apply(make_state(k=stored), append)

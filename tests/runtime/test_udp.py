@@ -32,6 +32,7 @@ from multipaxos.runtime.peers.encryption import ENCRYPTED_PREFIX
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX
 from multipaxos.runtime.peers.messenger import READ_BATCH_MAX, PeerMessenger
 from multipaxos.runtime.peers.receiving import DropReason
+from multipaxos.runtime.peers.removal_notices import NOTICE_PREFIX
 from multipaxos.runtime.peers.resolver import (
     REFRESH_SECONDS_MIN,
     RESOLVE_SECONDS,
@@ -165,13 +166,14 @@ def test_a_misaddressed_message_is_refused_counted_and_logged(
 
 @given(st.binary(max_size=100))
 @example(ENCRYPTED_PREFIX)
+@example(NOTICE_PREFIX)
 def test_garbage_is_counted_and_never_raises(datagram: bytes) -> None:
     server = MessengerHarness()
 
     server.messenger.receive([(datagram, B_ADDRESS)])
     server.receive(to_a())
 
-    if datagram.startswith(ENCRYPTED_PREFIX):
+    if datagram.startswith((ENCRYPTED_PREFIX, NOTICE_PREFIX)):
         assert server.messenger.refused == {DropReason.UNKNOWN_KEY: 1}
     else:
         assert server.messenger.refused == {DropReason.MALFORMED: 1}

@@ -132,7 +132,9 @@ def test_waiting_behind_a_slow_transaction_does_not_shift_an_absolute_expiry(
     connect = connector(cluster, route)
     wall_clock_ms = lambda: int(expiry_ms - 100_000 + 1000 * cluster.reactor.seconds())  # noqa: E731
     monkeypatch.setattr("time.time_ns", lambda: wall_clock_ms() * 10**6)
-    monkeypatch.setattr(slow_link_thread, "is_large_request", lambda arguments, **_: arguments > 100)
+    monkeypatch.setattr(
+        slow_link_thread, "is_large_request", lambda arguments, **_: arguments > 100
+    )
     monkeypatch.setattr(slow_link_thread, "in_thread", lambda work: work)
 
     def begin_delayed(work: Any, then: Any) -> Any:
