@@ -110,7 +110,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }}: a server that is no member keeps calling"
+          summary: "{{ $labels.job }}: a server that is not a member keeps sending messages"
           description: "A removed server still runs, or a new one was never added. It gets no data."
           action: "multipaxos status names it. Stop it, or add it."
 

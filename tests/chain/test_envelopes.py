@@ -68,7 +68,7 @@ def test_messages_of_another_chain_are_refused_and_their_sender_is_notified() ->
 
     assert sent(outbox) == [("B", OtherChain())]
     assert outbox.send[0].chain_id == "chain-1"
-    assert refusals(outbox) == ["it speaks of chain chain-2, this is chain chain-1"]
+    assert refusals(outbox) == ["it is for chain chain-2, this is chain chain-1"]
     assert outbox.save is None
 
 
@@ -115,7 +115,7 @@ def test_a_server_without_state_takes_no_part_in_a_chain(
     outbox = server.receive(message, instance=4)
 
     assert sent(outbox) == []
-    assert refusals(outbox) == ["this server has no memory yet"]
+    assert refusals(outbox) == ["this server has no state yet"]
 
 
 def test_a_server_without_state_votes_on_link_0() -> None:
@@ -173,7 +173,10 @@ def test_replies_about_other_links_change_nothing(
 
 @pytest.mark.parametrize(
     "instance, reason, expected_text",
-    [(0, Reason.BEHIND, "link 0 is closed here"), (2, Reason.AHEAD, "link 2 is to come here")],
+    [
+        (0, Reason.BEHIND, "link 0 is already decided"),
+        (2, Reason.AHEAD, "link 2 is ahead of this server"),
+    ],
 )
 @pytest.mark.parametrize("message", [PREPARE, Accept(proposal_id=B2, value="x")], ids=type)
 def test_requests_about_other_links_get_no_vote(

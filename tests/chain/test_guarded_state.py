@@ -53,7 +53,9 @@ def test_only_the_chain_package_assigns_the_guarded_state():
     assert assignments == UNRELATED_ATTRIBUTES
 
 
-@pytest.mark.parametrize("expected_error", ["the instance has gone back", "the promise has fallen"])
+@pytest.mark.parametrize(
+    "expected_error", ["the instance has gone back", "the promise has decreased"]
+)
 def test_a_server_whose_state_regresses_halts_before_it_saves_or_sends(expected_error):
     cluster = Cluster(has_master=False)
     cluster.may_halt = True

@@ -78,7 +78,7 @@ def test_anything_but_a_list_of_strings_is_malformed(malformed_json: bytes) -> N
 
 
 def test_an_unknown_object_raises_a_type_error_and_not_a_slow_encoding_error() -> None:
-    with pytest.raises(TypeError, match="object has no form in JSON"):
+    with pytest.raises(TypeError, match="object cannot be encoded as JSON"):
         to_json([object()], fail_if_slow=True)
 
 

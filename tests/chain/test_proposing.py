@@ -173,7 +173,7 @@ def test_a_server_with_a_full_queue_says_that_it_is_busy() -> None:
 
     outbox = server.write("3", client="three")
 
-    assert outcomes(outbox) == [Refused(reason="busy: 2 updates wait already")]
+    assert outcomes(outbox) == [Refused(reason="busy: 2 updates are already waiting")]
     assert request(client="three") not in server.replica.queue
 
 

@@ -94,7 +94,7 @@ def simulate_install(
         ("", fake_statuses("ABC", "ABC"), {"a": 2}, "abc", "Not up to date: A, B, C"),
         ("", fake_statuses("ABC", "AC"), {"b": 255}, "abc", "without it and B, nothing"),
         ("--force", fake_statuses("ABC", "AC"), {"b": 255}, "abcAC", "Not up to date: B."),
-        ("", fake_statuses("ABC", ""), {}, "abc", "no server can be asked (silent)"),
+        ("", fake_statuses("ABC", ""), {}, "abc", "no server can be queried (silent)"),
         ("", fake_statuses("A", "A"), {}, "aA", ""),
         ("", fake_statuses("ABCD", "ABCD"), {}, "", "lacks the member D"),
         ("A", fake_statuses("ABCDE", "ABCD"), {}, "aA", ""),

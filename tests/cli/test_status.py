@@ -56,7 +56,7 @@ def test_servers_on_different_chains_are_an_alarm() -> None:
     """Each chain may have a master, and look healthy by itself."""
     lines = status_lines(100, A={**SERVING, "chain": "07be"}, B=SERVING, C=SERVING)
 
-    assert lines[-1] == "The servers keep different chains: 07be at A; 9c61 at B, C."
+    assert lines[-1] == "The servers are on different chains: 07be at A; 9c61 at B, C."
 
 
 def test_an_obsolete_chain_is_reported_even_if_its_successor_is_unreachable(tmp_path: Path) -> None:
@@ -86,7 +86,7 @@ def test_differing_users_are_an_alarm_and_non_members_are_named() -> None:
     assert "MultipaxosUsersDiffer" in statuses_as_json(responses)["A"]["alarms"]
     assert (
         status_lines(200, **responses)[-1]
-        == "C is no member, but calls from 10.0.0.3: stop it, or add it."
+        == "C is not a member, but sends messages from 10.0.0.3: stop it, or add it."
     )
 
 

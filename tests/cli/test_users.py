@@ -92,7 +92,7 @@ def test_a_stored_file_opens_however_it_was_saved(
         (b"[users]\nann = 'hunter2'", "users.ann must be a table"),
         (b"[users.ann]\npassword = 'hunter2'", "users.ann.password is not a known key"),
         (b"[users.ann]\npasswords = ['hunter2']", "must hold hashes"),
-        (b"[users.ann]\npasswords = 'hunter2'", "must be a list of texts"),
+        (b"[users.ann]\npasswords = 'hunter2'", "must be a list of strings"),
         (USERS_TOML.replace("ln=1,", "ln=30,").encode(), "must hold hashes"),
         (b"[users.ann]\nread = ['']", 'write "*" for all keys'),
         (b"[users.ann]\nadmin = 'no'", "must be true or false"),

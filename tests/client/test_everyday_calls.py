@@ -201,7 +201,7 @@ def test_a_replicated_dict_names_what_is_not_json(store: Value) -> None:
 
     with pytest.raises(ValueError, match="'dict/raw' does not hold JSON"):
         shared["raw"]
-    with pytest.raises(TypeError, match="keys of a ReplicatedDict are texts"):
+    with pytest.raises(TypeError, match="keys of a ReplicatedDict are strings"):
         shared[1] = 2
     with pytest.raises(TypeError, match="not JSON serializable"):
         shared.update(good=1, bad={2})
@@ -213,7 +213,7 @@ def test_a_replicated_dict_never_converts_a_value_silently(store: Value) -> None
     shared = ReplicatedDict(store)
 
     for key in (80, None, True, 0.5):
-        with pytest.raises(TypeError, match=f"only texts as keys: write {key} as a text"):
+        with pytest.raises(TypeError, match=f"only strings as keys: write {key} as a string"):
             shared["ports"] = [{"open": {key: "web"}}]
     with pytest.warns(UserWarning, match="comes back as a list") as caught:
         shared["point"] = {"at": (1, 2)}

@@ -44,7 +44,7 @@ def test_a_wiped_server_does_not_help_to_choose_a_second_value() -> None:
     assert cluster.sent(Promise, by="C", since=wiped_at) == []
     assert cluster.sent(Accepted, by="C", since=wiped_at) == []
     assert [e.fields["text"] for e in cluster.events("waiting", "C")] == [
-        "knows no chain: waits for word of A, B"
+        "has no chain yet: waits to hear from A, B"
     ]
     assert not call.answered
     cluster.start("A")

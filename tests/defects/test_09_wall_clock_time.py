@@ -95,6 +95,6 @@ def test_a_follower_waits_out_the_whole_lease_after_its_clock_was_reset() -> Non
     cluster.run_for(0.02)
     cluster.deliver_forged("C->B", prepare, instance=2)
 
-    assert refused == ["refused Prepare 2.C: the lease of A still runs"]
+    assert refused == ["refused Prepare 2.C: the lease of A has not expired"]
     assert cluster.refusals("B") == refused
     assert cluster.promised("B") == prepare.proposal_id

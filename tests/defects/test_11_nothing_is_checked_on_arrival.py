@@ -184,8 +184,8 @@ def test_a_message_of_another_chain_is_refused() -> None:
     assert cluster.sent(Promise, by="B") == []
     assert cluster.sent(OtherChain, by="B") != []
     assert cluster.refusals("B") == [
-        "refused Prepare 2.A: it speaks of chain another-chain, this is chain chain-1",
-        "refused CatchUp: it speaks of chain another-chain, this is chain chain-1",
+        "refused Prepare 2.A: it is for chain another-chain, this is chain chain-1",
+        "refused CatchUp: it is for chain another-chain, this is chain chain-1",
     ]
 
 
@@ -205,4 +205,4 @@ def test_a_catch_up_with_another_first_link_is_refused(founding: Founding) -> No
 
     assert cluster.servers["B"].up
     assert cluster.servers["B"].disk.state == before
-    assert cluster.refusals("B") == ["refused CatchUp: it tells of another link 0"]
+    assert cluster.refusals("B") == ["refused CatchUp: it reports a different link 0"]

@@ -98,7 +98,7 @@ def test_an_empty_file_counts_as_damaged_not_as_missing(
     storage.path.rename(tmp_path / "away")
 
     assert "is damaged: it is empty" in str(refused.value)
-    assert "You can move the file away and start A without memory" in str(refused.value)
+    assert "You can move the file away and start A without state" in str(refused.value)
     assert storage.load() is None
     storage.close()
 

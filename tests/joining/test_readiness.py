@@ -70,7 +70,8 @@ def test_a_voter_is_ready_even_if_another_voter_is_down(deployment):
     deployment.probe_results = dict.fromkeys("ab", deployment.probe_result("ab"))
 
     assert (
-        deployment.run_ready() == "0 Ready: a has caught up, and every voter that answers hears it."
+        deployment.run_ready()
+        == "0 Ready: a has caught up, and every voter that answers is in contact with it."
     )
 
 
@@ -81,7 +82,7 @@ def test_a_voter_is_not_ready_until_every_running_voter_sees_it(deployment, peer
 
     assert (
         deployment.run_ready(peers=peers)
-        == "1 Not ready: a is not heard as an up-to-date voter by c."
+        == "1 Not ready: a is not seen as an up-to-date voter by c."
     )
 
 

@@ -198,7 +198,7 @@ def test_a_server_whose_disk_was_rolled_back_logs_it_and_rejoins(
             expected_log_text = "it was started with --restored"
         else:
             cluster.start("C", options=options)
-            expected_log_text = "has heard of a later save"
+            expected_log_text = "has seen a later save"
 
         assert wait_until(
             lambda: any(expected_log_text in line for line in cluster.processes["C"].lines),

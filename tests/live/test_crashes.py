@@ -47,7 +47,9 @@ def test_killed_server_returns_and_catches_up(
         cluster.wait_for_status("A", lambda status: status.get("link", 0) >= during.link)
 
         assert cluster.get("A") == "during"
-        assert not any("no memory" in line for line in cluster.processes["A"].lines)
+        assert not any(
+            "no memory" in line or "no state" in line for line in cluster.processes["A"].lines
+        )
 
 
 @for_each_storage

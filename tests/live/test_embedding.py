@@ -476,7 +476,7 @@ def test_invalid_arguments_are_refused_at_once(tmp_path: Path) -> None:
     async def main() -> None:
         (store,) = make_servers(tmp_path, "A", state="dictionary")
         async with running_servers(store):
-            with pytest.raises(TypeError, match="consists of texts"):
+            with pytest.raises(TypeError, match="consists of strings"):
                 await store.set("k", None)  # type: ignore[arg-type]
             with pytest.raises(RefusedError, match="too large"):
                 await store.set_many({"k": "v", "l": TOO_LARGE})

@@ -83,7 +83,7 @@ def test_a_hand_over_that_cannot_work_is_refused_with_the_reason(cluster: LiveCl
     assert output.startswith(f"Not done: {down} does not answer")
     for recipient, successor, reason in (
         (follower, follower, f"REFUSED server {follower} is not the master; {master} is"),
-        (master, "Z", "REFUSED Z is not a member that votes"),
+        (master, "Z", "REFUSED Z is not a voting member"),
     ):
         with (
             redis.Redis(port=cluster.config.server(recipient).client.port) as client,

@@ -78,7 +78,7 @@ def assert_unsafe_recoveries_are_refused(cluster: ResizableCluster) -> None:
     """Try to recover while B is only frozen, and while A has an obsolete chain."""
     with socket.create_server(cluster.servers["B"].peer.endpoint):
         code, output = cluster.run_cli("recover", "--accept-loss", config_uids="ABC")
-    assert (code, "something still takes connections at B" in output) == (1, True)
+    assert (code, "something still accepts connections at B" in output) == (1, True)
 
     chain = json.loads(cluster.run_cli("status", "--json", "A", config_uids="ABC")[1])["A"]["chain"]
     chain_file = chain_file_path(cluster.config_listing("ABC"))

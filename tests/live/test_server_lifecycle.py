@@ -2,7 +2,7 @@
 How a real server starts and stops: signals, lost or damaged state, fatal errors, and systemd.
 
 A trace is a file with one JSON event per line. Each process run begins with a header event of kind
-``trace``; ``called`` and ``returned`` bracket a client's request. A server that "waits for word"
+``trace``; ``called`` and ``returned`` bracket a client's request. A server that "waits to hear"
 has not yet heard from its peers.
 """
 
@@ -224,7 +224,7 @@ def test_a_service_manager_is_notified_from_start_to_stop(
     notifications = [line for line in notifications if not line.startswith(("WATCHDOG", "EXTEND"))]
     assert notifications[0] == "STATUS=Loading its state."
     assert notifications.count("READY=1") == 1
-    assert notifications[-2:] == ["STATUS=Stopped, as it was told to.", "STOPPING=1"]
+    assert notifications[-2:] == ["STATUS=Stopped on request.", "STOPPING=1"]
 
 
 def test_the_trace_file_gets_the_events_under_quiet(tmp_path: Path) -> None:
@@ -270,7 +270,7 @@ def test_the_trace_records_start_stop_and_client_outcomes(tmp_path: Path) -> Non
                 client.sendall(b"*1\r\n$3\r\nGET\r\n")
                 assert wait_until(
                     lambda: (
-                        "waits for word" in "".join(cluster.processes["A"].lines)
+                        "waits to hear" in "".join(cluster.processes["A"].lines)
                         and '"called"' in path.read_text(encoding="ascii").rpartition('"trace"')[2]
                     ),
                     seconds=WAIT_SECONDS_MAX,

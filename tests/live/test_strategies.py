@@ -79,7 +79,7 @@ def test_real_servers_exchange_the_messages_of_a_users_strategy(tmp_path: Path) 
         cluster.close()
 
     dropped = {e.fields["reason"] for e in read_trace(traces["C"]) if e.kind == "datagram refused"}
-    assert "no strategy of this server takes a message of type pre_vote" in dropped
+    assert "no strategy of this server handles a message of type pre_vote" in dropped
 
 
 def test_unoptimized_servers_interoperate_with_optimized_ones(tmp_path: Path) -> None:

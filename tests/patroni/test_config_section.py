@@ -27,7 +27,7 @@ SERVERS = "servers: {pg1: {peer: '127.0.0.1:1', client: '127.0.0.1:2'}}"
         ("{hosts: 'a:1', config: x.toml}", "exactly one of"),
         ("{hosts: 'a:1', pasword: x}", "pasword"),
         ("{hosts: 'a:1', cluster_key_file: x}", "cluster_key_file"),
-        ("{hosts: 'a:1', password: 0123}", "password must be a text"),
+        ("{hosts: 'a:1', password: 0123}", "password must be a string"),
         ("{hosts: 'a:1', user: a b}", "user must be a user's name"),
         ("{hosts: 'a:1', data_dir: x}", "needs servers or config"),
         ("{hosts: 'a:1', cacert: missing.crt}", "missing.crt"),

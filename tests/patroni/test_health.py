@@ -68,6 +68,6 @@ def test_a_responsive_server_that_does_not_keep_up_adds_no_fault_tolerance() -> 
     view = replace(view, members=(a, b, replace(c, link=6)))
 
     assert fault_tolerance_warning(view, 3, configured_uids="ABC", link_before_probes=5) == ""
-    assert "C is heard, but does not keep up" in fault_tolerance_warning(
+    assert "C sends messages, but does not keep up" in fault_tolerance_warning(
         view, 3, configured_uids="ABC", link_before_probes=6
     )

@@ -91,7 +91,7 @@ def test_an_in_doubt_write_of_a_disconnected_client_is_logged_and_not_retried(
 
     assert elements_after_recovery(cluster, harness) == set()
     (line,) = logged_in_doubt_writes(harness)
-    assert f"leaves {'a script' if kind == 'script' else 'RPUSH'} of user default open" in line
+    assert f"leaves {'a script' if kind == 'script' else 'RPUSH'} of user default in doubt" in line
     assert "secret" not in line
     assert not upstream.pending_request_count
 

@@ -90,7 +90,7 @@ def test_a_user_who_loses_a_password_or_permission_is_disconnected(
     auth_server.run(1)
 
     assert [client.transport.is_open() for client in clients] == [False, True]
-    assert str(harness.log).count("ends the connections of user") == 1
+    assert str(harness.log).count("closes the connections of user") == 1
     assert "of user ann, which has lost" in str(harness.log)
 
 

@@ -57,4 +57,4 @@ def test_a_subscription_to_notifications_is_counted_and_logged(harness: ProxyHar
 
     assert reply == ["psubscribe", "__keyspace@0__:traefik*", 1]
     (line,) = [line for line in harness.log if "keyspace notifications" in line]
-    assert "will hear nothing" in line
+    assert "will receive nothing" in line

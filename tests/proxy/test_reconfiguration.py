@@ -80,7 +80,7 @@ def test_an_unusable_file_is_reported_only_if_the_error_persists(harness: ProxyH
         refused.append(gauges(harness, reloader)["files_refused"])
 
     assert refused == [0, 0, 0, 1, 1, 1, 0]
-    assert str(harness.log).count("keeps what it has loaded before") == 1
+    assert str(harness.log).count("keeps its previous settings") == 1
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])

@@ -188,7 +188,7 @@ def test_a_period_consumed_without_running_its_job_is_logged(
 
     assert simulation.wait_for_result(start_job(simulation, period_seconds=60)) is False
 
-    assert "may not have run: program-1 took the period" in caplog.text
+    assert "may not have run: program-1 reserved the period" in caplog.text
 
 
 @pytest.mark.parametrize("timeout_seconds", [0, 30, None])

@@ -109,7 +109,7 @@ def test_differing_states_raise_an_alarm(tmp_path: Path) -> None:
         return server.alarms()
 
     assert receive_digest(2) == {
-        "MultipaxosStatesDiffer": "keeps another state than B, though they applied the same links"
+        "MultipaxosStatesDiffer": "has a different state from B, though they applied the same links"
     }
     assert receive_digest(1) == {}
 
@@ -134,7 +134,8 @@ def test_clock_drift_raises_an_alarm(tmp_path: Path) -> None:
 
     assert server.alarms() == {
         "MultipaxosClocksDrift": (
-            "has a clock that runs 2.9% faster than that of C, and each may be wrong by 1.0%"
+            "has a clock that runs 2.9% faster than that of C, and the allowed drift of each is "
+            "1.0%"
         )
     }
 
@@ -146,7 +147,7 @@ def test_an_unusable_changed_file_raises_an_alarm(tmp_path: Path) -> None:
 
     assert server.alarms() == {
         "MultipaxosFilesRefused": (
-            "does not use what was changed: cluster_key_file: line 2 of keys is no key"
+            "could not reload a changed file: cluster_key_file: line 2 of keys is no key"
         )
     }
     assert server.samples()["files_refused"] == 1
@@ -156,8 +157,8 @@ def test_an_unusable_changed_file_raises_an_alarm(tmp_path: Path) -> None:
     "days, message",
     [
         (14.5, None),
-        (5.5, "shows clients a certificate that ends in 5 days"),
-        (-1, "shows clients a certificate that has ended"),
+        (5.5, "serves a certificate that expires in 5 days"),
+        (-1, "serves a certificate that has expired"),
     ],
 )
 def test_an_expiring_certificate_raises_an_alarm(

@@ -110,9 +110,9 @@ def test_a_failure_of_the_whole_request_is_passed_on() -> None:
 @pytest.mark.parametrize(
     "malformed, reason",
     [
-        (batch_request(text="["), b"ERR these are no commands: "),
-        (batch_request(text='[["SET",1]]'), b"ERR these are no commands: "),
-        (batch_request(text='[["SET","\\ud800"]]'), b"ERR these are no commands: "),
+        (batch_request(text="["), b"ERR these are not valid commands: "),
+        (batch_request(text='[["SET",1]]'), b"ERR these are not valid commands: "),
+        (batch_request(text='[["SET","\\ud800"]]'), b"ERR these are not valid commands: "),
         (batch_request(text="[]"), b"ERR these commands cannot be done together"),
         (batch_request(["SING"], ["SET"]), b"ERR these commands cannot be done together"),
         (

@@ -145,7 +145,7 @@ INVALID_CONFIGS = {
     "no client": (CLUSTER_LINE + '[servers.A]\npeer = "h:1"\n', r"servers\.A\.client is missing"),
     "a peer that is a number": (
         CLUSTER_LINE + '[servers.A]\npeer = 7101\nclient = "h:1"\n',
-        r"servers\.A\.peer must be a text",
+        r"servers\.A\.peer must be a string",
     ),
     "two servers at one peer address": (
         CLUSTER_LINE + SERVER_A + SERVER_B.replace("7102", "7101"),
@@ -173,7 +173,7 @@ INVALID_CONFIGS = {
     ),
     "metrics that are a number": (
         CLUSTER_LINE + SERVER_A + "metrics = 9101\n",
-        r"servers\.A\.metrics must be a text",
+        r"servers\.A\.metrics must be a string",
     ),
     "a client address that is a peer's": (
         CLUSTER_LINE + SERVER_A + SERVER_B.replace("7002", "7101"),

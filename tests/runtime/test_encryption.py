@@ -58,22 +58,22 @@ def test_equal_messages_have_different_ciphertexts() -> None:
 @pytest.mark.parametrize(
     "message, drop_reason, expected_error",
     [
-        (encode_envelope(to_a()), DropReason.UNENCRYPTED, "without a seal"),
-        (b"", DropReason.UNENCRYPTED, "without a seal"),
+        (encode_envelope(to_a()), DropReason.UNENCRYPTED, "unencrypted"),
+        (b"", DropReason.UNENCRYPTED, "unencrypted"),
         (
             encrypted_by_b(OLD_KEY),
             DropReason.UNKNOWN_KEY,
-            f"sealed with key {OLD_KEY.fingerprint}, which this server",
+            f"encrypted with key {OLD_KEY.fingerprint}, which this server",
         ),
-        (b"MPX1", DropReason.UNKNOWN_KEY, "sealed with key "),
+        (b"MPX1", DropReason.UNKNOWN_KEY, "encrypted with key "),
         (
             encrypted_by_b(NEW_KEY)[:-1],
             DropReason.DECRYPTION_FAILED,
             "damaged, forged, or for another",
         ),
-        (encrypted_by_b(NEW_KEY)[:20], DropReason.DECRYPTION_FAILED, "broken seal"),
-        (encrypted_by_b(NEW_KEY)[:8], DropReason.DECRYPTION_FAILED, "broken seal"),
-        (encrypted_by_b(NEW_KEY) + b"}", DropReason.DECRYPTION_FAILED, "broken seal"),
+        (encrypted_by_b(NEW_KEY)[:20], DropReason.DECRYPTION_FAILED, "undecryptable"),
+        (encrypted_by_b(NEW_KEY)[:8], DropReason.DECRYPTION_FAILED, "undecryptable"),
+        (encrypted_by_b(NEW_KEY) + b"}", DropReason.DECRYPTION_FAILED, "undecryptable"),
         (encrypted_by_b(NEW_KEY, receiver="C"), DropReason.DECRYPTION_FAILED, "for another server"),
         (
             encrypted_by_b(NEW_KEY, cluster="test"),

@@ -93,12 +93,12 @@ def test_health_is_ok_until_the_server_halts() -> None:
 def test_readiness_says_what_the_server_waits_for() -> None:
     harness = HttpHarness()
     ready = harness.request("/readyz?verbose")
-    harness.monitor.not_ready_reason = "it waits for word of B, C"
+    harness.monitor.not_ready_reason = "it waits to hear from B, C"
 
     waiting = harness.request("/readyz")
 
     assert (ready.status, ready.body) == (200, b"ok\n")
-    assert (waiting.status, waiting.body) == (503, b"it waits for word of B, C\n")
+    assert (waiting.status, waiting.body) == (503, b"it waits to hear from B, C\n")
 
 
 @pytest.mark.parametrize("path", ["/", "/metrics", "/healthz", "/readyz", "/other"])

@@ -103,7 +103,7 @@ def test_alarms_are_logged_when_they_begin_and_end(server: LoggingServer) -> Non
     for alarms in ({"Full": "has 2\nGB"}, {"Full": "has 1 GB"}, {}):
         server.log.report_alarms(alarms)
 
-    assert server.take_lines() == ["!has 2\\nGB (Full)", "the alarm Full has ended"]
+    assert server.take_lines() == ["!has 2\\nGB (Full)", "the alarm Full has cleared"]
 
 
 def test_a_slow_disk_does_not_flood_the_log(server: LoggingServer) -> None:

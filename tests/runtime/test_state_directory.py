@@ -85,7 +85,7 @@ def test_a_dangling_symlink_is_not_a_missing_state(
     disk.path.unlink()
     disk.path.symlink_to(target or disk.path)
 
-    with pytest.raises(StorageError, match=r"is out of reach|the state of A is in"):
+    with pytest.raises(StorageError, match=r"is not accessible|the state of A is in"):
         disk.open(kind).load()
 
     assert disk.path.is_symlink()
@@ -95,7 +95,7 @@ def test_a_symlink_to_a_missing_directory_is_refused(disk: Disk, tmp_path: Path)
     (tmp_path / "link").symlink_to("unmounted")
 
     for disk.directory in (tmp_path / "link", tmp_path / "link/data"):
-        with pytest.raises(StorageError, match="is a link to unmounted, which is out of reach"):
+        with pytest.raises(StorageError, match="is a link to unmounted, which is not accessible"):
             disk.reload()
 
 

@@ -72,7 +72,7 @@ def test_a_server_refuses_to_send_an_accept_under_another_servers_proposal_id() 
     """The proposal id may already stand for another value."""
     accept = Accept(proposal_id=ProposalID(2, "B"), value=Nothing())
 
-    with pytest.raises(StrategyError, match=r"a foreign proposal, 2\.B"):
+    with pytest.raises(StrategyError, match=r"another server's proposal, 2\.B"):
         ManualReplica(compose(())).replica.send_accept(accept)
 
 

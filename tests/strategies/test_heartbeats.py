@@ -323,7 +323,10 @@ def test_a_master_refuses_competing_proposers_during_a_heartbeat_lease() -> None
 
     outbox = server.receive(competing_prepare, sender="C")
 
-    assert (refusals(outbox), proposes_lease_link(outbox)) == (["its own lease still runs"], True)
+    assert (refusals(outbox), proposes_lease_link(outbox)) == (
+        ["its own lease has not expired"],
+        True,
+    )
     server.timeout(Timer.LEASE_RIGHT)
     assert sent(server.receive(competing_prepare, sender="C"), Promise)
     assert sent(without_renewal.receive(competing_prepare, sender="C"), Promise)

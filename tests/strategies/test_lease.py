@@ -70,7 +70,7 @@ def test_a_competitor_of_the_master_gets_no_reply(message: Prepare | Accept) -> 
 
     assert sent(outbox) == []
     assert outbox.save is None
-    assert refusals(outbox) == ["the lease of B still runs"]
+    assert refusals(outbox) == ["the lease of B has not expired"]
 
 
 def test_a_competing_prepare_is_answered_when_the_lease_ends() -> None:
@@ -326,7 +326,7 @@ def test_the_newest_master_is_respected() -> None:
     reply_to_b = server.receive(Prepare(proposal_id=ProposalID(3, "B")))
 
     assert [type(message) for _, message in sent(reply_to_c)] == [Promise]
-    assert refusals(reply_to_b) == ["the lease of C still runs"]
+    assert refusals(reply_to_b) == ["the lease of C has not expired"]
 
 
 def test_a_server_without_the_master_strategy_respects_leases_too() -> None:

@@ -606,7 +606,7 @@ def test_a_lease_ends_with_its_timer() -> None:
 
     assert server.replica.lease is None
     (event,) = events(outbox, EventKind.LEASE_ENDED)
-    assert event.text == "is master no more"
+    assert event.text == "is no longer master"
     assert event.details["lease"] is FIRST_LEASE_TIMER
     assert sent(outbox, Accept)[0] == ("B", Accept(proposal_id=A1, value=server.bid))
 

@@ -68,7 +68,7 @@ def test_a_server_without_the_strategy_ignores_the_message(message: Any) -> None
     outbox = ManualReplica().receive(message)
 
     assert (sent(outbox), outbox.save) == ([], None)
-    assert refusals(outbox) == ["no strategy of this server takes it"]
+    assert refusals(outbox) == ["no strategy of this server handles it"]
 
 
 def test_the_wire_format_follows_from_the_fields() -> None:

@@ -470,7 +470,7 @@ def test_chunks_pass_the_same_checks_as_a_catch_up() -> None:
             break
         chunk = sent_chunk(sender.receive(sent_fetch(outbox), sender="C", instance=1))
 
-    assert refusals(outbox) == ["it tells of another link 0"]
+    assert refusals(outbox) == ["it reports a different link 0"]
     assert sent(outbox) == [], "all of it would come again, and be refused again"
     assert receiver.state == stored_state("C")
 

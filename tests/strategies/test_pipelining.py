@@ -154,7 +154,7 @@ def test_a_late_request_is_an_ordinary_accept_if_its_condition_holds() -> None:
     assert ("B", Accepted(acceptor="A", proposal_id=B1, value=Y)) in sent(condition_true)
     assert (sent(condition_false), refusals(condition_false)) == (
         [],
-        ["link 1 is not the one that it names"],
+        ["link 1 does not match the vote's condition"],
     )
     assert sent(preempted) == [("B", Nack(acceptor="A", proposal_id=B1, promised_id=C2))]
 

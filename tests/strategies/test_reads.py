@@ -150,7 +150,7 @@ def test_too_many_waiting_reads_make_a_server_busy(queue_max: int) -> None:
     outbox = server.read(queue_max + 1)
 
     assert [answer.outcome for answer in outbox.answers] == [
-        Refused(reason=f"busy: {queue_max} reads wait already")
+        Refused(reason=f"busy: {queue_max} reads are already waiting")
     ]
 
 

@@ -236,7 +236,7 @@ def test_the_waiting_event_names_the_missing_servers() -> None:
 
     outbox = receive_position(server, "B")
 
-    assert wait_reasons(outbox) == ["knows no chain: waits for word of C"]
+    assert wait_reasons(outbox) == ["has no chain yet: waits to hear from C"]
     assert server.replica.waits_for() == ("C",)
     assert not server.replica.may_propose()
 
@@ -266,7 +266,7 @@ def test_bootstrap_waits_for_servers_of_an_older_version() -> None:
     receive_position(server, "B", release=0)
 
     assert wait_reasons(receive_position(server, "C")) == [
-        "founds no chain with servers of an older version: B"
+        "cannot start a chain with servers of an older version: B"
     ]
     assert server.replica.memoryless
 
@@ -352,7 +352,9 @@ def test_a_proposer_does_not_finish_a_bootstrap_of_other_servers() -> None:
     outbox = server.receive(promise, sender="B", chain_id="")
 
     assert sent(outbox, Accept) == []
-    assert wait_reasons(outbox) == ["founds no chain, for B has voted for one with A, B, C"]
+    assert wait_reasons(outbox) == [
+        "cannot start a chain, because B has voted for one with A, B, C"
+    ]
 
 
 def test_nobody_votes_for_a_chain_that_an_older_version_bootstraps() -> None:
@@ -396,7 +398,7 @@ def test_a_server_that_lost_its_state_catches_up_and_asks_to_be_admitted() -> No
     assert timers(outbox)[Timer.REJOIN] == 0.5
     assert not server.replica.may_propose()
     assert refusals(server.receive(Prepare(proposal_id=B2))) == [
-        "this server, as it is now, is not a member"
+        "this incarnation of the server is not a member"
     ]
     assert sent(server.timeout(Timer.REJOIN), Forward) == sent(outbox, Forward)
 
@@ -420,7 +422,7 @@ def test_a_new_server_does_not_choose_between_different_chains() -> None:
 
     outbox = receive_position(server, "C", at=4, founding=replace(LINK_0, chain_id="chain-2"))
 
-    assert wait_reasons(outbox) == ["hears of different chains: end the wrong servers"]
+    assert wait_reasons(outbox) == ["sees peers on different chains: stop the wrong servers"]
 
 
 @pytest.mark.parametrize("catches_up", [False, True])
@@ -514,7 +516,7 @@ def test_a_member_that_is_removed_votes_no_longer() -> None:
     outbox = server.decide(link_of(removal))
     assert sent(server.receive(position_request, sender="D", chain_id="")) == []
 
-    assert wait_reasons(outbox) == ["is no member of the cluster any more: it votes no longer"]
+    assert wait_reasons(outbox) == ["is no longer a member of the cluster, and stops voting"]
     # It may be added again, and can be sure to learn that only by asking.
     assert [to for to, _ in sent(server.timeout(Timer.REJOIN), Sync)] == ["B", "C"]
     assert sent(server.receive(Prepare(proposal_id=B2)), Promise) == []

@@ -332,7 +332,7 @@ def test_a_replayed_link_0_is_refused() -> None:
 
     outbox = lagging.receive(decided_message(X, other), instance=3)
 
-    assert refusals(outbox) == ["it tells of another link 0"]
+    assert refusals(outbox) == ["it reports a different link 0"]
     assert lagging.state == stored_state()
 
 
@@ -341,7 +341,7 @@ def test_links_of_another_chain_are_refused() -> None:
 
     outbox = lagging.receive(decided_message(X), instance=2, chain_id="chain-2")
 
-    assert refusals(outbox) == [f"it speaks of chain chain-2, this is chain {CHAIN_ID}"]
+    assert refusals(outbox) == [f"it is for chain chain-2, this is chain {CHAIN_ID}"]
     assert lagging.state == stored_state()
 
 

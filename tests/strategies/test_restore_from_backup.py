@@ -127,7 +127,7 @@ def test_two_servers_with_backups_bootstrap_no_chain() -> None:
 
     assert current_link_numbers(cluster) == [0, 0, 0]
     wait_reasons = {event.fields["text"] for event in trace_events(cluster, "waiting", server="A")}
-    assert "founds no chain, for C was given a backup, too: leave one of them" in wait_reasons
+    assert "cannot start a chain, because C was given a backup, too: keep only one" in wait_reasons
 
 
 def test_a_backup_does_not_replace_an_existing_chain() -> None:
@@ -216,6 +216,6 @@ def test_a_restore_waits_for_servers_of_an_older_version() -> None:
     outbox = receive_no_chain_report(server, "C", release=RELEASE - 1)
 
     assert [event.text for event in events(outbox, EventKind.WAITING)] == [
-        "founds no chain with servers of an older version: C"
+        "cannot start a chain with servers of an older version: C"
     ]
     assert sent(receive_no_chain_report(server, "C", release=RELEASE), Prepare) != []

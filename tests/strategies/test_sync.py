@@ -223,7 +223,7 @@ def test_a_catch_up_cannot_change_the_chain() -> None:
 
     outbox = server.receive(CatchUp(founding=other, snapshot=SNAPSHOT), instance=9)
 
-    assert refusals(outbox) == ["it tells of another link 0"]
+    assert refusals(outbox) == ["it reports a different link 0"]
     assert server.state == stored_state()
 
 

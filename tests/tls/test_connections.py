@@ -322,7 +322,7 @@ def test_an_expiring_certificate_is_reported_daily(authority: CertificateAuthori
     days = 2
     clock.pump([CHECK_SECONDS] * 3)
     assert warnings == [
-        f"the certificate for clients ends on {certificate.expires_at:%Y-%m-%d}: renew it"
+        f"the certificate for clients expires on {certificate.expires_at:%Y-%m-%d}: renew it"
     ]
     days = 3
     clock.advance(CHECK_SECONDS)

@@ -47,6 +47,6 @@ def test_a_change_of_master_is_printed() -> None:
     lines = printed_lines("partition A | B C", "advance 3s", "partition A C | B", "advance 3s")
     lines += printed_lines("partition A B | C", "advance 3s")
 
-    assert any("is master no more" in line for line in lines)
+    assert any("is no longer master" in line for line in lines)
     assert any("Prepare" in line for line in lines)
     assert any("is master for 1 s  (" in line for line in lines)

@@ -113,7 +113,7 @@ def test_a_long_value_is_truncated_in_the_error() -> None:
 
 def test_an_unsupported_type_is_an_internal_error() -> None:
     """A developer who gives a message a field of a new type must also add a parser for it."""
-    with pytest.raises(AssertionError, match="no way back"):
+    with pytest.raises(AssertionError, match="cannot convert back"):
         unplain({}, set[int])
 
 

@@ -91,7 +91,7 @@ def test_arguments_are_split_as_in_valkey(tmp_path: Path, typed: str, argument: 
         ("tls-auth-clients yes", True, "cannot check clients' certificates"),
         ("tls-port 6380", True, "'tls-auth-clients yes' by default"),
         ("port 0\ntls-port 6380\ntls-auth-clients no", False, "line 2: .* --certificate"),
-        ("tls-ciphersuites TLS_AES_256_GCM_SHA384", True, "cannot obey"),
+        ("tls-ciphersuites TLS_AES_256_GCM_SHA384", True, "does not support"),
         ("bind 127.0.0.1\nprotected-mode no", False, "would need no password"),
         ("port 0\nunixsocket /run/valkey.sock", False, "would need no password"),
     ],

@@ -160,7 +160,7 @@ def old_users(operator: Operator) -> None:
     operator.run(
         "cp ~/main/users.toml ~/old-users.toml", f"{USERS} remove leaver", f"{INSTALL[0]} A"
     )
-    operator.await_output(PROXY_LOG, "ends the connections of user leaver")
+    operator.await_output(PROXY_LOG, "closes the connections of user leaver")
     for name in "ABC":
         address = operator.hosts[name].address
         operator.run(f"ssh {address} 'cat >/etc/multipaxos/users.toml' <~/old-users.toml")
@@ -196,7 +196,7 @@ def removed_returns(operator: Operator) -> None:
     operator.run(f"{USERS} remove leaver", RETIRE[0], f"multipaxos set secret {secret}")
     operator.run(*INSTALL)
     operator.boot("C")
-    operator.await_output(STATUS, "C is no member, but calls from 10.0.0.3")
+    operator.await_output(STATUS, "C is not a member, but sends messages from 10.0.0.3")
     login = "--via rediss://10.0.0.3:7001 --user leaver --password-file ~/leaver.password"
     for command in ("get secret --stale", "history", "backup - --stale", "set secret mine"):
         operator.run(f"if multipaxos {command} {login} --timeout 2; then exit 1; fi")
@@ -206,7 +206,7 @@ def removed_returns(operator: Operator) -> None:
     )
     operator.run(f"ssh 10.0.0.3 grep -rl {secret} /var/lib/multipaxos", code=1)
     _rejoin(operator, "C")
-    operator.run(f"{STATUS} | grep -e refuses -e calls", code=1)
+    operator.run(f"{STATUS} | grep -e refuses -e 'sends messages'", code=1)
 
 
 @step

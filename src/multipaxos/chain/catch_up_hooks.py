@@ -20,19 +20,19 @@ class CatchUpHooks(ChainPosition):
     def receive_from_behind(self, envelope: Envelope) -> None:
         """Refuse a request about a decided link, and catch its sender up. Ignore a late reply."""
         if isinstance(envelope.message, Prepare | Accept):
-            self._refuse_instance(envelope, Reason.BEHIND, "closed")
+            self._refuse_instance(envelope, Reason.BEHIND, "already decided")
             self.help_peer(envelope.sender, envelope.instance)
 
     def receive_from_ahead(self, envelope: Envelope) -> None:
         """Refuse a request about a future link. After any message, catch up from its sender."""
         if isinstance(envelope.message, Prepare | Accept):
-            self._refuse_instance(envelope, Reason.AHEAD, "to come")
+            self._refuse_instance(envelope, Reason.AHEAD, "ahead of this server")
         self.ask_for_help(envelope.sender)
 
     def _refuse_instance(self, envelope: Envelope, reason: Reason, link_status: str) -> None:
         requested_link = envelope.instance
         refusal = Refusal(
-            reason, f"link {requested_link} is {link_status} here", {"asked": requested_link}
+            reason, f"link {requested_link} is {link_status}", {"asked": requested_link}
         )
         self.note_refusal(envelope.message, refusal, sender=envelope.sender)
 

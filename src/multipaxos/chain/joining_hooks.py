@@ -162,7 +162,7 @@ class JoiningHooks(RequestQueue):
         if isinstance(message, WhereAreYou | IAmAt):
             return None
         if self.memoryless and not _is_for_empty_server(envelope):
-            return Refusal(Reason.NO_MEMORY, "this server has no memory yet")
+            return Refusal(Reason.NO_MEMORY, "this server has no state yet")
         if isinstance(message, Accept) and envelope.instance == self.instance == 0:
             why_not = self._why_invalid_first_link(message.value)
             if why_not:
@@ -172,7 +172,7 @@ class JoiningHooks(RequestQueue):
         if is_same or isinstance(message, OtherChain):
             return None
         self.send(envelope.sender, OtherChain())
-        explanation = f"it speaks of chain {theirs}, this is chain {self.chain_id}"
+        explanation = f"it is for chain {theirs}, this is chain {self.chain_id}"
         return Refusal(Reason.OTHER_CHAIN, explanation, {"chain": theirs})
 
     def _why_invalid_first_link(self, link: Link) -> str:
@@ -203,7 +203,7 @@ class JoiningHooks(RequestQueue):
             self.halt(
                 f"Chain {self.chain_id} was given up: an operator has recovered or restored the "
                 f"cluster as chain {successor.chain_id}. This server keeps its state, at link "
-                f"{self.instance}, but what only that has is not in the new chain. "
+                f"{self.instance}, but the new chain lacks any writes that only this server has. "
                 f"{rejoin_instructions(self.uid)}. If the recovery was a mistake, see "
                 "'Undo a recovery' in the manual"
             )

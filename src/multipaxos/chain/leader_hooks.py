@@ -106,7 +106,7 @@ class LeaderHooks(RequestQueue):
     def _end_lease(self) -> None:
         """Stop serving reads locally. This is always safe, and required before a lease expires."""
         if self.lease is not None:
-            self.note(EventKind.LEASE_ENDED, "is master no more", lease=self.lease)
+            self.note(EventKind.LEASE_ENDED, "is no longer master", lease=self.lease)
             self.cancel_timer(self.lease)
             self.lease = None
 

@@ -177,7 +177,7 @@ class ChainPosition:
                 assert (
                     self.paxos.state.promised_id >= last.acceptor.promised_id
                     or self.birth != last.birth
-                ), "PromiseKept: the promise has fallen"
+                ), "PromiseKept: the promise has decreased"
             self._durable = DurableState(
                 self.birth,
                 self.founders,

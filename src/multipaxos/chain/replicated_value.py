@@ -127,7 +127,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
         elif handle := getattr(self, message_method(type(message)), None):
             handle(envelope, message)
         else:
-            refusal = Refusal(Reason.NO_STRATEGY, "no strategy of this server takes it")
+            refusal = Refusal(Reason.NO_STRATEGY, "no strategy of this server handles it")
             self.note_refusal(message, refusal, sender=envelope.sender)
 
     def timeout(self, timer: Timer) -> None:
@@ -254,7 +254,9 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
     def send_accept(self, accept: Accept) -> None:
         """Ask all acceptors, for the first time in this server's own round, to accept."""
         if accept.proposal_id.uid != self.uid:
-            raise StrategyError(f"send_accept() got a foreign proposal, {accept.proposal_id}")
+            raise StrategyError(
+                f"send_accept() got another server's proposal, {accept.proposal_id}"
+            )
         self.broadcast(accept)
 
     def receive_accept(self, message: Accept) -> None:
@@ -315,7 +317,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
         Such a refusal sends no reply, whereas the acceptor refuses with a Nack.
         """
         if not self.is_member:
-            return Refusal(Reason.NO_MEMBER, "this server, as it is now, is not a member")
+            return Refusal(Reason.NO_MEMBER, "this incarnation of the server is not a member")
         if self.instance < self.votes_from:
             return Refusal(
                 Reason.VOTES_FROM,

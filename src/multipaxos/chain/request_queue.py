@@ -114,7 +114,7 @@ class RequestQueue(ChainPosition):
             reason = f"the request is too large: the limit is {self.link_bytes_max} bytes"
             self.answer(request_id, Refused(reason=reason))
         elif request_id not in self.queue and not self.has_room():
-            self.answer(request_id, busy_refusal(f"{len(self.queue)} updates wait already"))
+            self.answer(request_id, busy_refusal(f"{len(self.queue)} updates are already waiting"))
         else:
             self.queue[request_id] = update
 

@@ -37,7 +37,7 @@ SECTIONS = {
         "install": (DEPLOYMENT, "Bring the hosts up to date with those files."),
         "server": (CLI, "Run one server until Ctrl+C."),
         "status": (CLI, "Show the state of each server."),
-        "ready": (CLI, "Tell whether a rollout may go on from this joined replica."),
+        "ready": (CLI, "Tell whether a rollout may continue past this joined replica."),
         "users": (CLI, "Show or edit the users, their passwords and their rights."),
         "keygen": (CLI, "Create or rotate the key that authenticates a cluster's servers."),
         "members": (CLI, "Show the members, or change them."),

@@ -111,7 +111,9 @@ class _LockCommand(click.Command):
 )
 @option("--zone", metavar="ZONE", help="The period's time zone, such as Asia/Tokyo. Default: UTC.")
 @click.option(
-    "--leave-running", is_flag=True, help="Do not end what COMMAND leaves behind, such as a daemon."
+    "--leave-running",
+    is_flag=True,
+    help="Do not kill processes that COMMAND leaves behind, such as a daemon.",
 )
 @seconds_option(
     "--lease", default=10.0, help="For how many seconds the lock outlasts a holder that dies."

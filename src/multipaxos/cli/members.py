@@ -119,7 +119,7 @@ def members(
             if old != uid:
                 _remove_from_deployment(targets, old)
         case "remove", (uid,) if _is_only_in_deployment(targets, uid):
-            message = f"{uid} is no member"
+            message = f"{uid} is not a member"
             print_result(targets, f"done: {message}", done=message, uid=uid, votes=False)
             _remove_from_deployment(targets, uid)
         case "remove", (uid,):

@@ -40,7 +40,7 @@ MIB = 2**20
 FILE_OPTIONS = {
     "password-file": "A file with the password of the {}, instead of one in its URL.",
     "tls-ca-file": "The CA of the {}'s certificate. Default: those of the system.",
-    "tls-certificate-file": "The certificate, with its key, to show to the {}.",
+    "tls-certificate-file": "The certificate, with its key, to present to the {}.",
 }
 """The options that name a file and exist for both sides, each with its help text."""
 
@@ -68,7 +68,9 @@ def source_and_target_options(command: F) -> F:
     help="Only say whether all keys would fit and the application would work; write nothing.",
 )
 @click.option("--replace", is_flag=True, help="Overwrite keys that differ at TARGET.")
-@timeout_option(default=OUTAGE_SECONDS, help="Give up if a side does not serve for so long.")
+@timeout_option(
+    default=OUTAGE_SECONDS, help="Give up if the source or the target is unavailable for this long."
+)
 @source_and_target_options
 def migrate(
     source: str, target: str, check: bool, replace: bool, timeout_seconds: float, **files: Any
@@ -125,7 +127,9 @@ def _only_check(migration: Migration, printer: "ProgressPrinter") -> None:
     elif Severity.UNKNOWN in severities:
         click.echo("Whether the application will work is not known. Try it against a test cluster.")
     elif migration.large_keys:
-        click.echo("The application will work unless it takes a key that is named above at once.")
+        click.echo(
+            "The application will work unless one command handles all of a key that is named above."
+        )
     else:
         click.echo("No sign was found that the application needs something that the target lacks.")
     if failures:
@@ -155,7 +159,7 @@ def _migrate(migration: Migration, printer: "ProgressPrinter") -> None:
         click.echo(f"The target has all {keys:,} keys as the source has them.")
     extra_count = migration.keys_at_target() - keys
     if extra_count > 0:
-        click.echo(f"It also has {extra_count:,} that the source has not, which it keeps.")
+        click.echo(f"It also has {extra_count:,} that the source lacks, which it keeps.")
 
 
 def _failures(migration: Migration, totals: Totals, verdict: str) -> list[str]:

@@ -25,13 +25,14 @@ from multipaxos.trace import printable
 @timeout_option(default=5.0)
 def ready(timeout_seconds: float) -> None:
     """
-    Tell whether a rollout may go on from this replica of a program that uses join.
+    Tell whether a rollout may continue past this replica of a program that uses join.
 
     Run it in the replica, with the variables of join, such as MULTIPAXOS_PEERS. Use it as a startup
     probe. As a readiness probe, it would take all replicas out of service when the quorum is lost.
 
-    Exit code 0: this replica is no voter, or it has caught up and every voter that answers hears
-    it. Exit code 1: something is missing, which is printed. Exit code 2: a variable is invalid.
+    Exit code 0: this replica is not a voter, or it has caught up and every voter that answers is in
+    contact with it. Exit code 1: something is missing, which is printed. Exit code 2: a variable
+    is invalid.
     """
     if not os.environ.get(ENVIRONMENT_VARIABLES["peers"]):
         raise BadInputError(

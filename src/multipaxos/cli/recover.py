@@ -46,7 +46,7 @@ PAUSE_SECONDS = 0.5
 @click.option(
     "--force",
     is_flag=True,
-    help="Go on although missing members seem to run, the survivor was removed, or its cluster "
+    help="Continue although missing members seem to run, the survivor was removed, or its cluster "
     "was replaced by a restore or recovery.",
 )
 @client_options
@@ -193,7 +193,7 @@ def _refuse_if_quorum_may_run(
     voting = [uid for uid, status in statuses.items() if uid in voters and has_vote(status)]
     if running and quorums.can_decide([*running, *voting]):
         raise CommandFailedError(
-            f"Not done: something still takes connections at {format_names(running)}, "
+            f"Not done: something still accepts connections at {format_names(running)}, "
             "so a majority may be alive. "
             "'multipaxos status' says why they cannot be asked. Repair that, or switch "
             "the hosts off. If another program listens at those addresses, use --force."

@@ -227,8 +227,8 @@ def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
     for other, answer in responses.items():
         if isinstance(answer, AuthenticationError):
             raise BadInputError(
-                f"Server {other} is running, and tells only a user whether it has data. Stop all "
-                "servers first, or log in with --user and --password-file."
+                f"Server {other} is running, and tells only a logged-in user whether it has data. "
+                "Stop all servers first, or log in with --user and --password-file."
             )
     for other, status in successful_statuses(responses).items():
         if status["chain"]:

@@ -272,7 +272,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
 
     def _full_key(self, key: object) -> str:
         if not isinstance(key, str):
-            raise TypeError(f"the keys of a ReplicatedDict are texts, not {type(key).__name__}")
+            raise TypeError(f"the keys of a ReplicatedDict are strings, not {type(key).__name__}")
         return self.prefix + key
 
     def _writable_full_key(self, key: object) -> str:

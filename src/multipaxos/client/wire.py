@@ -80,7 +80,7 @@ def refusal_if_invalid(command: RawCommand) -> Refused | None:
         if type(argument) is str and argument.isascii() and len(argument) <= ARGUMENT_BYTES_MAX:
             continue
         if not isinstance(argument, str | bytes):
-            raise TypeError(f"a command consists of texts or bytes, and {argument!r} is neither")
+            raise TypeError(f"a command consists of strings or bytes, and {argument!r} is neither")
         try:
             size = len(strings_to_bytes(argument))
         except UnicodeEncodeError:

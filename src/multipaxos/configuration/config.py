@@ -332,7 +332,7 @@ def _read_address(table: Mapping[str, object], name: str, uid: str) -> Address:
         raise ConfigError(f'{key} is missing: write {name} = "host:port" below [servers.{uid}]')
     text = table[name]
     if not isinstance(text, str):
-        raise ConfigError(f'{key} must be a text "host:port", not {text!r}')
+        raise ConfigError(f'{key} must be a string "host:port", not {text!r}')
     return parse_address(text, key)
 
 

@@ -52,7 +52,7 @@ def parse_section(section: object) -> PatroniSection:
     read_table(options, "", known_keys)
     for key in STRING_KEYS:
         if key in options and not (isinstance(options[key], str) and options[key]):
-            raise ConfigError(f"{key} must be a text: put it in quotes")
+            raise ConfigError(f"{key} must be a string: put it in quotes")
     if "hosts" in options and "data_dir" in options:
         raise ConfigError("data_dir runs a server here, which needs servers or config, not hosts")
     if "server" in options and "data_dir" not in options:

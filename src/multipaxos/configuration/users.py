@@ -169,7 +169,7 @@ def _read_user(name: str, table: object) -> User:
         value = table.get(field_name, [])
         if not (isinstance(value, list) and all(isinstance(item, str) for item in value)):
             raise ConfigError(
-                f'{key}.{field_name} must be a list of texts, as in {field_name} = ["..."]'
+                f'{key}.{field_name} must be a list of strings, as in {field_name} = ["..."]'
             )
         return tuple(value)
 

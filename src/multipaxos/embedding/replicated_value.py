@@ -433,11 +433,11 @@ class ReplicatedValue(AsyncMethods):
         read = server.read_stale(command)
         if read is None:
             raise NotRunningError(
-                "this server has no memory yet: it is still looking for the others"
+                "this server has no state yet: it is still looking for the others"
             )
         value: object = result_or_raise(_decode_result(read, key))
         if not isinstance(value, str | bytes | None):
-            raise CommandError("the value is not a text: read it with execute")
+            raise CommandError("the value is not a string: read it with execute")
         return StaleValue(value=value, link=read.link, server=self.options.uid)
 
     async def status(self) -> dict[str, Any]:

@@ -91,7 +91,7 @@ class RefusalTracker:
         It succeeds, as in a Redis that has them switched off, but no notification will come.
         """
         if any(map(_KEYSPACE_CHANNEL.match, names)):
-            why = "it has subscribed, but will hear nothing, since there are none here"
+            why = "it has subscribed, but will receive nothing, since there are none here"
             why += f"; {VALKEY_ADVICE}"
             self._record(UNKNOWN_COMMAND, client_state, "keyspace notifications", why)
 

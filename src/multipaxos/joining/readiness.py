@@ -80,7 +80,7 @@ def check_ready(settings: JoinSettings, timeout_seconds: float) -> str:
         raise NotReadyError(f"no server of a founded cluster answers ({'; '.join(states)})")
     if problems := "; ".join(readiness_problems(local_entry.uid, voters, results)):
         raise NotReadyError(problems)
-    return f"{local_entry.uid} has caught up, and every voter that answers hears it"
+    return f"{local_entry.uid} has caught up, and every voter that answers is in contact with it"
 
 
 def readiness_problems(
@@ -99,7 +99,7 @@ def readiness_problems(
         uid for uid, result in responding.items() if local_uid not in result.reachable_voters
     ]
     if cannot_reach_us:
-        yield f"{local_uid} is not heard as an up-to-date voter by {', '.join(cannot_reach_us)}"
+        yield f"{local_uid} is not seen as an up-to-date voter by {', '.join(cannot_reach_us)}"
     # With stale DNS, a voter may run although neither this command nor our server can reach it.
     running = {uid for result in responding.values() for uid in result.reachable_voters}
     unreachable = sorted(running - {local_uid, *results[local_uid].reachable_voters})

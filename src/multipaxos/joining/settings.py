@@ -196,12 +196,12 @@ def _split(value: object, source_name: str) -> list[str]:
     items = value.split(",") if isinstance(value, str) else value
     if not isinstance(items, list | tuple):
         raise ConfigError(
-            f"{source_name} must be a text or a list of texts, not {type(value).__name__}"
+            f"{source_name} must be a string or a list of strings, not {type(value).__name__}"
         )
     for item in items:
         if not isinstance(item, str):
             type_name = type(item).__name__
-            raise ConfigError(f"each item of {source_name} must be a text, not {type_name}")
+            raise ConfigError(f"each item of {source_name} must be a string, not {type_name}")
     return [text.strip() for text in items if text.strip()]
 
 
@@ -228,13 +228,13 @@ def _read_entries(value: object, source_name: str) -> tuple[Entry, ...]:
 
 def _read_me(value: object, source_name: str) -> Entry:
     if not isinstance(value, str):
-        raise ConfigError(f'{source_name} must be a text, such as "app-0", not {value!r}')
+        raise ConfigError(f'{source_name} must be a string, such as "app-0", not {value!r}')
     return parse_entry(value, source_name)
 
 
 def _read_metrics(value: object, source_name: str) -> Address:
     if not isinstance(value, str):
-        raise ConfigError(f'{source_name} must be a text, such as "0.0.0.0:9100", not {value!r}')
+        raise ConfigError(f'{source_name} must be a string, such as "0.0.0.0:9100", not {value!r}')
     return parse_address(value.strip(), source_name, allows_wildcard=True)
 
 
@@ -279,7 +279,7 @@ def _loopback_defaults(
                 f"{ENVIRONMENT_VARIABLES['secret']}; {GENERATE_SECRET_HINT}"
             )
         raise ConfigError(
-            "beyond loopback, each replica needs a directory that outlasts it: pass directory, "
+            "beyond loopback, each replica needs a persistent directory: pass directory, "
             f"or set {ENVIRONMENT_VARIABLES['directory']}"
         )
     if len(entries) == 1:

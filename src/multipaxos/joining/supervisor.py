@@ -67,7 +67,7 @@ OUTDATED_SERVER_WARNING_SECONDS = 60.0
 """How long an old process may keep a server with old settings alive before a warning is logged."""
 COLD_START_ADVICE = (
     "this process has never reached its cluster, which may still be starting: give a call at "
-    "import a long timeout_seconds, because a replica that exits takes its server along"
+    "import a long timeout_seconds, because a replica that exits stops its server too"
 )
 
 

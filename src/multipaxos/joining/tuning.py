@@ -26,7 +26,7 @@ def read_tuning(argument: object, source_name: str) -> dict[str, float | str]:
     table = _parse(argument) if isinstance(argument, str) else argument
     if not (isinstance(table, Mapping) and all(isinstance(key, str) for key in table)):
         raise ConfigError(
-            f'{source_name} must be a dict, or a text such as "lease_seconds=2, lease_reads=false" '
+            f'{source_name} must be a dict, or a string like "lease_seconds=2, lease_reads=false" '
             f"in which each value is a plain number, true or false, not {argument!r}"
         )
     setting_names = [field.name for field in fields(Settings)]

@@ -124,7 +124,7 @@ class Keepalive:
             host, port, *_ = closed_peers[0]
             address = str(Address(host=host, port=port))
             subject = f"{count} connections, the first" if count > 1 else "a connection"
-            text = f"ends {subject} from {address}: its host no longer answers"
+            text = f"closes {subject} from {address}: its host no longer answers"
             self._alert("host vanished", text, count=count, address=address)
         if self._sockets:
             self._poll_timer.set(self._clock, POLL_SECONDS, self._close_dead_connections)

@@ -375,7 +375,7 @@ class Migration:
         if names:
             self.large_keys[self._source.database, entry.key] = (
                 f"its {size.elements:,} elements are too many for one command at the target, and "
-                f"the source has run {', '.join(names)}. Take them in parts"
+                f"the source has run {', '.join(names)}. Process them in batches"
             )
 
     def _has_expiring_fields(self, key: bytes, chunk: HashChunk) -> bool:

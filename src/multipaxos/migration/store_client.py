@@ -214,7 +214,7 @@ class StoreClient:
                 self.close()
             raise outage from error
         except ProtocolError as error:
-            raise MigrationError(f"{self._name} is no Redis: {error}") from error
+            raise MigrationError(f"{self._name} is not a Redis server: {error}") from error
 
     def _receive(self) -> Any:
         reply = self._io.buffered_reply()

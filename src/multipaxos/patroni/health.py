@@ -49,7 +49,7 @@ def watch_health(section: DcsSettings, key: str, stop_event: Event) -> None:
                 if warning and (warning != last_warning or number % CHECKS_PER_REMINDER == 0):
                     _log.warning("%s", with_options(warning, {"--config": section.path or "FILE"}))
                 elif last_warning and not warning:
-                    _log.info("the multipaxos store can bear a failure again")
+                    _log.info("the multipaxos store can tolerate a failure again")
                 last_warning = warning
                 stop_event.wait(CHECK_INTERVAL_SECONDS)
 
@@ -98,7 +98,7 @@ def fault_tolerance_warning(
     absent = dict(unavailable_voters(members, probe_seconds))
     for member in members.members:
         if member.votes and member.link is not None and member.link <= link_before_probes:
-            reason = "is heard, but does not keep up: a firewall may block its peer port"
+            reason = "sends messages, but does not keep up: a firewall may block its peer port"
             absent.setdefault(member.uid, f"{member.uid} {reason}")
     needed = max(membership.quorums.promise_size, membership.quorums.accept_size)
     spare_voters = len(membership.voters) - len(absent) - needed
@@ -111,7 +111,7 @@ def fault_tolerance_warning(
     new_uid = next((uid for uid in known_uids if uid not in membership.voters), "NEW")
     if not absent:
         add_hint = f"list and start another, and run 'multipaxos members add {new_uid}'"
-        return f"{summary}. It takes three servers to bear a failure: {add_hint}"
+        return f"{summary}. It takes three servers to tolerate a failure: {add_hint}"
     # Prefer to replace a server that is no longer in the configuration.
     old_uid = min(absent, key=lambda uid: uid in configured_uids)
     joining_member = membership.member(new_uid)

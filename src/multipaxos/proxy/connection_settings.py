@@ -67,9 +67,7 @@ class SettingsReloader:
         if error == self._last_error and error != self.reload_error:
             self.reload_error = error
             if error:
-                self._log.warning_event(
-                    "files refused", f"keeps what it has loaded before: {error}"
-                )
+                self._log.warning_event("files refused", f"keeps its previous settings: {error}")
         self._last_error = error
 
     def _apply(self, settings: ConnectionSettings, proxy: Proxy) -> None:

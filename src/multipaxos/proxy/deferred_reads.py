@@ -78,7 +78,7 @@ class DeferredReads:
     def _on_outcome(self, outcome: Outcome) -> None:
         on_outcome = self._current_callback
         self._current_callback = None
-        assert on_outcome is not None, "a read was under way"
+        assert on_outcome is not None, "a read was in flight"
         on_outcome(outcome)
         while self._reads and self._upstream.why_unavailable and type(outcome) is Refused:
             # No server can be used, and the waiting reads have waited as long as the read that was

@@ -298,8 +298,8 @@ class LoginContext:
         command = "a script" if write[0] == SCRIPT else statistics_name(write).replace("|", " ")
         user = self.login.user if self.login else ""
         text = (
-            f"leaves {command} of user {user} open: {why}, but a server may have it. It may yet "
-            "take effect, and a second time if the client sends it again"
+            f"leaves {command} of user {user} in doubt: {why}, but a server may have it. It may "
+            "yet take effect, and a second time if the client sends it again"
         )
         self._in_doubt_log.warning_event((user, command, why), text, command=command, user=user)
 
@@ -372,6 +372,6 @@ class LoginContext:
             old.is_revoked = True
             if count := len(self._own_connections()):
                 why = "its password" if login is UNAUTHENTICATED else "a right"
-                text = f"ends the connections of user {old.user}, which has lost {why}: {count}"
+                text = f"closes the connections of user {old.user}, which has lost {why}: {count}"
                 self.environment.log.warning_event("revoked", text, user=old.user, count=count)
             self.port.disconnect_revoked()

@@ -20,7 +20,7 @@ from multipaxos.runtime.monitoring.metrics import (
 
 COUNTERS = {
     "commands": "Commands that clients have sent.",
-    "retries": "Requests that were sent again after a switch.",
+    "retries": "Requests that were resent after a switch to another server.",
     "timeouts": "Requests that were given up.",
     "switches": "How often a login has begun to use a server.",
     "evictions": "Clients that were disconnected because they held too much memory.",
@@ -77,7 +77,7 @@ class ProxyMetricsAndHealth(Collector):
             ),
             (
                 "abandoned_servers",
-                "Servers on a chain that is over.",
+                "Servers on an obsolete chain.",
                 len(proxy.servers_on_obsolete_chain()),
             ),
         ):

@@ -187,11 +187,11 @@ class ProxyProcess:
         host = getattr(self._listening_port.getHost(), "host", "::1")
         if not ip_address(host).is_loopback:
             self._log.warning_event(
-                "exposed", "takes passwords and data from other hosts without TLS"
+                "exposed", "accepts passwords and data from other hosts without TLS"
             )
         if allowed < CONNECTIONS_MAX and not IS_WINDOWS:
             self._log.warning_event(
-                "files", f"takes only {allowed} clients: raise the limit of open files"
+                "files", f"accepts only {allowed} clients: raise the limit of open files"
             )
 
     def _stop_on_error(self, error: BaseException | None) -> None:

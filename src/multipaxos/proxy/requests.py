@@ -295,7 +295,7 @@ class ProxyRequests:
         if self._drop_if_unsent(request_id, submission):
             return True
         submission.is_withdrawn = not is_shared
-        self._on_in_doubt_write(submission.command, "its client has left")
+        self._on_in_doubt_write(submission.command, "its client has disconnected")
         return False
 
     def revoke(self, request_id: RequestID, since: int) -> None:  # noqa: ARG002 - as in submit

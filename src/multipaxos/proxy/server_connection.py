@@ -84,7 +84,7 @@ class Receiver:
             while self.connection is not None and (reply := self._reader.gets()) is not False:
                 self.connection.receive(reply)
         except (hiredis.ProtocolError, DecodeError, ProtocolError) as error:
-            self.receive_close(f"it is no server of ours: {error}")
+            self.receive_close(f"it is not a multipaxos server: {error}")
 
     def receive_close(self, why: str = "it has closed the connection") -> None:
         """Handle the end of the socket, or a failure to connect."""

@@ -369,7 +369,7 @@ class Upstream:
         if self.current is not None and self.current is not connection and self.current.status:
             if self.current.is_unresponsive:
                 self.current.not_preferred_until = self._clock.seconds() + NOT_PREFERRED_SECONDS
-            self.current.close("the proxy has just left it")
+            self.current.close("the proxy has just switched away from it")
         self.current = connection
         self._socket = connection.socket
         sent = [call for call in self.calls.values() if call.unresolved_attempts]

@@ -213,7 +213,7 @@ class _Process:
         if not (self._is_stopped or self._is_draining):
             assert self._server is not None, "the reactor runs only with a server"
             self._is_draining = True
-            self.service_manager.set_status("Stopped, as it was told to.")
+            self.service_manager.set_status("Stopped on request.")
             self._server.drain(self.stop)
 
     @property
@@ -238,7 +238,7 @@ class _Process:
 
     def _exit_with_parent(self, server: Server) -> None:
         if not (self._is_stopped or server.driver.halted):
-            self.fail("whoever started it has ended.", EXIT_STOPPED)
+            self.fail("its parent process has exited.", EXIT_STOPPED)
             self.stop()
 
     def _print_banner(self, server: Server) -> None:

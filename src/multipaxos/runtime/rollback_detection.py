@@ -186,7 +186,7 @@ class RollbackDetector:
             cause = "it was started with --restored"
             advice = "Leave that out at the next start"
         else:
-            cause = f"{detected_by} has heard of a later save"
+            cause = f"{detected_by} has seen a later save"
             has_restored_option = replica.membership.cluster != JOIN_CLUSTER_NAME
             option = "with --restored, or " if has_restored_option else ""
             advice = (

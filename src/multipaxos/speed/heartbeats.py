@@ -45,7 +45,7 @@ from multipaxos.speed.hooks import SpeedHooks
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RenewLease:
     """
-    Master to its peers: respect the lease of my *bid* anew.
+    Master to its peers: renew the lease of my *bid*.
 
     *count* numbers the master's requests from 1. *members_since* is the link of the last change to
     the charter (the members and replicated settings).
@@ -223,7 +223,7 @@ class Heartbeats(SpeedHooks):
     @override
     def vote_refusal(self, proposal_id: ProposalID) -> Refusal | None:
         if self._is_heartbeat_lease and self.lease is not None and proposal_id.uid != self.uid:
-            return Refusal(Reason.LEASE, "its own lease still runs", {"master": self.uid})
+            return Refusal(Reason.LEASE, "its own lease has not expired", {"master": self.uid})
         return super().vote_refusal(proposal_id)
 
     @override

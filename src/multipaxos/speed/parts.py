@@ -38,7 +38,7 @@ OFFER_TIMER = Timer("offer")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotPart:
     """
-    Helper to a server that is far behind: part *number* of the *snapshot* at link *at*.
+    Peer to a server that is far behind: part *number* of the *snapshot* at link *at*.
 
     Part 0 holds everything but the state's entries, which the other parts hold. *is_last* is true
     for the final part. *founding* is link 0, which identifies the chain.
@@ -55,7 +55,7 @@ class SnapshotPart:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FetchPart:
-    """Server that is far behind to its helper: send part *number* of the snapshot at *at*."""
+    """Server that is far behind to a peer: send part *number* of the snapshot at *at*."""
 
     at: Natural
     number: Natural

@@ -327,9 +327,9 @@ class Pipelining(SpeedHooks):
         """Return why this server does not vote on *message*; None if it votes."""
         link = message.link
         if link < self.instance:
-            return Refusal(Reason.BEHIND, f"link {link} is closed here", {"asked": link})
+            return Refusal(Reason.BEHIND, f"link {link} is already decided", {"asked": link})
         if link == self.instance and not self.snapshot.follows(message.after):
-            return Refusal(Reason.CONDITION, f"link {link - 1} is not the one that it names")
+            return Refusal(Reason.CONDITION, f"link {link - 1} does not match the vote's condition")
         # A server that has missed a membership change cannot know whether it is still a member.
         is_far = link > self.instance + 2 * WINDOW_LINKS_MAX
         if is_far or message.members_since != self._members_since():

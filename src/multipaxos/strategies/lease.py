@@ -132,7 +132,7 @@ class LeaseRespect(BaseReplicatedValue):
         if refusal is None and self.respects_lease and proposal_id.uid != self.master:
             return Refusal(
                 Reason.LEASE,
-                f"the lease of {self.master} still runs",
+                f"the lease of {self.master} has not expired",
                 {"master": self.master},
             )
         return refusal

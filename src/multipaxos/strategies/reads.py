@@ -44,7 +44,7 @@ class LocalReads(BaseReplicatedValue):
         elif (update.request_id, origin) in self.pending_reads:
             return  # A Forward was retransmitted or duplicated.
         elif len(self.pending_reads) >= self.settings.queue_max:
-            refusal = busy_refusal(f"{len(self.pending_reads)} reads wait already")
+            refusal = busy_refusal(f"{len(self.pending_reads)} reads are already waiting")
             self.answer(update.request_id, refusal)
         else:
             awaited_link = self.last_link_ahead_of(command)
@@ -116,7 +116,7 @@ class LocalReads(BaseReplicatedValue):
             self._read(update, origin, machine)
 
     def _read(self, update: Update, origin: PeerID, machine: StateMachine) -> None:
-        assert self.lease is not None, "only a master reads alone"
+        assert self.lease is not None, "only a master reads locally"
         _, result = apply_safely(machine, self.snapshot.value, update.command)
         outcome = Chosen(link=self.instance - 1, result=result)
         read = LocalRead(update=update, origin=origin, outcome=outcome, lease=self.lease)

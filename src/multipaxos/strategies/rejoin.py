@@ -129,7 +129,7 @@ class Rejoining(BaseReplicatedValue):
     def _follow_as_non_member(self) -> None:
         self.give_up_requests()
         if self.was_member:
-            self._trace_wait_reason("is no member of the cluster any more: it votes no longer")
+            self._trace_wait_reason("is no longer a member of the cluster, and stops voting")
         else:
             self._trace_wait_reason(_WAITS_TO_BE_ADDED)
         for uid in self.peers:
@@ -200,7 +200,7 @@ class Rejoining(BaseReplicatedValue):
         foundings = {founding.chain_id: founding for founding in by_peer.values()}
         backup_holders = [uid for uid, position in self.whereabouts.items() if position.has_backup]
         if len(foundings) > 1:
-            self._trace_wait_reason("hears of different chains: end the wrong servers")
+            self._trace_wait_reason("sees peers on different chains: stop the wrong servers")
         elif foundings:
             (founding,) = foundings.values()
             if self.backup is not None:
@@ -216,14 +216,18 @@ class Rejoining(BaseReplicatedValue):
                 self._fetch_chain([*by_peer])
         elif self.waits_for():
             names = ", ".join(self.waits_for())
-            self._trace_wait_reason(f"knows no chain: waits for word of {names}")
+            self._trace_wait_reason(f"has no chain yet: waits to hear from {names}")
         elif outdated_peers := self._peers_too_old_to_found():
             names = ", ".join(outdated_peers)
-            self._trace_wait_reason(f"founds no chain with servers of an older version: {names}")
+            self._trace_wait_reason(
+                f"cannot start a chain with servers of an older version: {names}"
+            )
         elif backup_holders:
             names = ", ".join(backup_holders)
             waiting = f"waits for {names} to begin a chain with its backup"
-            conflict = f"founds no chain, for {names} was given a backup, too: leave one of them"
+            conflict = (
+                f"cannot start a chain, because {names} was given a backup, too: keep only one"
+            )
             self._trace_wait_reason(waiting if self.backup is None else conflict)
         elif self.may_found_yet():
             self._found_new_chain()
@@ -335,7 +339,7 @@ class Rejoining(BaseReplicatedValue):
         else:
             names = ", ".join(uid for uid, _ in link.founders)
             self._trace_wait_reason(
-                f"founds no chain, for {message.acceptor} has voted for one with {names}"
+                f"cannot start a chain, because {message.acceptor} has voted for one with {names}"
             )
 
     def _founders_match_voters(self, founding: Founding) -> bool:

@@ -19,7 +19,7 @@ _PER_INSTANCE_TIMERS = (Timer.RETRANSMIT, Timer.BACKOFF, Timer.TAKEOVER)
 
 
 class Resolving(BaseReplicatedValue):
-    """Begins rounds, repeats what may be lost, backs off in a duel, takes over after silence."""
+    """Starts rounds, retransmits, backs off in a duel, and takes over from a silent proposer."""
 
     strategy = Strategy("resolution")
 

@@ -15,7 +15,7 @@ from multipaxos.chain.strategy import Strategy
 
 class Synchronization(BaseReplicatedValue):
     """
-    Tells others where this server is, helps those behind, asks those ahead.
+    Announces this server's link, catches up peers behind it, and asks peers ahead of it.
 
     Every *sync_seconds*, a server sends its position to a random peer. A server that joins sends it
     to all peers.
@@ -135,5 +135,7 @@ class Synchronization(BaseReplicatedValue):
     def _refuse_other_chain(
         self, envelope: Envelope, message: CatchUp | Decided, chain_id: str
     ) -> None:
-        refusal = Refusal(Reason.OTHER_FOUNDING, "it tells of another link 0", {"chain": chain_id})
+        refusal = Refusal(
+            Reason.OTHER_FOUNDING, "it reports a different link 0", {"chain": chain_id}
+        )
         self.note_refusal(message, refusal, sender=envelope.sender)

@@ -112,7 +112,7 @@ def _reader(hint: Any) -> _Reader:
     if origin is Mapping:
         read = _reader(arguments[1])
         return lambda value: {name: read(item) for name, item in value.items()}
-    assert is_dataclass(hint), f"no way back to {hint}"
+    assert is_dataclass(hint), f"cannot convert back to {hint}"
     return _read_class(hint)
 
 

@@ -71,7 +71,7 @@ def restrict_tls(context: ssl.SSLContext, settings: ValkeySettings) -> None:
             cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] == "TLSv1.3"
         }
         if not offered <= {*suites.value.split(":")}:
-            raise suites.error("a keeper cannot obey tls-ciphersuites: remove the line")
+            raise suites.error("a keeper does not support tls-ciphersuites: remove the line")
 
 
 def _check_tls(settings: ValkeySettings, *, uses_tls: bool) -> None:

@@ -81,7 +81,7 @@ def find_program() -> ServerBinary:
         raise ConfigError(f"{path} cannot be run: {error.strerror}") from error
     version = re.search(rb" v=((\d+)[\d.]*)", output)
     if version is None or int(version[2]) < MAJOR_VERSION_MIN:
-        problem = f"has version {version[1].decode()}" if version else "does not tell its version"
+        problem = f"has version {version[1].decode()}" if version else "does not report its version"
         raise ConfigError(f"{path} {problem}. {HOW_TO_INSTALL}")
     return ServerBinary(
         path=str(Path(path).absolute()),
@@ -196,7 +196,7 @@ async def _running_valkey(
 async def _watch_for_exit(process: asyncio.subprocess.Process) -> NoReturn:
     code = await process.wait()
     cause = f"signal {-code}" if code < 0 else f"code {code}"
-    raise ValkeyError(f"Valkey has ended, with {cause}")
+    raise ValkeyError(f"Valkey has exited, with {cause}")
 
 
 async def _watch_for_hang(valkey: Valkey, pid: int) -> NoReturn:

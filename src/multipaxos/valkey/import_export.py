@@ -101,7 +101,7 @@ async def repair(
 
 def _as_rdb_file(file: IO[bytes], path: Path) -> RdbFile:
     if not (file.seekable() and file.read(6).startswith((b"REDIS", b"VALKEY"))):
-        raise KeeperError(f"it is no RDB file. {ONLY_RDB_ADVICE}")
+        raise KeeperError(f"it is not an RDB file. {ONLY_RDB_ADVICE}")
     if path.name.endswith(".base.rdb"):
         for aof_path in path.parent.glob("*.incr.aof"):
             if aof_path.stat().st_size:

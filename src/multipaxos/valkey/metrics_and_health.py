@@ -71,7 +71,7 @@ class KeeperMetrics(Collector):
             ("ready", "1 if /readyz succeeds.", keeper.why_not_ready() is None),
             ("primary", "1 if it is the primary.", gate is not None),
             ("standby", "1 if it could take over.", is_standby),
-            ("full", "1 if it is the primary, and refuses growth for the quota.", is_full),
+            ("full", "1 if it is the primary, and refuses growth because of the quota.", is_full),
             (
                 "erased",
                 "1 if its keys were deleted from the cluster.",

@@ -195,7 +195,7 @@ class OutputGate:
                     async with asyncio.timeout(timeout_seconds):
                         await self.term.heartbeat()
                 except TimeoutError:
-                    message = f"the cluster has taken no write for {timeout_seconds:g} s"
+                    message = f"the cluster has accepted no write for {timeout_seconds:g} s"
                     raise KeeperError(message) from None
 
     async def _publish_settings(self) -> NoReturn:

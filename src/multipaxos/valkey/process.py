@@ -186,12 +186,12 @@ class KeeperProcess:
         log.info_event("start", text, address=address, release=release())
         self.log_settings()
         if not (self._tls or ip_address(server.sockets[0].getsockname()[0]).is_loopback):
-            log.warning_event("exposed", "takes passwords and data from other hosts without TLS")
+            log.warning_event("exposed", "accepts passwords and data from other hosts without TLS")
         # Each client takes two connections.
         allowed = allowed_connections(2 * CONNECTIONS_MAX) // 2
         if allowed < CONNECTIONS_MAX:
             log.warning_event(
-                "files", f"can take only {allowed} clients: raise the limit of open files"
+                "files", f"can accept only {allowed} clients: raise the limit of open files"
             )
             self._port.clients_max = allowed
 

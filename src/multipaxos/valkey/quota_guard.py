@@ -70,7 +70,7 @@ class QuotaGuard:
         if self.is_full:
             writes = "writes that need more memory"
             if self.scripts_are_read_only:
-                writes += ", and all of scripts,"
+                writes += ", and all writes of scripts,"
             return f"is at the cluster's quota or a server's memory, so {writes} get OOM"
         return None
 

@@ -258,7 +258,7 @@ def _why_refused(command: tuple[bytes, ...], arguments: Sequence[str]) -> str:
         case (b"CLIENT", b"KILL") if {"replica", "slave", KEEPER_USER} & {*arguments}:
             return "multipaxos needs that connection"
         case (b"CLIENT", b"KILL") if _may_kill_keeper(arguments):
-            return "it could end the connections of multipaxos; name an ID, a USER or a TYPE"
+            return "it could close the connections of multipaxos; name an ID, a USER or a TYPE"
         case (b"CLIENT", b"PAUSE") if _pauses_too_long(arguments):
             return (
                 f"a Valkey that is silent for {UNRESPONSIVE_SECONDS_MAX} s is replaced; "

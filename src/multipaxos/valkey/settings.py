@@ -37,7 +37,7 @@ _MANAGED_SETTINGS: dict[str, dict[str, object]] = {
         **dict.fromkeys(("bind", "bind-source-addr", "unixsocket", "unixsocketgroup")),
         **dict.fromkeys(("tls-port", "tls-replication", "rdma-port", "cluster-enabled")),
     },
-    "multipaxos takes the TLS connections, with --certificate": dict.fromkeys(
+    "multipaxos terminates TLS, with --certificate": dict.fromkeys(
         (
             "tls-auth-clients",
             "tls-auth-clients-user",
@@ -90,7 +90,7 @@ FIXED_VALUES = {
 """The managed settings that the keeper sets explicitly."""
 
 _WITHOUT_EFFECT = {
-    r"tls-.*": "multipaxos takes the TLS connections, with --certificate",
+    r"tls-.*": "multipaxos terminates TLS, with --certificate",
     r"tcp-keepalive|socket-mark-id|mptcp|rdma-.*": "clients connect through multipaxos",
     r"(replica|slave)-(read-only|serve-stale-data|priority|announce.*)": "only the primary serves",
     r"shutdown-on-sig(int|term)": "multipaxos stops Valkey",

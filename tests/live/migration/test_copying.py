@@ -246,7 +246,7 @@ def test_a_differing_key_is_reported_and_replaced_only_on_request(
     assert {*reported} == {key.decode(errors="backslashreplace") for key in CHANGES}
     assert (without_replace.exit_code, with_replace.exit_code) == (1, 0)
     assert "The target has 9 of 21 keys" in without_replace.output
-    assert "It also has 1 that the source has not" in with_replace.output
+    assert "It also has 1 that the source lacks" in with_replace.output
     assert read_all_keys(other_redis) == read_all_keys(redis) | {b"own": (b"value", 0)}
 
 

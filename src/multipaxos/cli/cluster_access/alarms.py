@@ -141,7 +141,7 @@ def describe_split_brain(responses: StatusResponses) -> str:
     groups = describe_by_value({uid: status["chain"] for uid, status in voting.items()})
     problems = []
     if len(groups) > 1:
-        problems.append(f"the servers keep different chains: {'; '.join(groups)}")
+        problems.append(f"the servers are on different chains: {'; '.join(groups)}")
     obsolete = [uid for uid, status in voting.items() if "given_up_for" in status]
     if obsolete:
         names = format_names(obsolete)
@@ -262,7 +262,9 @@ def _non_member_warnings(responses: StatusResponses) -> Iterator[str]:
         for sender in status.get("outsiders", ())
     }
     for uid, host in sorted(non_members):
-        yield printable(f"{uid} is no member, but calls from {host}: stop it, or add it.")
+        yield printable(
+            f"{uid} is not a member, but sends messages from {host}: stop it, or add it."
+        )
 
 
 def format_names(uids: Iterable[str]) -> str:

@@ -31,7 +31,7 @@ LOGIN_OPTIONS = {
     "names.",
     "tls_ca_file": "Use TLS, and trust servers whose certificate is from the CA in this file. "
     "Default: as the configuration says.",
-    "tls_certificate_file": "The certificate to show to servers that ask for one.",
+    "tls_certificate_file": "The certificate to present to servers that ask for one.",
     "tls_key_file": "That certificate's private key, if it is in a separate file.",
 }
 """The options for logging in, and their help."""

@@ -92,5 +92,5 @@ def argument_count_error(
     """Return the error for a wrong number of arguments to the command *command_name*."""
     return BadInputError(
         f"{command_name} takes {expected}; {len(arguments)} given. "
-        "A value with blanks needs quotes."
+        "A value with spaces needs quotes."
     )

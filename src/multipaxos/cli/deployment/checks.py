@@ -109,7 +109,7 @@ def why_unsafe_to_stop(uid: str, responses: StatusResponses) -> str | None:
     """Return why the server *uid* must not stop now; None if it may."""
     statuses = successful_statuses(responses)
     if not statuses:
-        return f"no server can be asked ({responses[uid]}); --force restarts it anyway"
+        return f"no server can be queried ({responses[uid]}); --force restarts it anyway"
     voters, quorums = voters_and_quorums(statuses.values())
     serving = {name for name, status in statuses.items() if status["phase"] == "serving"}
     others = [name for name in voters if name != uid]

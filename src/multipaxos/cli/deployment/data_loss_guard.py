@@ -30,7 +30,7 @@ def why_not_to_start(hosts: Hosts, responses: StatusResponses) -> str:
     if not had_cluster or 0 in codes.values():
         return ""
     if not empty:
-        return "no host has said whether it has data. Fix the cause above, and repeat this."
+        return "no host has reported whether it has data. Fix the cause above, and repeat this."
     return (
         "this set-up has had a cluster, but there is neither a state nor a backup on "
         f"{format_names(empty)}, so the servers could form an empty one. {RESTORE_ADVICE}"

@@ -270,5 +270,5 @@ def _all_members(deployment: Deployment, responses: StatusResponses) -> list[str
         if uid not in members:
             remove = f"multipaxos setup {shell_quote(deployment.folder)} --remove {uid}"
             advice = f"Name it to install it, or run '{remove}'."
-            click.echo(f"{uid}: is no member, and was left out. {advice}", err=True)
+            click.echo(f"{uid}: is not a member, and was skipped. {advice}", err=True)
     return [*members]

@@ -32,7 +32,7 @@ class KubernetesTarget:
     def __post_init__(self) -> None:
         if not re.fullmatch(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", self.namespace):
             raise invalid_value_error(
-                "The namespace", "up to 63 small letters, digits or '-'", self.namespace
+                "The namespace", "up to 63 lowercase letters, digits or '-'", self.namespace
             )
         if not re.fullmatch(r"\w[\w./:@-]*", self.image, re.ASCII):
             raise invalid_value_error(

@@ -344,7 +344,7 @@ class Watchdog:
         unkillable = {
             pid: name for pid, name in self.descendants.names.items() if pid not in killed
         }
-        _report_processes("waits for {}, which it may not end.", unkillable)
+        _report_processes("waits for {}, which it is not permitted to kill.", unkillable)
         while self._any_alive_at(self._now() + EXIT_GRACE_SECONDS):
             if self._process_messages().intersection(TERMINATING_SIGNALS) and unkillable:
                 return

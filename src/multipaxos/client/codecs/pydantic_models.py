@@ -16,7 +16,7 @@ from multipaxos.client.codecs.introspection import is_pydantic_model
 _encode_json = msgspec.json.encode
 _FIELD_SCHEMAS = ("model-field", "dataclass-field", "typed-dict-field")
 _OLD_PYDANTIC_MESSAGE = (
-    "a typed dict needs pydantic 2, and cannot use the models and rules of pydantic 1"
+    "a typed dict needs pydantic 2, and cannot use the models and validators of pydantic 1"
 )
 
 

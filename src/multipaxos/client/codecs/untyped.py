@@ -71,7 +71,7 @@ class Codec:
                     for name in item:
                         if not isinstance(name, str):
                             raise TypeError(
-                                f"JSON has only texts as keys: write {name!r} as a text"
+                                f"JSON has only strings as keys: write {name!r} as a string"
                             )
                     pending += item.values()
                 case list():

@@ -235,7 +235,7 @@ class Subscription:
         key_or_prefix = key if prefix is None else prefix
         string = "" if key_or_prefix is None else to_strings([key_or_prefix])[0]
         if not isinstance(string, str):
-            raise TypeError(f"a watch needs a text, not {key_or_prefix!r}")
+            raise TypeError(f"a watch needs a string, not {key_or_prefix!r}")
         is_key = prefix is None and key is not None
         exact_key = string if is_key else None
         self.target = WatchTarget(exact_key, string, isinstance(key_or_prefix, bytes))

@@ -105,7 +105,7 @@ def _split_addresses(addresses: object) -> list[str]:
     for address in address_list:
         if not isinstance(address, str):
             raise BadArgumentError(
-                f'addresses must be texts such as "host:port", not {type(address).__name__}'
+                f'addresses must be strings such as "host:port", not {type(address).__name__}'
             )
     return address_list
 

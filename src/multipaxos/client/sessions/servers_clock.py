@@ -64,7 +64,7 @@ async def _measure_cluster_offset(session: ClientSession) -> float:
         if len(two_largest) > 1:
             break
     if not two_largest:
-        raise NotReachableError("no server has told its time")
+        raise NotReachableError("no server has reported its time")
     return two_largest[0]
 
 

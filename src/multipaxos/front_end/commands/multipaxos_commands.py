@@ -281,7 +281,7 @@ def parse_client_batch(arguments: Sequence[bytes], config: CommandConfig) -> Com
     try:
         commands = _BATCH_DECODER.decode(arguments[0])
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise InvalidCommandError(f"ERR these are no commands: {error}") from error
+        raise InvalidCommandError(f"ERR these are not valid commands: {error}") from error
     if len(commands) > PIPELINE_COMMANDS_MAX:
         raise InvalidCommandError(f"ERR at most {PIPELINE_COMMANDS_MAX} commands share a request")
     machine = unwrap_machine(config.machine)

@@ -193,6 +193,6 @@ def _replies(
 
 
 def _result_chunks(action: Propose | RunScript, result: Result) -> resp.Chunks:
-    assert isinstance(action, Propose), "a transaction with scripts is run as a task"
+    assert isinstance(action, Propose), "a transaction with scripts is run as a script request"
     assert action.encoding is not None, "only requests without an id are queued"
     return action.encoding.chunks(result)

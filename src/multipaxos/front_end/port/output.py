@@ -108,7 +108,7 @@ class Output:
 
         Stop after about CHUNK_CHARACTERS bytes, or at an empty chunk, which requests a pause.
         """
-        assert self._remaining_chunks is not None, "a reply is under way"
+        assert self._remaining_chunks is not None, "a reply is in progress"
         chunks: list[bytes] = []
         size = 0
         for chunk in self._remaining_chunks:

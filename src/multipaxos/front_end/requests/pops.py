@@ -172,7 +172,7 @@ class PopSubmitter:
             if isinstance(outcome, Refused) or result.text.startswith("OOM"):
                 self._clock.callLater(RETRY_SECONDS, partial(self._put_back, undo))
             else:
-                text = f"may have lost what it popped for a caller that had left: {result.text}"
+                text = f"may have lost what it popped for a disconnected client: {result.text}"
                 self._log.warning_event("pop", text)
 
         self._propose(Pop(request_id, undo, self._current_link(), None), on_answer)

@@ -179,7 +179,7 @@ class KeyedRecipe(Recipe):
         super().__init__(session, **options)
         (self.key,) = to_strings([key])
         if not isinstance(self.key, str):
-            raise TypeError(f"key must be a text, not {key!r}")
+            raise TypeError(f"key must be a string, not {key!r}")
 
     def _outage_tolerant_call(self, seconds: float | None) -> "_OutageTolerantCall":
         call = self._new_call(seconds)
@@ -211,12 +211,12 @@ class _OutageTolerantCall:
 
 
 def _warn_of_loss(key: str) -> None:
-    log.warning("the hold on %r is lost: it was not renewed in time, or was deleted", key)
+    log.warning("the lease on %r is lost: it was not renewed in time, or was deleted", key)
 
 
 def _warn_of_async_loss(key: str) -> None:
     log.warning(
-        "the hold on %r is lost: it was not renewed in time, or was deleted. If some code has "
+        "the lease on %r is lost: it was not renewed in time, or was deleted. If some code has "
         "blocked the event loop, run that code with asyncio.to_thread",
         key,
     )

@@ -111,9 +111,11 @@ class PeriodReservation:
             return not is_late
         holder = parse_holder(value)
         if RESERVED_MARKER in parse_lease_fields(value):
-            self.warn(f"is skipped here: {holder} has taken the period, but not begun")
+            self.warn(f"is skipped here: {holder} has reserved the period, but not started")
         elif await call.retry_on_outage(lambda: self._is_abandoned(value, call)):
-            self.warn(f"may not have run: {holder} took the period, and reported no end")
+            self.warn(
+                f"may not have run: {holder} reserved the period, and never reported finishing"
+            )
         else:
             log.info("the job %r was begun in this period by %s", self.lock_key, holder)
         return False

@@ -34,13 +34,13 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 def parse_cron(cron: str, *, has_zone: bool) -> str:
     """Return *cron* in the form that cronsim accepts. Raises TypeError or ValueError."""
     if not isinstance(cron, str):
-        raise TypeError(f'cron must be a text, such as "30 2 * * *", not {cron!r}')
+        raise TypeError(f'cron must be a string, such as "30 2 * * *", not {cron!r}')
     expression = NICKNAMES.get(cron.strip().lower(), cron)
     try:
         next(CronSim(expression, _EPOCH))
     except (CronSimError, StopIteration) as error:
         advice = _correction_hint(cron, str(error).lower() or "it never matches")
-        raise ValueError(f"{cron!r} is no cron expression like '30 2 * * *': {advice}") from None
+        raise ValueError(f"{cron!r} is not a cron expression like '30 2 * * *': {advice}") from None
     if has_zone and _TIME_OF_DAY_WITH_SECONDS.fullmatch(expression):
         without_seconds = " ".join(expression.split()[1:])
         raise ValueError(

@@ -79,7 +79,7 @@ def raw_json(text: bytes) -> msgspec.Raw:
 def _reject_deferred(deferred: object) -> NoReturn:
     if isinstance(deferred, _DeferredJson):
         raise SlowEncodingError
-    raise TypeError(f"{type(deferred).__name__} has no form in JSON")
+    raise TypeError(f"{type(deferred).__name__} cannot be encoded as JSON")
 
 
 _encode_into = msgspec.json.Encoder(enc_hook=_reject_deferred).encode_into

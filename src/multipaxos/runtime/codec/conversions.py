@@ -390,4 +390,4 @@ def founders_from_wire(founders: links.Founders) -> links.Founders:
 def _check_unique(noun: str, names: Iterable[str]) -> None:
     for name, count in Counter(names).items():
         if count > 1:
-            raise MalformedDatagramError(f"{noun} {name} is there twice")
+            raise MalformedDatagramError(f"{noun} {name} appears twice")

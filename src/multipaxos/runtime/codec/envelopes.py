@@ -152,7 +152,7 @@ def _check_type_is_known(encoded: bytes, custom_types: tuple[type, ...]) -> None
     except MalformedDatagramError:
         return
     if name not in map(snake_name, (*_built_in_types(), *custom_types)):
-        raise UnknownMessageError(f"no strategy of this server takes a message of type {name}")
+        raise UnknownMessageError(f"no strategy of this server handles a message of type {name}")
 
 
 def _to_wire_layout(message: Any) -> Any:

@@ -115,12 +115,12 @@ class ServerMonitor(Collector):
         )
         yield _gauge(
             "callers_of_other_chains",
-            "Servers that call this one, and keep another chain.",
+            "Servers that contact this one, but are on another chain.",
             len(server.health.peers_of_other_chains()),
         )
         yield _gauge(
             "callers_not_members",
-            "Servers that call this one, but were removed or are not added yet.",
+            "Servers that contact this one, but were removed or are not added yet.",
             len(server.health.non_members()),
         )
         yield _labelled_gauge(
@@ -144,7 +144,7 @@ class ServerMonitor(Collector):
         yield from self._disk_space()
         yield _gauge(
             "certificate_expiry_timestamp_seconds",
-            "When the certificate that clients see ends, since unix epoch; only with TLS.",
+            "When the certificate that clients see expires, since unix epoch; only with TLS.",
             None if server.certificate is None else server.certificate.expires_at.timestamp(),
         )
         yield _gauge(

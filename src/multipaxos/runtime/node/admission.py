@@ -84,7 +84,7 @@ STATE_EXCEEDS_MEMORY = Refused(
 WRITE_EXCEEDS_MEMORY = Refused(
     reason="this write needs more memory than this server has: do it in parts"
 )
-TOO_MANY_ABANDONED = busy_refusal("too many long requests wait already")
+TOO_MANY_ABANDONED = busy_refusal("too many large requests are already waiting")
 PIPELINE_MUST_BE_SPLIT = Refused(reason="these commands cost too much to share a request")
 """
 The refusal of a pipeline that should be split.

@@ -98,8 +98,8 @@ def active_alarms(
     if health.undecided_seconds >= UNDECIDED_SECONDS:
         description = (
             f"has tried to decide link {replica.instance} for {health.undecided_seconds:.0f} s, "
-            "although it hears a majority: unless a slow script is running, check that TCP and "
-            "large packets pass between the servers"
+            "although it is in contact with a majority: unless a slow script is running, check "
+            "that TCP and large packets pass between the servers"
         )
         yield "MultipaxosNobodyDecides", description
     behind_seconds = health.behind_seconds
@@ -113,7 +113,7 @@ def active_alarms(
     if diverged_peers:
         yield (
             "MultipaxosStatesDiffer",
-            f"keeps another state than {diverged_peers}, though they applied the same links",
+            f"has a different state from {diverged_peers}, though they applied the same links",
         )
     if has_internal_error:
         yield "MultipaxosInternalError", "has failed a request because of a bug: see its log"
@@ -123,7 +123,7 @@ def active_alarms(
     yield from _foreign_server_alarms(replica, health)
     reload_summary = "; ".join(reload_errors)
     if reload_summary:
-        yield "MultipaxosFilesRefused", f"does not use what was changed: {reload_summary}"
+        yield "MultipaxosFilesRefused", f"could not reload a changed file: {reload_summary}"
     if certificate_expires_at is not None:
         yield from _certificate_alarms(certificate_expires_at - datetime.now(UTC))
     yield from _state_size_alarms(replica, state_bytes_max)
@@ -180,14 +180,14 @@ def _clock_drift_alarms(
             )
             yield (
                 "MultipaxosClocksDrift",
-                f"{description}, and each may be wrong by {rate_error:.1%}",
+                f"{description}, and the allowed drift of each is {rate_error:.1%}",
             )
 
 
 def _certificate_alarms(time_left: timedelta) -> Iterator[tuple[str, str]]:
     if time_left.days < CERTIFICATE_DAYS:
-        when = "has ended" if time_left.days < 0 else f"ends in {time_left.days} days"
-        yield "MultipaxosCertificateEnds", f"shows clients a certificate that {when}"
+        when = "has expired" if time_left.days < 0 else f"expires in {time_left.days} days"
+        yield "MultipaxosCertificateEnds", f"serves a certificate that {when}"
 
 
 def _refused_message_alarms(health: Health) -> Iterator[tuple[str, str]]:
@@ -223,7 +223,7 @@ def _foreign_server_alarms(
         names = ", ".join(f"{peer.uid} at {peer.host}" for peer in persistent_peers)
         yield (
             "MultipaxosOutsiderCalls",
-            f"has long been called by servers that are no members: {names}",
+            f"keeps receiving messages from servers that are not members: {names}",
         )
 
 

@@ -484,7 +484,7 @@ class Node:
         if replica.master != self.uid:
             return f"server {self.uid} is not the master; {replica.master or 'nobody'} is"
         if uid not in replica.voters:
-            return f"{uid} is not a member that votes; these are: {', '.join(replica.voters)}"
+            return f"{uid} is not a voting member; the voters are: {', '.join(replica.voters)}"
         if not isinstance(replica, HandingOver):
             return f"server {self.uid} was started with --plain or without its strategy 'hand-over'"
         self.driver.run(replica.hand_over, uid)

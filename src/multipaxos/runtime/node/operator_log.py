@@ -85,7 +85,9 @@ class OperatorLog:
         self.info_event("start", text, release=release())
         if has_crashed:
             # This is not a warning, because a program that embeds a server may simply exit.
-            self.info_event("crash", "starts after a crash: its last run ended without a stop")
+            self.info_event(
+                "crash", "starts after a crash: its last run ended without a clean shutdown"
+            )
         if (backup := self._replica.backup) is not None:
             text = f"will restore a backup of chain {backup.chain_id}, taken {backup.taken_at}"
             if backup.is_copy:
@@ -146,7 +148,7 @@ class OperatorLog:
         for name in sorted(names - self._alarms):
             self.warning_event("alarm", f"{alarms[name]} ({name})", alarm=name)
         for name in sorted(self._alarms - names):
-            self.info_event("alarm ended", f"the alarm {name} has ended", alarm=name)
+            self.info_event("alarm ended", f"the alarm {name} has cleared", alarm=name)
         self._alarms = names
 
     def report_peer_release(self, uid: str, protocol: int) -> None:
@@ -176,7 +178,7 @@ class OperatorLog:
         if error is None:
             self.info_event("tcp open", f"reaches {uid} by TCP again", peer=uid)
         else:
-            text = f"hears {uid}, but cannot reach its peer port by TCP; check the firewall"
+            text = f"hears from {uid}, but cannot reach its peer port by TCP; check the firewall"
             self.warning_event("tcp blocked", f"{text} ({error.rstrip('.')})", peer=uid)
 
     def report_slow_save(self, seconds: float) -> None:

@@ -46,7 +46,7 @@ def save_first_state(
         with native.locked_directory(options.directory):
             _use_bootstrap_file(bootstrap_file, options, make_empty_replica(), storage)
     except OSError as error:
-        raise StorageError(f"cannot found a cluster in {options.directory}: {error}") from error
+        raise StorageError(f"cannot bootstrap a cluster in {options.directory}: {error}") from error
 
 
 def _use_bootstrap_file(

@@ -95,7 +95,7 @@ def load_backup(
         if machine.is_built_in:
             raise
         raise BackupError(
-            f"upgraded() fails on the backup's state with {error!a:.200}: mend that method, or "
+            f"upgraded() fails on the backup's state with {error!a:.200}: fix that method, or "
             f"restore with the class of version {header.version}"
         ) from error
     instance = first_link_after(header.link + 1, now_microseconds)

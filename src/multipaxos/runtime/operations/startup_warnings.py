@@ -59,7 +59,7 @@ def security_warning(options: ServerOptions) -> str | None:
         if not (asks_for_passwords or asks_for_certificates):
             remedies["read and change everything"] = "client_password_file"
         if asks_for_passwords and config.tls is None:
-            remedies["read the password on its way"] = "[tls]"
+            remedies["read the password in transit"] = "[tls]"
     if not remedies:
         return None
     attacks = " and ".join(remedies)
@@ -79,7 +79,7 @@ def configuration_drift(config: Config, charter: Charter | None) -> Iterator[str
     if sorted(members) != sorted(config.servers):
         yield (
             f"the configuration lists {', '.join(config.servers)}; the chain's members are "
-            f"{', '.join(members)}, and the chain's list counts ('multipaxos members' changes it)"
+            f"{', '.join(members)}, and the chain's list applies ('multipaxos members' changes it)"
         )
     without_address = [
         server.uid
@@ -102,7 +102,7 @@ def configuration_drift(config: Config, charter: Charter | None) -> Iterator[str
             yield (
                 f"the configuration has {member.uid} at {configured_server.peer} and "
                 f"{configured_server.client}; the "
-                f"chain has it at {member.peer} and {member.client}, which counts unless it "
+                f"chain has it at {member.peer} and {member.client}, which applies unless it "
                 "answers only at the configured peer address"
             )
     configured = config.settings.sessions_max
@@ -110,7 +110,7 @@ def configuration_drift(config: Config, charter: Charter | None) -> Iterator[str
     if configured != replicated:
         yield (
             f"settings.sessions_max is {configured}; the chain remembers {replicated} clients, "
-            "and the chain's number counts ('multipaxos rules' changes it)"
+            "and the chain's number applies ('multipaxos rules' changes it)"
         )
 
 

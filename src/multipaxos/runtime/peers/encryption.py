@@ -128,11 +128,11 @@ class PeerEncryption:
         if not message.startswith(ENCRYPTED_PREFIX):
             if self.keys[0] is None:
                 return message, None
-            raise MessageDroppedError(DropReason.UNENCRYPTED, "a message without a seal")
+            raise MessageDroppedError(DropReason.UNENCRYPTED, "an unencrypted message")
         fingerprint = message[len(ENCRYPTED_PREFIX) : _HEADER_BYTES]
         if fingerprint not in self._ciphers:
             reason = (
-                f"a message sealed with key {fingerprint.hex()}, which this server does not have"
+                f"a message encrypted with key {fingerprint.hex()}, which this server does not have"
             )
             raise MessageDroppedError(DropReason.UNKNOWN_KEY, reason)
         from cryptography.exceptions import InvalidTag  # noqa: PLC0415 - slow import
@@ -143,9 +143,7 @@ class PeerEncryption:
         try:
             return cipher.decrypt(nonce, ciphertext, self._local_associated_data), key
         except (InvalidTag, ValueError):  # ValueError: the nonce is truncated.
-            reason = (
-                "a message with a broken seal: damaged, forged, or for another server or cluster"
-            )
+            reason = "an undecryptable message: damaged, forged, or for another server or cluster"
             raise MessageDroppedError(DropReason.DECRYPTION_FAILED, reason) from None
 
     def record_peer_key(self, sender: str, key: ClusterKey | None) -> None:

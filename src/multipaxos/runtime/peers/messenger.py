@@ -77,7 +77,7 @@ It exceeds the size of any valid datagram, so an oversized one is detected inste
 READ_BATCH_MAX = 64
 """The limit on datagrams read per event loop iteration, so that other sockets are not starved."""
 
-_QUEUE_FULL_REASON = "a long message was dropped, because too many others wait here"
+_QUEUE_FULL_REASON = "a large message was dropped, because too many others are queued"
 _FORWARD_PREFIX = b'{"type":"forward"'
 _READ_SIZES = (PACKET_BYTES_MAX,) * READ_BATCH_MAX
 _PROBE_TYPES = frozenset({WhereAreYou, IAmAt})
@@ -357,7 +357,7 @@ class PeerMessenger:
     def _receive_removal_notice(self, message: bytes, source: SocketAddress) -> None:
         notice = verify_notice(message, self.encryption.keys)
         if notice is None:
-            reason = "a bulletin that none of this server's keys has signed"
+            reason = "a removal notice that none of this server's keys has signed"
             self.report_drop(DropReason.UNKNOWN_KEY, reason, source)
         else:
             self.on_removal_notice(notice, str(Address(host=source[0], port=source[1])))
@@ -480,7 +480,7 @@ class PeerMessenger:
     def _strip_nonce(self, envelope: Envelope) -> Envelope:
         stripped = self._probes.strip_nonce(envelope)
         if stripped is None:
-            reason = f"an answer of {envelope.sender} to a question from before this start"
+            reason = f"a reply from {envelope.sender} to a probe from before this start"
             raise MessageDroppedError(DropReason.STALE_REPLY, reason)
         return stripped
 

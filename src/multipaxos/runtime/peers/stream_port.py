@@ -135,7 +135,7 @@ class StreamConnection(Protocol):
                 cast("TcpTransport", self.transport).write(ACK_BYTE)
             message_receiver.receive(messages, via_tcp=True)
             if self._reader.buffered_bytes > DATAGRAM_BYTES_MAX and self.is_unknown_host:
-                reason = "a long message from an address that no other server of this cluster has"
+                reason = "a large message from an address that no other server of this cluster has"
                 message_receiver.report_drop(DropReason.WRONG_ADDRESS, reason, self._source)
                 self.abort()
 

@@ -154,7 +154,7 @@ class ClusterSubscribers:
         return sum(report.counts[kind].get(name, 0) for report in self._reports.values())
 
     def _send_report(self) -> None:
-        assert self.broadcast is not None, "otherwise no report is planned"
+        assert self.broadcast is not None, "otherwise no report is scheduled"
         now = self._clock.seconds()
         channels, patterns, shards = (
             tuple(_counts_to_report(self._local[kind])) for kind in SubscriptionKind

@@ -116,5 +116,5 @@ def stale_reply(read: Chosen | None, *, uses_base64: bool) -> resp.Reply | resp.
     *read* holds the result. It is None if the server has no data yet; the reply is then an error.
     """
     if read is None:
-        return resp.error("REFUSED this server has no memory yet")
+        return resp.error("REFUSED this server has no state yet")
     return resp.link_and_chunked_result(read.link, read.result, accepts_base64=uses_base64)

@@ -83,7 +83,7 @@ from multipaxos.thresholds import LARGE_CHARACTERS, is_large_request
 
 NAMED_CLIENT_BYTES = 4096
 """A generous estimate of the bytes needed to remember one client of a proxy that has set a name."""
-INVALID_MESSAGE = "ERR this is no message of a proxy"
+INVALID_MESSAGE = "ERR this is not a valid proxy message"
 
 _INTERNAL_ERROR = Unknown(
     reason=f"{INTERNAL_ERROR_TEXT}; the request may have taken effect", code=Code.FORGOTTEN
@@ -333,9 +333,11 @@ class ProxyConnection:
             raise InvalidCommandError(f"REFUSED {proxy_protocol.NOT_UPGRADED}")
         in_flight_max = proxy_protocol.SUBMITS_IN_FLIGHT_MAX + self._script_blocked_count
         if node.replica.founding is None:  # This server has no state yet.
-            self._answer(call.number, busy_refusal("this server has no memory yet"))
+            self._answer(call.number, busy_refusal("this server has no state yet"))
         elif len(self._submitted) >= in_flight_max:
-            self._answer(call.number, busy_refusal("too many requests of this proxy wait already"))
+            self._answer(
+                call.number, busy_refusal("too many requests of this proxy are already waiting")
+            )
         elif call.rest or is_large_request(arguments=len(call.command), characters=size):
             steps = in_thread(partial(self._check, request))
             self._submitted[request] = node.time_slicer.begin(

@@ -144,4 +144,6 @@ def _validate_condition(condition: Command, config: CommandConfig, rights: Right
 
 def _require_well_formed(is_valid: object) -> None:
     if not is_valid:
-        raise InvalidCommandError("ERR the proxy has sent what this server does not know")
+        raise InvalidCommandError(
+            "ERR the proxy has sent a request that this server does not support"
+        )

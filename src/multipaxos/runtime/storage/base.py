@@ -465,7 +465,7 @@ class FileStorage(ABC):
             self._prepare_to_resume(state, saves, history)
         except (OSError, MalformedDatagramError) as error:
             raise StorageError(
-                f"cannot write {self.path} anew: {describe_error(error)}. A start needs room for a "
+                f"cannot rewrite {self.path}: {describe_error(error)}. A start needs room for a "
                 "second copy of the state and its history. Nothing is lost: fix the cause and "
                 "start again"
             ) from error
@@ -558,8 +558,8 @@ class FileStorage(ABC):
         missing = f"{self.path} is missing, although {uid} has saved its state there before"
         if self.is_only_copy:
             raise StorageError(
-                f"{missing}, and no other server has a copy. {self._restore_advice()}. To begin "
-                f"anew without any data, move {directory_lock.path.with_suffix('.*')} away"
+                f"{missing}, and no other server has a copy. {self._restore_advice()}. To start "
+                f"over without any data, move {directory_lock.path.with_suffix('.*')} away"
             )
         self.tell(f"{missing}: {uid} starts without state, and learns it from the others")
 
@@ -629,7 +629,7 @@ def _required_format(state: DurableState) -> int:
 
 def _move_away_advice(uid: str) -> str:
     return (
-        f"You can move the file away and start {uid} without memory, but only while more than "
+        f"You can move the file away and start {uid} without state, but only while more than "
         f"half of the cluster's servers have their state: {uid} learns from them before it votes. "
         "Otherwise this file may hold the only copy of the data"
     )

@@ -287,7 +287,7 @@ class _RealLockFile(_RealFile):
 def _refuse_broken_symlink(path: Path) -> None:
     if path.is_symlink() and not path.exists():
         raise FileNotFoundError(
-            errno.ENOENT, f"{path} is a link to {path.readlink()}, which is out of reach"
+            errno.ENOENT, f"{path} is a link to {path.readlink()}, which is not accessible"
         )
 
 

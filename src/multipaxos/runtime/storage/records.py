@@ -136,7 +136,7 @@ def read_records(
     file.seek(offset)
     tail = file.read().rstrip(b"\0")
     if not _is_torn(tail):
-        raise CorruptStateError(f"the record at byte {offset} is not as it was written")
+        raise CorruptStateError(f"the record at byte {offset} is corrupt")
     if tail:
         on_torn(len(tail))
 

@@ -112,8 +112,8 @@ class ServerCertificate:
 def _describe_expiry(expires_at: datetime, now: datetime) -> str:
     date = _format_date(expires_at)
     if expires_at <= now:
-        return f"the certificate for clients ended on {date}, and they refuse it"
-    return f"the certificate for clients ends on {date}"
+        return f"the certificate for clients expired on {date}, and they refuse it"
+    return f"the certificate for clients expires on {date}"
 
 
 def _format_date(moment: datetime) -> str:

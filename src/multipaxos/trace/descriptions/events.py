@@ -110,7 +110,7 @@ def _trace(_server: str, fields: Fields) -> str:
 
 
 def _started(fields: Fields) -> str:
-    return "starts from its disk" if fields["memory"] else "starts without memory"
+    return "starts from its disk" if fields["memory"] else "starts without state"
 
 
 _DISK_FAULTS = {
@@ -300,7 +300,7 @@ def _resolved(fields: Fields) -> str:
 
 def _caught_up(fields: Fields) -> str:
     link = fields["instance"]
-    return f"skips to link {link} and takes over the state there: {brief_state(fields['value'])}"
+    return f"skips to link {link} and loads the state there: {brief_state(fields['value'])}"
 
 
 # -- mastership and members ------------------------------------------------------------------------
@@ -308,7 +308,7 @@ def _caught_up(fields: Fields) -> str:
 
 def _forwarded(fields: Fields) -> str:
     request = request_name(fields["request_id"])
-    return f"hands request {request} on to {format_name(fields['master'])}"
+    return f"forwards request {request} to {format_name(fields['master'])}"
 
 
 def _lease_began(fields: Fields) -> str:

@@ -219,12 +219,12 @@ def _verb_phrase(message: Mapping[str, Any], receiver: str, link: int) -> str:  
             chunk_number = message["number"]
             return f"sends {receiver} part {chunk_number} of the state before link {message['at']}"
         case "OtherChain":
-            return f"tells {receiver} that it keeps another chain"
+            return f"tells {receiver} that it is on another chain"
         case "Forward" if is_admission_request(message):
-            return f"asks {receiver} for a link that names it a member"
+            return f"asks {receiver} for a link that admits it as a member"
         case "Forward":
             requests = pluralize(len(message["updates"]), "request")
-            return f"hands {requests} of its clients on to {receiver}"
+            return f"forwards {requests} of its clients to {receiver}"
         case "Answered":
             read = request_name(message["request_id"])
             return f"tells {receiver} the result of its read {read}, as of link {message['link']}"

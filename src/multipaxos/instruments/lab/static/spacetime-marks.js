@@ -3,7 +3,7 @@
 import { runAcceptanceForms } from "./run-words.js";
 
 const SPACETIME_WORDS = {
-  started: (event) => ["play", event.memory === false ? "starts without memory" : "starts", ""],
+  started: (event) => ["play", event.memory === false ? "starts without state" : "starts", ""],
   saved: () => ["disk", "", ""],
   "timer fired": (event) => ["clock", String(event.timer), "quiet"],
   promised: (event) => ["ring", [`promised ${event.proposal_id}`, event.proposal_id], ""],
@@ -23,7 +23,7 @@ const SPACETIME_WORDS = {
   takeover: (event) => ["dot", `takes over ${event.accepted_id}`, ""],
   forwarded: (event) => ["dot", `forwards to ${event.master}`, "quiet"],
   "lease began": () => ["crown", "is master", "lease"],
-  "lease ended": () => ["dot", "master no more", "lease"],
+  "lease ended": () => ["dot", "no longer master", "lease"],
   "foreign lease": (event) => ["dot", `respects ${event.master}`, "lease"],
   waiting: (event) => ["dot", event.waits_for?.length ? "waits for the others" : "has no vote", "quiet"],
   founded: () => ["dot", "founds the chain", ""],
