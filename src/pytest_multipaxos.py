@@ -8,7 +8,7 @@ Every run of pytest loads this plugin, even in projects that do not use multipax
 may have its own module of that name, so the plugin lives outside the package and imports it lazily.
 """
 
-from __future__ import annotations  # pytest 6 does not export the classes that they name.
+from __future__ import annotations  # pytest 6 does not export the classes in our annotations.
 
 from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
-    from multipaxos import Value
+    from multipaxos import Value  # The client class.
 
 _RESET_PLUGIN_NAME = "multipaxos-isolate"
 

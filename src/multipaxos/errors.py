@@ -11,7 +11,7 @@ The base class of all errors that this package raises, and a helper to capitaliz
     ├── StorageError               the state cannot be read, or made durable
     ├── UnknownMachineError        there is no such state machine (also a ValueError)
     ├── LockLostError              a lock is not held, or no longer
-    └── TraceError and others      errors of the tools for traces and runs
+    └── TraceError and others      errors of the tracing and simulation tools
 """
 
 

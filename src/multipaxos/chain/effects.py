@@ -32,16 +32,16 @@ class Timer(StrEnum):
 
     RETRANSMIT = "retransmit"
     BACKOFF = "backoff"
-    TAKEOVER = "takeover"
-    SYNC = "sync"
+    TAKEOVER = "takeover"  # Finishes a link whose proposer has stalled.
+    SYNC = "sync"  # Reports this server's position to a random peer.
     CATCH_UP = "catch up"
     PART = "part"  # Waits for the next chunk of a snapshot.
     PINNED = "pinned snapshot"  # Releases the snapshot that is being sent in chunks.
-    FORWARD = "forward"
+    FORWARD = "forward"  # Resends the requests that were forwarded to the master.
     SETTLE = "settle"  # Saves decided links that are still unsaved.
     TELL = "tell"  # Announces a decision that no other message has carried.
-    COMPARE = "compare"
-    REJOIN = "rejoin"
+    COMPARE = "compare"  # Sends the peers a digest of the state.
+    REJOIN = "rejoin"  # Retries joining the cluster.
     GRACE = "founding grace"  # Listens for an existing cluster before bootstrapping.
     GREETING = "greeting"  # Contacts servers that may not know this server.
     VOUCH = "vouch"  # No longer set.
@@ -107,8 +107,8 @@ class LocalRead:
 
     The driver checks the clock and calls ``release_read(this)`` if *lease* runs, otherwise
     ``timeout(lease)`` and ``retry_read(this)``. The *outcome* is computed first, because a process
-    may pause between reading the value and reading the clock. *origin* is the server that received
-    the client's request.
+    may pause between reading the value and reading the clock. *update* is the client's request, and
+    *origin* is the server that received it.
     """
 
     update: Update
@@ -150,7 +150,7 @@ class AppliedCommands(NamedTuple):
     has_only_small_overwrites: bool = False
     """Whether the commands have only replaced short values."""
     replaced_page_bytes: int = 0
-    """The size of the replaced tree pages of collections, not counting the keys' own entries."""
+    """The size of the replaced B+ tree nodes of lists, sets and so on, excluding their keys."""
     precomputed_changes: tuple[Change, ...] | None = None
     """The changes, if they were computed while a slow link was applied."""
     flushed_databases: frozenset[int] = frozenset()

@@ -26,7 +26,7 @@ class Settings:
     """
 
     retransmit_seconds: float = 1.0
-    """How long to wait for an answer before a request or a forwarded update is sent again."""
+    """How long to wait for an answer before resending a message or a forwarded client request."""
     takeover_seconds: float = 3.0
     """How long another server's accepted proposal may make no progress before we take it over."""
     backoff_seconds_min: float = 0.005
@@ -58,7 +58,7 @@ class Settings:
     election_seconds_max: float = 0.2
     """The longest random wait before a server runs for master, so that one server goes first."""
     queue_max: int = 1000
-    """How many updates, and how many local reads, may wait at a server; more are refused."""
+    """How many client requests, and how many lease reads, may wait; more are refused."""
     sessions_max: int = 1024
     """How many client sessions a new chain keeps. Afterwards this is a replicated setting."""
     instance_jump_max: int = 1_000_000_000

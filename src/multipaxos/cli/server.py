@@ -38,7 +38,7 @@ from multipaxos.configuration.server_defaults import LOG_FORMATS, ServerDefaults
 @config_option
 @state_dir_option
 @storage_option
-@state_option
+@state_option  # --state-machine
 @transport_option
 @click.option(
     "--listen",
@@ -66,7 +66,7 @@ from multipaxos.configuration.server_defaults import LOG_FORMATS, ServerDefaults
 )
 @click.option(
     "--io-workers",
-    "--fronts",
+    "--fronts",  # The former name.
     cls=RenamedOption,
     metavar="N",
     type=click.IntRange(0, 32),
@@ -86,6 +86,7 @@ from multipaxos.configuration.server_defaults import LOG_FORMATS, ServerDefaults
     "--faults-from-stdin",
     "takes_faults",
     is_flag=True,
+    # The lab is our browser UI for experiments.
     help="For the lab and for tests: lose and delay messages as standard input says.",
 )
 @click.option(
@@ -115,7 +116,7 @@ def server(
     options["is_quiet"] |= config.options.quiet and not options["is_verbose"]
     master |= config.options.elect_master
     require_server(config, uid)
-    # Strategies are the protocol's mixins, which --with and --without select.
+    # Strategies are the protocol's mixins, which --with ("extra") and --without select.
     check_strategies(master=master, without=options["without"], extra=options["extra"])
 
     from multipaxos.runtime.options import ServerOptions
@@ -123,6 +124,7 @@ def server(
 
     options |= {
         "directory": state_directory(config, directory),
+        # By default, all servers keep their state in the same directory.
         "shares_directory": config_path is None and directory is None,
         "storage": options["storage"] or "",
     }

@@ -72,9 +72,9 @@ class Change:
 
     *link* and *index* give the change's position in the chain. Later changes have higher positions.
 
-    *key* is None for a change of the store's one keyless value, which a GET without a key reads.
-    *key* is also None if the cluster runs your own state machine; *value* is then the whole state,
-    in JSON's types.
+    *key* is None for the one value that the store holds beside its keys, which SET and GET access
+    if they are given no key. *key* is also None if the cluster runs your own state machine; *value*
+    is then the whole state, in JSON's types.
 
     *missed* is true if changes were skipped, because no server has them all any more. Then *value*
     is the key's current value, or None if more than one key is watched.
@@ -395,7 +395,8 @@ class FailoverWatcher:
             self._candidate = servers.next_after(server)
             if attempt_count % len(servers.endpoints) == 0:
                 # Every server has been tried. Back off before the next round.
-                await session.backend.pause(self._deadline(REST_SECONDS_MAX) - session.clock())
+                backoff_ends_at = self._deadline(REST_SECONDS_MAX)
+                await session.backend.pause(backoff_ends_at - session.clock())
         return None
 
     def _set_source(self, source: Endpoint) -> None:
@@ -450,7 +451,9 @@ class FailoverWatcher:
         if not isinstance(reply, hiredis.ReplyError):
             return True
         raise_if_permanent(str(reply))
-        return False if str(reply).startswith("GAP ") else None
+        if str(reply).startswith("GAP "):
+            return False
+        return None
 
     def _record_mismatch(self, server: Endpoint, reason: str) -> None:
         """

@@ -10,6 +10,7 @@ from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.toml_values import read_boolean, read_path, read_table
 
 TRANSPORTS = ("auto", "tcp")
+"""How servers reach each other. "auto" uses UDP, and TCP for large messages."""
 LOG_FORMATS = ("text", "json")
 
 
@@ -41,7 +42,7 @@ def read_defaults(document: Mapping[str, object], directory: Path) -> ServerDefa
         raise ConfigError(f"options.{key} must be {expected}, not {value!r}")
 
     return ServerDefaults(
-        state_dir=read_path(table, "options.state_dir", directory, "/var/lib/multipaxos"),
+        state_dir=read_path(table, "options.state_dir", directory, example="/var/lib/multipaxos"),
         state_machine=read_string("state_machine"),
         elect_master=read_boolean(table.get("elect_master", False), "options.elect_master"),
         quiet=read_boolean(table.get("quiet", False), "options.quiet"),
@@ -52,6 +53,8 @@ def read_defaults(document: Mapping[str, object], directory: Path) -> ServerDefa
 
 
 def _numeric_address(host: str | None) -> str | None:
+    if host is None:
+        return None
     with suppress(ValueError):
-        return None if host is None else str(ip_address(host))
+        return str(ip_address(host))
     raise ConfigError(f"options.listen must be a numeric address, or 0.0.0.0 for all, not {host!r}")

@@ -1,4 +1,4 @@
-"""Starts the server or the Redis proxy that ``join`` runs in an application's background."""
+"""Starts the background server or Redis proxy of an application that calls ``multipaxos.join``."""
 
 import json
 import os
@@ -23,11 +23,12 @@ def launch_server(settings: JoinSettings, local_entry: Entry) -> int:
 
 def launch_proxy(settings: JoinSettings) -> int:
     """Start the local Redis proxy; return the pid to reap. Raises OSError."""
-    # Derive the keys here, because the library for that would take a fifth of the proxy's memory.
+    # Derive the credentials from the cluster's secret here, because the cryptography library would
+    # take a fifth of the proxy's memory.
     credentials = {"keys": client_credentials(settings), "passwords": proxy_passwords(settings)}
-    return _launch(
-        settings, settings.me, "proxy", address=settings.proxy_address.endpoint, **credentials
-    )
+    local_entry = settings.me
+    address = settings.proxy_address.endpoint
+    return _launch(settings, local_entry, "proxy", address=address, **credentials)
 
 
 def _launch(
@@ -38,7 +39,7 @@ def _launch(
         "own": local_entry and astuple(local_entry),
         "entries": [*map(astuple, settings.entries)],  # The peer list.
         "secrets": settings.secrets,
-        "tuning": settings.tuning,
+        "tuning": settings.tuning,  # Server settings, such as timeouts.
         "metrics": settings.metrics and asdict(settings.metrics),
     }
     inherited = os.environ.copy().items()

@@ -26,7 +26,7 @@ def import_reactor() -> Any:
     Return the Twisted reactor of this process.
 
     On Linux, if no reactor is installed yet, first install our own, which saves about 7 % of the
-    processor time of an unbatched write (``benchmarks/pairs.py``).
+    processor time of an unbatched client write.
 
     Twisted's TLS support is left out, because importing it takes as long as importing the rest of
     the server. A server that has a certificate imports the TLS support separately, before or after

@@ -37,7 +37,8 @@ def report_bug(error: Exception) -> Failure:
     Report *error* to the observers, and return the error result for the failed request.
 
     Three exceptions are not handled, but raised again. MemoryError halts the server. TooCostlyError
-    and AbandonedError are not bugs: a server raises them to interrupt a command on purpose.
+    and AbandonedError are not bugs: a server raises them to interrupt a command that takes too
+    long, or to cancel it.
     """
     if isinstance(error, MemoryError):
         raise error

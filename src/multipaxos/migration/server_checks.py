@@ -1,4 +1,4 @@
-"""Checks that the source and the target of a migration each have complete and current data."""
+"""Checks that both servers have complete and current data, before keys are copied between them."""
 
 import re
 from collections.abc import Mapping

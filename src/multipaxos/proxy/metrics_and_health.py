@@ -1,4 +1,4 @@
-"""The metrics and the health checks that a proxy serves over HTTP."""
+"""The metrics and the health checks that our Redis proxy serves over HTTP."""
 
 import time
 from collections.abc import Iterator
@@ -52,14 +52,15 @@ class ProxyMetricsAndHealth(Collector):
     @override
     def collect(self) -> Iterator[Metric]:
         proxy = self._proxy
-        shared = self._proxy.shared
+        shared = self._proxy.shared  # The state that all client connections share.
         counts = {**proxy.counts(), "evictions": shared.memory_budget.evicted_count}
         counts["commands"] = shared.statistics.calls
         counts["internal_errors"] = proxy.internal_errors.count
         for name, text in COUNTERS.items():
-            yield self._counter(f"proxy_{name}", text, (), {(): counts.get(name, 0)})
+            yield self._counter(f"proxy_{name}", text, labels=(), counts={(): counts.get(name, 0)})
         refusals = refusal_counts(shared.statistics)
         yield self._counter("proxy_commands_refused", COMMANDS_REFUSED_HELP, ["reason"], refusals)
+        # Clients with the same credentials (a login) share an upstream connection to a server.
         waiting = sum(
             login_context.upstream.pending_request_count
             for login_context in proxy.login_contexts.values()
@@ -75,6 +76,7 @@ class ProxyMetricsAndHealth(Collector):
                 "1 if a changed file is unusable.",
                 bool(self._reloader.reload_error),
             ),
+            # A chain is obsolete once another has replaced it, as after a restore from a backup.
             (
                 "abandoned_servers",
                 "Servers on an obsolete chain.",

@@ -22,7 +22,7 @@ class BaseCounter(KeyedRecipe):
     def __init__(
         self, value: StoreOrSession, *, key: str, window_seconds: float | None = None
     ) -> None:
-        """Build on the store or session *value*; nothing is written before the first addition."""
+        """*value* is a client of the cluster, or its session. Nothing is written yet."""
         super().__init__(value, key=key)
         if window_seconds is not None and not 0 < window_seconds < inf:
             raise ValueError(f"window_seconds must be above 0, not {window_seconds!r}")
@@ -37,14 +37,16 @@ class AsyncCounter(BaseCounter):
     async def add(self, amount: int = 1) -> int:
         """Add *amount* and return the total. Raises UnknownOutcomeError if in doubt."""
         increment = ("INCRBY", self.key, str(amount))
-        with self._new_call() as call:
+        with self._new_call() as call:  # Sends commands under one timeout.
             if self.window_seconds is None:
                 reply = await call.execute(*increment)
                 return int(reply.result)
             window_ms = ceil(self.window_seconds * 1000)
             start_window = ("SET", self.key, "0", "NX", "PX", str(window_ms))
-            link, (_, total) = await call.transact({}, start_window, increment)
-        # A command that fails inside a transaction has its error as its result.
+            watched_keys: dict[str, str] = {}
+            link, (_, total) = await call.transact(watched_keys, start_window, increment)
+        # A command that fails inside a transaction has its error as its result. Wrap that as the
+        # outcome of a committed (chosen) request, to raise the usual exception.
         result_or_raise(Chosen(link=link, result=total))
         return int(total)
 

@@ -80,6 +80,7 @@ class ChunkedSnapshots(SpeedHooks):
     whole state, if that fits a message.
     """
 
+    # Not part of textbook multi-Paxos, and the model checker includes it only on request.
     strategy = Strategy("parts", is_plain=False, is_explored=False)
 
     part_characters: ClassVar = PART_CHARACTERS
@@ -108,7 +109,7 @@ class ChunkedSnapshots(SpeedHooks):
 
     @override
     def help_peer(self, uid: PeerID, instance: int) -> None:
-        """Offer part 0 of a large state; otherwise super() sends the state at once."""
+        """Catch up *uid* from link *instance*: offer part 0, or let super() send a small state."""
         outgoing = self.outgoing_snapshot
         if outgoing is None or outgoing.at_link <= instance:
             if not needs_chunking(self.snapshot, self.part_characters):
@@ -137,6 +138,7 @@ class ChunkedSnapshots(SpeedHooks):
         In an idle cluster nothing else does. A server that fetches from another peer ignores this.
         """
         for uid in sorted(self._offers):
+            # Sync reports this server's current link, and the first link on which it may vote.
             self.send(uid, Sync(votes_from=self.votes_from))
 
     def receive_fetch_part(self, envelope: Envelope, message: FetchPart) -> None:

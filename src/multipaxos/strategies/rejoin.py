@@ -3,7 +3,8 @@ A strategy (a mixin of the replica) that bootstraps a cluster, or joins an exist
 
 Servers *found* (bootstrap) a chain by deciding its link 0, the ``Founding``. That link sets the
 charter: the members, and the replicated settings (``Rules``). ``whereabouts`` holds the position
-that each peer has reported. Names such as VotesNotForgotten refer to the protocol's invariants.
+that each peer has reported, and ``instance`` is a server's current link number. Names such as
+VotesNotForgotten refer to the protocol's invariants.
 """
 
 from collections.abc import Sequence
@@ -101,13 +102,14 @@ class Rejoining(BaseReplicatedValue):
         """Take the next step towards membership and schedule a retry; halt if replaced."""
         charter = self.snapshot.charter
         if self.founding is None:
-            self.ask_around()
+            self.ask_around()  # Request every peer's position.
         elif charter is None or self.is_member:
             return
         elif (member := charter.member(self.uid)) is None:
             self._follow_as_non_member()
         elif charter.since + 1 < self.votes_from:
-            # This membership predates this incarnation, so it belongs to the previous chain.
+            # The link that set this membership predates this incarnation, so it is from the chain
+            # before a forced recovery from quorum loss.
             self.warn(
                 "an earlier version did not save the result of 'multipaxos recover' here. The data "
                 "is intact. If no members were added since, run 'multipaxos recover' again; "
@@ -132,6 +134,7 @@ class Rejoining(BaseReplicatedValue):
             self._trace_wait_reason("is no longer a member of the cluster, and stops voting")
         else:
             self._trace_wait_reason(_WAITS_TO_BE_ADDED)
+        # Report this server's position, so that a peer that is ahead sends a catch-up.
         for uid in self.peers:
             self.send(uid, Sync(votes_from=self.votes_from))
 
@@ -157,13 +160,13 @@ class Rejoining(BaseReplicatedValue):
         if self.is_outsider and not envelope.chain_id:
             return  # A non-member's state may be stale, so it does not report to empty servers.
         is_on_other_chain = self.chain_id and envelope.chain_id not in ("", self.chain_id)
-        release = self.release_for(self.chain_id or envelope.chain_id)
+        release = self.release_for(self.chain_id or envelope.chain_id)  # The protocol version.
         is_unlisted = not self.lists(envelope.sender)
         names_voters = (is_on_other_chain or is_unlisted) and message.release >= VOTERS_RELEASE
         if is_unlisted and envelope.chain_id == self.chain_id:
             self.help_outsider(envelope.sender, envelope.instance)
         position = IAmAt(
-            asked_in=message.birth,
+            asked_in=message.birth,  # The requester's incarnation id.
             asked_at=message.asked_at,
             birth=self.birth,
             newborn=self.founding is None,
@@ -204,6 +207,7 @@ class Rejoining(BaseReplicatedValue):
         elif foundings:
             (founding,) = foundings.values()
             if self.backup is not None:
+                # A "copy" clones a cluster, instead of replacing it.
                 extension = "copy" if self.backup.is_copy else "backup"
                 file = f"{self.uid}.{extension}"
                 self.halt(
@@ -366,7 +370,7 @@ class Rejoining(BaseReplicatedValue):
                 # It may be meant for an earlier incarnation, and its chain may have ended since.
                 self.ask_where(envelope.sender)
                 return
-            if self.is_untouched:
+            if self.is_untouched:  # It has neither proposed nor promised.
                 # Link 0 needs every founder's vote. If ours is not on disk, the disk is out of
                 # date, so this server must become a new incarnation.
                 self._begin_incarnation(votes_from=0)

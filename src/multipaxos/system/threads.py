@@ -12,7 +12,8 @@ import threading
 import time
 from collections.abc import Callable
 
-POLLS = 200
+EXIT_POLLS = 200
+"""How many times the exit handler checks for threads that have yet to run."""
 POLL_SECONDS = 0.005
 
 _starting_thread_pids: list[int] = []
@@ -59,6 +60,6 @@ def may_gevent_patch() -> bool:
 @atexit.register
 def _await_starts() -> None:
     _exiting.set()
-    for _ in range(POLLS):
+    for _ in range(EXIT_POLLS):
         if os.getpid() in _starting_thread_pids:
             time.sleep(POLL_SECONDS)

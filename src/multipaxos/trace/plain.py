@@ -19,17 +19,18 @@ LEFT_OUT_IF_EMPTY: Final[Mapping[type, tuple[str, ...]]] = {
     Snapshot: ("tag", "proxies"),
     Charter: ("users",),
 }
-"""The fields that most runs never set, by class."""
+"""By class, the fields that most runs never set: ids of pipelined links, proxy sessions, ACLs."""
 REDACTED: Final = "(hidden)"
-"""Replaces the contents of a users file, to keep password hashes out of traces and other output."""
+"""Replaces the text of the users (ACL) file, to keep password hashes out of traces and output."""
 
 
 def plain(value: object) -> Any:
     """
     Return *value* made of dicts, lists, strings, numbers, booleans and None only.
 
-    A proposal is written ``2.A`` and a request ``client/7``; any other dataclass becomes a dict of
-    its fields with its class's name as ``type``. Sets are sorted, so that equal values look equal.
+    A proposal id is written ``2.A`` (round, server) and a request id ``client/7``. A dataclass
+    becomes a dict of its fields, with its class's name as ``type``. Sets are sorted, so that equal
+    values look equal.
     """
     kind: type = type(value)
     if kind in JSON_SCALARS or isinstance(value, (str, int, float)):
@@ -65,6 +66,7 @@ def names_of_fields(kind: type) -> tuple[str, ...] | None:
     """Return the field names of *kind*, or None if it is not a dataclass."""
     if not is_dataclass(kind):
         return None
+    # A "derived" field is never saved or sent.
     return tuple(field.name for field in fields(kind) if "derived" not in field.metadata)
 
 

@@ -1,9 +1,9 @@
 """
-Tracks the user of a client connection that the keeper (Valkey's sidecar) forwards to Valkey.
+Tracks the user of a client connection that our sidecar process forwards to its Valkey server.
 
-``request_filter`` needs the user to decide whether it may wrap a command in a script. Valkey itself
-enforces the ACLs. The keeper does not parse replies, so it expects the reply to a login in Valkey's
-next output.
+The module ``request_filter`` needs the user to decide whether it may wrap a command in a Lua
+script. Valkey itself enforces the ACLs. The sidecar does not parse replies, so it expects the reply
+to a login in Valkey's next output.
 """
 
 import re

@@ -44,7 +44,8 @@ def possibly_active_peers(config: Config, peers: Sequence[Address], chain_id: st
     """
     Return the *peers* that may still decide links on a chain with the same origin as *chain_id*.
 
-    The origin is the part of a chain id that stays the same through restores and recoveries.
+    The origin is the part of a chain id that stays the same when the cluster is restored from a
+    backup, or re-formed by force after quorum loss.
 
     The *peers* may be only a part of their cluster. So the cluster counts as stopped only if the
     running peers are a minority, and each reports that it cannot reach a majority. A server that
@@ -72,10 +73,10 @@ def _probe_peer(config: Config, peer: Address) -> RemovalNotice | None:
     probe = Envelope(
         cluster=config.cluster,
         chain_id="",
-        instance=0,
+        instance=0,  # The sender's link number.
         sender=PLACEHOLDER_UID,
         receiver=PLACEHOLDER_UID,
-        message=OtherChain(),
+        message=OtherChain(),  # An empty message: only the wrong receiver matters.
     )
     encryption = PeerEncryption(config.cluster, PLACEHOLDER_UID, keys)
     messages = encryption.encrypt(encode_envelope(probe), PLACEHOLDER_UID)

@@ -1,9 +1,10 @@
 """
 The revision history of a deployment folder, by which ``multipaxos install`` detects an old copy.
 
-Each change of the hosts' files adds a line to the folder's list, and a host keeps the list that it
-was given last. A folder may replace the host's files only if it has the host's newest revision. A
-revision's id depends on all earlier revisions, so editing an old copy does not make it current.
+The folder holds the files to install on each host. Each change to them adds a line to its list of
+revisions, and a host keeps the list that it was given last. A folder may replace the host's files
+only if it has the host's newest revision. A revision's id depends on all earlier revisions, so
+editing an old copy does not make it current.
 """
 
 from datetime import UTC, datetime
@@ -11,9 +12,9 @@ from hashlib import sha256
 
 from multipaxos.cli.deployment.file_contents import REQUIREMENTS, Files
 
-DIGITS = 16
+DIGEST_DIGITS = 16
 IGNORED_SUFFIXES = (".sh", ".service", ".chain", ".chains", ".old", REQUIREMENTS)
-"""These files depend on the command's release or on the cluster, and not on the operator."""
+"""Generated files, which change with our release or the cluster's chain, without any edit."""
 
 
 def append_revision(revisions: bytes, files: Files) -> bytes:
@@ -41,4 +42,4 @@ def descends_from(revisions: bytes, installed: bytes) -> bool:
 
 
 def _digest(*parts: bytes) -> bytes:
-    return sha256(b"\0".join(parts)).hexdigest()[:DIGITS].encode()
+    return sha256(b"\0".join(parts)).hexdigest()[:DIGEST_DIGITS].encode()

@@ -1,1 +1,1 @@
-"""Runs the command of ``multipaxos lock``, and stops it before the lock's lease can expire."""
+"""Runs a user's command under ``multipaxos lock``, and stops it before the lock can expire."""

@@ -73,7 +73,7 @@ class CommitBatch:
 
 
 class AtomicRunner(ABC):
-    """Runs the atomic functions of *store*. Subclasses schedule the calls of threads or tasks."""
+    """Runs the atomic functions of the client *store*. Subclasses schedule threads or tasks."""
 
     def __init__(self, store: Any) -> None:
         self.store = store
@@ -117,7 +117,7 @@ class AtomicRunner(ABC):
         """Wait for *seconds*."""
 
     def _now(self) -> float:
-        return boot_seconds()
+        return boot_seconds()  # A monotonic clock that also runs during suspend.
 
     def _start_call(
         self, function: Callable[..., Any], arguments: tuple[Any, ...], options: dict[str, Any]

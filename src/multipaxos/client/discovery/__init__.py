@@ -1,1 +1,1 @@
-"""What a client remembers to find its cluster: DNS results, and which chain is current."""
+"""What a client remembers to find its cluster: DNS results, and the id of the current chain."""

@@ -58,7 +58,7 @@ def parse_shebang_flags(source: bytes) -> frozenset[bytes]:
 
 
 class SourceCache:
-    """The scripts that a server or a proxy knows. As in Redis, a restart empties it."""
+    """The scripts that a server or our Redis proxy knows. As in Redis, a restart empties it."""
 
     def __init__(self) -> None:
         self._sources: OrderedDict[str, bytes] = OrderedDict()
@@ -102,6 +102,7 @@ class SourceCache:
         if not script_request.sources:
             return
         for step, reply in zip(script_request.steps, replies or (), strict=False):
+            # An Apply step is an ordinary command in the same transaction.
             if isinstance(step, Apply) or step.digest not in script_request.sources:
                 continue
             if not reply.startswith(f"-{COMPILE_ERROR_PREFIX}".encode()):

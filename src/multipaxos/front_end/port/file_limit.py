@@ -1,6 +1,6 @@
 """The operating system's limit on open files, which bounds the number of connections."""
 
-from multipaxos.system.native import native
+from multipaxos.system.native import native  # The system calls of this platform.
 
 RESERVED_FILES = 200
 """

@@ -6,7 +6,7 @@ Clients propose values, and the nodes report to the harness which value each slo
 
 from collections import defaultdict
 from dataclasses import replace
-from itertools import count
+from itertools import chain, count
 
 from typing_extensions import override
 
@@ -33,9 +33,10 @@ EMPTY_VALUE_CHANCE = 0.2
 class ConsensusWorkload(Workload):
     """One decision: a node that is asked must learn the first slot that holds a proposed value."""
 
+    # A run picks its length in seconds, and its number of requests, from these choices.
     durations: tuple[float, ...] = (0.3, 0.6, 1.2)
     request_counts: tuple[int, ...] = (3, 4, 6)
-    burst_fraction = 0.8
+    burst_fraction = 0.8  # The fraction of requests that closely follow another.
 
     def __init__(self, setup: Setup) -> None:
         super().__init__(setup)
@@ -53,10 +54,12 @@ class ConsensusWorkload(Workload):
 
     @override
     def next_request(self, node: str, now: float) -> ScheduleStep:
-        names = (self._values[i] if i < len(self._values) else f"x{i}" for i in count())
+        fallback_values = (f"x{index}" for index in count(len(self._values)))
+        names = chain(self._values, fallback_values)
         value = next(name for name in names if canonical_json(name) not in self.proposed)
         body = {"type": "propose", "msg_id": len(self.proposed) + 1, "value": value}
-        return ScheduleStep(Action.REQUEST, node, "propose", "c1", body=body)
+        client = "c1"
+        return ScheduleStep(Action.REQUEST, node, "propose", client, body=body)
 
     @override
     def admit_request(self, request: Message) -> bool:
@@ -117,6 +120,7 @@ class ConsensusWorkload(Workload):
         node = next(filter(self._pending_proposals, self.requested_values))
         hint = ""
         if self.first_unmatched_reply:
+            # The node sent its report to a client. "attack" is the harness's address.
             hint = f' A report goes to "attack", unlike {format_json(self.first_unmatched_reply)}.'
         raise Violation(
             PROGRESS,

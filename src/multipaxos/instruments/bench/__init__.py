@@ -1,6 +1,6 @@
 """
 The benchmark: workloads, load generators and the analysis of their results.
 
-Reading order: plan, requests, histogram, reply_stats; connection, generator, load_process;
-child_process, runner, measurement.
+Read the modules in this order: ``plan``, ``requests``, ``histogram``, ``reply_stats``,
+``connection``, ``generator``, ``load_process``, ``child_process``, ``runner``, ``measurement``.
 """

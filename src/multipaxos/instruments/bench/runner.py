@@ -27,7 +27,7 @@ class PlannedKill:
     """
     A server kill, *after_seconds* into the measurement. *kill* returns the server's name.
 
-    *check_survivors* checks the surviving servers at the end.
+    *check_survivors* checks the surviving servers at the end, and describes each problem.
     """
 
     after_seconds: float

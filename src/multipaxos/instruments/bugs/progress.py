@@ -1,8 +1,9 @@
 """
 Deliberate liveness bugs: the servers stay safe, but make no progress.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it. Class docstrings
-are shown to users; "Met" says where the mistake occurs in practice.
+Each decorator registers a bug. *plan* holds simulator arguments that expose it: the level of
+*faults*, the *rate* of requests per second, and the features to add (*extra*) or to run *without*.
+Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
 """
 
 from typing_extensions import override
@@ -57,7 +58,7 @@ class BacksOffInStep(BaseReplicatedValue):
     @override
     def receive_prepare(self, message: Prepare) -> None:
         super().receive_prepare(message)
-        # The correct proposer keeps its round until acceptors refuse it.
+        # The correct proposer keeps its round until acceptors refuse it. LOWEST means no round.
         if LOWEST < self.paxos.proposal_id < message.proposal_id:
             self.round_lost(message)
 
@@ -90,7 +91,7 @@ class WaitsForCompany(BaseReplicatedValue):
     @override
     def next_link(self) -> Link | None:
         link = super().next_link()
-        # Here a batch counts as full with two updates. A single one is held back, with no timer.
+        # Here two client requests (updates) fill a batch. A single one is held back, with no timer.
         if isinstance(link, Updates) and len(self.queue) == 1:
             return None
         return link
@@ -99,8 +100,9 @@ class WaitsForCompany(BaseReplicatedValue):
 @liveness_bug(
     "window-full-of-bids",
     master=True,
-    # With this swarm seed, latency is high, and one server still cannot receive after the other
-    # faults end. Such a master proposes only to remove expired keys, which this profile provides.
+    # *variety* seeds the run's conditions. With 144, latency is high, and the master still cannot
+    # receive after the other faults end. It then fills its pipeline window with bids for a lease,
+    # provided that it has expired keys to remove, as in the Lua workload "scripts".
     plan=redis_clients_plan("scripts", extra=("pipelining",), seconds=0.5, rate=100.0, variety=144),
 )
 class BidsAgainAndAgain(MasterLease):

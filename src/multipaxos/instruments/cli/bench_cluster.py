@@ -56,7 +56,7 @@ class BenchCluster(LocalCluster):
         self._options = [
             "--elect-master",
             "--quiet",
-            "--brief",
+            "--brief",  # Do not list the enabled protocol features.
             "--state-machine",
             machine_kind,
             *options,
@@ -99,18 +99,23 @@ class BenchCluster(LocalCluster):
 
     def check_counters(self, content: DataSet, results: Sequence[LoadResult]) -> list[str]:
         """
-        Return a sentence for each way in which the counters contradict what clients saw.
+        Describe each way in which the counter keys contradict the clients' replies to INCR.
 
         Each counter must include all acknowledged writes; together they must not exceed the writes
         that may have been applied.
         """
         alive = [uid for uid, process in self.processes.items() if process.exit_code is None]
-        acknowledged = {number: n for result in results for number, n in result.counted.items()}
+        acknowledged = {
+            client: increments
+            for result in results
+            for client, increments in result.counted.items()
+        }
         with AdminClient(self.endpoints[alive[0]], self.credentials) as admin:
             stored = {n: int(admin.execute(b"GET", content.key(n)) or 0) for n in acknowledged}
         lost = sum(max(0, acknowledged[number] - stored[number]) for number in acknowledged)
         problems = [f"{lost:,} acknowledged writes are lost."] if lost else []
-        writes_max = sum(acknowledged.values()) + sum(result.unknown for result in results)
+        unknown_outcomes = sum(result.unknown for result in results)
+        writes_max = sum(acknowledged.values()) + unknown_outcomes
         if sum(stored.values()) > writes_max:
             applied = sum(stored.values())
             problems.append(

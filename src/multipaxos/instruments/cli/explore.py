@@ -2,7 +2,8 @@
 ``multipaxos explore``: model-check every order of events in a small run.
 
 The ``roles`` model is single-decree Paxos: proposers, acceptors and learners. The ``chain`` model
-runs whole servers, with their strategies (the mixins that add protocol features).
+runs whole servers, with their strategies (the mixins that add protocol features). ``--bug`` turns
+on a deliberate bug, for the search to find.
 """
 
 import sys
@@ -22,7 +23,7 @@ from multipaxos.cli.framework.entry_point import (
     report_write_errors,
 )
 from multipaxos.cli.framework.parameters import (
-    F,
+    F,  # The type variable for a decorated function.
     elect_master_option,
     file_option,
     number_option,
@@ -311,7 +312,7 @@ def _print_no_violation(printer: Printer, result: Exploration[Any, Any], bug: Bu
         )
     else:
         printer.print("Complete: no invariant breaks within these bounds.", style=f"bold {GREEN}")
-    for name in result.missing:
+    for name in result.missing:  # Situations that the search was expected to reach.
         printer.print(
             f"It never happened that {name}: these bounds are too small to show it.", AMBER
         )
@@ -336,8 +337,8 @@ def _print_counterexample(
         with report_write_errors(path):
             write_trace(path, events)
     printer.print()
-    scene = stage(events)  # The content of the diagram.
-    printer.console.print(draw_with_legend(collapse(scene), width=printer.diagram_width))
+    diagram = collapse(stage(events))  # Lay out the events, and fold the background traffic.
+    printer.console.print(draw_with_legend(diagram, width=printer.diagram_width))
     if path is not None:
         printer.print()
         printer.print(f"wrote {path}")

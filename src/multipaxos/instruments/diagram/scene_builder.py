@@ -50,7 +50,7 @@ NOTE_FORMATTERS = {
     if wording.diagram_label is not None
 }
 NOTE_KINDS_AFTER_SAVE = NOTE_FORMATTERS.keys() - {"saved", "timer set", *TRIGGER_KINDS}
-"""Notes that follow their event's save, so that their row can carry the save mark."""
+"""Notes that follow a save to disk, so that their row can carry the symbol for that save."""
 STATUS_EVENT_KINDS: dict[ServerStatus, tuple[Collection[str], Collection[str]]] = {
     ServerStatus.DOWN: ({"crashed", "stopped", "halted"}, {"started"}),
     ServerStatus.PAUSED: ({"paused"}, {"resumed", "started"}),
@@ -76,7 +76,7 @@ def stage(events: Iterable[TraceEvent]) -> Scene:
         steps=steps,
         origin=index.origin_seconds,
         untimed=index.is_untimed,
-        stepwise=index.is_stepwise,
+        stepwise=index.is_stepwise,  # The model checker's traces count steps, not seconds.
     )
 
 
@@ -118,7 +118,7 @@ class _SceneBuilder:
         """Yield the steps for the *event* at *event_index*; events must be passed in order."""
         self._track_event(event_index, event)
         match event.kind:
-            case "trace":
+            case "trace":  # The header.
                 return
             case "sent":
                 for transmission in self.index.messages_leaving_at.get(event_index, ()):
@@ -146,12 +146,12 @@ class _SceneBuilder:
                 yield from self._note_steps(event_index, event)
 
     def _track_event(self, event_index: int, event: TraceEvent) -> None:
-        if event.kind in TRIGGER_KINDS:
+        if event.kind in TRIGGER_KINDS:  # An input, such as a message or a timeout.
             self._unshown_saves.pop(event.server, None)
             if "saved" in self.index.causes.effect_kinds(event_index):
                 self._unshown_saves[event.server] = event_index
         if event.kind in ("resolved", "learned"):
-            instance = event.fields["instance"]
+            instance = event.fields["instance"]  # The link number.
             self._learned_links.add((event.server, instance))
 
     # -- messages ----------------------------------------------------------------------------------
@@ -179,9 +179,9 @@ class _SceneBuilder:
             short=_without_value(label, message),
             tip=self._tip(transmission, is_departure=is_departure),
             proposer=_proposer_uid(str(message.get("proposal_id", ""))) or None,
-            left=transmission.sent,
+            left=transmission.sent,  # The index of the departure event.
             tag=self._tag(transmission),
-            again=transmission.again,
+            again=transmission.again,  # Whether the network duplicated the message.
             saved=is_delivery and self._consume_save_mark(transmission.receiver),
             refused=not is_departure and "refused" in self.index.causes.effect_kinds(event_index),
             kind=message["type"],
@@ -277,7 +277,7 @@ class _SceneBuilder:
 
     def _membership_banners(self, event_index: int, event: TraceEvent) -> Iterator[Banner]:
         membership = event.fields["charter"]
-        link = membership["since"]
+        link = membership["since"]  # The link that set this membership.
         if self._last_membership_link is not None and link <= self._last_membership_link:
             return
         is_first = self._last_membership_link is None
@@ -293,7 +293,7 @@ class _SceneBuilder:
 
     def _note_steps(self, event_index: int, event: TraceEvent) -> Iterator[DiagramStep]:
         fields = event.fields
-        if "until" in fields:
+        if "until" in fields:  # When a lease ends.
             fields = {**fields, "until": fields["until"] - self.index.origin_seconds}
         label = NOTE_FORMATTERS[event.kind](fields) if event.kind in NOTE_FORMATTERS else None
         if event.kind == "timer fired" and fields["timer"] == "retransmit":
@@ -349,7 +349,7 @@ class _SceneBuilder:
             case "lease began":
                 holds_lease = event.server in self.servers_by_status[ServerStatus.HOLDS_LEASE]
                 return RENEWAL if holds_lease else ""
-            case "foreign lease":
+            case "foreign lease":  # The server starts to respect another server's lease.
                 previous_master = self._known_masters.get(event.server)
                 self._known_masters[event.server] = fields["master"]
                 return RENEWAL if previous_master == fields["master"] else ""

@@ -15,9 +15,10 @@ class ChainTimeChecker:
     Compares the chain's time with real time (in the simulator: virtual time), link by link.
 
     A link is proposed after the start of the event that chose the previous link, and before it is
-    chosen itself. So from a key's link to any later link, the chain's time may grow by as much as
-    real time between these two instants. For a pipelined link, the first instant is the start of
-    the event that proposed it. For the link of a slow Lua script, it is the script's call.
+    chosen itself. (An event is a server's handling of one message, request or timeout.) So from the
+    link that sets a key to any later link, the chain's time may grow by as much as real time
+    between these two instants. For a pipelined link, the first instant is the start of the event
+    that proposed it. For the link of a slow Lua script, it is the script's call.
     """
 
     def __init__(self) -> None:
@@ -43,8 +44,9 @@ class ChainTimeChecker:
         If *link* may have been created before the previous link was chosen, *created_at* is the
         earliest possible time.
         """
-        if isinstance(link, Updates):
-            self.time += link.passed / MICROSECONDS_PER_SECOND
+        if isinstance(link, Updates):  # Only a batch of client requests advances the clock.
+            elapsed_microseconds = link.passed
+            self.time += elapsed_microseconds / MICROSECONDS_PER_SECOND
             gained_seconds = self.time - now - self._lowest_offset
             earliest = min(self._last_event_started_at, created_at)
             self._lowest_offset = min(self._lowest_offset, self.time - earliest)

@@ -4,8 +4,8 @@ Maps the servers' saves, messages and answers to steps of the specification, ``s
 The specification arranges all proposed links in a tree, whose root is ``founding``. A link's
 ``place`` is its number, its ``charter`` the latest link that changed the membership, and its
 ``office`` the master's process (a ``Run``). A server's ``life`` is its incarnation id, which the
-servers call ``birth``. ONE is the master's ballot. An "early" vote is for a pipelined link, and
-names its undecided parent by a unique tag.
+servers call ``birth``. ONE is the master's ballot, and NONE is no ballot. An "early" vote is for a
+pipelined link, and names its undecided parent by a unique tag (``after``).
 """
 
 from bisect import bisect_left, insort
@@ -156,6 +156,7 @@ class ServiceRefinementChecker(RefinementChecker):
         elif isinstance(message, RenewLease | LeaseRenewed):
             self._on_renewal_message(server, number, message)
         elif type(message) is AcceptEarly:
+            # The action describes the step in error messages.
             self.action = server, message.link, "proposes early", ONE
             self.learn(server, self.decided_link_before(number))
             if parent := self._nodes_by_tag.get((message.link - 1, message.after)):
@@ -181,8 +182,8 @@ class ServiceRefinementChecker(RefinementChecker):
         """
         Check the answer to *command* as of the link *number*: a decision, or a local read.
 
-        A costly read is neither. It relies on a read barrier (an empty read) that its server made
-        after the call.
+        A read that is too slow to run at once is neither. It relies on a read barrier (an empty
+        read) that its server made after the call.
         """
         barriers = self._read_barriers.setdefault(uid, [])
         is_from_master = (uid, number) in self._answered_by_master
@@ -213,8 +214,8 @@ class ServiceRefinementChecker(RefinementChecker):
     def _update_incarnation(self, server: rules.Server, state: DurableState) -> None:
         first = self.model.first_link
         if first > self.founding.place + 1:
-            # A chain that succeeds an older chain begins far above link 0. A vote that a recovery
-            # carried over counts as part of its initial state.
+            # A chain that succeeds an older chain begins far above link 0. A vote that was carried
+            # over by a forced recovery from quorum loss counts as part of its initial state.
             is_carried = state.instance == first and state.acceptor.accepted_id != NONE
             self.founding.place = first if is_carried else first - 1
         if state.birth != server.life:

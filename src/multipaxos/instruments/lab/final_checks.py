@@ -26,7 +26,7 @@ def check_finished_run(cluster: SimulatedCluster) -> list[str]:
     """Check linearizability if feasible. Return the names of all invariants checked in the run."""
     unchecked = {PROGRESS, LINEARIZABLE}  # A finite run cannot show liveness.
     if cluster.audit is None:  # The checks of the servers' internal state were turned off.
-        unchecked.add(STEPS_ALLOWED)
+        unchecked.add(STEPS_ALLOWED)  # That each step follows the formal specification.
     if len(cluster.calls) <= CALLS_MAX:
         with suppress(UndecidedError):
             history = _history_in_trace_order(cluster)
@@ -39,8 +39,8 @@ def _history_in_trace_order(cluster: SimulatedCluster) -> list[Operation]:
     """
     Return the clients' history, with trace indexes as times.
 
-    If a script delivers each message itself, no virtual time passes, so all calls would seem to
-    overlap.
+    If a scripted scenario delivers each message by hand, no virtual time passes, so all calls would
+    seem to overlap.
     """
     call_indexes: dict[object, float] = {}
     return_indexes: dict[object, float] = {}

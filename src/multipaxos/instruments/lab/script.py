@@ -25,7 +25,7 @@ class ScriptLine:
 
 
 def parse_script(script: str) -> tuple[ScriptLine, ...]:
-    """Return the commands of *script*, up to its golden trace. Raises ScriptError."""
+    """Return the commands of *script*, ignoring any expected output. Raises ScriptError."""
     if len(script) > LINES_MAX * LINE_LENGTH_MAX:
         raise ScriptError(f"a script has at most {LINES_MAX * LINE_LENGTH_MAX:,} characters")
     source_lines = extract_script(script).splitlines()

@@ -47,6 +47,7 @@ def sort_if_intset(keyspace: Keyspace, members: list[str]) -> list[str] | None:
 
     Before version 8 of the state machine, the result is always None.
     """
+    # ``keyspace.encoding`` is not a Redis encoding: it holds the feature flags of that version.
     if len(members) > INTSET_ENTRIES_MAX or not keyspace.encoding.has_compact_order:
         return None
     numbers = [*takewhile(lambda number: number is not None, map(try_parse_int, members))]
@@ -90,6 +91,7 @@ def compact_items(keyspace: Keyspace, collection: Set | Hash | SortedSet) -> lis
 _SUBCOMMANDS = ("ENCODING key", "HELP")
 
 
+# Declare a read-only command by its syntax.
 @COMMANDS.reads(f"OBJECT {' | '.join(_SUBCOMMANDS)}", parser_class=GrammarParser)
 def _object(keyspace: Keyspace, parsed: ParsedArguments) -> Result:
     if "HELP" in parsed:

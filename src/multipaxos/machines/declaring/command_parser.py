@@ -212,6 +212,7 @@ def length_limited(
 
 
 CONVERTERS: Mapping[str, Converter] = {
+    # A key is measured without its database prefix, and with one character for each non-UTF-8 byte.
     "key": length_limited(
         "key", KEY_CHARACTERS_MAX, lambda name: as_escaped(split_qualified_key(name)[1])
     ),
@@ -223,7 +224,7 @@ CONVERTERS: Mapping[str, Converter] = {
     "unix-milliseconds": ExpiryConverter(MILLISECOND, is_absolute=True),
     **dict.fromkeys(("increment", "start", "end", "stop", "draw"), parse_int),
     NUMKEYS: int_at_least(1, "ERR numkeys should be greater than 0"),
-    **dict.fromkeys(_ELEMENT_ARGUMENTS, as_value),
+    **dict.fromkeys(_ELEMENT_ARGUMENTS, as_value),  # Converts binary data to base64.
     UPPERCASE_KEYWORD: ascii_upper,
 }
 """The converters that many commands share, by the argument's name in the usage line."""

@@ -1,9 +1,12 @@
 """
 Stores the pages of collections, gives each page a number, and frees unused pages.
 
-A collection is a B+ tree, and a *page* is one of its nodes, stored as a hidden entry of the state.
+A collection (a Redis list, hash and so on) is a B+ tree, and a *page* is one of its nodes: a string
+for a leaf, or else ``(children, record counts, separators)``. A page is stored like a key, as
+``(page, HIDDEN_EXPIRY)``. That expiry time is in the past, which hides the page from clients.
+
 The pages of a deleted collection are freed a few at a time, by later writes. Until then, its root
-page is listed in the meta page, which holds the bookkeeping. See :mod:`.pages`.
+page is listed in the meta page, which also holds the next page number and the count of pages.
 """
 
 from collections.abc import Callable, Sequence
@@ -58,7 +61,7 @@ class PageStore(WorkingCopy):
     """How many pages the commands have added."""
     replays_script = False
     """
-    Whether the commands are the writes of a script.
+    Whether the commands are the writes of a Lua script.
 
     They must then change the pages one by one, as they did at the server that has run the script.
     """
@@ -77,7 +80,7 @@ class PageStore(WorkingCopy):
 
     def put_page(self, key: str, page: Page | None) -> None:
         """Store *page* under *key*; None removes the page."""
-        self.new_change_marker = object()
+        self.new_change_marker = object()  # Signals that a large value may have been dropped.
         old = self._entries.get(key)
         if old is None:
             if page is not None:
@@ -136,6 +139,7 @@ class PageStore(WorkingCopy):
         pages = [get_entry(key)[0] for key in keys]
         sizes = map(size_of_page, pages)
         large_sizes = [size for size in sizes if size > self.encoding.large_value_bytes]
+        # A cost is an estimate of processor time.
         large_pages_cost = sum(size // BYTES_PER_COST_UNIT for size in large_sizes)
         self.add_command_cost(PAGE_COST * len(pages) + large_pages_cost)
         copies: list[Page] = []

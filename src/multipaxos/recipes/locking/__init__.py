@@ -1,1 +1,1 @@
-"""Lock internals: direct handoff, once-per-period jobs, legacy locks, and listing contenders."""
+"""Distributed lock internals: handoff to waiters, periodic jobs, old formats, and listing."""

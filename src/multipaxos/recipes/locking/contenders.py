@@ -16,10 +16,11 @@ from multipaxos.recipes.leasing.wait_queue import queue_entry_key, wait_queue_ke
 from multipaxos.recipes.locking.once_per_period import PERIOD_KEY_INFIX
 
 Role = Literal["holds", "reads", "waits"]
+"""The role "reads" means holding a read-write lock in shared mode."""
 
 
 class Contender(NamedTuple):
-    """A holder of *key*, or a waiter for it. *since* is a Unix time on its own clock, if known."""
+    """The client *name* holds or awaits *key*, *since* a Unix time on its own clock, if known."""
 
     key: str
     name: str
@@ -33,7 +34,7 @@ def list_contenders(values: Mapping[str, str]) -> list[Contender]:
     waiters = []
     queue_suffix = wait_queue_key("")
     for key, value in values.items():
-        # The marker of a once-per-period job looks like a held key, but is not a lock.
+        # A periodic job marks each period with a key that looks like a held lock, but is none.
         if parse_holder(value) is not None and PERIOD_KEY_INFIX not in key:
             holders.append(_holder_or_reader(key, value))
         elif key.endswith(queue_suffix):

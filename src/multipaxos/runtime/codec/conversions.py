@@ -72,10 +72,10 @@ _SMALL_LINK_BYTES = _CACHE_BYTES // CACHED_LINKS_MAX
 to_proposal_id: Callable[[wire.Proposal], ProposalID] = partial(tuple.__new__, ProposalID)
 _NULL = msgspec.Raw(b"null")
 _LINK_TYPES: dict[Any, Any] = {
-    wire.WireFounding: links.Founding,
+    wire.WireFounding: links.Founding,  # The first link, which creates the cluster.
     wire.WireUpdates: links.Updates,
     wire.WireNewMaster: links.NewMaster,
-    wire.WireNothing: links.Nothing,
+    wire.WireNothing: links.Nothing,  # A no-op.
 }
 _WIRE_TYPES = {kind: wire_kind for wire_kind, kind in _LINK_TYPES.items()}
 _link_decoder: msgspec.json.Decoder[wire.WireLink] = msgspec.json.Decoder(wire.WireLink)
@@ -180,7 +180,7 @@ def update_from_wire(update: wire.RawUpdate) -> links.Update:
     return links.Update(
         request_id=links.RequestID(update.client, update.sequence),
         command=measure_if_large(decode_strings(update.command)),
-        since=update.since,
+        since=update.since,  # The current link when the client first sent the request.
     )
 
 
@@ -235,8 +235,9 @@ def snapshot_to_wire(snapshot: links.Snapshot) -> wire.WireSnapshot:
         (client, session.sequence, session.link, result_to_json(session.result))
         for client, session in snapshot.sessions.items()
     )
+    # thaw() converts the immutable state to lists and dicts.
     serializable = snapshot.replaced(value=thaw(snapshot.value), sessions=sessions)
-    proxies = snapshot.proxies
+    proxies = snapshot.proxies  # The sessions of our Redis proxies.
     if proxies is not None:
         rows = tuple(_proxy_row(client, session) for client, session in proxies.sessions.items())
         serializable = serializable.replaced(proxies=(rows, proxies.forgotten_before))
@@ -257,7 +258,7 @@ def snapshot_from_wire(snapshot: wire.WireSnapshot) -> links.Snapshot:
             client: links.Session(sequence=sequence, link=link, result=result_from_wire(result))
             for client, sequence, link, result in snapshot.sessions
         },
-        forgotten_before=snapshot.forgotten_before,
+        forgotten_before=snapshot.forgotten_before,  # Sessions below this link may be evicted.
         master=convert(snapshot.master, links.NewMaster | None),
         charter=None if snapshot.charter is None else _charter_from_wire(snapshot.charter),
         digest=snapshot.digest,
@@ -287,8 +288,8 @@ def votes_to_wire(state: DurableState) -> wire.WireVotes:
         birth=state.birth,  # The server's incarnation id.
         founders=state.founders,
         founding=convert(state.founding, wire.WireFounding | None),
-        instance=state.instance,
-        votes_from=state.votes_from,
+        instance=state.instance,  # The number of the current link.
+        votes_from=state.votes_from,  # The first link on which the server may vote.
         promised=proposal_or_none_to_wire(acceptor.promised_id),
         accepted=proposal_or_none_to_wire(acceptor.accepted_id),
         value=None if acceptor.accepted_id == LOWEST else link_to_wire(acceptor.accepted_value),
@@ -328,7 +329,7 @@ def early_vote_from_wire(vote: wire.WireEarlyVote) -> links.EarlyVote:
     """Convert *vote* from its wire form."""
     return links.EarlyVote(
         link=vote.link,
-        after=vote.after,
+        after=vote.after,  # The tag that the previous link must have.
         proposal_id=ProposalID(*vote.proposal),
         value=link_from_raw(vote.value),
     )

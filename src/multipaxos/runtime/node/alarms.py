@@ -22,7 +22,7 @@ BEHIND_SECONDS = 60.0
 UNDECIDED_SECONDS = 10.0
 """How long a server in contact with a majority may try to decide one link without an alarm."""
 SLOW_SAVES_FRACTION = 0.01
-"""The fraction of recent saves that may be slow without raising an alarm."""
+"""The fraction of recent saves (synced writes of the state) that may be slow without an alarm."""
 SLOW_SAVES_MIN = 3
 """The minimum number of slow saves for an alarm. A few are normal while a checkpoint is written."""
 CLOCK_ERROR_FACTOR = 2
@@ -96,8 +96,9 @@ def active_alarms(
     if why_not_ready is not None and phase(replica) == "serving":
         yield "MultipaxosServerMissing", f"does not take part: {why_not_ready}"
     if health.undecided_seconds >= UNDECIDED_SECONDS:
+        current_link = replica.instance
         description = (
-            f"has tried to decide link {replica.instance} for {health.undecided_seconds:.0f} s, "
+            f"has tried to decide link {current_link} for {health.undecided_seconds:.0f} s, "
             "although it is in contact with a majority: unless a slow script is running, check "
             "that TCP and large packets pass between the servers"
         )

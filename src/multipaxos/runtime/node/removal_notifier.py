@@ -42,9 +42,9 @@ class RemovalNotifier:
 
     Usually a removal notice is sent in reply to a message that was refused.
 
-    That is not enough after a restore or a recovery, which starts a new cluster. The old servers
-    may know none of the new addresses, so no message from them arrives. The new cluster therefore
-    also sends removal notices, unasked, to the former servers that the operator has listed.
+    That is not enough if a new cluster was restored from a backup, or forced after quorum loss. The
+    old servers may know none of the new addresses, so no message from them arrives. The new cluster
+    therefore also sends notices, unasked, to the former servers that the operator has listed.
     """
 
     def __init__(

@@ -38,7 +38,7 @@ class RemovalNotice(msgspec.Struct, frozen=True, kw_only=True):
     cluster: str
     chain: str
     succeeds: str
-    """If this chain began with a recovery or a restore, the id of the chain that it replaced."""
+    """The id of the chain that this chain replaced, from a backup or by force after quorum loss."""
     link: int
     births: tuple[str, ...]
     """
@@ -64,7 +64,8 @@ class RemovalNotice(msgspec.Struct, frozen=True, kw_only=True):
         if self.succeeds:
             successor = SuccessorChain(self.chain, self.succeeds, self.link)
             replica.hear_of_successor(successor, told_by=sender)
-        is_ahead = self.chain == replica.chain_id and self.link > replica.instance
+        current_link = replica.instance
+        is_ahead = self.chain == replica.chain_id and self.link > current_link
         if is_ahead and replica.birth not in self.births:
             replica.learn_of_removal(self.link)
 

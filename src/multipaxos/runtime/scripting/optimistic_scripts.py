@@ -209,7 +209,7 @@ class OptimisticScripts:
             )
             return
         keyspaces = [
-            execution.workspace
+            execution.workspace  # The script's working copy of the data.
             for execution in executions.values()
             if execution.stop_reason is None
         ]
@@ -252,6 +252,7 @@ class OptimisticScripts:
         self, executions: dict[_QueuedScript, ScriptExecution], outcome: Outcome
     ) -> None:
         result = outcome.result if isinstance(outcome, Chosen) else outcome
+        # A committed transaction returns its commands' results, unless they are too large to send.
         is_committed = isinstance(result, tuple) or result == RESULT_TOO_LARGE
         for script, execution in executions.items():
             if isinstance(outcome, Chosen) and is_committed:
@@ -309,4 +310,5 @@ def _read_set_conditions(keyspaces: Sequence[ScriptKeyspace]) -> list[Command] |
         # Apply the writes with the time at which the script ran. Otherwise a time to live that a
         # script reads and writes back would count from a later time, and so grow with each call.
         conditions.append((AT_TIME, str(first.time)))
+    # Convert the conditions to the format of the newest state machine version.
     return [upgrade_output(machine, condition) for condition in conditions]

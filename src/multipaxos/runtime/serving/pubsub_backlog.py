@@ -1,5 +1,5 @@
 """
-Keeps the newest Pub/Sub messages, so that a proxy misses none when it switches to this server.
+Keeps the newest Pub/Sub messages, so that our Redis proxy misses none when it switches servers.
 
 The messages are grouped by the link that published them.
 """
@@ -28,9 +28,10 @@ class PubSubBacklog:
     """
 
     def __init__(self, server: Node) -> None:
-        """Start recording the messages of each log entry that *server* applies from now on."""
-        self.complete_after = server.instance - 1
-        """The number of the log entry after which all published messages are still available."""
+        """Start recording the messages of each link that *server* applies from now on."""
+        next_link = server.instance
+        self.complete_after = next_link - 1
+        """The number of the link after which all published messages are still available."""
         self.listeners: dict[Callable[[], None], None] = {}
         """The callbacks to be called when there are new messages."""
         self._server = server

@@ -92,6 +92,7 @@ class LogHeader(FileIdentity, frozen=True, forbid_unknown_fields=True, kw_only=T
     link: int
     """The number of the first link that has not been applied to the checkpoint's state."""
     sessions_max: int
+    """How many client sessions the state keeps, to detect duplicate requests."""
     has_entries: bool
     """Whether the keys are in ``entries`` records instead of in the snapshot."""
 
@@ -146,7 +147,7 @@ def encode_save(state: DurableState, before: DurableState, decided: Iterable[Dec
         record.decided.append(_link_or_reference(decided_link.link, last_accepted, early_votes))
         # The value accepted in *before* can match only the first decided link.
         last_accepted = None
-    if acceptor.accepted_id != LOWEST:
+    if acceptor.accepted_id != LOWEST:  # LOWEST means that nothing was accepted.
         record.value = _link_or_reference(acceptor.accepted_value, last_accepted, early_votes)
     if incarnation_fields(before) != incarnation_fields(state):
         incarnation = replace(state, instance=0, acceptor=AcceptorState(), early_votes=())

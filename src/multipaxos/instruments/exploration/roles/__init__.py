@@ -1,5 +1,6 @@
 """
-The model of single-decree Paxos: the proposer, acceptor and learner of :mod:`composable_paxos`.
+The model checker's model of single-decree Paxos: our proposer, acceptor and learner classes.
 
-Reading order: bounds, server, model, network, states; checker; replay, case.
+Read the modules in this order: ``bounds``, ``server``, ``model``, ``network``, ``states``,
+``checker``, ``replay``, ``case``.
 """

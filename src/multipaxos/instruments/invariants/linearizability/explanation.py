@@ -31,6 +31,7 @@ def check_linearizable(history: History, machine: StateMachine | None = None) ->
     machine = machine or Register()
     dead_end = find_dead_end(history, machine)
     if dead_end is not None:
+        # The dead end is the longest valid order found. None of its open calls can come next.
         for culprit in dead_end.open_calls:
             if violation := _explain_read(culprit, dead_end, machine):
                 raise violation
@@ -150,11 +151,11 @@ def _operations_on_read_key(
 def _written_value(operation: Operation, read: Operation) -> str | _WriteEffect:
     """Return the string that *operation* would write to the key of *read*."""
     name, *arguments = operation.command
-    key = list(read.command[1:])
+    key = list(read.command[1:])  # Empty for a register, whose commands take no key.
     result = operation.result
     if result is False or isinstance(result, Failure):
         return _WriteEffect.UNTOUCHED
-    if name in ("GET", "MGET", "EXISTS", READ_PIPELINE):
+    if name in ("GET", "MGET", "EXISTS", READ_PIPELINE):  # The last is a batch of reads.
         return _WriteEffect.UNTOUCHED
     if name == "MSET" and key:
         value_by_key = dict(zip(arguments[::2], arguments[1::2], strict=True))

@@ -107,7 +107,8 @@ def explain_proposal(cluster: ClusterState, ballot: Ballot) -> Proposal:
     overlap_text = _describe_overlap(ballot, prior, common_acceptors)
     paragraph = f"{choice_text} {overlap_text}".strip()
     choice = ILLEGAL_CHOICE if RULE_BROKEN_MARKER in paragraph else classify_choice(cluster, ballot)
-    _, text = add_bug_notice(cluster.bug, "", paragraph)
+    # If a rule is broken, name the deliberate bug that the user has turned on.
+    _, text = add_bug_notice(cluster.bug, rule_id="", paragraph=paragraph)
     return Proposal(
         place=ballot.first_accept_index,
         link=ballot.link,

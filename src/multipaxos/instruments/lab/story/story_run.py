@@ -2,7 +2,7 @@
 Execute the frames (slides) of the story, the interactive tutorial, on a simulated cluster.
 
 A scene is the JSON for one picture. It lists the messages in flight (``under_way``) and the
-customers' requests (``orders``).
+requests (``orders``) of the clients, whom the story calls customers.
 """
 
 from collections.abc import Sequence
@@ -28,7 +28,8 @@ class Transition:
     What one command did.
 
     *moved* and *lost* are the messages that it delivered and dropped, and *scene* is the result.
-    After a reader's move, *words* is the narration, and *bite* explains any invariant violation.
+    If the reader chose the command, *words* is the narration, and *bite* explains any invariant
+    violation.
     """
 
     scene: StoryScene
@@ -73,7 +74,7 @@ class StoryRun:
         """
         Return a new run of *frames*, with further *settings*.
 
-        Expectations are skipped, since they need not hold with those settings.
+        Assertions (``expect`` commands) are skipped, since they need not hold with those settings.
         """
         settings = (*self._settings, *settings)
         run = StoryRun(
@@ -108,11 +109,14 @@ class StoryRun:
         visible[-1].scene["orders"] += [
             {"at": uid, "value": value} for uid, value in waiting_customers(frame)
         ]
-        return tuple(visible[-1:] if is_brief else visible)
+        if is_brief:
+            return (visible[-1],)
+        return tuple(visible)
 
     def add_caption(self, text: str) -> None:
         """Write *text* above the next commands of the script."""
-        self.script.append(f"# {text.replace('*', '')}")
+        plain_text = text.replace("*", "")  # Asterisks mark emphasis.
+        self.script.append(f"# {plain_text}")
 
     def execute_and_observe(self, line: ScriptLine) -> Transition | None:
         """Carry out *line*; return what changes in the picture, if anything. Raises StoryError."""
@@ -142,7 +146,7 @@ class StoryRun:
         except ScriptError as error:
             raise StoryError(f"{self._chapter_name}, {error}") from error
         verb = line.command.split()[0]
-        if verb not in Stage.silent:
+        if verb not in Stage.silent:  # Leave out assertions.
             is_cleanup = verb == "drop" and _has_wildcard(line.command)
             suffix = CLEANUP_MARKER if is_cleanup else ""
             self.script.append(line.command + suffix)

@@ -1,8 +1,9 @@
 """
 Exercise: the student writes how a learner detects that a value is chosen.
 
-``solution.ask`` calls the student's code. The attacks test it in a scripted simulation (``Run``)
-and in every order of events (``Orders``).
+``solution.ask`` calls the student's code, and checks the type that it ``gives``. After the unit
+cases, the ``attacks`` test it in a scripted simulation (``Run``) and by model checking
+(``Orders``).
 """
 
 from collections.abc import Iterator, Sequence
@@ -49,7 +50,7 @@ def find_chosen(
     raise NotImplementedError
 '''
 
-A2 = ProposalID(2, "A")
+A2 = ProposalID(2, "A")  # Round 2 of server A, printed as 2.A.
 B3 = ProposalID(3, "B")
 C4 = ProposalID(4, "C")
 
@@ -130,7 +131,8 @@ class Learning(PaxosInstance):
     @override
     def receive_accepted(self, message: Accepted) -> Resolution | None:
         if self.resolution is None:
-            # Stored in the learner's own state, so that the model checker attributes it correctly.
+            # Reuse the base class's dict of each acceptor's newest vote, because the model checker
+            # treats that as the learner's state.
             received: dict[str, Any] = self._newest
             name = f"{message.proposal_id} {message.acceptor}"
             if name in received:
@@ -145,9 +147,10 @@ class Learning(PaxosInstance):
 
 def _resolution(proposal_id: ProposalID, acceptances: Sequence[Accepted]) -> Resolution:
     matching = [acceptance for acceptance in acceptances if acceptance.proposal_id == proposal_id]
+    value = matching[0].value if matching else None
     return Resolution(
         proposal_id=proposal_id,
-        value=matching[0].value if matching else None,
+        value=value,
         acceptors=frozenset(acceptance.acceptor for acceptance in matching),
     )
 
@@ -187,7 +190,7 @@ EXERCISE = Exercise(
         ),
     ),
     variations=_variations,
-    roles=Learning,
+    roles=Learning,  # Replaces the Paxos implementation in the attacks.
     attacks=(
         Run(
             script="""

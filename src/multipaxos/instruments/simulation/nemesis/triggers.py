@@ -31,7 +31,7 @@ class Trigger(Enum):
     ASKS_TO_ACCEPT = (Accept, AcceptEarly)  # AcceptEarly is a pipelined Accept.
     BIDS = (NewMaster,)  # Sends an Accept that proposes itself as the new master.
     HELPS = (Decided,)  # Sends decided links to a lagging peer.
-    CATCHES_UP = (CatchUp,)
+    CATCHES_UP = (CatchUp,)  # Sends a whole snapshot to a lagging peer.
     SENDS_PART = (SnapshotPart,)  # Sends a snapshot chunk.
     FETCHES_PART = (FetchPart,)
     HANDS_OVER = (Forward,)  # Forwards a request to the master.
@@ -41,7 +41,7 @@ class Trigger(Enum):
     IS_MASTER = (EventKind.LEASE_BEGAN,)
     IS_NO_MASTER = (EventKind.LEASE_ENDED,)
     RESPECTS = (EventKind.FOREIGN_LEASE,)  # Starts to honour another server's lease.
-    REJOINS = (EventKind.REJOINED,)
+    REJOINS = (EventKind.REJOINED,)  # Becomes a voting member.
 
 
 _TRIGGER_BY_CAUSE = {cause: trigger for trigger in Trigger for cause in trigger.value}
@@ -104,7 +104,8 @@ class TriggerWatcher:
             trigger = _TRIGGER_BY_CAUSE.get(NewMaster)
         else:
             trigger = _TRIGGER_BY_CAUSE.get(type(message))
-        if trigger in self._counts and envelope.instance > 0:
+        is_bootstrapping = envelope.instance <= 0  # The sender's link number.
+        if trigger in self._counts and not is_bootstrapping:
             self._count(trigger, envelope.sender)
 
     def happened(self, event: Event) -> None:
@@ -112,7 +113,8 @@ class TriggerWatcher:
         trigger = _TRIGGER_BY_CAUSE.get(event.kind)
         is_bootstrapping = event.details["instance"] == 0 and trigger is not Trigger.REJOINS
         if trigger in self._counts and not is_bootstrapping:
-            self._count(trigger, self.cluster.acting)
+            current_server = self.cluster.acting
+            self._count(trigger, current_server)
 
     def _count(self, trigger: Trigger, uid: PeerID) -> None:
         self._counts[trigger] += 1

@@ -3,8 +3,8 @@ A whole simulated run of the recipes (locks, elections, queues and so on), from 
 
 The run has four phases:
 
-1. Servers fail. Client programs pause, are cut off and die. An operator flushes, restores, recovers
-   and fills the store.
+1. Servers fail. Client programs pause, are cut off and die. An operator flushes and fills the
+   store, restores backups, and forces recovery from quorum loss.
 2. The only fault is the death of a program. The checker now also demands that waiters are served in
    order, and promptly once a resource is free.
 3. Programs begin no new work. All remaining work must get done, even if the store is full. Every
@@ -63,7 +63,7 @@ TIMEOUTS_SECONDS = (0.5, 2.0, 5.0)
 CLOCK_ERROR = 0.01
 CLIENT_FAULT_INTERVAL_SECONDS = 2.5
 """The average time from one fault of a program (a death, pause or cut-off) to the next."""
-FAULT_LEVEL_CHOICES = ("none", "calm", "rough", "rough")
+FAULT_LEVEL_CHOICES = ("none", "calm", "rough", "rough")  # In rising severity.
 FREE_BYTES = (-2000, 0, 300, 1000)
 """
 The choices for how many bytes remain free for new locks after the operator fills the store.
@@ -95,12 +95,12 @@ class RecipeRun(RandomRun):
             # The protocol feature "reads" lets the leader answer reads locally. Some runs leave it
             # out, so that reads go through the replicated log and may share an entry with writes.
             without=rng.choice(((), ("reads",))),
-            state="dictionary",
-            founded=True,
-            kept_requests=(),
-            operations=True,
+            state="dictionary",  # The key-value state machine.
+            founded=True,  # Skip bootstrapping.
+            kept_requests=(),  # Only the programs send requests.
+            operations=True,  # Simulate an operator.
         )
-        super().__init__(plan, audited=False)
+        super().__init__(plan, audited=False)  # Skip the checks of the servers' internal state.
         self._feed = SimulatedChangeFeed(self.cluster)
         step_count = rng.choice((0, 2, 4))
         steps = []
@@ -177,7 +177,7 @@ class RecipeRun(RandomRun):
         if not self._drain(self._skipped_periods):
             periods = self._skipped_periods()
             self.checker.fail(EVERY_PERIOD, f"nobody has run or explained {periods}")
-        self.shared.transfers.check(self.checker)
+        self.shared.transfers.check(self.checker)  # Bank transfers, which test transactions.
         self._check_config_caches()
         self._check_leftovers()
 
@@ -217,7 +217,7 @@ class RecipeRun(RandomRun):
 
     def _unprocessed_items(self) -> list[str]:
         shared = self.shared
-        erased_at = self._feed.erased_at
+        erased_at = self._feed.erased_at  # When the store last lost data.
         return [
             text
             for text, at in shared.enqueued_items.items()
@@ -327,6 +327,7 @@ class RecipeRun(RandomRun):
         free_bytes = self._rng.choice(FREE_BYTES)
 
         async def set_quota(mib: str) -> None:
+            # RULES SET changes a replicated setting, if the configuration still has this version.
             config_version = str(getattr(self.cluster.charter, "since", 0))
             await operator.execute(MULTIPAXOS, "RULES", "SET", config_version, "quota_mib", mib)
 

@@ -1,5 +1,5 @@
 """
-One randomized simulation run in which Redis clients use the real code of servers and proxies.
+One randomized simulation in which clients use the real code of our servers and Redis proxies.
 
 The clients perform operations such as commands, transactions and subscriptions. After the run, the
 checker verifies that a single Redis could have given the same replies.
@@ -146,14 +146,15 @@ class RedisRun:
         """
         limits = self.environment.limits
         limit_errors = [error for limit in limits for error in limit.errors]
-        for config in plan.swarm.servers.values():
+        for config in plan.swarm.servers.values():  # Each server's randomized configuration.
             limit_errors += errors_for_settings(config.settings)
-        if plan.sessions:
+        if plan.sessions:  # The run limits the number of client sessions.
             limit_errors += errors_for_settings(["sessions_max"])
         has_faults = plan.faults in LEVELS_WITH_FAULTS
+        short_timeout_proxy = PROXIES[-1] if has_faults else None
         self._allowed_errors = AllowedErrors(
             has_faults=has_faults,
-            short_timeout_proxy=PROXIES[-1] if has_faults else None,
+            short_timeout_proxy=short_timeout_proxy,
             may_drop_connections=any(limit.drops_connections for limit in limits),
             limit_errors=limit_errors,
             forgets_scripts=SCRIPT_CACHE_LIMIT in self.environment.thresholds,
@@ -171,6 +172,7 @@ class RedisRun:
         # All processes of a server get the same seed, so that it stays equally slow or fast when a
         # restart is removed to shrink a failing run.
         rng = Random(f"{self._plan.seed}/{server.uid}/node")
+        # A run that tests an upgrade pins the old state machine version at first.
         process.replica.holds_version = self._plan.first_version is not None
         port = self._ports[server.uid]
         node = SimulatedNode(process, environment.config, rng, self._send_subscriber_counts)
@@ -192,7 +194,7 @@ class RedisRun:
         if not self._plan.bug:
             return
         bug = find_bug(self._plan.bug)
-        # ``plant`` is the function that injects the bug.
+        # ``plant`` injects the bug, and "focus" names the workload that exposes it.
         if bug.plant and is_proxy == (bug.plan.get("focus") == "proxy"):
             bug.plant(component)
 
@@ -219,10 +221,11 @@ class RedisRun:
         if isinstance(outcome, Chosen):
             is_lost = outcome.result == RESULT_TOO_LARGE
         else:
+            # Both mean that the request's client session may have been evicted.
             is_lost = outcome in (FORGOTTEN, NOT_PROPOSED)
         if not is_lost:
             return
-        if call := self._cluster.own_calls.get(answer.request_id):
+        if call := self._cluster.own_calls.get(answer.request_id):  # Made by a server or proxy.
             self._allowed_errors.forgotten_requests.add(answer.request_id)
             self._allowed_errors.forgotten_commands.add(call.command)
 
@@ -268,7 +271,8 @@ class RedisRun:
         cluster_config = self._cluster.charter
         match operation.kind:
             case "upgrade" if self._allowed_errors.began_on_old_version and cluster_config:
-                upgrade_command = finish_upgrade_command(cluster_config.since)
+                config_version = cluster_config.since
+                upgrade_command = finish_upgrade_command(config_version)
                 self._send_requests(endpoint, "question", [upgrade_command])
             case "switch master" if self._allowed_errors.has_faults and self._plan.bug is None:
                 self._restarts.toggle_master_election()
@@ -292,13 +296,13 @@ class RedisRun:
     def _start_operation(
         self, operation: ClientOperation, endpoint: Endpoint
     ) -> RecordedConnection:
-        has_users = self.environment.users is not None
+        user = "" if self.environment.users is None else operation.user
         route = Route(
             endpoint=endpoint.name,
             is_proxied=endpoint.name in PROXIES,
             database=operation.database,
             resp=operation.resp,
-            user=operation.user if has_users else "",
+            user=user,
         )
         return self._runner.start(operation, endpoint, route)
 
@@ -345,12 +349,14 @@ class RedisRun:
         serving = [port for uid, port in self._ports.items() if uid not in failed_servers]
         for port in serving:
             self._await_reply(partial(self._send_requests, port, "pipeline", FINAL_WRITES))
-        state = as_entries(self._applied.model.prefixes[-1].value)
+        latest_snapshot = self._applied.model.prefixes[-1]
+        state = as_entries(latest_snapshot.value)
         for port in serving:
             for database in database_numbers(state):
                 self._send_requests(port, "pipeline", read_all_commands(state, database), database)
         self._await(self._has_all_replies)
-        self._cluster.run_for(ISOLATION_DETECTION_SECONDS if failed_servers else SETTLE_SECONDS)
+        wait_seconds = ISOLATION_DETECTION_SECONDS if failed_servers else SETTLE_SECONDS
+        self._cluster.run_for(wait_seconds)
         self._await(self._has_all_replies)
         self._mark_server_lost(failed_servers)
         self._check_introspection([*serving, *self._proxies], has_partition=bool(failed_servers))
@@ -397,7 +403,8 @@ class RedisRun:
         links = Counter(format_link(chosen_link.value) or "nothing" for chosen_link in newer)
         link_summary = ", ".join(f"{count} of {link}" for link, count in links.most_common(3))
         message += f". Links meanwhile: {link_summary or 'none'}"
-        raise InvariantViolation(PROGRESS, None, message, calls=[last.name] if last else ())
+        call_names = [last.name] if last else ()
+        raise InvariantViolation(PROGRESS, None, message, calls=call_names)
 
     def _await(self, condition: Callable[[], bool]) -> None:
         """
@@ -498,7 +505,9 @@ class RedisRun:
         calls = self.record.calls()
         recent = self._cluster.time.now - IN_FLIGHT_SECONDS_MAX
         violating = [call for call in calls if violation and call.name in violation.calls]
-        link = violation.link if violation and not violating else None
+        link = None
+        if violation and not violating:
+            link = violation.link
 
         def is_shown(call: RecordedCall) -> bool:
             if call.called.seconds < self._plan.seconds:

@@ -1,8 +1,10 @@
 """
 ``Stage``, a simulated cluster that a script controls, and the commands that scripts can use.
 
-Read the modules of this package in this order: setup, base, settings, clients, messages, servers,
-time_commands, expectations, narration, truncation.
+A script is a text file with one command per line, such as ``deliver A->B Prepare``.
+
+Read the modules in this order: ``setup``, ``base``, ``settings``, ``clients``, ``messages``,
+``servers``, ``time_commands``, ``expectations``, ``narration``, ``truncation``.
 """
 
 from collections.abc import Callable
@@ -47,4 +49,4 @@ SETTINGS = frozenset(_collect_commands(SettingCommands))
 
 Stage.commands = COMMANDS
 Stage.settings = SETTINGS
-Stage.silent = frozenset({"expect"})  # The commands that are not echoed in the output.
+Stage.silent = frozenset({"expect"})  # Assertions are not echoed in the output.

@@ -1,9 +1,9 @@
 """
-Checks that EVALSHA never gets NOSCRIPT from a server or proxy that must know the script.
+Checks that EVALSHA never gets NOSCRIPT from a server or Redis proxy that must know the script.
 
 A server or proxy knows a script once a client has given it the source, with EVAL or SCRIPT LOAD,
 and until it restarts. Without faults, SCRIPT LOAD makes the script known everywhere. The simulator
-reports a needless NOSCRIPT as a violation of NO_INTERRUPTION (see docs/reference/invariants.md).
+reports a needless NOSCRIPT as a violation of the invariant NO_INTERRUPTION.
 """
 
 from collections import defaultdict
@@ -43,4 +43,5 @@ def _has_cached(earlier: RecordedCall, call: RecordedCall, allowed_errors: Allow
     if call.connection.route.is_proxied and call.connection.route.user == "limited":
         return False  # A proxy may fetch a script only for a user who may read all keys.
     is_script_load = earlier.requests[0][0] == b"SCRIPT"
+    # A server that catches up from a snapshot may have skipped the SCRIPT LOAD.
     return is_script_load and not (allowed_errors.has_faults or allowed_errors.has_snapshots)

@@ -73,7 +73,7 @@ OPERATION_WEIGHTS: Mapping[str, float] = {
     "question": 1.5,  # Introspection commands, such as INFO.
     "filling": 2,  # Setup commands, which create data of one type.
     "disturbance": 0.2,  # A disruptive command, such as CLIENT KILL.
-    "upgrade": 0.2,
+    "upgrade": 0.2,  # Switches the cluster to the newest state machine version.
     "switch master": 0.08,  # Turns master election on or off.
     "restart": 0.03,
 }
@@ -92,7 +92,7 @@ scales how often the family's commands are generated.
 CHANNELS = (b"c1", b"c2")
 PATTERNS = (b"c*", b"?1")
 WATCH_CHANGES = b"MULTIPAXOS", b"WATCH"
-"""The command that streams key changes to a client. Servers offer it, but proxies do not."""
+"""The command that streams key changes to a client. Servers offer it; our Redis proxy does not."""
 PROPOSE = b"MULTIPAXOS", b"PROPOSE"
 """The command in which our client library sends another command. Only servers offer it."""
 BACKUP = b"MULTIPAXOS", b"BACKUP"
@@ -179,7 +179,7 @@ _KEY_OPERATION_KINDS = frozenset(
 )
 """The operation kinds that work on keys and leave the connection ready for another command."""
 _DATA_ARGUMENT_NAMES = frozenset({"value", "element", "member", "field"})
-_MACHINE = Dictionary()
+_MACHINE = Dictionary()  # The key-value state machine.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -197,10 +197,10 @@ class ClientOperation(Request):
     has_racing_client: bool = False
     """Whether a second client performs this operation concurrently, at another server or proxy."""
     database: int = 0
-    resp: int = 2
+    resp: int = 2  # The version of the Redis protocol.
     is_proxied: bool = False
     user: str = "app"
-    """The user that the client logs in as, if the servers have users."""
+    """The ACL user, if the servers have users. The user "limited" has fewer permissions."""
 
     @property
     def kind(self) -> str:
@@ -326,6 +326,7 @@ class _OperationGenerator(RedisCommandGenerator):
         self, rng: Random, profile: WorkloadProfile, *, has_default_page_size: bool
     ) -> None:
         self._has_default_page_size = has_default_page_size
+        # COMMANDS are the state machine's. Those in COMMAND_TABLE are handled before they reach it.
         data_commands = {name: COMMANDS[name] for name in COMMANDS if name not in COMMAND_TABLE}
         super().__init__(rng, data_commands, time_unit_milliseconds=rng.choice((20, 100, 1000)))
         if profile.families:
@@ -364,9 +365,10 @@ class _OperationGenerator(RedisCommandGenerator):
                 return [[(b"PSETEX", key, b"60000", self._new_value())] for _ in range(4)]
             case "library":
                 client = b"library-%d" % rng.getrandbits(32)
+                first_sent_at_link = b"0"
                 numbered = enumerate(self._commands(3), 1)
                 return [
-                    [(*PROPOSE, client, b"%d" % sequence, b"0", *command)]
+                    [(*PROPOSE, client, b"%d" % sequence, first_sent_at_link, *command)]
                     for sequence, command in numbered
                 ]
             case "pipeline":
@@ -388,6 +390,7 @@ class _OperationGenerator(RedisCommandGenerator):
             case "follow":
                 keys = rng.choice(((), (), (b"PREFIX", b"q"), (rng.choice(self._keys),)))
                 start_offset = rng.choice(WATCH_START_OFFSETS)
+                # Start after the last change of that link.
                 return [[(*WATCH_CHANGES, start_offset, b"%d" % END_OF_LINK, *keys)]]
             case "backup":
                 return [
@@ -481,7 +484,7 @@ class _OperationGenerator(RedisCommandGenerator):
         script = rng.choice(scripts.SCRIPTS)
         candidates = self._commands(rng.choice((1, 2, 4)))
         commands = [candidate for candidate in candidates if _is_valid(candidate)]
-        # Make some commands depend on the replies to earlier commands.
+        # Make some commands use the last string reply, or run only after a string reply.
         for index, command in enumerate(commands[1:], 1):
             ends_with_new_value = command[-1][1:2] == b"#"  # See ``_new_value``.
             if ends_with_new_value and rng.random() < 0.5:
