@@ -6,8 +6,10 @@ builds a link, it evaluates the script with the state and the time at which that
 applied, and puts the effects first in the link. A value is only ever chosen for the link number
 that it was proposed for, and a pipelined value only after the predecessors that it specifies. So if
 this value is chosen, the script has seen exactly the state at its position in the chain, which
-preserves linearizability (invariant I11). If another value is chosen, the script is still queued,
-and the next proposer evaluates it.
+preserves linearizability. If another value is chosen, the script is still queued, and the next
+proposer evaluates it.
+
+A script's *effects* are its writes and its reply. A link's *effect* is the outcome of applying it.
 
 The proposer also checks transactions for WATCH conflicts: see :mod:`multipaxos.chain.watches`.
 """
@@ -208,11 +210,11 @@ class Evaluation(RequestQueue):
             waiting = (request for request in self.waiting_updates() if is_script(request.command))
             updates |= {request.request_id: request for request in islice(waiting, EVALUATED_MAX)}
         requests, others = self._split_for_evaluation(updates.values(), before)
-        time = before.time + link.passed
+        time = before.time + link.passed  # `passed` is the time since the previous link.
         evaluations = evaluator.evaluate(requests, before, time, is_unwritten) if requests else []
         evaluations = _truncate_at_possible_refusal(evaluations, before)
-        # No earlier link holds these requests. A current `since` records that, so they are still
-        # applied if this link evicts client sessions.
+        # `since` is the lowest link that could hold a request. No earlier link holds these, and
+        # saying so ensures that they are still applied if this link evicts client sessions.
         effect_updates = [
             Update(request_id=script.request.request_id, command=script.effects, since=number)
             for script in evaluations
@@ -294,6 +296,7 @@ class Evaluation(RequestQueue):
         requests: dict[str, Update] = {}
         others = []
         for update in updates:
+            # A retry is not run again. Sessions older than link `forgotten_before` may be evicted.
             if is_script(update.command) and not recorded_outcome(
                 update, before.sessions, before.forgotten_before, before.proxies
             ):
@@ -308,9 +311,10 @@ def _truncate_at_possible_refusal(
     evaluations: list[EvaluatedRequest], before: Snapshot
 ) -> list[EvaluatedRequest]:
     """
-    Cut *evaluations* after the first result that may not fit into the proxies' client sessions.
+    Cut *evaluations* after the first result that may not fit into our Redis proxies' sessions.
 
-    That request could be refused, and the later evaluations depend on its effects.
+    Those sessions keep results to answer retries. The request could be refused for lack of space,
+    and the later evaluations depend on its effects.
     """
     result_bytes = 0
     for count, evaluation in enumerate(evaluations, 1):

@@ -1,13 +1,12 @@
 """
 A base class of the replica that applies slow links in the background, so that it stays responsive.
 
-States are immutable and the state machine is pure, so any thread can compute a link's effect, even
-before the link is chosen. Until that is done, the server learns nothing: it stays an acceptor in
-its instance, and defers the messages about later instances. Lease renewals continue. To peers and
-clients, the decision merely seems late, which is always safe. A master serves reads as during any
-link in flight: reads of the link's keys wait, and other reads need the lease (invariant I11,
-linearizability). The effect is used only if this very instance chooses that link (invariant
-ResolvedMeansChosen).
+States are immutable and the state machine is pure, so any thread can compute a link's effect (the
+new state and the results), even before the link is chosen. Until that is done, the server learns
+nothing: it stays an acceptor in its Paxos instance, and defers the messages about later instances.
+Lease renewals continue. To peers and clients, the decision merely seems late, which is always safe.
+A master keeps reads linearizable as during any link in flight: reads of the link's keys wait, and
+other reads need the lease. The effect is used only if this very instance chooses that link.
 """
 
 from abc import abstractmethod
@@ -68,6 +67,7 @@ class SlowLinks(Evaluation):
         """Return whether *link* can be learned at once; if not, background work has begun."""
         if self.background is None or self._applying:
             return not self._applying
+        # Only a batch of ordinary client requests is applied in the background.
         if type(link) is Updates and has_no_reconfiguration(link.updates):
             self._precompute_effect(link)
         return not self._applying

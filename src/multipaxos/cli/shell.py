@@ -30,8 +30,9 @@ def shell(targets: Targets) -> None:
     condition did not hold; 2, it was invalid; 1, no server answered, the servers refused, or the
     outcome is unknown.
     """
-    with targets.open_store() as store:
-        interpreter = Interpreter(targets, store)
+    # `targets` holds the servers to contact, and the other options that client commands share.
+    with targets.open_store() as client:
+        interpreter = Interpreter(targets, client)
         if sys.stdin is not None and sys.stdin.isatty() and sys.stdout.isatty():
             from multipaxos.cli.repl.prompt import run_prompt
 

@@ -105,7 +105,7 @@ def strings_to_bytes(value: Any) -> Any:
 
 
 def decode_stored_value(value: Any, *, wants_bytes: bool) -> Any:
-    """Convert a stored *value* to what the program gets: strings, or bytes if *wants_bytes*."""
+    """Decode *value*, whose binary data the servers store as text, to strings or to bytes."""
     if wants_bytes and isinstance(value, str | tuple):
         return map_strings(bytes_of, value)
     return to_python_strings(value)
@@ -137,7 +137,7 @@ def parse_error_code(reply: object) -> Code | None:
     _, _, code_name = prefix.partition(":")
     if code_name:
         return Code.__members__.get(code_name)
-    return legacy_error_code(text)
+    return legacy_error_code(text)  # Older servers send no code, so infer it from the wording.
 
 
 def raise_if_permanent(error: str) -> None:

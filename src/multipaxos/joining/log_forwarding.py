@@ -1,4 +1,8 @@
-"""Forwards warnings from the background server's log file to the application, and rotates it."""
+"""
+Forwards warnings from a server's log file to the application's logger, and rotates the file.
+
+The application has started that server, or our Redis proxy, as a background process.
+"""
 
 import json
 import logging
@@ -18,16 +22,19 @@ def forward_log(directory: Path, locks: ByteLocks, *, discards: bool = False) ->
     """
     Log the lines that no process has forwarded yet, or skip them if *discards* is true.
 
-    The caller must have locked LOG_FORWARDER_LOCK_BYTE. The read position is stored in the lock
-    file, so that another process can take over.
+    *locks* are byte-range locks on a file that the application's processes share. The caller must
+    hold the lock that elects the forwarder. The read position is stored in that file, so that
+    another process can take over.
     """
     path = directory / LOG_FILE
     size = path.stat().st_size if path.exists() else 0
-    position = int.from_bytes(native.file_calls.pread(locks.descriptor, POSITION_BYTES, 0))
+    file_calls = native.file_calls  # The implementation for this platform, POSIX or Windows.
+    position = int.from_bytes(file_calls.pread(locks.descriptor, POSITION_BYTES, 0))
     if size == position:
         return
     with path.open("a+b") as file:
-        file.seek(position if position < size else 0)
+        start = position if position < size else 0
+        file.seek(start)
         text = file.read()
         whole_lines = text[: text.rfind(b"\n") + 1]
         position = file.tell() - len(text) + len(whole_lines)
@@ -36,7 +43,7 @@ def forward_log(directory: Path, locks: ByteLocks, *, discards: bool = False) ->
             write_file(path.with_name(f"{LOG_FILE}.1"), file.read(), is_durable=False)
             # The server appends to this file, so it continues at the beginning.
             position = file.truncate(0)
-    native.file_calls.pwrite(locks.descriptor, position.to_bytes(POSITION_BYTES), 0)
+    file_calls.pwrite(locks.descriptor, position.to_bytes(POSITION_BYTES), 0)
     if discards:
         return
     for line in whole_lines.decode(errors="replace").splitlines():

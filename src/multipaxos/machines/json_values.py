@@ -13,7 +13,7 @@ FINGERPRINT_DIGITS = 32
 
 
 def result_to_json(result: Result) -> Any:
-    """Return *result* as a JSON value. A Failure becomes ``{"error": text}``."""
+    """Return *result* as a JSON value. A Failure (error reply) becomes ``{"error": text}``."""
     match result:
         case Failure(text=text):
             return {"error": text}

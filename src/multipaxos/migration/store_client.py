@@ -1,4 +1,4 @@
-"""The client of a migration's source or target: Redis, Valkey or a multipaxos cluster."""
+"""The client of a data migration's source or target: Redis, Valkey or a multipaxos cluster."""
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -37,6 +37,7 @@ were much larger, the cluster would give it a lower priority than other clients'
 SENT_BYTES_MAX = 2**20
 """The size of the chunks in which a large request is sent. Each chunk has its own timeout."""
 TRANSIENT_ERRORS = (
+    # From multipaxos. UNKNOWN is an unknown outcome; the switch is to a new state machine version.
     *("CLUSTERDOWN", "UNKNOWN", "REFUSED busy", "REFUSED the chain has just switched"),
     *("LOADING", "BUSY ", "MASTERDOWN", "READONLY", "MISCONF", "NOREPLICAS"),
 )
@@ -172,7 +173,10 @@ class StoreClient:
     def setting(self, name: str) -> str | None:
         """Return the value of a setting, or None if the server hides it, as hosted ones do."""
         (reply,) = self.pipeline([(b"CONFIG", b"GET", name.encode())])
-        return reply[1].decode(errors="replace") if reply and not is_error(reply) else None
+        if not reply or is_error(reply):
+            return None
+        value: str = reply[1].decode(errors="replace")
+        return value
 
     def pipeline(self, commands: Iterable[Command]) -> Iterator[Any]:
         """
@@ -297,7 +301,8 @@ def server_identity(info: Mapping[str, str]) -> str | None:
     Return a string that changes whenever the server with this *info* may have lost writes.
 
     Redis may lose them when it restarts or fails over. A multipaxos cluster loses them only when it
-    is restored or recovered, and its log, the "chain", then gets a new name.
+    is restored from a backup, or recovered by force after quorum loss. Its log, the "chain", then
+    gets a new name.
     """
     if is_multipaxos(info):
         return info.get("chain") or None

@@ -59,7 +59,7 @@ The work for a link then outweighs the distance, so larger batches pay more.
 WINDOW_LINKS_MAX = 32
 """The most links in flight."""
 WINDOW_CHARACTERS_MAX = 2 * 2**20
-"""No updates are added to links in flight of this size, because a renewal waits behind them."""
+"""No updates are added to links in flight of this size: a lease renewal would wait behind them."""
 PROBES_KEPT = 16
 """
 A peer's round trip is the shortest one measured, until this many probes in a row have taken longer
@@ -132,10 +132,10 @@ class Pipelining(SpeedHooks):
 
     strategy = Strategy(
         "pipelining",
-        needs=("master", "brevity"),
-        for_masters=True,
-        is_plain=False,
-        is_explored=False,
+        needs=("master", "brevity"),  # "brevity" makes the proposer the distinguished learner.
+        for_masters=True,  # Only for clusters that elect a master.
+        is_plain=False,  # Not part of textbook multi-Paxos.
+        is_explored=False,  # The model checker includes it only on request.
     )
 
     sends_probes: ClassVar = True
@@ -170,6 +170,7 @@ class Pipelining(SpeedHooks):
             self.paxos.propose_value(self.window[0].value)
         super().propose_next()
         while self.may_propose_early():
+            # evaluated() runs any Lua scripts in the link.
             link = self.evaluated(self.next_link(), after=self.links_in_flight())
             if link is None or not tag_of(link):
                 break
@@ -246,9 +247,11 @@ class Pipelining(SpeedHooks):
     @override
     def may_overtake_save(self, message: Message | ChainMessage) -> bool:
         """
-        Treat an early request, and the announcement of a decision, like an Accept.
+        Return whether *message* may be sent before this server's disk write has finished.
 
-        They then leave in order. A follower would refuse an Accept that overtook the announcement.
+        An early request, and the Sync (position report) that announces a decision, are treated like
+        an Accept. They then leave in order. A follower would refuse an Accept that overtook the
+        announcement.
         """
         own_id = ProposalID(MASTERS_NUMBER, self.uid)
         is_announcement = type(message) is Sync and self.decided_by == own_id
@@ -321,7 +324,7 @@ class Pipelining(SpeedHooks):
             self._vote_early(vote)
             self.send(envelope.sender, AcceptedEarly(link=vote.link, tag=tag_of(vote.value)))
         if envelope.instance > self.instance:
-            self.ask_for_help(envelope.sender)
+            self.ask_for_help(envelope.sender)  # Request a catch-up.
 
     def early_refusal(self, proposal_id: ProposalID, message: AcceptEarly) -> Refusal | None:
         """Return why this server does not vote on *message*; None if it votes."""
@@ -411,12 +414,13 @@ class Pipelining(SpeedHooks):
             if uid not in voters:
                 self.send(uid, accept)
             elif uid not in self.learners:
+                # votes_from is the first link on which this server may vote.
                 self.send(uid, Sync(votes_from=self.votes_from))
         own_vote = Accepted(acceptor=self.uid, proposal_id=vote.proposal_id, value=vote.value)
         self.tell_acceptance(own_vote)
         for uid, has_voted in voters.items():
             if has_voted:
-                self.take_later(replace(own_vote, acceptor=uid))
+                self.take_later(replace(own_vote, acceptor=uid))  # Deliver it to this server.
 
     def _count_early_votes(self, voters: Sequence[PeerID], tag: str) -> None:
         """Count early votes for *tag* if this server has accepted it, so their condition holds."""
@@ -452,6 +456,7 @@ class Pipelining(SpeedHooks):
     def is_read_time_stale(self, read: Command, links: Sequence[Link]) -> bool:
         """Return whether *read* would see expiring keys at an earlier time than *links* record."""
         # That happens because the time of a read stops short of an expiry until a link applies it.
+        # `passed` is the time since the previous link, and ends() lists the keys' expiry times.
         time = self.snapshot.time + sum(link.passed for link in links if isinstance(link, Updates))
         return self.time_to_read_at() < time and bool(
             self.machine.ends(self.snapshot.value, self.machine.keys(read))

@@ -38,6 +38,7 @@ class Resolving(BaseReplicatedValue):
 
     @override
     def joined(self) -> None:
+        """Start to work, now that this server has loaded or received its state."""
         super().joined()
         self._arm_takeover_timer()
 
@@ -68,7 +69,8 @@ class Resolving(BaseReplicatedValue):
         self.is_proposing = False
         self.backoff_seconds = self.settings.backoff_seconds_min
         super().advance_instance(instance, snapshot, learned=learned)
-        self._arm_takeover_timer()  # A pipelined vote may have become an acceptance.
+        # A vote that was cast ahead of time, for a pipelined link, may have become an acceptance.
+        self._arm_takeover_timer()
 
     def _begin_round(self) -> None:
         # This server may have lost the right to propose since the last round.
@@ -114,5 +116,5 @@ class Resolving(BaseReplicatedValue):
         )
         if self.paxos.wish is None:
             link = self.evaluated(self.next_link())  # This runs any Lua scripts in the link.
-            self.paxos.propose_value(link or Nothing())
+            self.paxos.propose_value(link or Nothing())  # Nothing is the no-op link.
         self._begin_round()

@@ -1,4 +1,4 @@
-"""The quorums of a traced cluster: as stated in the header, and for each link."""
+"""Reads a cluster's quorums from its trace (recorded events): from the header, and per link."""
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
@@ -42,6 +42,7 @@ class QuorumsByLink:
 
     def __init__(self, events: Sequence[TraceEvent], servers: Sequence[str] = ()) -> None:
         """Scan all *events*. If they have no header, a majority of *servers* is a quorum."""
+        # An event of the kind "trace" is a header.
         headers = [event.fields for event in events if event.kind == "trace"]
         # A server's header may list only part of the cluster.
         largest = max(headers, key=lambda header: len(header["servers"]), default=None)
@@ -92,6 +93,7 @@ def _unanimous(voters: Iterable[str]) -> Quorums:
 
 
 def _implies_unanimous_founding(event: TraceEvent) -> bool:
-    """Return whether *event* is from a version in which link 0 needs the votes of all servers."""
+    """Return whether *event* is from a version in which all servers must vote to bootstrap."""
+    # Only those versions send "release", their protocol version.
     message = event.fields.get("message")
     return isinstance(message, Mapping) and bool(message.get("release"))

@@ -1,4 +1,9 @@
-"""The metrics and the health checks that a keeper (Valkey's sidecar) serves over HTTP."""
+"""
+The metrics and the health checks that a keeper serves over HTTP.
+
+A keeper is Valkey's sidecar. It stores Valkey's snapshot and log of writes as keys in a multipaxos
+cluster, within that cluster's storage quota.
+"""
 
 import time
 from collections.abc import Iterator
@@ -47,14 +52,15 @@ class KeeperMetrics(Collector):
     @override
     def collect(self) -> Iterator[Metric]:
         keeper = self._keeper
-        port = self._keeper.port
-        counts = keeper.counts + port.counts
-        gate = port.gate  # Holds replies until they are durable. Only the primary has it.
-        head = port.head or LogHead()
+        client_port = self._keeper.port
+        counts = keeper.counts + client_port.counts
+        gate = client_port.gate  # Holds replies until they are durable. Only the primary has it.
+        head = client_port.head or LogHead()  # The metadata of the stored snapshot and log.
         for name, description in COUNTERS.items():
             yield self._counter(
                 f"valkey_{name}", description, ["name"], {(self._name,): counts[name]}
             )
+        # "Frozen" means that its Valkey has stopped answering.
         is_standby = keeper.has_caught_up and not keeper.is_frozen and gate is None
         is_full = gate is not None and gate.quota.is_full
         free_bytes: float = 0
@@ -79,7 +85,7 @@ class KeeperMetrics(Collector):
             ),
             ("room_bytes", "At the primary, how much more of the quota it may take.", free_bytes),
             ("lag_bytes", "At a standby, what its Valkey has yet to apply.", lag),
-            ("clients", "Open connections of clients.", len(port.clients)),
+            ("clients", "Open connections of clients.", len(client_port.clients)),
             ("unlogged_bytes", "Writes that wait for the log.", unlogged_bytes),
             ("snapshot_bytes", "What the snapshot takes of the quota.", head.snapshot_cost),
             ("log_bytes", "What the log takes of the quota.", head.log_cost),

@@ -14,17 +14,19 @@ def print_result(targets: Targets, line: str | bytes, *, done: str, **fields: An
     """
     Print *line*, or *fields* as JSON. Bytes get no newline.
 
-    *done* says what was done, for the error message if printing fails.
+    *targets* holds the command's shared options: the servers to contact, and ``--json``. *done*
+    says what was done, for the error message if printing fails.
     """
     output = json.dumps(fields) if targets.as_json else line
     try:
         click.echo(output, nl=isinstance(line, str))
     except OSError as error:
-        raise OutputLostError(error, f"{done}. This") from error
+        # "This" begins the error's own sentence, which says that the output could not be printed.
+        raise OutputLostError(error, what=f"{done}. This") from error
 
 
 def print_write_result(targets: Targets, chosen: Chosen, key: str | None, *, why_not: str) -> None:
-    """Print that a write took effect, or else report *why_not* and exit with code 3."""
+    """Print that the committed write *chosen* took effect, or report *why_not* and exit with 3."""
     if chosen.result or targets.as_json:
         line = f"done: link {chosen.link}"
         done = f"The value was set, in link {chosen.link}" if chosen.result else "Nothing was done"

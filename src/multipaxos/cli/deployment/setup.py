@@ -1,4 +1,9 @@
-"""``multipaxos setup``: create or change the deployment folder ("set-up") of a secured cluster."""
+"""
+``multipaxos setup``: create or change the deployment folder ("set-up") of a secured cluster.
+
+Besides servers, the folder lists "proxies": hosts that run our Redis proxy, a Valkey whose data the
+cluster stores, or a forwarder to the primary Valkey.
+"""
 
 import os
 from collections.abc import Mapping, Sequence
@@ -51,6 +56,7 @@ from multipaxos.trace.descriptions.values import join_with_and
 PORTS = ("peer", "client", "metrics")
 REDIS_PORT = 6379
 STATUS_TIMEOUT_SECONDS = 2.0
+# A drill rehearses disaster recovery: "restore --copy" makes an independent cluster from a backup.
 STILL_SERVING = (
     "Warning: this folder no longer lists {who}, but the cluster still serves there. A restore "
     "from this folder needs --copy for a drill, or --force to stop those servers. To retire a "
@@ -106,7 +112,7 @@ def setup(
 
     Exit code 0: the files are written. Otherwise none is.
     """
-    hosts = _parse_hosts(typed)
+    hosts = _parse_hosts(arguments=typed)
     path = folder / file_contents.CONFIG
     if os.path.lexists(path):
         why = f"{{option}} is for a new cluster, but {path} exists."
@@ -191,7 +197,8 @@ def _serving_among(uids: Sequence[str], deployment: Deployment) -> dict[str, str
     """
     Return the servers among *uids* that still serve, each with the origin of its chain.
 
-    The origin is the part of a chain id that stays the same through restores and recoveries.
+    The origin is the part of a chain id that survives the restore of a backup, and a forced
+    recovery after quorum loss.
     """
     servers = {uid: server for uid, server in deployment.config.servers.items() if uid in uids}
     responses: StatusResponses = {}
@@ -204,7 +211,7 @@ def _serving_among(uids: Sequence[str], deployment: Deployment) -> dict[str, str
     for uid, server in servers.items():
         status = responses.get(uid)
         if isinstance(status, OtherServerError):
-            continue
+            continue  # A different server answers at its address.
         if isinstance(status, dict):
             if status["phase"] == "serving":
                 serving[uid] = origin_of(status["chain"])
@@ -264,10 +271,13 @@ def _with_hosts(
 def _with_proxies(existing: Proxies, hosts: Mapping[str, list[str]], role: str) -> Proxies:
     """Return the *existing* proxies, and new ones in this *role*."""
     proxies = dict(existing)
+    # A primary Valkey either serves reads under a lease, or has the cluster confirm each read.
     # Valkey hosts that were set up without leases may still run a release that ignores leases.
     valkeys = [proxy for proxy in existing.values() if proxy.role == VALKEY]
     have_leases = all(valkey.reads == LEASE_READS for valkey in valkeys)
-    reads = LEASE_READS if role == VALKEY and have_leases else CONFIRMED_READS
+    reads = CONFIRMED_READS
+    if role == VALKEY and have_leases:
+        reads = LEASE_READS
     for name, (host, *_) in hosts.items():
         if name in existing and host != existing[name].host:
             raise BadInputError(f"{name} is at {existing[name].host}: give {host} another name.")

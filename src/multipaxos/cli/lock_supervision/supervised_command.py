@@ -72,7 +72,11 @@ class GroupSignalDetector:
 
 
 class SupervisedCommand:
-    """Runs *command*, whose program is at *path*, under a :mod:`.watchdog`."""
+    """
+    Runs *command*, whose program is at *path*, under a :mod:`.watchdog`.
+
+    Processes that the command leaves behind are killed, unless *leaves_running* is true.
+    """
 
     def __init__(self, path: str, command: tuple[str, ...], *, leaves_running: bool) -> None:
         self.exit_code: int | None = None
@@ -179,7 +183,8 @@ class SupervisedCommand:
             for answer in self._replies:
                 result |= json.loads(answer)
         if "code" not in result:
-            # On macOS, the orphaned command is not reparented to this process.
+            # On macOS, the orphaned command is not reparented to this process. So enter it in the
+            # table of descendants, which maps process ids to names.
             self._descendants.names = {result.get("pid", -1): ""}
             while self._descendants.send_signals(signal.SIGKILL):
                 with suppress(ChildProcessError):

@@ -1,7 +1,8 @@
 """
 Runs atomic functions (optimistic transactions, ``store.atomic``) for the blocking client.
 
-Each call repeats a round of reading, running and committing, on its caller's thread.
+Each call repeats a round of reading, running and committing, on its caller's thread. A round is a
+coroutine shared with the asyncio client, which ``run_blocking`` runs without an event loop.
 """
 
 import threading

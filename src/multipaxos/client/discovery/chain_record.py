@@ -121,6 +121,7 @@ class ChainRecord:
         if not paths:
             return ""
         files = " and ".join(map(str, dict.fromkeys(paths)))
+        # A drill is a rehearsal of disaster recovery.
         return f". If that chain was a drill, or undone, delete {files} instead"
 
     def save(self, successor: SuccessorChain) -> None:

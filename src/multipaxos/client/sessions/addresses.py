@@ -118,7 +118,8 @@ def _parse_entry(address: str) -> ParsedAddresses:
         if database_match is None:
             return ParsedAddresses(servers=(address,))
         server, number = database_match.groups()
-        return ParsedAddresses(servers=(server,), database=int(number) if number else None)
+        database = int(number) if number else None
+        return ParsedAddresses(servers=(server,), database=database)
     scheme, _, rest = address.partition("://")
     if scheme.lower() not in {"redis", "rediss"}:
         raise BadArgumentError("addresses that are URLs must begin with redis:// or rediss://")
@@ -133,11 +134,14 @@ def _parse_entry(address: str) -> ParsedAddresses:
             "be empty"
         )
     server, database = _parse_location(location)
+    user_name = None
+    if user not in {"", DEFAULT_USER}:
+        user_name = unquote(user)
     return ParsedAddresses(
         servers=(server,),
         database=database,
         uses_tls=scheme.lower() == "rediss",
-        user=None if user in {"", DEFAULT_USER} else unquote(user),
+        user=user_name,
         password=unquote(password) or None,
     )
 

@@ -43,11 +43,11 @@ class _Entry(NamedTuple):
     address: str
     client_name: str
     rights: Rights
-    """The rights of the client that has sent the command."""
+    """The ACL permissions of the client that has sent the command."""
 
 
 class SlowLog:
-    """The slow commands of one server's or one proxy's clients."""
+    """The slow commands of the clients of one process: a server, or our Redis proxy."""
 
     def __init__(self) -> None:
         self._entries: deque[_Entry] = deque(maxlen=ENTRIES_MAX)
@@ -88,7 +88,8 @@ class SlowLog:
         entry_count = try_parse_int(command.arguments[0]) if command.arguments else DEFAULT_COUNT
         if entry_count is None or entry_count < -1:
             raise InvalidCommandError("ERR count should be greater than or equal to -1")
-        entries = islice(self._entries, None if entry_count == -1 else entry_count)
+        limit = None if entry_count == -1 else entry_count
+        entries = islice(self._entries, limit)
         return resp.array([_encode_entry(entry, client_state.login.rights) for entry in entries])
 
 
@@ -119,8 +120,9 @@ def _encode_entry(entry: _Entry, reader_rights: Rights) -> resp.Reply:
     The logged command's arguments are shown only if the asking client may read everything that the
     command's sender could read.
     """
-    is_hidden = reader_rights.refusal_of_rights(replace(entry.rights, write=(), admin=False))
-    arguments = entry.arguments[:1] if is_hidden else entry.arguments
+    sender_read_rights = replace(entry.rights, write=(), admin=False)
+    permission_error = reader_rights.refusal_of_rights(sender_read_rights)
+    arguments = entry.arguments[:1] if permission_error else entry.arguments
     return resp.array(
         [
             *map(resp.integer, (entry.entry_id, entry.unix_seconds, entry.microseconds)),

@@ -1,7 +1,8 @@
 """
 Formats and parses the reply to INFO.
 
-This module also fills in the fields about clients, which are the same for a server and a proxy.
+This module also fills in the fields about clients, which are the same for a server and for our
+Redis proxy. They come from a PortContext, the state that the connections of a listening port share.
 """
 
 from collections.abc import Collection, Mapping
@@ -23,6 +24,7 @@ def add_client_fields(info: Info, port: PortContext) -> Info:
     # A proxy has a separate PortContext for each login, so collect them all and add up their
     # counts. The connections and the statistics need no adding up, because they are shared.
     ports = {port, *(connection.port for connection in port.connections)}
+    # A client counts as blocked while it waits for the cluster, or in a command such as BLPOP.
     waiting = sum(client.submitter.pending is not None for client in port.connections)
     for context in ports:
         waiting += len(context.back_end.blocked_clients)

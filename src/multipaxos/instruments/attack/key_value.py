@@ -1,4 +1,8 @@
-"""Maelstrom's lin-kv workload for ``multipaxos attack``: reads, writes and compare-and-sets."""
+"""
+Maelstrom's lin-kv workload: reads, writes and compare-and-sets.
+
+It is for ``multipaxos attack``, which tests a user's own consensus program under injected faults.
+"""
 
 import math
 from collections import Counter
@@ -51,6 +55,7 @@ class KeyValueWorkload(Workload):
     gives up after a second.
     """
 
+    # The choices for how many seconds a run's faults last, and for its number of requests.
     durations = (0.3, 1.0, 3.0)
     request_counts = (6, 12, 24, 48)
 
@@ -146,7 +151,7 @@ class KeyValueWorkload(Workload):
     def check(self) -> None:
         try:
             anomaly = find_anomaly(list(self.calls.values()))
-        except UndecidedError:
+        except UndecidedError:  # The linearizability search gave up.
             self.undecided = True
             return
         if anomaly is not None:
@@ -185,7 +190,9 @@ class KeyValueWorkload(Workload):
 
     def _open_call(self, client: str) -> KeyValueCall | None:
         call = self._latest_calls.get(client)
-        return call if call is not None and call.reply is None else None
+        if call is not None and call.reply is None:
+            return call
+        return None
 
     def _is_free(self, client: str, now: float) -> bool:
         has_given_up = not self.retries and now >= self._sent_at.get(client, 0.0) + TIMEOUT_SECONDS
@@ -242,11 +249,13 @@ class KeyValueWorkload(Workload):
         last_reply_text = ""
         if last:
             last_reply_text = f" The last answer to a client was {format_json(last.body)}."
+        # A lockstep run (one event at a time, in virtual time) is reported from its beginning.
+        report_since = 0.0 if scheduler.cluster.is_lockstep else started_at
         raise Violation(
             PROGRESS,
             f"{client} asked every node that is up for a {attempts[0].description}. After "
             f"{self._describe_timeout(scheduler)}, none has served it.{last_reply_text}",
-            since=0.0 if scheduler.cluster.is_lockstep else started_at,
+            since=report_since,
         )
 
 

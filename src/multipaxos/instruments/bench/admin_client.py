@@ -28,6 +28,8 @@ class AdminClient(AbstractContextManager["AdminClient"]):
         """Connect to *endpoint*, or raise BenchError."""
         host, port = endpoint
         self.name = f"the server at {host}:{port}"
+        # Its methods are coroutines, which run_blocking() runs without an event loop. Their
+        # deadlines are in seconds since boot.
         self._io_backend = BlockingBackend(
             lambda address, seconds: credentials.handshake(
                 connect_with_timeout(address, seconds), address[0]
@@ -55,7 +57,7 @@ class AdminClient(AbstractContextManager["AdminClient"]):
         return reply
 
     def fill(self, data_set: DataSet) -> None:
-        """Write every key that the load will read."""
+        """Write every key that the benchmark will read."""
         for command in preload_commands(data_set):
             self.execute(*command)
 

@@ -15,6 +15,7 @@ Row: TypeAlias = Sequence[tuple[str, str]]
 def client_rows(measurements: Sequence[Measurement]) -> Iterator[Row]:
     """Yield the client-side results."""
     for measurement in measurements:
+        unknown_outcomes = measurement.unknown
         yield [
             *_load_cells(measurement),
             ("requests/s", f"{measurement.requests_per_second:,.0f}"),
@@ -22,12 +23,12 @@ def client_rows(measurements: Sequence[Measurement]) -> Iterator[Row]:
             ("p99 ms", format_milliseconds(measurement.latency.p99)),
             ("p99.9 ms", format_milliseconds(measurement.latency.p999)),
             ("max ms", format_milliseconds(measurement.latency.longest)),
-            ("errors", f"{sum(measurement.errors.values()) + measurement.unknown:,}"),
+            ("errors", f"{sum(measurement.errors.values()) + unknown_outcomes:,}"),
         ]
 
 
 def server_rows(measurements: Sequence[Measurement]) -> Iterator[Row]:
-    """Yield the servers' resource usage, master first."""
+    """Yield the servers' resource usage, master first. A "save" is a durable write to disk."""
     for measurement in measurements:
         usages = sorted(measurement.uses, key=lambda usage: not usage.is_master)
         yield [
@@ -45,8 +46,8 @@ def cost_rows(measurements: Sequence[Measurement]) -> Iterator[Row]:
     """
     Yield how the cost of a write grows with cluster size.
 
-    *times* is relative to the smallest cluster under the same load. Loads that include reads, or
-    ran on only one cluster size, are omitted.
+    The "times" columns are ratios to the smallest cluster under the same workload. Workloads that
+    include reads, or ran on only one cluster size, are omitted.
     """
     for load in dict.fromkeys(measurement.load for measurement in measurements):
         group = [measurement for measurement in measurements if measurement.load == load]
@@ -81,12 +82,15 @@ def _format_number(value: float | None, factor: float = 1) -> str:
 
 
 def _format_ratio(value: float | None, base: float | None) -> str:
-    return f"{value / base:.2f}" if value is not None and base else UNKNOWN
+    if value is None or not base:
+        return UNKNOWN
+    return f"{value / base:.2f}"
 
 
 def _load_cells(measurement: Measurement) -> Row:
+    server_count = UNKNOWN if measurement.servers is None else str(measurement.servers)
     return [
-        ("servers", UNKNOWN if measurement.servers is None else str(measurement.servers)),
+        ("servers", server_count),
         ("clients", str(measurement.load.clients)),
         ("pipeline", str(measurement.load.pipeline)),
         ("reads", f"{measurement.load.reads:.0%}"),

@@ -1,10 +1,11 @@
 """
 Proposers that are wrong on purpose.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it ("focus": fault
-profile; "founded": already bootstrapped). *bounds* limits the explorer, our model checker.
-*shortest* gives, per invariant, the shortest counterexample's steps and the states searched. Class
-docstrings are shown to users; "Met" says where the mistake occurs in practice.
+Each decorator registers a bug. *plan* holds simulator arguments that expose it ("rough": a
+moderately faulty network; "rate": requests per second; "focus": fault profile; "founded": already
+bootstrapped). *bounds* limits our model checker. *shortest* gives, per violated invariant, the
+shortest counterexample's steps and the states searched. VALUE_IS_SAFE is P2c of Paxos Made Simple.
+Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
 """
 
 from dataclasses import replace

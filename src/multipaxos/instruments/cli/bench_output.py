@@ -95,10 +95,11 @@ def check_output_directory(directory: Path) -> None:
     """Refuse a *directory* that cannot be written; warn before the run if plots are impossible."""
     with report_write_errors(directory, BadInputError):
         directory.mkdir(parents=True, exist_ok=True)
+        file_type_marker = KIND.encode()
         check_safe_to_overwrite(
-            directory / RESULTS_FILE, "the result of a benchmark", KIND.encode()
+            directory / RESULTS_FILE, "the result of a benchmark", file_type_marker
         )
-        for name in (LOADS_FILE, OVER_TIME_FILE):
+        for name in (LOADS_FILE, OVER_TIME_FILE):  # The results per workload, and as a time series.
             (directory / name).open("ab").close()
     if find_spec("matplotlib") is None:
         click.echo("There are no plots without matplotlib: pip install matplotlib.", err=True)

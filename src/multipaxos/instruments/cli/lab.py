@@ -1,4 +1,9 @@
-"""``multipaxos lab``: step through runs in the browser, and change them by hand."""
+"""
+``multipaxos lab``: a browser UI to step through runs of a cluster, and change them by hand.
+
+A run comes from a trace (recorded events), or from a script of commands for the simulator.
+Strategies are the protocol's optional mixins, and an exploration is a run of the model checker.
+"""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -107,6 +112,7 @@ def lab(
     if save_path is not None:
         _save_html(initial_run, save_path)
         return
+    # The UI also has programming exercises, and checks the students' solutions.
     service = LabService(initial_run=initial_run, check_solution=check_in_sandbox)
     reactor = open_lab(service, port, opens_browser=not no_browser)
     reactor.run()

@@ -19,9 +19,11 @@ from typing_extensions import override
 from multipaxos.instruments.course.starters.python.node import Body, Node, run
 from multipaxos.instruments.example import example_folder
 
+FIRST_LINK = 1
+
 
 class ExampleNode(Node):
-    """Replaces the example's messenger. The harness provides the clock, disk and network."""
+    """Replaces the example's I/O layer. The harness provides the clock, disk and network."""
 
     @override
     def on_start(self, disk: Body) -> None:
@@ -36,6 +38,7 @@ class ExampleNode(Node):
             log=lambda text, **_: print(text),  # noqa: T201 - it goes to the log
         )
         state = msgspec.convert(disk.get("state", {}), core.State)
+        # Turn the accepted value from JSON data back into a Link.
         state = replace(state, acceptor=wire.with_link(state.acceptor))
         self.server = servers.Server(self.name, self.nodes, host, state)
         self.server.start()
@@ -46,8 +49,8 @@ class ExampleNode(Node):
 
     def on_propose(self, client: str, body: Body) -> None:
         """Propose a client's value, unless the first link is decided."""
-        if self.server.state.instance == 1:
-            self.server.receive(client, 1, core.Propose(body["value"]))
+        if self.server.state.instance == FIRST_LINK:
+            self.server.receive(client, FIRST_LINK, core.Propose(body["value"]))
 
     def __getattr__(self, name: str) -> Callable[[str, Body], None]:
         """Treat any message type without its own method as a peer message."""
@@ -63,9 +66,9 @@ class ExampleNode(Node):
 
     def _save(self, state: Any) -> None:
         self.save("state", msgspec.to_builtins(state))
-        if state.instance > 1:
-            self.server.waiting.clear()
-            self.decided(1, state.last_link.value)
+        if state.instance > FIRST_LINK:
+            self.server.waiting.clear()  # Drop the other values that clients have proposed.
+            self.decided(FIRST_LINK, state.last_link.value)
 
     def _set_timer(self, name: str, seconds: float, action: Callable[[], None]) -> None:
         self.timer_callbacks[name] = action

@@ -1,8 +1,9 @@
 """
 Shortens a space-time diagram (a scene): selects a time range or a link, and collapses repetition.
 
-Each step has a trace index (``place``), a link (``instance``), a label (``words``) and the servers'
-statuses (``lives``). If it is background traffic, ``routine`` names its purpose.
+A step is an Arrow (a message), a Note (an event at one server) or a Banner (a line across all
+servers). It has a trace index (``place``), a link (``instance``), a label (``words``) and the
+servers' statuses (``lives``). If it is background traffic, ``routine`` names its purpose.
 """
 
 from collections import Counter
@@ -77,7 +78,8 @@ def _steps_about_link(steps: Sequence[DiagramStep], link: int) -> Iterator[Diagr
     }
     for step in steps:
         if step.instance is not None:
-            # A Sync or a query names its sender's current link, but is not about that link.
+            # These messages only report or ask which link a server is at. They name their sender's
+            # current link, but are not about that link.
             belongs = step.instance == link and step.routine not in (SYNC, POSITION_QUERIES)
         elif isinstance(step, Banner) and step.kind is BannerKind.VIOLATION:
             belongs = first <= step.place and (step.place <= last or step is steps[-1])
@@ -208,7 +210,7 @@ def _is_choice(step: DiagramStep) -> bool:
 def _drop_steps(scene: Scene, indexes: set[int]) -> Scene:
     """Leave out the steps at these *indexes*, apart from those of the last instant."""
     dropped = {index for index in indexes if scene.steps[index].seconds < scene.steps[-1].seconds}
-    # A late message is drawn twice: when it leaves, and when it ends.
+    # A delayed message is drawn twice, when it leaves and when it ends. Both arrows have one tag.
     dropped_steps = (scene.steps[index] for index in dropped)
     tags = {step.tag for step in dropped_steps if isinstance(step, Arrow) and step.tag is not None}
     kept_steps = (

@@ -43,7 +43,7 @@ ACCEPTED = EventKind.ACCEPTED
 ACCEPTED_EARLY = EventKind.ACCEPTED_EARLY
 """An early vote is for a pipelined link. It counts only if the expected predecessor is chosen."""
 VOTE_EVENTS = frozenset({ACCEPTED, ACCEPTED_EARLY, EventKind.PROMISED})
-"""The kinds of outbox event that are checked."""
+"""The kinds of event that are checked in an outbox, the output of one step of a server."""
 VOTE_REVEALING_MESSAGES = frozenset({Prepare, Promise, Accept, Accepted, AcceptedEarly})
 """The message types that reveal more than which link their sender has reached."""
 
@@ -253,7 +253,8 @@ class ServerCheck:
         self._check_no_rollback(state)
         if is_counted:
             return
-        # An early vote that takes effect is not a new vote.
+        # An early vote that takes effect is not a new vote. Early votes use the proposal number
+        # that is reserved for the master, and identify their value by its tag, a unique id.
         early_votes = None
         if promised_id.number == MASTERS_NUMBER:
             early_votes = votes.link_record(link).early_votes

@@ -1,7 +1,8 @@
 """
 Vary a simulation script: fork it at an event, or change its strategies (protocol mixins).
 
-A run's ``stage`` is the simulated cluster that executes the script.
+A script has one command per line, such as ``crash A``. A run's ``stage`` is the simulated cluster
+that executes it. Messages are delivered either automatically, or manually by the script's commands.
 """
 
 from collections.abc import Sequence
@@ -87,7 +88,7 @@ def with_strategies(script: str, *, extra: Sequence[str] = (), without: Sequence
     """
     Return *script* with the strategies in *extra* added, and those in *without* removed.
 
-    Its ``expect`` commands are dropped, because they assume the original strategies.
+    Its assertions (``expect`` lines) are dropped, because they assume the original strategies.
     """
     settings = [f"with {name}" for name in extra] + [f"without {name}" for name in without]
     if not settings:

@@ -1,4 +1,8 @@
-"""Run a simulation script for the lab (the web UI), within limits on events and running time."""
+"""
+Run a simulation script for the lab (the web UI), within limits on events and running time.
+
+A script has one command per line: first the cluster's settings, then actions such as ``crash A``.
+"""
 
 import time
 from collections.abc import Callable, Sequence
@@ -14,7 +18,9 @@ from multipaxos.trace import printable
 from multipaxos.trace.descriptions.values import truncate
 
 EVENTS_MAX = 30_000
+"""The most events in the run's trace."""
 STEPS_MAX = 60_000
+"""The limit on the callbacks that the simulator's virtual clock runs."""
 RUN_SECONDS_MAX = 15.0
 QUOTED_COMMAND_LENGTH_MAX = 60
 TOO_LONG_ADVICE = "Let less time pass, or less happen; `multipaxos simulate` plays longer ones"
@@ -48,7 +54,7 @@ def run_script_unchecked(script: str, *, clock: Callable[[], float] = time.monot
     for line in lines:
         execute_line(stage, line)
     try:
-        stage.begin()
+        stage.begin()  # Build and start the cluster, unless a command has already done so.
     except BadCommandError as error:
         # The script has only settings, and they conflict.
         raise _script_error(lines[-1], error) from error

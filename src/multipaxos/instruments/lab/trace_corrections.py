@@ -54,9 +54,11 @@ def extend_restarted_leases(events: Sequence[TraceEvent]) -> list[TraceEvent]:
         elif event.kind == "timer set" and event.server in lease_start_indexes:
             lease_index = lease_start_indexes[event.server]
             lease = corrected[lease_index]
+            # A lease is identified by the name of the timer that ends it.
             if lease.fields["lease"] == fields["timer"]:
                 clock_rate = clock_rates.get(event.server) or 1.0
-                until = event.seconds + fields["after"] / clock_rate
-                new_times = {"from": event.seconds, "until": until, "seconds": fields["after"]}
+                timer_seconds = fields["after"]
+                until = event.seconds + timer_seconds / clock_rate
+                new_times = {"from": event.seconds, "until": until, "seconds": timer_seconds}
                 corrected[lease_index] = replace(lease, fields={**lease.fields, **new_times})
     return corrected

@@ -8,7 +8,7 @@ LENGTH_MAX = 300
 
 
 def in_words(value: object) -> str:
-    """Format *value* for a student, such as ``Promise 2.A  nothing accepted``."""
+    """Format *value* for a student. In ``Promise 2.A``, 2.A is server A's proposal number 2."""
     return printable(_describe(value), length_max=LENGTH_MAX)
 
 
@@ -26,7 +26,8 @@ def _describe(value: object) -> str:
         case str():
             return value or '""'
         case _ if isinstance(value, Message):
-            words = describe_message(plain(value)).split()
+            json_data = plain(value)
+            words = describe_message(json_data).split()
             text = " ".join("nothing" if word == str(LOWEST) else word for word in words)
             return f"{value.acceptor} says {text}" if hasattr(value, "acceptor") else text
         case _:

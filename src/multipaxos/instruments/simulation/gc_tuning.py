@@ -1,4 +1,4 @@
-"""Makes the garbage collector run less often during simulated runs and searches."""
+"""Makes the garbage collector run less often during simulations and model checking."""
 
 import gc
 from collections.abc import Iterator

@@ -137,7 +137,8 @@ class Addressed(Protocol):
     """
     Anything that the network can carry: it has a sender, a receiver and a message.
 
-    This is usually an Envelope. Users who simulate servers of their own may use another class.
+    This is usually an Envelope, our wrapper of a message between servers. Users who simulate
+    servers of their own may use another class.
     """
 
     @property

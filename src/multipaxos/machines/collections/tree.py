@@ -11,6 +11,9 @@ by its sort key: the part before its first tab.
 
 A page is split when it is too large, and freed when it is empty. Pages are never merged, yet the
 tree stays shallow (Sen and Tarjan, Deletion Without Rebalancing in Multiway Search Trees, 2009).
+
+Operations report their estimated time and memory to the keyspace, which aborts a command that is
+too costly.
 """
 
 from bisect import bisect_left, bisect_right
@@ -135,12 +138,12 @@ class Tree:
         self._expiry: Expiry = ()
         """The expiry that the key had when the tree was opened."""
         text = entry = keyspace.entry(key)
-        if isinstance(text, tuple):
+        if isinstance(text, tuple):  # A value with metadata, such as its expiry time.
             text = value_at_time(keyspace.time, text)
             self._expiry = keyspace.expiry(key)
-        # The stored value may carry a version stamp, which the first change removes. That alters
-        # the size of the stored data, so the change must be written at once. Setting the length to
-        # 0 forces that write.
+        # The stored value may carry a stamp (a version id), which the first change removes. That
+        # alters the size of the stored data, so the change must be written at once. Setting the
+        # length to 0 forces that write.
         stored_length = 0
         if text and (text is entry or not stamp_of(entry)):
             stored_length = len(text)
@@ -194,6 +197,7 @@ class Tree:
             assert taken > 0, f"the leaf has no record at position {begin}"
             record_bytes = ITEM_BYTES[self.header.type_name] + 2 * len(text) // count
             self._keyspace.track_memory(taken * record_bytes)
+            # Each wanted record becomes a chunk. The records around them may stay joined.
             chunks, index = split_around(text, count, index, index + taken)
             records += chunks[index : index + taken]
             begin += taken

@@ -47,6 +47,7 @@ def _check_channel(name: str) -> str:
         raise CommandFailedError(
             f"ERR only servers publish on {name}: clients follow it to a new master"
         )
+    # In the escaped form, each byte that is not valid UTF-8 is one character.
     if len(as_escaped(name)) > KEY_CHARACTERS_MAX:
         raise CommandFailedError(f"ERR a channel has at most {KEY_CHARACTERS_MAX} characters")
     return name
@@ -55,7 +56,7 @@ def _check_channel(name: str) -> str:
 @COMMANDS.writes(
     *(f"{name} channel message" for name in PUBLISH_COMMANDS),
     converters={"channel": _check_channel},
-    is_cheap=True,
+    is_cheap=True,  # It needs no dry run to estimate its cost.
     publishes=True,
 )
 def _publish(_keyspace: Keyspace, _name: str, _message: str) -> Result:
@@ -65,6 +66,7 @@ def _publish(_keyspace: Keyspace, _name: str, _message: str) -> Result:
 
 def can_publish(machine: StateMachine, name: str = PUBLISH) -> bool:
     """Return whether *machine* has the built-in command called *name*, not a user-defined one."""
+    # A form is a command's signature: its arity and key positions.
     return name in COMMANDS and machine.forms.get(name) == COMMANDS[name].form
 
 
@@ -74,7 +76,7 @@ def is_publish(machine: StateMachine, command: Command) -> bool:
 
 
 def may_publish(request: Command) -> bool:
-    """Return whether *request* may contain a PUBLISH or SPUBLISH, without unpacking it."""
+    """Return whether *request*, a command or a packed pipeline, may publish. Does not unpack it."""
     command_names = possible_command_names(request)
     return PUBLISH in command_names or SPUBLISH in command_names
 

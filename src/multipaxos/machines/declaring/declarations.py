@@ -38,6 +38,7 @@ from multipaxos.machines.state_machine import (
 from multipaxos.machines.texts.sizes import SIZE_LIMIT_PREFIX
 
 _INJECTED_PREFIXES = SIZE_LIMIT_PREFIX, DATABASE_MARKER
+"""The prefixes of the arguments that a server appends to a client's command."""
 
 F = TypeVar("F", bound=Callable[..., Result | Steps[Result]])
 
@@ -169,8 +170,8 @@ class Declaration:
         Return whether *command* can go to the parser as it is.
 
         Two conditions must hold. First, no required argument is missing (clients may omit the key
-        if the store is a single register). Second, the server has not appended a size limit or a
-        database prefix.
+        if the state machine holds only one value). Second, the server has not appended a size limit
+        or a database number.
         """
         if len(command) <= len(self.syntax.required):
             return False
@@ -207,13 +208,15 @@ class Declaration:
         growth = keyspace.growth_bytes
         written = len(keyspace.written_keys)
         keyspace.undo_log = []
+        # The encoding holds the storage format and the limits of this state machine version.
         keyspace.size_max = size_max or keyspace.encoding.size_max
         if (
             len(command) > MANY_ARGUMENTS
             and self.is_cheap
             and keyspace.encoding.allows_large_requests
         ):
-            # Raise the legacy per-command cost limit, so that the arguments alone do not exceed it.
+            # Older versions limit each command's estimated processor time. Raise that limit, so
+            # that the arguments alone do not exceed it.
             keyspace.credit_arguments(command)
         try:
             result: Any = self.function(keyspace, *self.syntax.parse(command))

@@ -1,14 +1,17 @@
 """
-How a collection is stored in the state: as a *header* under its key, and hidden *pages*.
+How a Redis collection is stored in the state: as a *header* under its key, and hidden *pages*.
 
 The header is a short string that summarizes the collection, so expiry, WATCH and checksums treat it
 like any value. The pages are the nodes of a B+ tree. A *leaf* holds *records*, each of which is one
 line of text, and a *branch* refers to other pages. Each page is an entry of a few kilobytes, so
 code that saves or sends the state in slices handles large collections too.
 
-No client can forge a header or name a page: headers and page keys begin with prefixes that a
-client's data never has in its stored form. docs/explanation/collections.md gives the reasons for
-this design, and :mod:`multipaxos.machines.collections.tree` has the tree's algorithms.
+The state maps each key to an entry: a string, or a tuple that begins with a value and its expiry.
+
+No client can forge a header or name a page. Headers and page keys begin with BASE64_PREFIX, which
+marks binary data, and then a character that Base64 never uses. docs/explanation/collections.md
+gives the reasons for this design, and :mod:`multipaxos.machines.collections.tree` has the tree's
+algorithms.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -86,7 +89,7 @@ class CollectionHeader:
     record_count: int = 0
     """The number of records (the lines of text that store the elements) in the collection."""
     characters: int = 0
-    """The total number of characters in the collection's records (the lines of stored string)."""
+    """The total number of characters in the collection's records."""
     digest: str = ""
     """A running hash of all changes to the collection; empty if it has no pages."""
     root: str = ""

@@ -62,7 +62,7 @@ class LoggedChange:
 
     position: ChangePosition
     key: str | None
-    """The key that changed, or None if the state machine has no keys."""
+    """The key that changed, or None if the state machine holds one value instead of keys."""
     value: State
     encoded_pushes: dict[tuple[int, bool], bytes] = field(default_factory=dict, compare=False)
     """
@@ -295,6 +295,7 @@ class ChangeLog:
         count = max(len(commands), sum(map(len, commands)) // ARGUMENTS_PER_CHANGE)
         characters = sum(map(count_characters, commands)) if count <= CHANGES_MAX else 0
         if not applied.has_only_small_overwrites and count <= CHANGES_MAX:
+            # The pages are the B+ tree nodes that store lists, sets and other collections.
             replaced_size = _overwritten_size(applied, keys) + applied.replaced_page_bytes
             characters = max(characters, replaced_size)
         if applied.precomputed_changes:
@@ -397,7 +398,7 @@ def attach_changes(applied: AppliedCommands) -> AppliedCommands:
 def _compute_changes(applied: AppliedCommands) -> tuple[Change, ...]:
     if applied.precomputed_changes is not None:
         return applied.precomputed_changes
-    machine = applied.machine.at(applied.time)
+    machine = applied.machine.at(applied.time)  # The state machine, with its clock at that time.
     raw_changes = changes_of(applied.commands, applied.before, machine, applied.after)
     # Convert the values from an older state machine version's encoding to the current encoding.
     changes: tuple[Change, ...] = upgrade_output(machine, raw_changes)
@@ -428,7 +429,9 @@ def _flushed_databases(applied: AppliedCommands) -> list[Entries]:
 
 def _size_of_entry(entry: State) -> int:
     """Estimate the size of *entry*. For a long string, count characters to avoid encoding it."""
-    value = entry[0] if type(entry) is tuple and entry else entry
+    value = entry
+    if type(entry) is tuple and entry:
+        value = entry[0]  # The rest is metadata, such as the expiry time.
     if type(value) is str and len(value) > SHORT_VALUE_CHARACTERS_MAX:
         return len(value)
     return size_of(entry)

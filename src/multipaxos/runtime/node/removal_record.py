@@ -1,7 +1,7 @@
 """
 Persists that a server was removed from its cluster, or that its chain was replaced.
 
-A recovery or a restore replaces the chain by a successor chain.
+Restoring a backup, or a forced recovery after quorum loss, replaces the chain by a successor chain.
 
 A server learns these facts from a peer. It stores them, because that peer may be unreachable at the
 server's next start. The record has a file of its own, so the state file stays unchanged, and an
@@ -55,7 +55,8 @@ class RemovalRecordFile:
         self._path = directory.absolute() / f"{replica.uid}.dismissed"
         record = self._read() if replica.chain_id else None
         if record is not None and record.chain == replica.chain_id:
-            if record.unlisted_at > replica.instance:
+            current_link = replica.instance
+            if record.unlisted_at > current_link:
                 replica.learn_of_removal(record.unlisted_at)
             if record.superseded_by is not None:
                 replica.hear_of_successor(record.superseded_by, told_by=record.told_by)

@@ -32,7 +32,9 @@ def why_unreachable(config: Config, uid: str) -> str | None:
     if not _is_loopback(ip):
         return None
     setting = f"servers.{uid}.peer in the configuration"
-    if config.cluster == JOIN_CLUSTER_NAME:  # Started by join(), which takes a list of addresses.
+    if config.cluster == JOIN_CLUSTER_NAME:
+        # The application started this server with multipaxos.join(), which takes the addresses of
+        # the application's replicas instead of a configuration file.
         setting = "its entry in the list of replicas"
     if ip == local_address.host:
         return (
@@ -105,6 +107,7 @@ def configuration_drift(config: Config, charter: Charter | None) -> Iterator[str
                 f"chain has it at {member.peer} and {member.client}, which applies unless it "
                 "answers only at the configured peer address"
             )
+    # The number of clients whose last request is remembered, to recognize retries.
     configured = config.settings.sessions_max
     replicated = charter.rules.sessions_max
     if configured != replicated:

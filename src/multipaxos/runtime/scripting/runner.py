@@ -2,7 +2,8 @@
 Runs the Lua scripts whose writes this server will propose for the replicated log.
 
 A script request holds one script, or a transaction that contains scripts. An execution's
-``workspace`` records its reads and writes. See also :mod:`multipaxos.chain.evaluation`.
+``workspace`` records its reads and writes. An *update* is any client request that awaits its link.
+See also :mod:`multipaxos.chain.evaluation`.
 
 A script runs on the state that the next link will be applied to, and sees that link's timestamp as
 the current time. The script's writes and reply are called its *effects*. The link holds these
@@ -15,7 +16,8 @@ Small writes to other keys do not wait, because clients could otherwise not rene
 a slow script. Such a write overtakes the script: it goes into an earlier link.
 
 Blocked requests ("held", in the protocol's hooks) do not count against the limits on requests in
-flight, at this server, at its peers and at proxies. Otherwise no write could overtake them.
+flight, at this server, at its peers and at our Redis proxies. Otherwise no write could overtake
+them.
 
 Overtaking does not break linearizability, because a slow script is validated when it ends. Its
 effects are proposed only if it would do the same on the newer state. That requires two things:
@@ -258,7 +260,7 @@ class ScriptRunner:
         *previous_attempt* is None, unless the first script runs again because its data has changed.
         """
         server = self._server
-        sized_state = before.tally()
+        sized_state = before.tally()  # The state, together with its size in bytes.
         machine = server.replica.machine
         began_at = server.driver.clock.seconds()
         admission = server.requests.admission
@@ -266,6 +268,7 @@ class ScriptRunner:
             machine,
             quota_mib=quota_mib_of(before.charter),  # The charter is the cluster's configuration.
             memory_limit=admission.headroom.limit(sized_state.bytes),
+            # Database 0 may grow to this size, however large the other databases are.
             protected_bytes=admission.protected_bytes(),
         )
         batch = ScriptBatch(
@@ -384,12 +387,12 @@ class ScriptRunner:
         if execution.stop_reason is not None:
             return effects_without_writes(slow.update, execution.stop_reason.to_result())
         self._record_completion(execution)
-        effects, result, application = slow.effects_builder.effects[execution]
+        effects, result, apply_outcome = slow.effects_builder.effects[execution]
         sized_state = before.tally()
         is_current = sized_state is workspace.before and time == workspace.time
         # The precomputed result of applying the effects holds only for the same state and time.
-        valid_application = application if is_current else None
-        return EvaluatedRequest(slow.update, effects, result, valid_application, time)
+        valid_outcome = apply_outcome if is_current else None
+        return EvaluatedRequest(slow.update, effects, result, valid_outcome, time)
 
     def _poll_slow_script(self) -> None:
         """
@@ -398,7 +401,7 @@ class ScriptRunner:
         Then propose the queued requests that no longer have to wait.
         """
         replica = self._server.replica
-        driver = self._server.driver
+        driver = self._server.driver  # It runs the replica's event handlers, and does their I/O.
         slow = self._slow_script
         if driver.halted:
             return
@@ -423,7 +426,9 @@ class ScriptRunner:
             slow.has_ended = has_ended
             self._report_blocked(slow)
         if self._slow_script or self._pause_iterations:
-            seconds = POLL_SECONDS if self._slow_script or are_threads_busy else 0
+            seconds: float = 0
+            if self._slow_script or are_threads_busy:
+                seconds = POLL_SECONDS
             self._poll_timer.set(self._server.reactor, seconds, self._poll_slow_script)
         if is_proposer and not replica.links_in_flight():
             driver.run(replica.propose_next)
@@ -467,6 +472,7 @@ def _may_be_coalesced(update: Update) -> bool:
 def _keys_to_block(outdated: SlowScript) -> set[str] | None:
     """Return the keys that no write may change while the script runs again; None means all keys."""
     workspace = outdated.execution.workspace
+    # A run that has read the clock or the whole keyspace is not even valid at its own time.
     if outdated.earlier_keys is None or not workspace.is_valid_at(workspace.time):
         return None
     return outdated.earlier_keys | workspace.keys_used()

@@ -52,6 +52,7 @@ class FailoverAnnouncer:
             self._server.reactor.callLater(POLL_SECONDS, self._poll)
 
     def _announce(self, old_master: Address | None, new_master: Address | None) -> Steps[None]:
+        """Notify the subscribers, and yield after each, so that other work can be done."""
         for channel in SENTINEL_CHANNELS:
             subscribers = yield from self._channels.find_receivers(
                 SubscriptionKind.CHANNEL, channel
@@ -78,7 +79,7 @@ def sentinel_reply(query: LocalCommand, server: Node, caller: ConnectionState) -
     """Return the reply to a SENTINEL subcommand."""
     local = local_address(caller)
     master = remote_master(server) or local
-    encoding = caller.encoding
+    encoding = caller.encoding  # RESP2 or RESP3.
     subcommand = query.name.removeprefix("SENTINEL|")
     if query.arguments not in ((), (server.cluster,)):
         is_address = subcommand == "GET-MASTER-ADDR-BY-NAME"

@@ -1,4 +1,8 @@
-"""Stores a server's state in an append-only file: a checkpoint, then one record per save."""
+"""
+Stores a server's state in an append-only file: a checkpoint, then one record per save.
+
+A save makes the server's new Paxos votes and decided links durable. ``saves`` counts them.
+"""
 
 from binascii import crc32
 from collections import deque
@@ -97,6 +101,7 @@ class LogStorage(FileStorage):
 
     kind = "log"
     converts = (SqliteStorage, JsonStorage)
+    """The other kinds of storage whose files are converted to this format."""
 
     replay_words: ClassVar = 200_000
     """
@@ -125,7 +130,7 @@ class LogStorage(FileStorage):
         # Each server multiplies the thresholds for a checkpoint by a factor of its own. Otherwise
         # all servers would write their checkpoints at the same time.
         self._jitter_factor = 1 + crc32(self.uid.encode()) % 1000 / 2000
-        self._path_string = str(self.named_path)
+        self._path_string = str(self.named_path)  # <state directory>/<uid>.state
         self._history = RecentLinks(self.history_max, HISTORY_BYTES_MAX)
         self._pending_history: list[DecidedLink] = []
         """The decided log entries that have not been added to ``_history`` yet."""
@@ -149,6 +154,8 @@ class LogStorage(FileStorage):
 
     @override
     def note_slow_link(self, seconds: float) -> None:
+        # A link that was slow to apply is also slow to replay. The base class counts that time in
+        # _replay_penalty_bytes, so a checkpoint may now be due.
         super().note_slow_link(seconds)
         self._bookkeeping_at = 0
 
@@ -188,7 +195,8 @@ class LogStorage(FileStorage):
             self._history.add_decided(history)
         self._rewrite_file(state, saves)
         if self._torn_bytes:
-            self.tell(
+            warn_operator = self.tell
+            warn_operator(
                 f"dropped the last {self._torn_bytes:,} bytes of {self.path}: an incomplete save, "
                 "as a crash or a full disk leaves it. Nothing is acknowledged before it is saved"
             )
@@ -196,6 +204,7 @@ class LogStorage(FileStorage):
 
     @override
     def _is_in_place(self) -> bool:
+        """Return whether the open file is still at its path, where a restart would find it."""
         return self._writer is None or self._writer.is_at(self._path_string)
 
     @override

@@ -29,7 +29,11 @@ KEY = "k"
 """The only key in use, so that all commands conflict."""
 
 UNCOUNTED_TIMERS = LEASE_TIMERS | {Timer.SETTLE, Timer.TELL}
-"""Timers that end a lease or finish deferred work. They do not count as *firings*."""
+"""
+Timers that do not count as *firings*.
+
+They end a lease, save decided links to disk (SETTLE), or announce a decision (TELL).
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -47,11 +51,15 @@ class ChainBounds:
     writes: int = bounded_field(0, maximum=9)
     reads: int = bounded_field(0, maximum=9)
     swaps: int = bounded_field(0, maximum=9)
-    """The number of writes that succeed only if there is no value."""
+    """The number of compare-and-swap writes, which succeed only if there is no value."""
     retries: int = bounded_field(0, maximum=9)
     """The total number of client retries, each through another server."""
     sessions: int | None = bounded_field(None, minimum=1, maximum=9)
-    """How many clients the chain remembers (None: all). If set, requests state their age."""
+    """
+    How many clients the chain remembers, to recognize retries (None: all).
+
+    If set, each request states the lowest link that could hold it.
+    """
     crashes: int = bounded_field(0, maximum=15)
     """The number of crashes, each followed by a restart."""
     elected: int = bounded_field(0, maximum=1)
@@ -71,7 +79,11 @@ class ChainBounds:
     master: bool = False
     """Whether the servers elect a master."""
     state: str = Register.kind
-    """The state machine's name. With a user's machine, the clients cycle through its commands."""
+    """
+    The state machine's name: a register (one value), a dictionary (keys), or a user's own.
+
+    With a user's machine, the clients cycle through its commands.
+    """
 
     def __post_init__(self) -> None:
         """Raise BoundsError if the bounds cannot be explored."""
@@ -181,7 +193,8 @@ def _client_command(state: str, number: int, name: str, *values: str) -> Command
         return (name, KEY, *values)
     machine = unwrap_machine(_machine(state))
     is_read = name == "GET"
-    names = [command for command, signature in machine.forms.items() if signature.reads is is_read]
+    signatures = machine.forms
+    names = [command for command, signature in signatures.items() if signature.reads is is_read]
     for index in range(number, number + len(names)):
         with suppress(NoCommandError):
             command_name = names[index % len(names)]
@@ -194,7 +207,8 @@ def _client_command(state: str, number: int, name: str, *values: str) -> Command
 
 
 def _membership_command(verb: str, *arguments: str) -> Command:
-    return (MULTIPAXOS, "MEMBERS", verb, "0", *arguments)
+    last_change_link = "0"  # The command fails if the membership has changed after this link.
+    return (MULTIPAXOS, "MEMBERS", verb, last_change_link, *arguments)
 
 
 def _fake_addresses(uid: PeerID) -> tuple[str, str]:

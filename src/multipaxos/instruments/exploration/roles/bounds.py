@@ -1,4 +1,4 @@
-"""The bounds for model checking the roles of single-decree Paxos."""
+"""The bounds for model checking single-decree Paxos: its proposers, acceptors and learners."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields
@@ -7,6 +7,7 @@ from typing import Any
 SERVER_NAMES = "ABCDEFG"
 VALUES = "xyzuvw"
 
+# Beyond these limits, the search is slow. The rounds are those of all proposers together.
 QUICK_ROUNDS_MAX = 2
 QUICK_SERVERS_MAX = 3
 

@@ -3,8 +3,9 @@ Reads client histories for the linearizability check: our JSON, or the EDN of Je
 
     {"name": "a/1", "command": ["SET", "x"], "status": "ok", "called_at": 0.0, "returned_at": 1.5}
 
-Each line holds one operation. ``result``, ``returned_at``, ``called_at`` and ``link`` are omitted
-if unknown; an omitted result is read as ``UNTOLD``. An error is ``{"error": "ERR ..."}``.
+Each line holds one operation. ``result``, ``returned_at``, ``called_at`` and ``link`` (its position
+in the log) are omitted if unknown; an omitted result is read as the sentinel ``UNTOLD``. An error
+is ``{"error": "ERR ..."}``.
 """
 
 import json
@@ -62,8 +63,9 @@ def read_history(
     """
     Return the history in *text*, and its state machine.
 
-    Without a given *machine*, the commands decide: a dictionary if they have keys, or else a
-    register. Raises BadHistoryError.
+    Without a given *machine*, the commands decide: a key-value dictionary if they have keys, or
+    else a single register. The machine is wrapped to accept Redis pipelines and transactions too.
+    Raises BadHistoryError.
     """
     if re.match(r'\s*\[\s*\{\s*"', text):
         raise BadHistoryError("it is a JSON array: write one operation per line instead")
@@ -85,10 +87,10 @@ def read_history(
     if not machine:
         machine = Dictionary() if has_keys else Register()
     for operation in history:
-        refusal = PipelinedMachine(machine).refusal(operation.command)
-        if refusal is not None:
+        syntax_error = PipelinedMachine(machine).refusal(operation.command)
+        if syntax_error is not None:
             raise BadHistoryError(
-                f"{operation.name} is not a command of the {machine.kind}: {refusal}"
+                f"{operation.name} is not a command of the {machine.kind}: {syntax_error}"
             )
     return history, PipelinedMachine(machine)
 

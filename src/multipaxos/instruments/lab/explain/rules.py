@@ -59,7 +59,8 @@ def _load_excerpt(function: str, marker: str) -> CodeExcerpt:
     except OSError:
         # The package was installed without sources: show the rule without code.
         return CodeExcerpt(file, 0, "")
-    # An injected bug's class decorator says how to detect the bug, not what it does: skip it.
+    # The target may be a deliberately buggy class, used for teaching. Its decorator says how to
+    # detect the bug, not what it does: skip it.
     class_start = next((index for index, line in enumerate(lines) if line.startswith("class ")), 0)
     lines = lines[class_start:]
     first_line += class_start

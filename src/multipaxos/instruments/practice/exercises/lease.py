@@ -1,7 +1,8 @@
 """
 Exercise: the student times a master's lease so that it is safe despite clock drift.
 
-``solution.ask`` calls the student's code, and the attacks test it in a simulated cluster.
+``solution.ask`` calls the student's code. *Cases* and their *variations* are unit tests of that
+code, and *attacks* are scripted fault scenarios in a simulated cluster.
 """
 
 from collections.abc import Iterator
@@ -122,7 +123,7 @@ def _call_solution(
 class Leasing(BaseReplicatedValue):
     """Times leases as lease.py says."""
 
-    strategy = Strategy(needs=("master",))
+    strategy = Strategy(needs=("master",))  # This mixin needs the mixin that elects a master.
     solution: Solution
     was_timer_started = False
     """Whether the solution started the lease timer when this server last ran for master."""
@@ -161,7 +162,9 @@ def _duration_case(event: str, situation: str, hint: str, lease: float = LEASE_S
         seconds = server.trusted_seconds if event == "asked" else server.refused_seconds
         if seconds is None:
             return f"never {action}"
-        return answer if lease / 2 <= seconds <= 2 * lease else f"{action} for {seconds:.4g} s"
+        if lease / 2 <= seconds <= 2 * lease:
+            return answer
+        return f"{action} for {seconds:.4g} s"
 
     return Case(situation=situation, ask=ask, answer=answer, hint=hint)
 
@@ -223,6 +226,7 @@ def _variations() -> Iterator[Case]:
 
 HINT = "Whatever the clocks and the network do, the master must stop before the others do."
 
+# The long intervals keep periodic catch-up ("sync") and retransmissions out of the scenarios.
 ELECTION_SETTINGS = """
 set lease_seconds 10
 set renewal_head_start_seconds 1
@@ -291,6 +295,6 @@ deliver all
 """,
             hint=HINT,
         ),
-        runs_by_chance(hint=HINT),
+        runs_by_chance(hint=HINT),  # Random faults.
     ),
 )

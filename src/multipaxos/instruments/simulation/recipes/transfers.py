@@ -3,6 +3,9 @@ A simulated bank workload, which tests the client's atomic functions (optimistic
 
 A missing account has a balance of 0, so the balances add up to 0 even after FLUSHDB. Each transfer
 also increments its own *receipt* key, which shows how often the transfer has taken effect.
+
+A *program* is a simulated client process. The RecipeChecker checks client-side primitives such as
+locks and transactions. Its ``feed`` follows the committed changes of all keys.
 """
 
 import json
@@ -100,7 +103,8 @@ class SimulatedStore(AsyncMethods):
     async def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
         arguments = to_strings(command)
         if arguments[1] == BATCH_SUBCOMMAND:
-            # These servers lack the Redis protocol layer, which turns a batch into a pipeline.
+            # A batch is a JSON list of reads. These servers lack the Redis protocol layer, which
+            # packs such a list into one pipeline command.
             commands = [tuple(batched) for batched in json.loads(arguments[2])]
             arguments = pack(commands, reads=True)
         return await self.program.execute(*arguments, timeout_seconds=timeout_seconds or inf)
@@ -169,6 +173,7 @@ class Bank:
             inspect = self._store.atomic(self._inspect)
             counts = await inspect(newest_receipts, scans_accounts=scans_accounts)
             for receipt, count in zip(newest_receipts, counts, strict=True):
+                # FLUSHDB, or a disaster recovery that loses data, may have erased older receipts.
                 if count != 1 and acknowledged[receipt] > checker.feed.erased_at:
                     checker.fail(ATOMICITY, f"{name} found transfer {receipt} {count or 0} times")
         if nonzero_totals := self._totals - {0}:

@@ -40,7 +40,7 @@ class StaleReadProber:
     """Observes the servers, and sends reads to those that lag behind."""
 
     def __init__(self, plan: RunPlan, cluster: SimulatedCluster, send: Send) -> None:
-        """Prepare to *send* reads for as long as the faults of *plan* last."""
+        """Prepare to *send* reads for as long as the simulation's *plan* injects faults."""
         self._cluster = cluster
         self._send = send
         self._until = plan.seconds
@@ -75,10 +75,11 @@ class StaleReadProber:
                     self._send(uid, kind, requests, database)
 
     def _keys_after(self, link_count: int) -> set[tuple[int, bytes]]:
-        prefix = self._cluster.invariants.applied.model.state_before(link_count)
-        state = as_entries(prefix.value)
+        reference_model = self._cluster.invariants.applied.model
+        snapshot = reference_model.state_before(link_count)
+        state = as_entries(snapshot.value)
         return {
             (database, key)
             for database in database_numbers(state)
-            for key in keys_at(prefix.time, state, database)
+            for key in keys_at(snapshot.time, state, database)
         }

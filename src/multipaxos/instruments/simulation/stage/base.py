@@ -101,7 +101,7 @@ class StageBase:
 
     @property
     def delivery(self) -> ManualNetwork:
-        """The object for delivering or dropping a message by hand. It works in any network mode."""
+        """Delivers or drops a message by hand, even if the network delivers automatically."""
         return self.cluster.manual
 
     @property
@@ -159,9 +159,10 @@ class StageBase:
             assert first.replica.founding is not None, "the chain is founded"
             link_0 = CatchUp(founding=first.replica.founding, snapshot=first.replica.snapshot)
             for uid in self.setup.newcomers:
+                # The driver calls a method of the replica, and performs the resulting I/O.
                 first.driver.run(first.replica.send, uid, link_0)
             self._deliver_newcomer_messages(self._cluster)
-            self._cluster.manual.held.clear()
+            self._cluster.manual.held.clear()  # Drop the undelivered messages.
             self._narrated_events = len(self._cluster.trace.events)
         self._narrate_new_events()
 

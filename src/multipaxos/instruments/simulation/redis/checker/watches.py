@@ -13,6 +13,7 @@ from multipaxos.machines.keyspace.databases import append_database, qualify_key
 from multipaxos.machines.texts import text_of
 
 _NILS = TypedReply(b"*", None), TypedReply(b"_", b"")
+"""The reply to an aborted EXEC, in RESP2 and in RESP3."""
 
 
 def watch_before(call: RecordedCall) -> RecordedCall | None:
@@ -47,7 +48,8 @@ def is_watched_key_written(watch: RecordedCall, history: History, begin: int, en
         if not transition.is_ignored_by_watch
     ]
     for key in map(text_of, watch.requests[0][1:]):
-        if any(qualify_key(database, key) in step.written_keys for step in steps):
+        key_with_database = qualify_key(database, key)
+        if any(key_with_database in step.written_keys for step in steps):
             return True
         existence = {_exists(point, key, database) for point in history.points[begin : end + 1]}
         if len(existence) > 1:

@@ -165,6 +165,7 @@ _SETUP_BY_COMMAND |= {
 
 def setup_commands_for(name: str) -> list[RawCommand]:
     """Return the commands that create data of the type that the command *name* works on."""
+    # A blocking command such as BLPOP uses the data of its non-blocking form.
     return _SETUP_BY_COMMAND.get(name) or _SETUP_BY_COMMAND.get(name.removeprefix("B"), [])
 
 
@@ -177,7 +178,7 @@ def setup_key(setup_command: RawCommand) -> bytes:
 ARGUMENT_CHOICES: dict[str, Sequence[bytes]] = {
     "linekey": (b"q", b"q", b"q", b"b"),  # A lock's wait queue.
     "ticketkey": (b"q/x:1", b"q/y:2"),  # An entry in that queue.
-    "free": (FREE_LOCK_VALUE,),
+    "free": (FREE_LOCK_VALUE,),  # The value of a released lock.
     "pattern": (
         b"*",
         b"?",
@@ -194,6 +195,7 @@ ARGUMENT_CHOICES: dict[str, Sequence[bytes]] = {
     "cursor": (b"0",),
     "timeout": (b"0.001", b"0.001", b".001", b"1e-3", b"-1"),
     "channel": KEYS,
+    # The BY and GET patterns of SORT.
     "template": (b"#", b"*", b"*", b"none", b"*h->a", b"*h->", b"q/x:*", b"\xc3*"),
     "encoding": (b"u1", b"u8", b"i5", b"i16", b"u63", b"i64"),
     "position": (b"0", b"3", b"#1", b"#2", b"70"),
