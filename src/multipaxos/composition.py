@@ -56,32 +56,32 @@ from multipaxos.strategies.thrifty import Thrifty
 from multipaxos.strategies.upgrade import Upgrading
 
 ORDER: tuple[type[BaseReplicatedValue], ...] = (
-    FixedOrder,
+    FixedOrder,  # Picks the leader without elections.
     FlexibleQuorums,
     Pipelining,
     Heartbeats,
-    Express,
-    Expiring,
-    Recovering,
+    Express,  # The fast path.
+    Expiring,  # Expires keys.
+    Recovering,  # Forced recovery after quorum loss.
     Upgrading,
-    MeetingStrangers,
+    MeetingStrangers,  # Discovers unknown members.
     Rejoining,
     LocalReads,
-    HandingOver,
+    HandingOver,  # Leadership transfer.
     MasterLease,
-    Detouring,
+    Detouring,  # Reaches the leader through a peer.
     Forwarding,
-    LeaseRespect,
-    Replaying,
+    LeaseRespect,  # The follower's side of the master's lease.
+    Replaying,  # Catches a peer up with recent links.
     ChunkedSnapshots,
-    Comparison,
-    Synchronization,
-    Resolving,
+    Comparison,  # Compares checksums of the state.
+    Synchronization,  # Catches up after missed links.
+    Resolving,  # Runs Paxos rounds until a link is decided.
     Batching,
-    PlainFallback,
+    PlainFallback,  # Stays compatible with peers that run textbook Paxos.
     DistinguishedLearner,
     GroupCommit,
-    Thrifty,
+    Thrifty,  # Sends an Accept to no more servers than necessary.
 )
 """All strategies, outermost first. Each class declares its own name and requirements."""
 
@@ -437,7 +437,7 @@ def throwaway_server(
     return replica_class(
         membership=Membership(cluster="", uid=servers[0], servers=tuple(servers)),
         settings=settings or Settings(),
-        machine=machine or Register(),
+        machine=machine or Register(),  # Stores a single value.
         state=None,
         rng=Random(0),
     )

@@ -17,16 +17,16 @@ class EventKind(StrEnum):
     ACCEPTED = "accepted"
     ACCEPTED_EARLY = "accepted early"  # A pipelined vote, on a link that has not begun here.
     RESOLVED = "resolved"  # A quorum has accepted the link.
-    LEARNED = "learned"
+    LEARNED = "learned"  # A peer has reported the decided link.
     CAUGHT_UP = "caught up"
-    ROUND_LOST = "round lost"
+    ROUND_LOST = "round lost"  # A higher proposal has preempted this server's.
     TAKEOVER = "takeover"  # This server completes another server's stalled proposal.
     FORWARDED = "forwarded"
     LEASE_BEGAN = "lease began"
     LEASE_ENDED = "lease ended"
     FOREIGN_LEASE = "foreign lease"  # This server waits out another server's lease.
-    MEMBERS = "members"
-    WAITING = "waiting"
+    MEMBERS = "members"  # The members or the replicated settings have changed.
+    WAITING = "waiting"  # This server needs replies from peers to bootstrap or join.
     FOUNDED = "founded"  # The cluster was bootstrapped.
     REJOINED = "rejoined"
     FORGOT = "forgot"  # The disk was rolled back, so votes may be lost.
@@ -64,7 +64,7 @@ class Reason(StrEnum):
     LEASE = "lease"  # Another server's lease still runs (master).
     NUMBER_ONE = "number one"  # Only the master may use proposal number 1 (master, or None).
     VOTES_FROM = "votes from"  # Votes below link votes_from may have been lost (votes_from).
-    FOUNDERS = "founders"  # The proposed link 0 has other members, or no replicated settings.
+    FOUNDERS = "founders"  # Link 0 (bootstrap) is proposed with other members, or no settings.
     NO_MEMBER = "no member"  # This incarnation of the server is not a member.
     NO_MEMORY = "no memory"  # This server has no durable state yet.
     UNSURE = "unsure"  # Only in traces of earlier releases: the disk may have been rolled back.
@@ -87,7 +87,7 @@ class Refusal:
 
 
 def message_label(message: Message | ChainMessage) -> str:
-    """Return the name of *message*, with its proposal if it has one: ``Accept 1.A``."""
+    """Return the name of *message*, with any proposal's number and proposer: ``Accept 1.A``."""
     proposal_id = getattr(message, "proposal_id", None)
     name = type(message).__name__
     return name if proposal_id is None else f"{name} {proposal_id}"

@@ -30,6 +30,6 @@ class Strategy:
     is_plain: bool = True
     """Whether it is part of textbook multi-Paxos, or needed for safety."""
     is_explored: bool = True
-    """False if the model checker adds it only on request, as when it matters only after a loss."""
+    """False if the model checker adds it only on request, because it multiplies the states."""
     inside: str = ""
     """The strategy that yours directly follows in method resolution order; empty to go first."""

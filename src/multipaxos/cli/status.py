@@ -117,9 +117,9 @@ def format_statuses(responses: StatusResponses, width: int) -> list[Text]:
     lines = _table(responses, width, shows_release=True)
     if not lines:
         lines = _table(responses, width, shows_release=False) or list(_paragraphs(responses, width))
-        lines += wrap_lines(describe_releases(responses), "", width)
+        lines += wrap_lines(describe_releases(responses), style="", width=width)
     upgrade = wrap_lines(describe_unfinished_upgrade(responses), WAITING_STYLE, width)
-    sizes = wrap_lines(_database_sizes(responses), "", width)
+    sizes = wrap_lines(_database_sizes(responses), style="", width=width)
     return [*lines, *upgrade, *sizes, *_valkey_lines(responses), *alarm_lines(responses, width)]
 
 
@@ -212,9 +212,10 @@ def _table(responses: StatusResponses, width: int, *, shows_release: bool) -> li
 
 
 def _cells(answer: Mapping[str, Any]) -> list[Text]:
+    newest_link = str(answer["link"]) if answer["link"] >= 0 else "-"
     return [
         _phase(answer),
-        Text(str(answer["link"]) if answer["link"] >= 0 else "-"),
+        Text(newest_link),
         Text(_value(answer)),
         Text(printable(answer["master"] or "-")),
         Text(_lease(answer) or "-"),
@@ -277,7 +278,8 @@ def _value(answer: Mapping[str, Any]) -> str:
     if answer["value"] is None:
         return "-"
     shown = printable(answer["value"])
-    # Other state machines report a summary, such as the number of keys.
+    # A register without keys reports its single string. Otherwise the value is a summary of the
+    # state, such as the number of keys.
     is_text = answer.get("state") == Register.kind and not answer.get("has_keys")
     return f'"{shown}"' if is_text else shown
 

@@ -37,11 +37,16 @@ TIMEOUT_SECONDS = 5.0
 
 
 class BaseValue:
-    """The base class of the two clients, :class:`Value` and :class:`AsyncValue`."""
+    """
+    The base class of the two clients, :class:`Value` and :class:`AsyncValue`.
+
+    In the examples, ``dictionary`` is the client of a key-value store, and ``value`` of a cluster
+    that stores a single string. ``Chosen`` holds a command's log position (link) and its result.
+    """
 
     _coalescer_type: ClassVar[type[CallCoalescer[Any]]]
     _make_pool: Callable[[], SessionPool] | None = None
-    """If ``multipaxos.join`` made this client: returns a pool that shares no connection with it."""
+    """Set by ``multipaxos.join``, which embeds a server: returns a pool with new connections."""
 
     def __init__(self, lanes: SessionPool, *, timeout_seconds: float) -> None:
         """
@@ -57,6 +62,7 @@ class BaseValue:
         self._coalescer = self._coalescer_type(lanes)
         """Batches concurrent calls into shared requests."""
         self._servers_clock = ServersClock(self._unrouted_pool)
+        """Reads the time from the servers."""
 
     # The subclasses offer this method under the name "execute", which its docstring describes.
     async def _execute_command(
@@ -137,7 +143,7 @@ class BaseValue:
 
     async def _close(self) -> None:
         """
-        Close all connections permanently, and end the watches.
+        Close all connections permanently, and end the subscriptions to changes.
 
         A request that was already sent may still take effect.
         """

@@ -63,7 +63,7 @@ def read_tls(document: Mapping[str, object], directory: Path) -> TlsFiles | None
     is_https = read_boolean(table.get(HTTPS, False), f"tls.{HTTPS}")
     keys = [key for key in table if key != HTTPS]
     files: dict[str, Any] = {
-        key: read_path(table, f"tls.{key}", directory, "ca.crt") for key in keys
+        key: read_path(table, f"tls.{key}", directory, example="ca.crt") for key in keys
     }
     return TlsFiles(**files, https=is_https)
 

@@ -1,5 +1,5 @@
 """
-The interface between the Redis front end and its back end, which is a server or a proxy.
+The interface between the Redis front end and its back end: a server, or our proxy to the servers.
 
 The back end submits requests to the chain. A request's outcome is either ``Chosen``, which has its
 result and its link, or the reason why it has no result.
@@ -41,7 +41,7 @@ class BackEnd(Protocol):
 
     @property
     def scripts(self) -> ScriptSubmitter:
-        """Finds the source code of scripts, and submits each script call as a request."""
+        """Finds the source code of Lua scripts, and submits each script call as a request."""
 
     @property
     def blocked_clients(self) -> BlockedClients:

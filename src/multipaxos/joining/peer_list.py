@@ -1,4 +1,8 @@
-"""Parses and resolves the peer list of ``join``, which has an entry for each voting server."""
+"""
+Parses and resolves the peer list, which has an entry for each voting server.
+
+An application passes this list to ``multipaxos.join``, which runs a server on its machine.
+"""
 
 import re
 import socket

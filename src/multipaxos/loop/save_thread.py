@@ -12,9 +12,9 @@ class SaveThread:
     """
 
     def __init__(self, call_from_thread: Callable[[Callable[[], None]], None]) -> None:
-        """Use *call_from_thread* to notify the reactor when a save is done."""
+        """Use *call_from_thread* to notify Twisted's reactor when a save is done."""
         self._call_from_thread = call_from_thread
-        self._executor = ThreadPoolExecutor(1, "save")
+        self._executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="save")
         self._running: Future[float]
 
     def begin(self, save: Callable[[], float], on_done: Callable[[], None]) -> None:
@@ -23,7 +23,7 @@ class SaveThread:
         self._running.add_done_callback(lambda _: self._call_from_thread(on_done))
 
     def wait(self) -> float:
-        """Block until the save has ended; return its result, or raise its exception."""
+        """Block until the save has ended; return the seconds it took, or raise its exception."""
         return self._running.result()
 
     def close(self) -> None:

@@ -146,7 +146,7 @@ _name_and_key = itemgetter(slice(2))
 
 def built_in_declarations(machine: StateMachine) -> Declarations:
     """
-    Return the declarations of those built-in commands that *machine* has.
+    Return the declarations of those built-in commands whose signatures (forms) *machine* has.
 
     If a user's machine defines its own command under a built-in name, that name is left out.
     """
@@ -161,7 +161,7 @@ class KeyedMachine(StateMachine):
     """A state machine that stores values by key, and runs the Redis commands in ``commands``."""
 
     is_keyed = True
-    keeps_time = True
+    keeps_time = True  # Keys can expire.
     commands: ClassVar[Declarations] = COMMANDS
     """The commands of this version, by name."""
     encoding: ClassVar[Encoding] = CURRENT_ENCODING
@@ -192,11 +192,12 @@ class KeyedMachine(StateMachine):
             cls.commands, cls.encoding = definitions.VERSIONS[cls.version - 1]
             cls.forms = cls.forms_of(cls.commands)
         elif any(
+            # It inherits from version 3, which added the command FINGERPRINT, or a later one.
             cls.commands is version.commands
             for version in definitions.VERSIONS[SinceVersion.FINGERPRINTS - 1 :]
         ):
-            # A user's subclass keeps the behaviour of our third release. The subclass has its own
-            # version number, which does not rise when we change a command. So the servers would
+            # A user's subclass keeps the behaviour of our third release (COMMANDS_V5). It has its
+            # own version number, which does not rise when we change a command. So the servers would
             # have no way to switch to the new behaviour together.
             base_commands = cls.commands
             inherited = {
@@ -346,7 +347,7 @@ class KeyedMachine(StateMachine):
         now = str(wall_milliseconds)
         if syntax.injected == "now" and declaration.form.fits(len(command) - 1):
             return (*command[: 1 + len(syntax.required)], now)
-        if syntax.has_time_after_key:
+        if syntax.has_time_after_key:  # XADD, which needs the time to generate an id for "*".
             rest = command[4:] if command[2:3] == (NOW_KEYWORD,) else command[2:]
             return (*command[:2], NOW_KEYWORD, now, *rest) if "*" in rest else command
         without_time, _ = syntax.split_current_time(command)
@@ -690,10 +691,11 @@ class KeyedMachine(StateMachine):
         changes = []
         header_prefixes = self.encoding.header_prefixes
         for key in keys:
+            # At time 0, no client's key has expired yet.
             old = value_at_time(0, before.get(key))
             new = value_at_time(0, after.get(key))
             # Only string values are reported to clients that subscribe to changes. So treat a key
-            # that holds a collection as missing.
+            # that holds a collection, whose value starts with a header prefix, as missing.
             old = None if old and old.startswith(header_prefixes) else old
             new = None if new and new.startswith(header_prefixes) else new
             if old != new:
@@ -731,8 +733,8 @@ class KeyedMachine(StateMachine):
         """
         Return (expiry time, key) for each key in *keys* that has an expiry.
 
-        If *keys* is None, examine all keys of *state*. For a key that is attached to a lease key,
-        the name of the lease key takes the place of the time.
+        If *keys* is None, examine all keys of *state*. A key may be attached to a lease key and
+        expire with it, as in etcd. Then the name of the lease key takes the place of the time.
         """
         if not isinstance(state, Map):
             return ()
@@ -766,6 +768,6 @@ def _expiries_in_database(entries: Entries, keys: Iterable[str] | None) -> list[
         (expires_at, key)
         for key in (entries if keys is None else keys)
         if type(entry := get_entry(key)) is tuple
-        and entry[1] != HIDDEN_EXPIRY
+        and entry[1] != HIDDEN_EXPIRY  # That expiry marks the internal pages of B+ trees.
         and (expires_at := expiry_time_or_lease_key(get_entry, entry)) is not None
     ]

@@ -1,5 +1,5 @@
 """
-Asks the servers to check passwords, a few at a time, and slows down clients that guess.
+Lets our Redis proxy check passwords at the servers, a few at a time, and slow down guessing.
 
 The servers cannot slow such clients down by themselves. They see only the proxy's address, and they
 are not asked about a password that the proxy already knows to be right.

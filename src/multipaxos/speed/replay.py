@@ -43,6 +43,7 @@ class Replaying(SpeedHooks):
     One round trip later it has the missed links, however large the state is.
     """
 
+    # It is not part of textbook Paxos, and the model checker adds it only on request.
     strategy = Strategy("replay", is_plain=False, is_explored=False)
 
     kept_links_max: ClassVar = KEPT_LINKS_MAX
@@ -108,8 +109,9 @@ class Replaying(SpeedHooks):
 
     @override
     def help_peer(self, uid: PeerID, instance: int) -> None:
-        """Send the links from *instance* on; if they are gone, super() sends the state."""
-        # Link 0 (the Founding) decides whether a server may join, so it comes with a snapshot.
+        """Send the links from number *instance* on; if they are gone, super() sends the state."""
+        # Link 0, the bootstrap entry (Founding), decides whether a server may join. So it comes
+        # with a snapshot.
         if instance == 0 or not self.recent_links or self.recent_links[0].number > instance:
             super().help_peer(uid, instance)
             return
@@ -136,6 +138,7 @@ class Replaying(SpeedHooks):
         characters_max = self.message_characters_max
         first_size = link_characters(self.recent_links[instance - first].link)
         if first_size > characters_max:
+            # In JSON, one character takes up to ESCAPE_BYTES_MAX bytes.
             hard_limit = self.link_bytes_max // ESCAPE_BYTES_MAX
             characters_max = min(LARGE_LINKS_PER_MESSAGE * first_size, hard_limit)
         for index in range(instance - first, len(self.recent_links)):

@@ -17,7 +17,7 @@ from multipaxos.chain.strategy import Strategy
 from multipaxos.chain.successor_chains import is_copy, is_superseded, predecessor_of
 
 GREETINGS_PER_GRACE_PERIOD = 2
-"""How many greetings (position requests) a member sends within *founding_grace_seconds*."""
+"""How often a member asks the others for their log positions within *founding_grace_seconds*."""
 GREETING_SECONDS_MIN = 0.1
 
 
@@ -35,11 +35,12 @@ class MeetingStrangers(BaseReplicatedValue):
     chain. If no known member replies, it polls the other servers in its configuration. So does a
     former member, which may have been added again after all the members that it knew have moved.
 
-    Two disaster recoveries of one chain may have no member in common. So the members of a recovered
-    chain keep polling the configured non-members, and the earlier chain halts (invariant OneChain).
+    A forced recovery after quorum loss replaces a chain with a successor. Two recoveries of one
+    chain may have no member in common. So the members of a recovered chain keep polling the
+    configured non-members, and the earlier chain halts (invariant OneChain).
     """
 
-    strategy = Strategy("strangers", is_explored=False)
+    strategy = Strategy("strangers", is_explored=False)  # Model-checked only on request.
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
@@ -73,6 +74,7 @@ class MeetingStrangers(BaseReplicatedValue):
         if charter is None or not self.is_member or not self.settings.founding_grace_seconds:
             return []
         own_member = charter.member(self.uid)
+        # An added member has its peer address in the charter, and votes from a link after link 0.
         was_added = own_member is not None and bool(own_member.peer) and self.votes_from > 0
         return [member.uid for member in charter.members if member is not own_member and was_added]
 
@@ -101,6 +103,7 @@ class MeetingStrangers(BaseReplicatedValue):
 
     @override
     def is_steady(self) -> bool:
+        # Keep the fast path off until receive() has seen a message from a voter.
         return not self._isolated_at_link and super().is_steady()
 
     @override
@@ -128,7 +131,7 @@ class MeetingStrangers(BaseReplicatedValue):
     def _abandon_duplicate_chain(self, envelope: Envelope) -> None:
         """Give up the vote and halt, so that the second chain cannot continue after a restart."""
         unknown_peer = envelope.sender
-        self.become_stranger()
+        self.become_stranger()  # A new incarnation, which is not a member.
         self.halt(
             f"Server {unknown_peer} keeps chain {envelope.chain_id}, at link {envelope.instance}, "
             f"and counts {self.uid} as a member. This server has lost that state and founded chain "
@@ -146,6 +149,8 @@ class MeetingStrangers(BaseReplicatedValue):
 
     def _founded_by_mistake(self, envelope: Envelope, position: IAmAt) -> bool:
         """Return whether this chain began empty, with a minority of the sender's chain's voters."""
+        # A successor chain did not begin empty. A copy, which an operator has restored from a
+        # backup as a separate cluster, must never stop this cluster.
         if self.founding is None or self.founding.succeeds or is_copy(envelope.chain_id):
             return False
         if is_superseded(self.chain_id, self.instance, by=position):

@@ -1,4 +1,4 @@
-"""Files, locks and background processes on Windows. ``posix`` has the same interface."""
+"""Files, locks and background processes on Windows. ``posix.py`` has the same interface."""
 # ruff: noqa: E402 - mypy skips this file on other systems only if the assertion comes first
 
 import sys
@@ -78,7 +78,7 @@ def open_private(path: Path, *, is_new: bool = False) -> int:
 
 
 def allow_open_files(wanted: int) -> int:
-    """Return how many of the *wanted* sockets the reactor can serve."""
+    """Return how many of the *wanted* sockets Twisted's reactor can serve."""
     return min(wanted, SELECT_SOCKETS_MAX)
 
 
@@ -172,7 +172,7 @@ def spawn(arguments: Sequence[str], environment: Mapping[str, str], log: Path) -
     """Start a process with its own hidden console, which the parent's Ctrl+C does not reach."""
     output = retry_while_locked(_open, log, APPEND, OPEN_ALWAYS)
     try:
-        child = subprocess.Popen(  # noqa: S603 - our own server or proxy
+        child = subprocess.Popen(  # noqa: S603 - our own program
             arguments,
             stdin=subprocess.DEVNULL,
             stdout=output,
@@ -195,7 +195,11 @@ def has_ended(child: int) -> bool:
 
 
 def as_orphan(claim: Callable[[], T]) -> T | None:
-    """Return ``claim()``. POSIX daemonizes first, but Windows has no way to await all children."""
+    """
+    Return the result of *claim*, which tries to become the only process that runs the server.
+
+    POSIX daemonizes first, in case the parent awaits all its children. Windows has no such wait.
+    """
     return claim()
 
 

@@ -21,6 +21,7 @@ from multipaxos.trace.unplain import TRACED_VALUE, parse_message, unplain
 _Check: TypeAlias = Callable[[object], bool]
 
 ENGINES = ("server", "simulation", "scenario", "exploration")
+"""What writes traces: a real server, a random or a scripted simulation, or the model checker."""
 STATUSES = ("ok", "refused", "unknown")
 DISK_FAULTS = ("full", "mended", "lost writes", "torn write", "failing")
 
@@ -28,7 +29,7 @@ _MESSAGE = {
     "sender": "uid",
     "receiver": "uid",
     "chain": "text",
-    "instance": "count",
+    "instance": "count",  # A link's number.
     "id?": "count",
     "message": "message",
 }
@@ -42,7 +43,7 @@ KINDS: Mapping[str, Mapping[str, str]] = {
         "cluster": "text",
         "servers": "uids",
         "clock": "text",
-        "about": "object",
+        "about": "object",  # Metadata of the run.
     },
     # A server's I/O and life cycle.
     "sent": _MESSAGE,
@@ -97,9 +98,10 @@ KINDS: Mapping[str, Mapping[str, str]] = {
         "master?": "uid or none",
         "votes_from?": "count",
         "chain?": "text",
-        "links?": "count",
-        "asked?": "count",
+        "links?": "count",  # How many links a snapshot would skip.
+        "asked?": "count",  # The link that the message is about.
     },
+    # The server has counted a quorum of acceptances.
     "resolved": {
         **_PROTOCOL_EVENT,
         "link": "value",
@@ -109,6 +111,7 @@ KINDS: Mapping[str, Mapping[str, str]] = {
     "learned": {**_PROTOCOL_EVENT, "link": "value", "told_by": "uid"},
     "caught up": {**_PROTOCOL_EVENT, "value": "plain"},
     "round lost": {**_PROTOCOL_EVENT, "proposal_id": "proposal", "promised_id": "proposal"},
+    # The server completes another server's stalled proposal.
     "takeover": {**_PROTOCOL_EVENT, "accepted_id": "proposal"},
     "forwarded": {**_PROTOCOL_EVENT, "request_id": "request", "master": "uid"},
     "lease began": {
@@ -176,7 +179,7 @@ REFUSAL_FIELDS: Mapping[str, str] = {
     Reason.NUMBER_ONE: "master",  # Proposal number 1 is reserved for the master.
     Reason.VOTES_FROM: "votes_from",
     Reason.OTHER_CHAIN: "chain",
-    Reason.OTHER_FOUNDING: "chain",
+    Reason.OTHER_FOUNDING: "chain",  # A snapshot comes with a different bootstrap link.
     Reason.TOO_FAR: "links",
     Reason.BEHIND: "asked",
     Reason.AHEAD: "asked",
@@ -286,6 +289,7 @@ def _parses(parse: Callable[..., object], *hint: Any) -> _Check:
     return check
 
 
+# unplain(value, type) converts plain JSON data to that type.
 _CHECKS: Mapping[str, tuple[_Check, str]] = {
     "boolean": (lambda value: isinstance(value, bool), "true or false"),
     "charter": (_parses(unplain, Charter), "the members and rules of a chain"),

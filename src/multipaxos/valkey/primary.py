@@ -1,8 +1,8 @@
 """
 The primary: holds back Valkey's output to clients until the writes that it reflects are durable.
 
-The keeper (Valkey's sidecar) appends Valkey's replication stream to a log in the cluster. This is
-why no client sees a write that is later lost:
+The keeper (Valkey's sidecar) appends Valkey's replication stream to a log in the Paxos cluster.
+This is why no client sees a write that is later lost:
 
 1. The keeper takes the held bytes, and *then* asks Valkey for its replication offset. Valkey
    answers between two commands, so whatever those bytes show was written before that offset.
@@ -15,15 +15,15 @@ why no client sees a write that is later lost:
    primary once the new one serves. The old primary's Valkey may have writes that never reached the
    log, so its keeper throws it away.
 
-A replay of the log must reproduce the primary's data. ``deterministic_writes`` rewrites the few
+A replay of the log must reproduce the primary's data. ``deterministic_writes.py`` rewrites the few
 commands for which it would not.
 
 The log is committed only up to offsets that Valkey has reported, so it never ends within a
 transaction or a script. No step depends on a clock: timeouts only decide when a standby tries to
 take over.
 
-Two exceptions have their own safety arguments. An optional lease (``term``) confirms a read by the
-clock. And while the cluster has no space at all, expired keys are not logged (``quota_guard``).
+Two exceptions have their own safety arguments. An optional lease (``term.py``) confirms a read by
+the clock. While the cluster has no space at all, expired keys are not logged (``quota_guard.py``).
 
 This is the output commit of Remus (Cully et al., NSDI 2008). docs/valkey.md lists the changes that
 Valkey does not replicate, and that the argument therefore does not cover.
@@ -153,7 +153,7 @@ class OutputGate:
     async def _make_durable(self, outputs: HeldOutputs) -> bool:
         """Do steps 1 and 2 of the safety argument. Return whether they need the cluster."""
         end = await self.valkey.offset()
-        offset = self.term.head.offset
+        offset = self.term.head.offset  # Where the log ends.
         if end < offset:
             raise KeeperError("Valkey's replication offset has gone back")
         if end > offset and self.quota.is_full:
@@ -202,8 +202,10 @@ class OutputGate:
         """Poll the settings that clients may change, and publish those that other keepers need."""
         while True:
             await asyncio.sleep(HEARTBEAT_SECONDS)
-            await self.valkey.ping_outside_replicas()
-            self.valkey.script_permissions.clear()
-            is_protected = await self.valkey.is_protected()
-            notifications = await self.valkey.changed_notifications()
-            await self.term.publish_settings(is_protected=is_protected, notifications=notifications)
+            await self.valkey.ping_outside_replicas()  # Replicas that a user has attached.
+            self.valkey.script_permissions.clear()  # A cache of ACL checks.
+            in_protected_mode = await self.valkey.is_protected()
+            keyspace_events = await self.valkey.changed_notifications()
+            await self.term.publish_settings(
+                is_protected=in_protected_mode, notifications=keyspace_events
+            )

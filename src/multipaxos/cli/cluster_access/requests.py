@@ -15,7 +15,7 @@ from multipaxos.machines.texts import byte_length, from_python_string
 
 
 def check_arguments(targets: Targets, *arguments: str) -> None:
-    """Raise BadInputError for arguments that the servers would refuse."""
+    """Raise BadInputError for arguments that the servers in *targets* would refuse."""
     for argument in arguments:
         try:
             size = byte_length(from_python_string(argument))
@@ -37,9 +37,10 @@ def connect_for_request(
     wait_seconds: float = 0,
 ) -> Iterator[Value]:
     """
-    Connect for a request with these *arguments*, and explain any error or long wait.
+    Yield a client for a request with these *arguments*, and explain any error or long wait.
 
-    *key* is the key that the request accesses, or None for the cluster's single unnamed value.
+    *key* is the key that the request accesses. It is None for a command such as ``SET x``, which
+    uses the one value that a cluster can store without a key.
     """
     check_arguments(targets, *arguments)
     with (
@@ -54,7 +55,7 @@ def connect_for_request(
 def execute_for_key(
     targets: Targets, key: str | None, *command: str, is_read: bool = False
 ) -> Chosen:
-    """Execute a *command* on *key*; return its link and its result."""
+    """Execute a *command* on *key*; return its log position and its result, as a ``Chosen``."""
     with connect_for_request(targets, *command, key=key, is_read=is_read) as store:
         return chosen_or_raise(store.execute(*command))
 
@@ -68,7 +69,8 @@ def execute_any(
         return chosen_or_raise(store.execute(name, *command[1:]))
     except ClientError as error:
         failure = to_cli_error(error)
-        if failure.kind == "command":
+        is_invalid_command = failure.kind == "command"
+        if is_invalid_command:
             kind = classify_error(error)
             if hint and kind is ErrorKind.UNKNOWN_COMMAND:
                 advice = hint

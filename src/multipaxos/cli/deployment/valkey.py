@@ -1,8 +1,8 @@
 """
 Generates the files of the hosts that run ``multipaxos valkey``, for a deployment folder ("set-up").
 
-Such a host runs a Valkey that stores its writes in the cluster, or only forwards clients to the
-primary. These hosts are listed in ``proxies.toml``, together with the proxies.
+Such a host runs a Valkey that stores its writes in the Paxos cluster, or only forwards clients to
+the primary Valkey. These hosts are listed in ``proxies.toml``, together with our Redis proxies.
 """
 
 import os
@@ -84,6 +84,7 @@ def host_files(
             f" --advertise {Address(host=host.host, port=port)} --valkey-config {ETC}/{SETTINGS}"
             f" --certificate {ETC}/server.crt --certificate-key {ETC}/server.key"
         )
+        # The primary may serve reads under a lease, without asking the cluster. Release 0.8 cannot.
         if host.reads == LEASE_READS and not wheel.startswith("multipaxos-0.8."):
             options += " --lease-reads"
     script = file_contents.install_script(

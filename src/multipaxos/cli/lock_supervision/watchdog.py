@@ -41,6 +41,7 @@ DESCENDANT_SIGNALS = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
 TERMINATING_SIGNALS = (signal.SIGHUP, *DESCENDANT_SIGNALS)
 """A stopped command is continued after these signals, so that it can act on them."""
 NAMES_MAX = 10
+"""The most processes that a message lists by name."""
 FIRST_LINE_BYTES = 256
 PR_SET_CHILD_SUBREAPER = 36
 
@@ -116,6 +117,7 @@ class Descendants:
     def kill_when_watchdog_dies(self, pids: list[int]) -> None:
         """On Linux, let the kernel kill these processes, and no others, if this one is killed."""
         if sys.platform == "linux":
+            # Each pipe takes two file descriptors. Use at most half of those that are allowed.
             wanted = set(pids[: os.sysconf("SC_OPEN_MAX") // 4])
             for pid in self._kill_pipes.keys() - wanted:
                 for end in self._kill_pipes[pid]:
@@ -137,7 +139,7 @@ def _send_signal(pid: int, signal_number: int) -> None:
 
 
 def _is_job_of_a_shell(wrapper: int, caller: int) -> bool:
-    """Return whether the *caller* of the *wrapper* does job control at a terminal."""
+    """Return whether *caller*, the parent of the *wrapper*, does job control at a terminal."""
     with suppress(OSError):
         os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
         return os.getpgid(caller) != os.getpgid(wrapper)

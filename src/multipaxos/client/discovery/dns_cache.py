@@ -34,7 +34,7 @@ class CachedHost:
         self._is_numeric = bool(self._addresses)
         self._failure: Exception = TimeoutError()
         self.lookup_started_at = -inf
-        """When the newest lookup began."""
+        """When the newest lookup began, in seconds since the system booted."""
         self.after_fork()
         reset_after_fork(self)
 

@@ -20,9 +20,9 @@ class MasterRoute:
 
     def __init__(self, endpoints: Sequence[Endpoint]) -> None:
         self.target: Endpoint | None = None
-        """The known or possible address of the master; None if sessions should not switch."""
+        """The master's known or possible address; None if connections should not move."""
         self.was_used = False
-        """Whether any session has left its server for the target."""
+        """Whether any of the client's connections has left its server for the target."""
         self._endpoints = endpoints
         self._uid_by_endpoint: dict[Endpoint, str] = {}
         """The id of the server that last answered at each address."""
@@ -38,7 +38,7 @@ class MasterRoute:
         masters = [
             endpoint for endpoint in self._endpoints if uids.get(endpoint) == member_list.master
         ]
-        # The program may know the master by another name than the servers do.
+        # The application may know the master by another host name than the servers do.
         candidates = masters or [endpoint for endpoint in self._endpoints if endpoint not in uids]
         usable = (endpoint for endpoint in candidates if self._is_backoff_over(endpoint, now))
         self.target = next(usable, None) if member_list.master else None

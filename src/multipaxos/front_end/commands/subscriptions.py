@@ -24,6 +24,7 @@ The maximum number of characters in a subscription's pattern. This does not appl
 which have the same limit as keys.
 """
 
+# A kind is the prefix of its commands: none for channels, P for patterns, S for shard channels.
 _KINDS = {f"{kind}{un}subscribe".upper(): kind for kind in SubscriptionKind for un in ("", "un")}
 _ALLOWED_WHILE_SUBSCRIBED = (*_KINDS, "PING", "QUIT", "RESET")
 
@@ -66,6 +67,7 @@ def _parse_patterns(request: CommandRequest) -> tuple[str, ...]:
         raise InvalidCommandError(
             f"REFUSED a pattern has at most {PATTERN_CHARACTERS_MAX} characters"
         )
+    # Compiling must not stall the event loop, so its estimated running time is limited.
     if sum(map(cost_to_compile, map(as_latin1, names))) > QUICK_COST_MAX:
         raise InvalidCommandError(
             "REFUSED these patterns would take too long to compile: send fewer"

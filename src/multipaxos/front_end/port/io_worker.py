@@ -7,8 +7,8 @@ gives a socket back to the ClientConnection as soon as the client sends anything
 of scripts was refused as a whole. The worker is not a thread. It only saves time: without it,
 clients get the same replies.
 
-The back end is the server or proxy that submits requests to the cluster. The outcome of a request
-is ``Chosen`` (it has a result), ``Refused`` or ``Unknown``.
+The back end, a server or our Redis proxy, submits requests to the replicated state machine. The
+outcome of a request is ``Chosen`` (it has a result), ``Refused`` or ``Unknown``.
 """
 
 import select
@@ -114,6 +114,7 @@ class IoWorker:
         self._port = port
         self._back_end = port.back_end
         self._on_served = port.on_served
+        """Records metrics, given the commands, the type of their outcome and their duration."""
         self._reactor = cast("Any", port.clock)
         self._statistics = port.statistics
         self.coalescer = CommandCoalescer[_Client](
@@ -254,6 +255,7 @@ class IoWorker:
         """
         back_end = self._back_end
         now = self._reactor.seconds()
+        # Old versions of the state machine cannot replicate a script as its writes and its result.
         can_batch = supports_script_effects(back_end.machine) and not (
             back_end.why_unavailable(now) or self._port.audit_log.is_auditing
         )
@@ -425,6 +427,8 @@ class IoWorker:
             self._stop_reading(client)
         waited_seconds = self._reactor.seconds() - self.waiting_since[client]
         has_waited = waited_seconds >= HALF_CLOSE_ABORT_SECONDS
+        # A client that has only half-closed still gets its reply, unless that takes too long, or
+        # this is a proxy that reaches no server.
         if not received and (has_waited or client.connection.session.is_without_server):
             client.connection.abort()
 

@@ -1,9 +1,9 @@
 """
 The interface through which the requests of clients are submitted to the cluster.
 
-It is used by connections, by the I/O worker (a fast path for busy connections) and by proxies. It
-is implemented by each back end, which is a server or a proxy. A request's outcome is ``Chosen`` (it
-has a result), ``Refused`` or ``Unknown``.
+It is used by connections and by the I/O worker (a fast path for busy connections). It is
+implemented by each back end: a server, or our Redis proxy, which forwards requests to the servers.
+A request's outcome is ``Chosen`` (it has a result), ``Refused`` or ``Unknown``.
 """
 
 from collections.abc import Callable
@@ -71,7 +71,7 @@ class Requests(Protocol):
         """
 
     def is_blocked_by_script(self, request_id: RequestID) -> bool:
-        """Return whether a request waits for a slow script, and so should count toward no limit."""
+        """Return whether a request waits for a slow Lua script, and so counts toward no limit."""
 
     def remove_callback(self, request_id: RequestID, on_outcome: OnOutcome) -> None:
         """Do not call *on_outcome* any more. The request itself continues."""

@@ -1,5 +1,5 @@
 """
-The nemesis for real-time runs of ``multipaxos attack``: fault scenarios that target the leader.
+The nemesis for real-time runs of ``multipaxos attack``, a Jepsen-style tester: targets the leader.
 
 Such a run has time for few faults, and a leader's bugs show only when leadership changes at a bad
 moment. The tested program's messages are opaque, so the leader is taken to be the node that
@@ -300,6 +300,7 @@ class LeaderNemesis(Nemesis):
             self._latest_kinds[sender] = kind
             if sender in self._candidates and kind == self._leader_message_kind and is_new_kind:
                 self._resume_scenario(sender)
+        # wires.carry() asks whether a path is open, while network.carry() delivers a packet.
         is_reachable = self.scheduler.network.wires.carry(sender, packet.receiver)
         if is_between_nodes and is_reachable and packet.receiver in self._blocked_receivers:
             self._withheld_packets.append(packet)
@@ -321,6 +322,7 @@ class LeaderNemesis(Nemesis):
         return [name for name in self._names if name not in names]
 
     def _write(self, *names: str) -> None:
+        """Send each of these nodes a canary: a write whose loss no later write can hide."""
         for name in names:
             self._workload.write_canary(self.scheduler, name)
 

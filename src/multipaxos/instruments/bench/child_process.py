@@ -22,7 +22,7 @@ PROGRAM = (sys.executable, "-m", "multipaxos.instruments.bench.load_process")
 
 class LoadProcess(AbstractContextManager["LoadProcess"]):
     """
-    A child process that runs one plan; it is stopped when the context exits.
+    A child process that generates the load described by a plan; it stops when the context exits.
 
     *program* can be any load generator with the same input and output.
     """

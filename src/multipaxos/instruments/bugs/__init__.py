@@ -1,7 +1,8 @@
 """
-Deliberate bugs: the classic mistakes, each a small override of the correct code.
+Deliberate bugs: the classic mistakes in Paxos, each a small override of the correct code.
 
-They teach, and they test the tests: each of them must be caught. A bug is switched on by its name.
+They teach, and they test the tests: each of them must be caught. :func:`compose_with` builds a
+server class that has the named bug. A :class:`Model` is one of the model checker's models.
 """
 
 from multipaxos.instruments.bugs.bug import BUGS, Bug, Counterexample, Model, UnknownBugError

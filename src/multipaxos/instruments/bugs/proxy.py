@@ -3,9 +3,8 @@ Deliberate bugs in the proxy that forwards Redis clients' commands to the cluste
 
 Each ``plant`` method injects its bug by patching the per-login state of a simulated proxy.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it. ONE_TAKER means
-that each removed or delivered element goes to exactly one client. Class docstrings are shown to
-users; "Met" says where the mistake occurs in practice.
+Each decorator registers a bug with the invariants that it breaks. *plan* holds simulator arguments
+that expose it. Users see the class docstrings; "Met" says where the mistake occurs in practice.
 """
 
 from functools import partial
@@ -16,9 +15,9 @@ from multipaxos.instruments.bugs.bug import redis_clients_plan
 from multipaxos.instruments.invariants.names import (
     APPLIED_ONCE,
     LINEARIZABLE,
-    NO_GAP,
-    NO_SILENT_WAIT,
-    ONE_TAKER,
+    NO_GAP,  # A subscriber gets each message once and in order, or is disconnected.
+    NO_SILENT_WAIT,  # A client gets what it waits for, or is disconnected.
+    ONE_TAKER,  # Each removed or delivered element goes to exactly one client.
 )
 
 # ruff: noqa: SLF001 - a bug knows the code that it breaks

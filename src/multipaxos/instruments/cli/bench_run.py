@@ -96,7 +96,7 @@ class Benchmark:
         options = {
             "value_bytes": self.content.value_bytes,
             "keys": self.content.keys,
-            "state": self.content.state,
+            "state": self.content.state,  # The name of the state machine.
             "seconds": self.seconds,
             "warm_up_seconds": self.warm_up_seconds,
             "settings": self.settings,
@@ -178,7 +178,8 @@ class Benchmark:
             for load in self.loads:
                 self._measure(Target(), self._make_plan(load, (master,)))
         finally:
-            if self.content.state == "dictionary":
+            is_key_value_store = self.content.state == "dictionary"
+            if is_key_value_store:
                 with suppress(BenchError), AdminClient(master, self.credentials) as admin:
                     admin.clear(self.content)
 
@@ -203,15 +204,10 @@ class Benchmark:
         if target.servers is not None:
             title = f"{target.servers} servers, {title}"
         self._show_progress(title)
-        self.measurements.append(
-            measure(
-                target,
-                plan,
-                processes=1 if kill else self.processes,
-                kill=kill,
-                on_progress=partial(self._show_progress, title),
-            )
-        )
+        processes = 1 if kill else self.processes
+        on_progress = partial(self._show_progress, title)
+        measurement = measure(target, plan, processes=processes, kill=kill, on_progress=on_progress)
+        self.measurements.append(measurement)
         self._bar.advance(self._task)
 
     def _show_progress(self, description: str, speed: float | None = None, errors: int = 0) -> None:

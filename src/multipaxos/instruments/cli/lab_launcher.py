@@ -55,10 +55,11 @@ def open_lab(
             f"The lab cannot listen on port {port} of {HOST}: {error.socketError.strerror}. Choose "
             "another one with --port, or let it find a free one with --port 0."
         ) from error
-    click.echo(f"The lab is at {server.guard.url}")
+    url_with_token = server.guard.url
+    click.echo(f"The lab is at {url_with_token}")
     click.echo(notice)
     sys.stdout.flush()
     if opens_browser:
-        loop.callInThread(open_browser, server.guard.url)
+        loop.callInThread(open_browser, url_with_token)
     loop.addSystemEventTrigger("before", "shutdown", server.close)
     return loop

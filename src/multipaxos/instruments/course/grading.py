@@ -21,7 +21,7 @@ CELL_LENGTH_MAX = 32_000
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GradingScheme:
     """
-    How a class is graded: the *points* for each milestone, and the teacher's *seed*.
+    How a class is graded: the *points* for each milestone of the assignment, and a random *seed*.
 
     *command* is run instead of the detected server file. *runs* overrides each milestone's number
     of runs. The time limit is *timeout_seconds* per event, and *seconds_max* per milestone.
@@ -106,6 +106,8 @@ def _test_milestone(
         timeout_seconds=scheme.timeout_seconds,
         seconds_max=scheme.seconds_max,
     ) as program:
+        # A campaign is a series of test runs, one for each setup. In lockstep, the program handles
+        # one event at a time, in virtual time. A failing run is not minimized.
         return run_campaign(
             program,
             lambda is_lockstep: milestone.setups(scheme.seed, scheme.runs, is_lockstep=is_lockstep),
@@ -138,10 +140,12 @@ def csv_row(graded: Grade) -> str:
 
 def _csv_line(cells: Sequence[str]) -> str:
     text = io.StringIO()
-    csv.writer(text).writerow(
-        f"'{cell}" if cell.startswith(FORMULA_PREFIXES) else cell for cell in cells
-    )
+    csv.writer(text).writerow(map(_escape_formula, cells))
     return text.getvalue()
+
+
+def _escape_formula(cell: str) -> str:
+    return f"'{cell}" if cell.startswith(FORMULA_PREFIXES) else cell
 
 
 def gradescope_results(graded: Grade) -> dict[str, object]:

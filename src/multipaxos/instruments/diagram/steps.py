@@ -43,8 +43,11 @@ class BannerKind(StrEnum):
     """A deliberately faulty server violated an invariant."""
     PARTITION = "wires"
     MEMBERS = "members"
+    """The membership has changed."""
     LINK = "link"
+    """The next link (log entry) begins."""
     SKIPPED = "skipped"
+    """Steps are omitted here."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,7 +60,7 @@ class _BaseStep:
     instance: int | None = None
     """The link that it concerns."""
     routine: str = ""
-    """For background traffic, its purpose, such as "renewals". Otherwise empty."""
+    """For background traffic, its purpose, such as "renewals" of a lease. Otherwise empty."""
     lives: Mapping[str, ServerStatus] = field(default_factory=dict)
     """Each server's status. Every step carries it, so that a diagram can start anywhere."""
 

@@ -1,4 +1,8 @@
-"""Records which steps of the specification a run covers. It shows nothing about other steps."""
+"""
+Records which steps of the executable specification a simulation covers.
+
+The steps are the methods of ``rules.World``, like actions in TLA+; ``require`` checks their guards.
+"""
 
 from collections.abc import Mapping
 from functools import partialmethod
@@ -13,18 +17,18 @@ from multipaxos.instruments.invariants.specification import rules
 
 SPEC_STEPS = tuple(name for name in vars(rules.World) if name[0] != "_" and name != "require")
 # Two cases of the step "decide", for which other steps have special rules.
-HAND_OVER = "decide a hand-over"
-NEW_MEMBERS = "decide new members or rules"
+HAND_OVER = "decide a hand-over"  # A leadership transfer.
+NEW_MEMBERS = "decide new members or rules"  # Here, rules are the replicated settings.
 
 FAULTS = "faults"
 PREREQUISITES: Final[Mapping[str, tuple[str, ...]]] = {
     **dict.fromkeys(SPEC_STEPS, ()),
     "propose_as_master": ("master",),
-    "trust": ("master",),
+    "trust": ("master",),  # The master begins to rely on its lease.
     "propose_early": ("pipelining",),
     "vote_early": ("pipelining",),
     "read": ("reads",),
-    "ask_renewal": ("heartbeats",),
+    "ask_renewal": ("heartbeats",),  # Of the master's lease.
     "grant_renewal": ("heartbeats",),
     "count_grants": ("heartbeats",),
     "restart": (FAULTS,),
@@ -60,7 +64,8 @@ class StepCoverageChecker(ServiceRefinementChecker):
     def decide_by_votes(self, node: LinkNode) -> None:
         super().decide_by_votes(node)
         if isinstance(node.content, NewMaster) and node.office.uid != node.content.uid:
-            # The link names a master but grants it no lease, so another server proposed it.
+            # The link names a master who is not the lease's owner (office), so another server
+            # proposed it.
             self.covered_steps.add(HAND_OVER)
-        elif node.charter is node:  # The link changes the members or the settings.
+        elif node.charter is node:  # This link is itself the latest change of members or settings.
             self.covered_steps.add(NEW_MEMBERS)

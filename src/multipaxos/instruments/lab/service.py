@@ -52,10 +52,13 @@ class LabService:
         """
         Start with *initial_run*, or else with the first example scenario.
 
+        *live* is a cluster of real servers for the page to show.
+
         *check_solution* enables the exercises: it checks the code that the page sends.
         """
         self._initial_run = initial_run
-        self.first_page = "story.html" if initial_run is None and live is None else "index.html"
+        has_content = initial_run is not None or live is not None
+        self.first_page = "index.html" if has_content else "story.html"
         """The page to open: the tutorial ("story"), unless there is a run or a cluster to show."""
         features = {"live": live is not None, "practises": check_solution is not None}
         # Python in a browser cannot read the page's files again.
@@ -63,9 +66,11 @@ class LabService:
         self._endpoints: dict[str, Callable[[RequestBody], object]] = {
             "play": lambda body: script_run_to_json(run_script(_get_string(body, "script"))),
             "fork": self._fork,
+            # Runs the model checker on a deliberate bug.
             "explore": lambda body: explore_bug(_get_string(body, "bug")),
             "scenarios": lambda _: [scenario.to_json() for scenario in scenarios()],
             "scenario": lambda body: self._run_scenario(_get_string(body, "name")),
+            # The options that the page's controls offer.
             "catalogue": lambda _: build_catalogue() | features,
             "opened": lambda _: self.initial_run(),
             "chapter": lambda body: load_chapter_json(_get_count(body, "number")),
@@ -81,6 +86,7 @@ class LabService:
             self._endpoints |= {
                 "live": lambda body: live.events_since(_get_count(body, "since")),
                 "live/fault": live.fault,
+                # Turns a range of the live events into a run that can be stepped through.
                 "live/freeze": lambda body: live.freeze(
                     _get_count(body, "since"), _get_count(body, "until")
                 ),
@@ -108,6 +114,7 @@ class LabService:
         return endpoint(body)
 
     def _fork(self, body: RequestBody) -> RunJson:
+        """Rerun a simulator script up to an event, and continue with other commands."""
         forked = fork(
             _get_string(body, "script"),
             event_count=_get_count(body, "at"),
@@ -117,6 +124,7 @@ class LabService:
         return script_run_to_json(forked.script_run) | {"forked_at": forked.shared_event_count}
 
     def _apply_story_moves(self, body: RequestBody) -> object:
+        """Apply the reader's moves, such as ``crash B``, to a figure ("frame") of the tutorial."""
         slider_position = _get_count(body, "stop") if "stop" in body else None
         return apply_reader_moves(
             _get_string(body, "frame"), _get_strings(body, "moves"), slider_position=slider_position

@@ -71,20 +71,26 @@ def read_and_check(paths: Sequence[Path]) -> CheckedTrace:
         if sources[0].is_truncated:
             raise TraceError(f"{paths[0]} is cut off: the last state of the exploration is missing")
         # Its states were checked while they were explored.
-        invariant = header["about"].get("broken")
+        metadata = header["about"]
+        invariant = metadata.get("broken")
         violation = None
         if invariant in INVARIANT_NAMES:
             violation = InvariantViolation(invariant, None, LAST_STEP_EXPLANATION)
         events = add_choices_and_violation(events, violation)
         return CheckedTrace(events, _title(paths, header), checked_invariants=(), remarks=())
     verdict = check_parsed_traces(validate_traces(sources))
-    if verdict.undecided is not None:
+    if verdict.undecided is not None:  # Why the linearizability check gave up.
         verdict.remarks.append(f"{LINEARIZABLE}: {verdict.undecided}.")
     if len(paths) == 1 and header["engine"] != "server":
         events = _insert_violation(events, verdict)
     else:
         events = list(_insert_inferred_choices(_insert_violation(verdict.merged, verdict)))
-    return CheckedTrace(events, _title(paths, header), verdict.judged, tuple(verdict.remarks))
+    return CheckedTrace(
+        events,
+        _title(paths, header),
+        checked_invariants=verdict.judged,
+        remarks=tuple(verdict.remarks),
+    )
 
 
 def add_choices_and_violation(
@@ -149,6 +155,8 @@ def _insert_inferred_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEven
     """Yield *events*, with a choice where a server counted votes that the traces do not show."""
     chosen_links = {event.fields["instance"] for event in events if event.kind == "chosen"}
     for event in events:
+        # In a "resolved" event, a server has counted a quorum. Its "instance" is the link's number,
+        # and its "link" is the value.
         link = event.fields.get("instance")
         if event.kind == "resolved" and event.fields["acceptors"] and link not in chosen_links:
             chosen_links.add(link)

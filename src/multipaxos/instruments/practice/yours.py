@@ -69,7 +69,7 @@ def make_strategy(name: str, solution: Solution) -> type[BaseReplicatedValue]:
 def make_roles_and_quorums(
     exercise: Exercise, solution: Solution
 ) -> tuple[type[PaxosInstance], Callable[[Collection[PeerID]], Quorums]]:
-    """Return the Paxos class and the quorum factory, with *solution* plugged into them."""
+    """Return the class with the three Paxos roles and the quorum factory, using *solution*."""
     roles: type[PaxosInstance] = PaxosInstance
     if exercise.roles is not None:
         roles = type(exercise.roles.__name__, (exercise.roles,), {"solution": solution})

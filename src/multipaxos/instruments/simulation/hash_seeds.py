@@ -95,10 +95,11 @@ def serve() -> None:
 def _apply_and_observe(machine_name: str, commands: Sequence[Command]) -> Iterator[Observation]:
     machine = find_machine(machine_name)
     state = machine.initial()
-    yield Observation(None, digest_after(0, state, None, machine), [])
+    yield Observation(None, digest_after(0, state, named_keys=None, machine=machine), [])
     for command in commands:
         before = state
         state, result = apply_safely(machine, state, command)
         keys: list[object] = [key for key, _ in machine.changes(before, state, command)]
         command_keys = machine.keys_of_all([command])
-        yield Observation(result, digest_after(0, state, command_keys, machine), keys)
+        checksum = digest_after(digest=0, state=state, named_keys=command_keys, machine=machine)
+        yield Observation(result, checksum, keys)

@@ -1,7 +1,8 @@
 """
 Parses the commands that are too irregular for :class:`CommandParser`, such as those on streams.
 
-In their usage lines, brackets may be nested and stand anywhere, and there may be subcommands. Two
+A usage line gives a command's syntax, as in Redis's manual: ``[...]`` is optional, and ``<...>`` is
+required. Here, brackets may be nested and stand anywhere, and there may be subcommands. Two
 repetitions in a row must have the same length, like the keys and ids of XREAD. The command's
 function gets one dictionary with all arguments by name.
 """
@@ -68,7 +69,7 @@ class MovableKeysForm(CommandForm):
         except CommandFailedError:
             return ()
         except Exception as error:  # noqa: BLE001 - the command fails in the same way
-            report_deterministic_bug(error)
+            report_deterministic_bug(error)  # Our own bug, which every server hits alike.
             return ()
 
 
@@ -101,7 +102,8 @@ class GrammarParser(CommandParser):
         super().__init__(usage._replace(variants=[[*leading]]), converters)
         names = [name for elements in variants for name in all_names(elements)]
         self.usage = usage
-        self.fast_path_length = 0
+        self.fast_path_length = 0  # No number of arguments lets a call skip parsing.
+        # The receiving server adds ``NOW <Unix time>``, so that all servers use the same time.
         self.takes_unix_time = NOW_KEYWORD in names
         self.has_time_after_key = names[:2] == ["key", NOW_KEYWORD]
         self._has_values = any(name in VALUE_ARGUMENTS for name in names)
@@ -125,6 +127,7 @@ class GrammarParser(CommandParser):
 
     @override
     def is_value(self, index: int) -> bool:
+        """Return whether the argument at *index* may be user data, held in base64 if binary."""
         return self._has_values and index >= len(self.required)
 
     @override

@@ -27,7 +27,12 @@ RENEWAL_INTERVALS_PER_LEASE = 4.5
 async def expire_legacy_lock(
     key: str, value: str, *, lease_seconds: float, call: RecipeCall
 ) -> Blocked:
-    """Time how long *key* keeps the legacy record *value*, and free the lock once it is stale."""
+    """
+    Time how long *key* keeps the legacy record *value*, and free the lock once it is stale.
+
+    Return the values, as read at a log position (link), whose change the caller must wait for. An
+    empty result means that it can retry at once. *call* sends commands to the servers.
+    """
     observation_key = f"{key}#timed"  # Holds the timeout, and the record that is being timed.
     timer_key = f"{key}#silence"  # Expires when that timeout has passed.
     link, (observation, timer_value) = await call.execute("MGET", observation_key, timer_key)
@@ -50,7 +55,7 @@ async def expire_legacy_lock(
             ("SET", observation_key, new_observation),
             ("SET", timer_key, "1", "PX", str(timeout_ms)),
         ]
-        await call.transact({key: value}, *start_timer)
+        await call.transact({key: value}, *start_timer)  # Only if the key still has this value.
     elif timer_value is None:
         free_lock = [("SET", key, legacy_lock_value(record.token)), ("DEL", observation_key)]
         await call.transact({key: value, observation_key: observation, timer_key: None}, *free_lock)

@@ -37,7 +37,12 @@ _type_field_decoder = msgspec.json.Decoder(_TypeField)
 _envelope_fields = attrgetter(
     "cluster", "chain_id", "instance", "sender", "receiver", "decided_by", "save_count"
 )
-"""Returns the fields of an envelope in the order of :class:`wire.Datagram`."""
+"""
+Returns the fields of an envelope in the order of :class:`wire.Datagram`.
+
+``instance`` is a link's number, and ``decided_by`` the proposal that decided the link before it.
+``save_count`` counts the sender's writes to disk, so that peers can detect a disk rollback.
+"""
 _NEEDS_CONVERSION = frozenset({message_formats.Answered, WhereAreYou, IAmAt, Promise})
 """The messages that go through :func:`_to_wire_layout` and :func:`_from_wire_layout`."""
 
@@ -157,11 +162,12 @@ def _check_type_is_known(encoded: bytes, custom_types: tuple[type, ...]) -> None
 
 def _to_wire_layout(message: Any) -> Any:
     """
-    Return *message* with its fields arranged as the first release expects them.
+    Return *message* with its fields arranged as this package's first release expects them.
 
     A user-defined message is only validated, and returned unchanged.
     """
     match message:
+        # The master's reply to a read that another server has forwarded.
         case Answered(request_id=(client, sequence), link=link, result=result):
             return message_formats.Answered(
                 client=client, sequence=sequence, at=link, result=result

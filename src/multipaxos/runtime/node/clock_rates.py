@@ -1,7 +1,7 @@
 """
 Estimates the clock drift between servers from the timestamps in their replies.
 
-The lease of the master is safe as long as the rate of every clock is accurate to within
+The master's lease is safe as long as the rate of every clock is accurate to within the setting
 ``clock_rate_error``; see docs/explanation/leases.md.
 """
 
@@ -57,7 +57,7 @@ class ClockRates:
         """The clock reading in each peer's last reply, to notice a reboot."""
 
     def record_reading(self, uid: str, reading: float) -> None:
-        """Record the clock reading in a reply from *uid*."""
+        """Record the clock reading in a reply from the server named *uid*."""
         now = self._now()
         samples = self._samples.setdefault(uid, deque(maxlen=WINDOWS_KEPT))
         if reading < self._last_reading.get(uid, 0.0) - RESTART_SECONDS:

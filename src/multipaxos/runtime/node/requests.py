@@ -38,9 +38,10 @@ class ServerRequests:
     """
     Takes the requests of a server's clients, and calls back with the outcome of each.
 
-    Each request must first pass :class:`Admission`. The requests that are admitted in one iteration
-    of the event loop go to the protocol as one batch. This class implements the front end's
-    interface :class:`~multipaxos.front_end.requests.interface.Requests`.
+    Each request must first pass admission control. The requests that are admitted in one iteration
+    of the event loop go to the protocol as one batch. An outcome is ``Chosen`` (it has a result),
+    ``Refused`` or ``Unknown``. This class implements the Redis front end's interface
+    :class:`~multipaxos.front_end.requests.interface.Requests`.
     """
 
     driver: Driver
@@ -73,9 +74,9 @@ class ServerRequests:
         """
         self.on_ready: Callable[[], None] = lambda: None
         self.on_blocked_by_script: Callable[[], None] = lambda: None
-        self.write_history = replica.write_history = WriteHistory(
-            forgotten_until=replica.instance - 1
-        )
+        newest_link = replica.instance - 1
+        self.write_history = replica.write_history = WriteHistory(forgotten_until=newest_link)
+        """Records recent writes to keys, for WATCH."""
         self.barrier_client = InternalClient("look", self, clock)
         """
         The internal client that submits read barriers. "look" is only the prefix of its client id.
@@ -123,7 +124,8 @@ class ServerRequests:
         """
         Submit *command*, so that it is applied exactly once, and pass its outcome to *on_outcome*.
 
-        The callback may be called before this method returns.
+        The callback may be called before this method returns. *since* is the first link that could
+        hold an earlier attempt. *is_divisible* marks a pipeline that the caller could split.
         """
         self._callbacks.setdefault(request_id, []).append(on_outcome)
         if self._trace is not None:
@@ -176,7 +178,7 @@ class ServerRequests:
         return not self.driver.is_saving
 
     def is_blocked_by_script(self, request_id: RequestID) -> bool:
-        """Return whether a request waits for a slow script."""
+        """Return whether a request is held back by a slow Lua script."""
         return request_id in self._replica.held or self.admission.is_blocked_by_script(request_id)
 
     def mark_blocked_by_script(self, request_ids: Iterable[RequestID]) -> None:
@@ -199,6 +201,7 @@ class ServerRequests:
         outcome = answer.outcome
         machine = self._replica.machine
         if machine.version < NEWEST_VERSION and isinstance(outcome, Chosen):
+            # Convert the older state machine's result to the newest version's format.
             outcome = Chosen(link=outcome.link, result=upgrade_output(machine, outcome.result))
         if self._reads and (read := self._reads.pop(answer.request_id, None)):
             self.admission.finish_read(answer.request_id, read, outcome)
@@ -233,7 +236,7 @@ class ServerRequests:
         """
         Return False, because a server cannot take a request back.
 
-        Only a proxy can do that, and only with a request that has not reached a server yet.
+        Only our Redis proxy can do that, and only with a request that has not reached a server yet.
         """
         return False
 
@@ -253,6 +256,7 @@ class ServerRequests:
         request_id, command, _ = request
         machine = replica.machine
         is_read = machine.is_read(command)
+        # Old versions of the state machine do not encode binary values in base64.
         if is_read and not predates_base64(machine):
             results = self.driver.read_under_lease({request_id: command})
             if results:

@@ -1,4 +1,4 @@
-"""Stops a server or a proxy when Twisted reports an unhandled exception."""
+"""Stops a server or our Redis proxy when Twisted reports an unhandled exception."""
 
 from collections.abc import Callable
 from traceback import walk_tb
@@ -36,7 +36,8 @@ def stop_on_unhandled_errors(stop: Callable[[BaseException | None], None]) -> No
             return
         # The stop itself may fail unnoticed, so first make sure that the process exits.
         arm_exit_watchdog()
-        stop(None if failure is None else failure.value)
+        error = None if failure is None else failure.value
+        stop(error)
 
     globalLogBeginner.beginLoggingTo(
         [cast("ILogObserver", observe)], redirectStandardIO=False, discardBuffer=True

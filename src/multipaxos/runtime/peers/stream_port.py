@@ -114,7 +114,7 @@ class StreamConnection(Protocol):
         self._last_received_at = self._reactor.seconds()
         self._reader.feed(data)
         message_receiver = self._stream_port.message_receiver
-        size = self._reader.announced_bytes
+        size = self._reader.announced_bytes  # From the length prefix of the next message.
         if DATAGRAM_BYTES_MAX < size <= FRAME_BYTES_MAX and not self.is_unknown_host:
             message_receiver.large_messages.record_in_transit(size)
             cast("Any", self.transport).bufferSize = READ_BYTES

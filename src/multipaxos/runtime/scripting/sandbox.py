@@ -89,7 +89,7 @@ class SandboxHost(Protocol):
     """The owner of a sandbox: it runs the scripts' commands, and decides when scripts must stop."""
 
     def run_command(self, arguments: list[bytes]) -> tuple[Result, ReplyShape]:
-        """Perform the command that a script calls; return its result and the shape of its reply."""
+        """Perform the command that a script calls; return its result and its reply's RESP types."""
 
     def stop(self, reason: AbortReason) -> None:
         """Record that the script must stop for *reason*."""
@@ -137,9 +137,7 @@ class Sandbox:
             b"lift": lambda: None,  # Only lifts the memory limit, as every wrapped function does.
             b"lacks_memory": partial(host.stop, AbortReason.MEMORY),
             b"exceeds_data": partial(host.stop, AbortReason.DATA),
-            b"fault_of": lambda dump: (  # Returns the error for unsafe bytecode.
-                None if bytecode.is_safe(dump) else bytecode.UNSAFE_FUNCTION_ERROR
-            ),
+            b"fault_of": _unsafe_bytecode_error,
             b"get_item": lambda array, index: bytes_of(array.items[int(index)]),
             b"get_some": self._get_chunk,
             b"encode_items": _encode_items,
@@ -265,8 +263,8 @@ class Sandbox:
         """
         Run the command that a script has passed to ``redis.call``.
 
-        *resp_version* is the RESP version that the script uses. The returned tuple holds the
-        command's result; ``sandbox.lua`` passes the tuple's items to its function ``as_reply``.
+        *resp_version* is the RESP version that the script uses. Return the result, and whether it
+        is an error. For a long array, also return its length, and whether Lua must copy it.
         """
         if self._buffered_arguments:
             arguments = arguments or tuple(self._buffered_arguments)
@@ -282,7 +280,7 @@ class Sandbox:
             return float(result), False
         is_resp2 = resp_version < resp.RESP3
         if is_resp2 and shape is not STATUS:
-            shape = PLAIN
+            shape = PLAIN  # Without RESP3's maps, sets and doubles.
         if shape is PLAIN and type(result) is tuple and _is_large_string_array(result):
             # Lua's limit on memory does not cover arrays that stay in Python. So their size is
             # counted here, and once it is too large, further arrays are copied to Lua.
@@ -294,9 +292,8 @@ class Sandbox:
 
     def _get_chunk(self, array: _Array, begin: int) -> Any:
         chunk = array.items[int(begin) : int(begin) + ARRAY_CHUNK_ITEMS]
-        return self._to_lua_list(
-            [item if type(item) is bytes else bytes_of(item) for item in chunk]
-        )
+        strings = [item if type(item) is bytes else bytes_of(item) for item in chunk]
+        return self._to_lua_list(strings)
 
     def _to_lua_value(self, result: Result, shape: ReplyShape, *, null: bool | None) -> Any:
         match result:
@@ -308,7 +305,7 @@ class Sandbox:
                 return self._lua.table_from(_single_field_table(result, shape))
             case int():
                 return float(result)
-            case _ if shape.type is ReplyType.ROWS:
+            case _ if shape.type is ReplyType.ROWS:  # (name, value) pairs, a map in RESP3.
                 return self._to_lua_value(*as_map(result, shape), null=null)
             case _:
                 items_with_shapes = zip(result, cycle(shape.items or (PLAIN,)))
@@ -391,6 +388,10 @@ def stop_reason_for(error: Exception) -> AbortReason:
         # script had already been stopped.
         report_bug(error)
     return AbortReason.FAULT
+
+
+def _unsafe_bytecode_error(dump: bytes) -> bytes | None:
+    return None if bytecode.is_safe(dump) else bytecode.UNSAFE_FUNCTION_ERROR
 
 
 def _is_large_string_array(result: tuple[Result, ...]) -> bool:

@@ -1,4 +1,4 @@
-"""Handles the client commands that a server implements itself, in code not shared with proxies."""
+"""Handles the client commands for which a server does not share code with our Redis proxy."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -96,7 +96,7 @@ class ServerSession(BackEndSession):
             connection.dispatcher.send(ONLY_QUIT)
             return
         match action:
-            case Propose():
+            case Propose():  # A command for the replicated state machine.
                 connection.dispatcher.perform(action)
             case _ if reads_local_data(action) and is_out_of_cluster(self._node.replica):
                 connection.dispatcher.send(NOT_A_MEMBER_ERROR)
@@ -111,7 +111,7 @@ class ServerSession(BackEndSession):
                 # upgraded to a version with databases.
                 connection.submitter.submit(READ_BARRIER, partial(self._select_if_upgraded, action))
             case BlockOnKeys() | Subscribe():
-                self._back_end.listen_for_links()
+                self._back_end.listen_for_links()  # New log entries may wake this client.
                 connection.dispatcher.perform(action)
             case WatchKeys(keys=keys):
                 self._node.requests.write_history.watch(keys)
@@ -152,8 +152,8 @@ class ServerSession(BackEndSession):
             self._proxy.stop()
 
     def _has_databases(self) -> bool:
-        # Return False while this server has no state (founding is None), because it cannot know yet
-        # whether the cluster supports multiple databases.
+        # Until this server has the log's bootstrap entry (founding), it cannot know whether the
+        # cluster supports multiple databases.
         replica = self._node.replica
         return replica.founding is not None and supports_databases(replica.machine)
 
@@ -166,9 +166,10 @@ class ServerSession(BackEndSession):
         if self._has_databases():
             self._input.put_back([action])
             return b""
-        if self._input.client_state.queued is not None:
+        is_in_multi = self._input.client_state.queued is not None
+        if is_in_multi:
             self._input.set_client_state(abort_transaction(self._input.client_state))
-        if isinstance(outcome, Chosen):
+        if isinstance(outcome, Chosen):  # The read barrier has succeeded.
             return resp.error(f"ERR {NO_DATABASES_YET}")
         return failure_reply(outcome)
 
@@ -201,6 +202,7 @@ class ServerSession(BackEndSession):
             result = None if read is None else read.result
             connection.dispatcher.reply(reply, result)
 
+        # A slow read runs in steps, between which the event loop serves other clients.
         if steps := node.stale_read_steps(command):
             cancel = node.time_slicer.begin(steps, connection.submitter.catch_errors(on_read))
             connection.dispatcher.cancel_wait = cancel
@@ -217,7 +219,8 @@ class ServerSession(BackEndSession):
         node = self._node
         output = self._connection.output
         if arguments in ((), (node.cluster, node.uid)):
-            output.send(resp.integer(node.instance))
+            log_position = node.instance
+            output.send(resp.integer(log_position))
         elif len(arguments) == 1:
             output.send(resp.error(SYNTAX_ERROR))
         else:
@@ -257,7 +260,7 @@ class ServerSession(BackEndSession):
                 on_gap=self._end_watch,
                 call_soon=port.schedule_push,
             )
-        except ChangesMissingError as error:
+        except ChangesMissingError as error:  # The history does not reach back far enough.
             output.send(resp.error(f"GAP {error}"))
             return
         self._watch_feed = feed

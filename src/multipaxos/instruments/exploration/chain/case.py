@@ -23,9 +23,15 @@ from multipaxos.speed.pipelining import Pipelining
 from multipaxos.trace import TraceEvent
 
 REGISTER = Register.kind
+"""The name of the default state machine, in which clients read and write a single value."""
 QUICK_SERVERS_MAX = 2
 BOUNDS_HIDDEN_IF_ZERO = ("joins", "leaves", "losses", "handovers", "slow")
-"""Bounds that are printed only if they are not zero."""
+"""
+Bounds that are printed only if they are not zero.
+
+They count added and removed servers, lost disks, leadership transfers, and servers that apply their
+links in the background.
+"""
 
 DEFAULT_CASES: Mapping[str, Mapping[str, int]] = MappingProxyType(
     {
@@ -33,16 +39,16 @@ DEFAULT_CASES: Mapping[str, Mapping[str, int]] = MappingProxyType(
             "links": 3,
             "writes": 2,
             "retries": 1,
-            "sessions": 1,
+            "sessions": 1,  # How many clients are remembered, to deduplicate their retries.
             "crashes": 1,
         },
         "an election, and a crash": {"master": 1, "links": 1, "writes": 0, "crashes": 1},
         "a read beside a write": {
             "master": 1,
-            "elected": 1,
+            "elected": 1,  # The search starts after the election.
             "writes": 1,
             "reads": 1,
-            "firings": 0,
+            "firings": 0,  # How many timers may fire.
         },
         "a rival of the master, and a write": {
             "master": 1,
@@ -84,8 +90,8 @@ def chain_case(
     """
     Return the exploration of a chain within *bounds*. Raises BoundsError.
 
-    A *bug* supplies defaults for the bounds, in which *master* and *elected* are 1 or absent.
-    *without* removes strategies, and *extra* adds some. *state* names the state machine.
+    An injected *bug* supplies defaults for the bounds, in which *master* and *elected* are 1 or
+    absent. *without* removes strategies, and *extra* adds some. *state* names the state machine.
     """
     defaults: Mapping[str, int] = {"writes": 1}
     if bug is not None:
@@ -101,11 +107,12 @@ def chain_case(
     }
     with_master = "with masters" if chain_bounds.master else "without a master"
     title = title or f"a few links of a chain, {with_master}, kept by the real servers"
+    warning = _warning(chain_bounds) if bug is None else ""
     return ExplorationCase(
         model=model,
         title=f"{title}{_describe_strategies(without, extra)}{_describe_commands(chain_bounds)}",
         bounds={**printed_bounds, "proposers": chain_bounds.proposer_count},
-        warning=_warning(chain_bounds) if bug is None else "",
+        warning=warning,
         build_trace=partial(_counterexample_trace, model, bug),
         violations_on_path=lambda _: (),  # The search ends at the first invariant that breaks.
         jobs_max=1,
@@ -143,13 +150,13 @@ def _without_capability_probes(base_class: type[Heartbeats]) -> type[Heartbeats]
     overrides = {
         "_granting_peers": all_peers,  # The peers that renew the lease by heartbeat.
         "may_learn_first": all_peers,  # The peers that may learn a decision before the master.
-        "ask_around": lambda _: None,
+        "ask_around": lambda _: None,  # Would ask every peer for its log position.
     }
     return type("ExploredReplicatedValue", (base_class,), overrides)
 
 
 def _describe_strategies(without: Sequence[str], extra: Sequence[str]) -> str:
-    """Describe the added and removed strategies, as in `` with thrifty``."""
+    """Describe the added and removed strategies, as in `` with pipelining``."""
     phrases = [f" with {name}" for name in extra] + [f" without {name}" for name in without]
     return ",".join(phrases)
 

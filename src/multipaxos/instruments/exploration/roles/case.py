@@ -17,7 +17,7 @@ from multipaxos.trace import TraceEvent
 
 def role_case(bounds: Mapping[str, int], bug: Bug | None = None) -> ExplorationCase:
     """
-    Return the exploration of the roles within *bounds*. Raises BoundsError.
+    Return the exploration of proposers, acceptors and learners within *bounds*. Raises BoundsError.
 
     An injected *bug* supplies defaults for the bounds. If it is known to break agreement, the
     search continues until it does, and the invariants that broke earlier are reported afterwards.
@@ -25,13 +25,15 @@ def role_case(bounds: Mapping[str, int], bug: Bug | None = None) -> ExplorationC
     # Without a crash there is less to search, and most bugs need none.
     defaults = {} if bug is None else {"crashes": 0, **bug.bounds}
     role_bounds = RoleBounds(**{**defaults, **bounds})
-    can_break_agreement = bug is not None and any(run.breaks == AGREEMENT for run in bug.shortest)
+    known_counterexamples = () if bug is None else bug.shortest
+    can_break_agreement = any(run.breaks == AGREEMENT for run in known_counterexamples)
     checked = (AGREEMENT,) if can_break_agreement else INVARIANT_NAMES
+    size_warning = role_bounds.warning if bug is None else ""
     return ExplorationCase(
         model=_build_model(role_bounds, bug, checked),
         title="one link, agreed on by the roles of composable_paxos",
         bounds=asdict(role_bounds),
-        warning=role_bounds.warning if bug is None else "",
+        warning=size_warning,
         build_trace=partial(_counterexample_trace, role_bounds, bug),
         violations_on_path=partial(_violations_on_path, role_bounds, bug),
     )
@@ -49,18 +51,16 @@ def _counterexample_trace(
     bounds: RoleBounds, bug: Bug | None, exploration: Exploration[int, Any]
 ) -> list[TraceEvent]:
     violation = exploration.violation
-    metadata = {
-        "model": "roles",
-        **asdict(bounds),
-        "bug": bug.name if bug else None,
-        "broken": violation.name if violation else None,
-    }
+    bug_name = bug.name if bug else None
+    broken_invariant = violation.name if violation else None
+    metadata = {"model": "roles", **asdict(bounds), "bug": bug_name, "broken": broken_invariant}
     checked = INVARIANT_NAMES if violation is None else (violation.name,)
     model = _build_model(bounds, bug, checked)
     replay = RoleReplay(model, metadata)
     replay.replay(exploration.path)
     if violation is not None:
         final_state = _states_on_path(model, exploration.path)[-1]
+        # Add the events in which learners wrongly declare a value chosen.
         replay.trace_wrong_resolutions(model.verdict(final_state).wrong_resolutions)
     return replay.trace.events
 
@@ -75,7 +75,8 @@ def _violations_on_path(
         states = _states_on_path(model, exploration.path)
         for step, state in enumerate(states):
             violation = model.violation(state)
-            # If the value was safe when it was sent, the fault is a broken promise.
+            # VALUE_IS_SAFE: no other value can be chosen by a lower proposal. If that held when the
+            # Accept was sent, the fault is a broken promise.
             if violation and (
                 name != VALUE_IS_SAFE or model.has_new_accept(states[step - 1], state)
             ):

@@ -1,5 +1,7 @@
 """
-Checks the traces of real servers with the same checkers as the simulator.
+Checks the event traces of real servers against the same invariants as in the simulator.
+
+:func:`judge` runs the checks, and returns their results as a :class:`Verdict`.
 
 Reading order: trace_files, merge, gaps, client_history, trace_replay, trace_refinement, verdict.
 """

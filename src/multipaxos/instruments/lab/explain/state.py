@@ -152,6 +152,7 @@ class ClusterState:
         """Start before the first of *events*, reading only their headers."""
         headers: list[Any] = [event.fields for event in events if event.kind == "trace"]
         header_uids = {uid: None for header in headers for uid in header["servers"][:SERVERS_MAX]}
+        # A real server traces only itself, but the simulator and the model checker see everything.
         self.has_complete_trace = bool(headers) and all(
             header["engine"] != "server" for header in headers
         )

@@ -1,7 +1,8 @@
 """
 Exercise: the student deduplicates retried requests, so that each is applied once.
 
-``solution.ask`` calls the student's code, and the attacks test it in a simulated cluster.
+``solution.ask`` calls the student's code. The cases test it directly. The attacks are simulator
+scripts that test it in a cluster, whose servers have the mixin :class:`Applying`.
 """
 
 from collections.abc import Iterator, Mapping
@@ -146,7 +147,7 @@ class Applying(BaseReplicatedValue):
 
     @override
     def settle(self, update: Update, snapshot: Snapshot) -> bool:
-        """Propose every request, skipping super()'s check for duplicates."""
+        """Propose every client request (*update*), skipping super()'s check for duplicates."""
         return False
 
     @override
@@ -162,7 +163,7 @@ class Applying(BaseReplicatedValue):
         """Set the session of *update*'s client so that the chain does what the solution says."""
         sessions = dict(self.snapshot.sessions)
         client = update.request_id.client
-        forgotten_before = self.snapshot.forgotten_before
+        forgotten_before = self.snapshot.forgotten_before  # Older links' sessions may be evicted.
         is_new = recorded_outcome(update, sessions, forgotten_before) is None
         applied: list[Command] = []
 

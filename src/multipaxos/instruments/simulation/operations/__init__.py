@@ -1,1 +1,1 @@
-"""Simulated operators, who follow the manual's procedures while faults are injected."""
+"""Simulated administrators, who follow the documented runbooks while faults are injected."""

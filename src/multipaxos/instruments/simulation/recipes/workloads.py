@@ -82,6 +82,7 @@ class SharedRunState:
     starts_new_work: bool = True
     """Whether programs still begin new work."""
     may_be_full: bool = False
+    """Whether the store may run out of space in this run."""
     executed_periods: dict[str, float] = field(default_factory=dict)
     """
     The periods of ``run_once`` whose job has run. Maps the key of each period to the virtual time
@@ -112,7 +113,7 @@ class SharedRunState:
 
 
 class Workload:
-    """The work of one *program*, with its own lease length, and with or without a session."""
+    """The work of one *program*, with or without a session, which renews all its leases."""
 
     def __init__(
         self, shared: SharedRunState, program: ClientProgram, *, lease_seconds: float
@@ -161,10 +162,10 @@ class Workload:
             await program.sleep(CONTENTION_INTERVAL_SECONDS - elapsed_seconds)
             for _ in range(3):
                 is_slow = self._rng.random() < 1 / 12
+                timeout_seconds = self._rng.choice((self._rng.uniform(0, 0.1), 1.5, 1.5))
+                work_seconds = self._lease_seconds if is_slow else self._rng.uniform(0, 0.02)
                 await self._poll_lock(
-                    lock,
-                    timeout_seconds=self._rng.choice((self._rng.uniform(0, 0.1), 1.5, 1.5)),
-                    work_seconds=self._lease_seconds if is_slow else self._rng.uniform(0, 0.02),
+                    lock, timeout_seconds=timeout_seconds, work_seconds=work_seconds
                 )
 
         return [iteration]
@@ -190,6 +191,7 @@ class Workload:
             period = f"once{PERIOD_KEY_INFIX}{period_start:g}"
 
             async def job(_token: int) -> None:
+                # A restore from backup or a forced recovery may lose the record of an earlier run.
                 if periods.get(period, -inf) > checker.feed.chain_replaced_at:
                     checker.fail(EXCLUSION, f"{self._program.name} runs the period {period} again")
                 periods[period] = called_at
@@ -219,8 +221,8 @@ class Workload:
         """
         Return tasks that hold many locks in one session.
 
-        A session with that many locks stops renewing them individually. It attaches them all to one
-        lease key, and renews only that key.
+        A session with more than UNATTACHED_MAX locks stops renewing them individually. It attaches
+        them all to one lease key, as in etcd, and renews only that key.
         """
         self._session.start()
 
@@ -271,7 +273,7 @@ class Workload:
         return [self._change_config, self._open_config_cache]
 
     def transfers(self) -> list["Iteration"]:
-        """Return tasks that move money between accounts with atomic functions."""
+        """Return tasks that move money between accounts in optimistic transactions."""
         store = SimulatedStore(self._program, partial(self._shared.make, SimulatedRunner))
         bank = Bank(store, self._checker, self._shared.transfers)
         task_count = self._rng.randint(1, 3)
@@ -440,7 +442,7 @@ class Workload:
         with self._contend_for(f"item {item.text}") as contender:
             contender.waiting_since = contender.renewed_at = called_at
             contender.highest_earlier_token = 0
-            with self._relying_on(contender, queue, item.hold, item.token):
+            with self._relying_on(contender, queue, lease=item.hold, token=item.token):
                 await self._program.sleep(self._work_seconds() / 4)
             if self._rng.random() < 1 / 8:
                 await queue.give_back(item)
@@ -458,6 +460,7 @@ class Workload:
         acknowledged = list(increment_times)
         with suppress(MultipaxosError):
             total = await counter.read()
+            # Count only the additions since keys were last erased, as by FLUSHDB or a restore.
             expected_min = sum(at > self._checker.feed.erased_at for at in acknowledged)
             if total < expected_min:
                 message = f"{self._program.name} read {total} after {expected_min} adds"

@@ -1,4 +1,4 @@
-"""Simulated Redis clients. Each speaks RESP to one server or proxy, and never retries."""
+"""Simulated Redis clients. Each speaks RESP to one server or our Redis proxy, and never retries."""
 
 import json
 from collections import deque
@@ -105,7 +105,7 @@ class RedisClient:
             elif self._pending_calls:
                 self._record_reply(reply)
             else:
-                # Any other unsolicited reply is a change notification of MULTIPAXOS WATCH.
+                # Any other unsolicited reply comes from MULTIPAXOS WATCH, our stream of changes.
                 self.connection.changes.append(reply)
 
     def receive_close(self) -> None:
@@ -127,9 +127,9 @@ class RedisClient:
 
 
 def _from_json(reply: Any) -> Any:
-    """Convert the *reply* to MULTIPAXOS PROPOSE, a log index and JSON, to an ordinary reply."""
-    _, text = reply
-    return parse_reply(Encoding(2).result(result_from_json(json.loads(text))))
+    """Convert the *reply* to a command wrapped in MULTIPAXOS PROPOSE to an ordinary reply."""
+    _log_index, result_json = reply
+    return parse_reply(Encoding(version=2).result(result_from_json(json.loads(result_json))))
 
 
 def _quote_inline(argument: bytes) -> bytes:

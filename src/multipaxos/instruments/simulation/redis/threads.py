@@ -129,7 +129,8 @@ def _stable_random(execution: ScriptExecution, label: str) -> float:
     script stays slow when the server retries it, or when a failing simulation is repeated with
     fewer requests.
     """
-    return Random(f"{label}/{execution.request.steps!a}").random()
+    script_calls = execution.request.steps
+    return Random(f"{label}/{script_calls!a}").random()
 
 
 def _mark_done(execution: ScriptExecution) -> None:

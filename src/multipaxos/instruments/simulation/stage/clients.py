@@ -61,21 +61,21 @@ class ClientCommands(StageBase):
 
     def add(self, rest: str) -> None:
         """``add D``: add server D to the cluster; ``add D at B``: ask server B to do so."""
-        self._change_membership("ADD", rest, 1, "add D, or: add D at B")
+        self._change_membership("ADD", rest, count=1, usage="add D, or: add D at B")
 
     def remove(self, rest: str) -> None:
         """``remove B``: take B out of the cluster; ``remove B at A``: ask server A to do so."""
-        self._change_membership("REMOVE", rest, 1, "remove B, or: remove B at A")
+        self._change_membership("REMOVE", rest, count=1, usage="remove B, or: remove B at A")
 
     def replace(self, rest: str) -> None:
         """``replace B E``: swap member B for server E; ``replace B E at A``: ask A to do so."""
-        self._change_membership("REPLACE", rest, 2, "replace B E, or: replace B E at A")
+        self._change_membership("REPLACE", rest, count=2, usage="replace B E, or: replace B E at A")
 
     def _submit(self, uid: str, command: Command, request: str | None) -> None:
         self._parse_uid(uid)
-        error = self.cluster.machine.refusal(command)
-        if error is not None:
-            raise BadCommandError(error)
+        syntax_error = self.cluster.machine.refusal(command)
+        if syntax_error is not None:
+            raise BadCommandError(syntax_error)
         if request is None:
             self.cluster.submit(uid, command)
             return

@@ -22,11 +22,13 @@ from multipaxos.machines.texts import text_of
 WRITE_COMMANDS = ("EVAL", "MULTIPAXOS PROXY", "MULTIPAXOS RECOVER", "MULTIPAXOS RULES")
 """
 The commands that this module never generates, because they write. The checks at the end of a
-simulation do not expect those writes, and would fail.
+simulation do not expect those writes, and would fail. Of our own MULTIPAXOS subcommands, PROXY
+carries forwarded requests, RECOVER forces a recovery after quorum loss, and RULES changes settings.
 """
 DISRUPTIVE_COMMANDS = ("CLIENT KILL", "MULTIPAXOS HANDOVER")
-"""The commands that disturb other clients, and so are sent only in runs with faults."""
+"""These disturb other clients, so only runs with faults send them. HANDOVER changes masters."""
 _USAGES = [row.form.usage for rows in COMMAND_TABLE.values() for row in rows.values()]
+"""The syntax line of each command and subcommand."""
 INTROSPECTION_USAGES = [
     usage for usage in _USAGES if not usage.startswith(WRITE_COMMANDS + DISRUPTIVE_COMMANDS)
 ]
@@ -38,6 +40,7 @@ The weight of each MULTIPAXOS subcommand when a command is picked at random. Oth
 The MULTIPAXOS subcommands are picked more often because they exercise more of the server's code.
 """
 _READS = [name for name in COMMANDS if Dictionary().is_read((name,))]
+"""The read commands of the key-value state machine."""
 
 _ARGUMENT_CHOICES: Mapping[str, Sequence[bytes]] = {
     "cluster": (b"simulated",),
@@ -96,6 +99,7 @@ def _random_read(generator: RedisCommandGenerator) -> RawCommand:
     Return a random read command, or a batch of three reads.
 
     The batch is one MULTIPAXOS TOGETHER command, which is how the client library sends batches.
+    PACKED says that binary values are in base64.
     """
     reads = [generator.command(name) for name in generator.rng.choices(_READS, k=3)]
     if generator.rng.choice((True, False)):
