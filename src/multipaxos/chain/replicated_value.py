@@ -5,8 +5,9 @@ This class answers messages and never takes the initiative; strategies add that.
 mixin over it: it overrides hooks, calls ``super()``, and knows no other mixin.
 
 The methods are in the order in which a write passes through them. A first reading can skip the base
-classes: the state and the effects (``position``), client requests (``request_queue``), scripts and
-WATCH (``evaluation``), ``slow_links``, and the hooks for catching up, joining and leading.
+classes: the state and the effects (``position``), client requests (``request_queue``), Lua scripts
+and WATCH (``evaluation``), links that take long to apply (``slow_links``), and the hooks for
+catching up, joining and leading.
 
 From them come ``founding`` (link 0), ``snapshot.charter`` (the members and replicated settings),
 and ``paxos.wish`` (the value that this server wants to propose). Names such as SavedBeforeSent
@@ -62,14 +63,15 @@ MASTERS_NUMBER = 1
 """The proposal number that only the master named by the chain may use, in every instance."""
 
 _PER_LINK_MESSAGES = Message | Sync
+"""The Paxos messages, and Sync, with which a server reports its position in the chain."""
 
 
 class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
     """
     One server's part in keeping the chain: proposes, votes, learns and applies.
 
-    The driver calls one event (``start``, ``receive``, ``timeout``, ``propose_update``), and then
-    performs the effects that :meth:`take_outbox` returns.
+    The driver, which does all I/O, calls one event (``start``, ``receive``, ``timeout``,
+    ``propose_update``), and then performs the effects that :meth:`take_outbox` returns.
 
     *is_replaying*: true while this server applies a batch of links that it missed.
     """
@@ -87,7 +89,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
 
     def start(self) -> None:
         """Start the replica. Called once, before any other event."""
-        self.tell_charter()
+        self.tell_charter()  # Reports the members to the driver.
         if not self.memoryless:  # A server without durable state must first find its cluster.
             self.joined()
 
@@ -120,9 +122,9 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
 
     def receive_of_chain(self, envelope: Envelope, message: ChainMessage) -> None:
         """Dispatch a non-Paxos message to the method of its name, such as ``receive_catch_up``."""
-        if type(message) is Answered:
+        if type(message) is Answered:  # The master's reply to a forwarded read.
             self.receive_answered(message)
-        elif type(message) is OtherChain:
+        elif type(message) is OtherChain:  # The sender belongs to another cluster.
             self.receive_other_chain(envelope)
         elif handle := getattr(self, message_method(type(message)), None):
             handle(envelope, message)
@@ -175,7 +177,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
 
     @property
     def awaits_own_link(self) -> bool:
-        """Whether this master is applying its own slow link, and so cannot propose a renewal."""
+        """Whether this master is applying its own slow link, so no link can renew its lease."""
         return self.is_applying and self.paxos.proposal_id == (MASTERS_NUMBER, self.uid)
 
     def work_ahead(self) -> None:
@@ -189,7 +191,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
         # During a replay this instance is about to end. A Prepare for it would be sent, but
         # this server's own promise of that number would never be saved.
         if self.paxos.wish is None and not self.is_replaying and self.may_propose():
-            link = self.evaluated(self.next_link())
+            link = self.evaluated(self.next_link())  # Runs any Lua scripts in it.
             if link is not None:
                 # It returns no Accept: a round begins only once there is a value.
                 self.paxos.propose_value(link)
@@ -376,7 +378,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
                     self.queue.pop(request_id, None)
                     self.answer(request_id, outcome)
             if self.queue:
-                self.renew_updates(effect)
+                self.renew_updates(effect)  # They must stay valid if client sessions were evicted.
 
     def install(self, instance: int, founding: Founding, snapshot: Snapshot) -> None:
         """Install a *snapshot* of the state before a later *instance*, skipping some links."""
@@ -420,7 +422,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, SlowLinks):
             self.charter_changed()
         self.instance_began(learned=learned)
 
-    def promote_early_vote(self, *, learned: Link | None) -> AcceptorState:  # noqa: ARG002 - for bugs
+    def promote_early_vote(self, *, learned: Link | None) -> AcceptorState:  # noqa: ARG002 - for subclasses
         """
         Return the new instance's acceptor state, and drop the early (pipelined) votes up to it.
 

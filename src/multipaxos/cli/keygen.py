@@ -79,7 +79,7 @@ def keygen(
         summary = f"{path} holds key {fingerprints_of(keys)[-1]}"
         click.echo(f"{summary}. {distribution_advice(path)}.{_next_step_advice(keys)}")
         return
-    before = read_keys(path, "FILE")
+    before = read_keys(path, setting="FILE")
     if not force:
         _check_servers(path, before, client_config(config_path), timeout_seconds)
     if len(before) > 1:
@@ -88,9 +88,10 @@ def keygen(
     else:
         after = (*before, make_key())
         change = "is now also"
-    # Keep enough of a dropped key to notify a removed server, which may have only that key.
+    # A server that was removed from the cluster may have only a dropped key. Keep the secret that
+    # authenticates the message which tells that server of its removal.
     dropped = [key.removal_notice_secret for key in before if key is not None and key not in after]
-    retired = [*read_retired(path, "FILE"), *dropped]
+    retired = [*read_retired(path, setting="FILE"), *dropped]
     write_secret(path.resolve(), format_key_file(after, retired), replaces=True)
     changed = " and ".join(sorted(set(fingerprints_of(before)) ^ set(fingerprints_of(after))))
     summary = f"{changed} {change} in {path}"

@@ -30,8 +30,9 @@ def rules(targets: Targets, change: str | None, words: tuple[str, ...], force: b
     """
     match change, words:
         case None, ():
-            settings = run_admin_request(targets, lambda store: store.rules(), is_read=True)
+            settings = run_admin_request(targets, lambda client: client.rules(), is_read=True)
             lines = table_lines(list(settings.items()))
+            # If printing fails, the error message says what was *done*.
             print_result(targets, "\n".join(lines), done="The rules were read", **settings)
         case "set", (name, text):
             if not (text.isascii() and text.isdigit() and len(text) <= DIGITS_MAX):
@@ -39,8 +40,9 @@ def rules(targets: Targets, change: str | None, words: tuple[str, ...], force: b
             number = int(text)
             if name == "machine_version" and not force:
                 _check_versions(targets, number)
+            # The result is the number of the link (log entry) that holds the change.
             link = run_admin_request(
-                targets, lambda store: store.set_rule(name, number, force=force)
+                targets, lambda client: client.set_rule(name, number, force=force)
             )
             message = f"{name} is {number} after link {link}"
             print_result(

@@ -117,8 +117,10 @@ class ReplicatedValue(AsyncMethods):
 
     It serves its peers and other clients as ``multipaxos server`` does, on the addresses in
     *config*: a :class:`Config`, the path of a TOML file, or None for three servers on this machine.
-    *state*, *storage*, *master*, *directory* and *trace* match that command's options, and *extra*
-    matches ``--with``. *state* may also be your own subclass of StateMachine.
+    *state* (the state machine), *storage*, *master* (elect a leader), *directory* and *trace* match
+    that command's options. *extra* and *without* match ``--with`` and ``--without``, which turn
+    protocol features on and off. *state* may also be your own subclass of StateMachine; the default
+    has Redis keys, and one value that needs no key.
 
     >>> async def main():
     ...     async with ReplicatedValue("A", "cluster.toml", directory="state") as value:
@@ -154,7 +156,7 @@ class ReplicatedValue(AsyncMethods):
         """
         Check the arguments; nothing runs before :meth:`start`.
 
-        Raises ConfigError. Pass a *reactor* only if the program has several.
+        Raises ConfigError. Pass a Twisted *reactor* only if the program has several.
         """
         config = read_config(config)
         config.server(uid)  # Raises ConfigError for an unknown uid.
@@ -172,8 +174,8 @@ class ReplicatedValue(AsyncMethods):
             storage=storage or "",
             state=_machine_name(state),
             is_master=master,
-            extra=(extra,) if isinstance(extra, str) else tuple(extra),
-            without=(without,) if isinstance(without, str) else tuple(without),
+            extra=_as_tuple(extra),
+            without=_as_tuple(without),
             trace=None if trace is None else user_path(trace),
             transport=config.options.transport or "auto",
             listen=config.options.listen,
@@ -187,6 +189,7 @@ class ReplicatedValue(AsyncMethods):
         self._on_halt = on_halt
         self._restarts = restarts
         self._supervisor: EmbeddedSupervisor | None = None
+        """Restarts the server after a halt, if *restarts* is set."""
         self._explicit_reactor = reactor
         self._event_loop: EventLoop | None = None
         self._stop_reason = "it was not started"
@@ -311,6 +314,7 @@ class ReplicatedValue(AsyncMethods):
                 )
             deadline = server.clock.seconds() + seconds
             request_id = self._request_ids.take()
+            # READ_BARRIER is a linearizable read whose result does not matter.
             outcome = await self._submit_and_wait(request_id, READ_BARRIER, deadline, seconds)
             if isinstance(outcome, Chosen):
                 return
@@ -498,7 +502,7 @@ class ReplicatedValue(AsyncMethods):
 
     @property
     def _restarts_after_halt(self) -> bool:
-        """Whether the server restarts after a halt. Locks and other recipes then wait for it."""
+        """Whether the server restarts after a halt. Locks, queues and the like then wait for it."""
         return self._supervisor is not None and self._supervisor.would_restart
 
     async def _submit_and_wait(
@@ -569,6 +573,10 @@ class ReplicatedValue(AsyncMethods):
         server.change_log.close()
         for resolve in tuple(self._pending_requests.values()):
             resolve(Unknown(reason=f"the server stopped before the answer came: {reason}"))
+
+
+def _as_tuple(names: str | Sequence[str]) -> tuple[str, ...]:
+    return (names,) if isinstance(names, str) else tuple(names)
 
 
 def _parse_command(arguments: Sequence[Argument], server: Server) -> Command | Refused:

@@ -1,8 +1,9 @@
 """
-Finds this replica's entry on the peer list of ``join``, and checks that its server may start.
+Finds this replica's entry on the peer list, and checks that its server may start.
 
-A replica is an instance of the application. A listed replica runs a voting server, and any other
-replica is only a client. The setting ``me`` names this replica's entry explicitly.
+A replica is an instance of an application, which calls ``multipaxos.join`` to form a cluster with
+the other instances. A listed replica runs a voting server, and any other replica is only a client.
+The setting ``me`` names this replica's entry explicitly.
 """
 
 import socket
@@ -78,6 +79,7 @@ def find_local_entry(settings: JoinSettings) -> Entry | ClientOnly:
     entries = settings.entries
     me = settings.me
     owner = read_directory_owner(settings.directory)
+    # Each lookup splits an entry's addresses into ``local`` (of this machine) and ``remote``.
     lookups = {entry: resolve_entry(entry) for entry in entries if me is None}
     matches = [
         entry for entry in entries if entry == me or (entry in lookups and lookups[entry].local)

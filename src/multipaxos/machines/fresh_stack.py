@@ -2,9 +2,10 @@
 Makes a RecursionError in a user's state machine the same on every server.
 
 Whether a call overflows the stack depends on how deep the stack already was, and that differs
-between a live write, a replay and an embedded server. So a call that overflows is made again, at
-the bottom of a new thread's stack. That leaves more stack space than any first attempt has. A call
-therefore succeeds exactly if it succeeds in a new thread, wherever it was first tried.
+between a live write, a replay of the log, and a server that runs inside an application. So a call
+that overflows is made again, at the bottom of a new thread's stack. That leaves more stack space
+than any first attempt has. A call therefore succeeds exactly if it succeeds in a new thread,
+wherever it was first tried.
 
 The caller waits for that thread, so nothing runs concurrently.
 """

@@ -5,7 +5,8 @@ The interface of state machines, to which the servers apply the commands of thei
 states on every server. (Schneider, Implementing Fault-Tolerant Services Using the State Machine
 Approach, 1990)
 
-The built-in machines have numbered versions: see :mod:`multipaxos.machines.version_gates`.
+The built-in machines, which implement Redis' commands, have numbered versions: see
+:mod:`multipaxos.machines.version_gates`.
 """
 
 from abc import ABC, abstractmethod
@@ -183,7 +184,7 @@ class StateMachine(ABC):
     """The syntax of each command, by its name in upper case."""
 
     examples: ClassVar[Sequence[Command]] = ()
-    """Valid commands for the simulator, which cannot guess arguments such as dates."""
+    """Valid commands for simulation tests, which cannot guess arguments such as dates."""
 
     is_keyed: ClassVar[bool] = False
     """

@@ -1,4 +1,6 @@
 """
+Copies all keys from one Redis-compatible store to another, such as from Redis to our cluster.
+
 A migration is three passes over the source's keys: check that they fit, copy them, compare them.
 
 Only the keys that have a problem are remembered, so memory does not grow with the number of keys.
@@ -80,8 +82,8 @@ class Totals:
     """The estimated bytes that copying will add to the target. Only the first pass sets this."""
     expiries: Counter[float] = field(default_factory=Counter)
     """
-    The number of keys by their expiry time, in whole seconds on the ``boot_seconds()`` clock. Keys
-    that never expire are counted under infinity.
+    The number of keys by their expiry time, in whole seconds on the monotonic ``boot_seconds()``
+    clock. Keys that never expire are counted under infinity.
     """
 
     def add(self, other: "Totals") -> None:
@@ -118,7 +120,8 @@ class Migration:
         """
         Prepare a migration, but do not connect yet.
 
-        If the source or the target goes down, the migration retries for up to *outage_seconds*.
+        With *replaces*, keys that differ at the target are overwritten. If the source or the target
+        goes down, the migration retries for up to *outage_seconds*.
 
         *on_problem* is called with a database number, a key, and a description of the problem. The
         key is None if the whole database cannot be copied. *on_progress* is called with the number
@@ -166,6 +169,7 @@ class Migration:
         info = self._retry(partial(server_checks.checked_info, self._source))
         self._retry(partial(server_checks.checked_info, self._target))
         is_same_database = not database_pair or database_pair[0] == database_pair[1]
+        # ``identities`` has the id of each server process or cluster that a client has reached.
         if self._source.identities & self._target.identities and is_same_database:
             raise MigrationError("the source and the target are the same server or cluster")
         self.source_is_replica = server_checks.is_redis_replica(info)
@@ -360,7 +364,10 @@ class Migration:
                 return 0
             size += bytes_of_chunk(chunk)
             if isinstance(chunk, CollectionChunk | EntriesChunk):
-                elements += len(chunk.entries) if isinstance(chunk, EntriesChunk) else len(chunk)
+                if isinstance(chunk, EntriesChunk):  # Entries of a stream.
+                    elements += len(chunk.entries)
+                else:
+                    elements += len(chunk)
                 strings += len(chunk.strings)
                 characters += chunk.size
         self._warn_if_too_large(entry, CollectionSize(elements, strings, characters))

@@ -1,4 +1,8 @@
-"""Forwards commands such as INFO to a server, and adds to the reply what only the proxy knows."""
+"""
+Forwards commands such as INFO from our Redis proxy to a server, and adds what only the proxy knows.
+
+These are ``LocalCommand`` actions: a server answers them by itself, without consensus.
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -40,12 +44,13 @@ def forward(
     """
     Send *command* to a server, in a ``Question`` message. Return a function that cancels it.
 
+    *login_context* holds the server connection that all clients with the same credentials share.
     When the server replies, the proxy adds its own information to the reply, and passes the result
     to *on_reply*.
     """
 
     def on_outcome(outcome: Outcome) -> None:
-        if isinstance(outcome, Chosen):
+        if isinstance(outcome, Chosen):  # Success.
             reply = bytes_of(str(outcome.result))
         else:
             reply = failure_reply(outcome)

@@ -1,4 +1,8 @@
-"""Imports, exports and repairs the snapshot and log that hold a Valkey's data in the cluster."""
+"""
+Imports, exports and repairs the snapshot and log that hold a Valkey's data in the cluster.
+
+The log is normally written by a keeper, our sidecar process beside each Valkey server.
+"""
 
 import asyncio
 import re
@@ -41,8 +45,8 @@ async def import_file(stored_log: StoredLog, path: Path, launch: LaunchOptions) 
                 f"the cluster already has the keys {stored_log.keys.prefix.decode()}*: choose "
                 "another --name, or stop its keepers and delete those keys"
             )
-        # After an accidental deletion, the keepers (Valkey's sidecars) save their data to files,
-        # and name the newest file in this notice.
+        # After an accidental deletion, the keepers save their data to files, and name the newest
+        # file in this notice.
         (notice,) = await stored_log.get(stored_log.keys.deletion_notice)
         if notice and is_other_file(path.name, notice):
             raise KeeperError(
@@ -51,6 +55,7 @@ async def import_file(stored_log: StoredLog, path: Path, launch: LaunchOptions) 
             )
         file = _as_rdb_file(source, path)
         limit = ClusterSpace.from_status(await stored_log.status()).limit_bytes
+        # Only a fraction of the storage quota may be used, to leave space for the next snapshot.
         # After a deletion, even the data of a Valkey that was full must fit again.
         fraction = QUOTA_FRACTION_MAX if notice else QUOTA_FRACTION
         needed = snapshot_quota_cost(file.size) / fraction
@@ -64,7 +69,8 @@ async def import_file(stored_log: StoredLog, path: Path, launch: LaunchOptions) 
             # Valkey ignores what follows an RDB file. If nothing does, it needs the last byte.
             await check_file(launch, file._replace(size=file.size - 1))
         except ValkeyError:
-            term = await Term.begin(stored_log, head, None)
+            # A new term fences off any earlier writer of the log.
+            term = await Term.begin(stored_log, head, primary=None)
             await term.replace_all(file)
         else:
             raise KeeperError(
@@ -94,7 +100,7 @@ async def repair(
         file = await replay.write(spool)
         for write in replay.skipped:
             on_skipped(write)
-        term = await Term.begin(stored_log, seen_head, None)
+        term = await Term.begin(stored_log, seen_head, primary=None)
         await term.replace_all(file)
         return len(replay.skipped)
 
@@ -109,4 +115,6 @@ def _as_rdb_file(file: IO[bytes], path: Path) -> RdbFile:
     size = fstat(file.fileno()).st_size
     file.seek(max(0, size - 2 * END_MARK_BYTES))
     has_mark = re.search(rb"(?s)\xff.{8}[0-9a-f]{40}\Z", file.read())
-    return RdbFile(file, size - END_MARK_BYTES if has_mark else size)
+    if has_mark:
+        size -= END_MARK_BYTES
+    return RdbFile(file, size)

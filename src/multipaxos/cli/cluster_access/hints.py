@@ -26,7 +26,7 @@ def explain_long_wait(targets: Targets) -> Iterator[None]:
             return
         with suppress(ClientError, OSError), targets.client() as client:
             status = client.status(timeout_seconds=EXPLANATION_SECONDS_MAX)
-            awaited = with_phase_fields(status)["waits_for"]
+            awaited = with_phase_fields(status)["waits_for"]  # Also works for older servers.
             sentence = _why_waiting(str(status.get("uid")), awaited)
             if sentence is not None and not is_done.is_set():
                 click.echo(printable(sentence), err=True)
@@ -60,7 +60,7 @@ def usage_hint(name: str, kind: ErrorKind | None, usages: Mapping[str, str]) -> 
 
 @contextmanager
 def explain_key_errors(store: Value, key: str | None) -> Iterator[None]:
-    """Add a hint if the servers reject a command for having a *key*, or for lacking one."""
+    """Add a hint if the client *store* gets an error for giving a *key*, or for omitting it."""
     try:
         yield
     except CommandError as error:
@@ -69,13 +69,14 @@ def explain_key_errors(store: Value, key: str | None) -> Iterator[None]:
         sentence = _key_hint(store, key)
         if sentence is None:
             raise
-        raise NoResultError("command", sentence, EXIT_USAGE) from error
+        raise NoResultError(kind="command", message=sentence, exit_code=EXIT_USAGE) from error
 
 
 def _key_hint(store: Value, key: str | None) -> str | None:
     store.timeout_seconds = EXPLANATION_SECONDS_MAX
     with suppress(ClientError):
-        match store.status().get("state"):  # The kind of state machine.
+        # The kind of state machine: a register began as a single value, a dictionary has only keys.
+        match store.status().get("state"):
             case "register" if key is not None:
                 return (
                     "This chain has no keys yet. Once all servers run this version, add them with: "

@@ -17,6 +17,7 @@ from multipaxos.cli.framework.parameters import invalid_value_error
 KUSTOMIZATION = "kustomization.yaml"
 """The file that the operator edits. The other manifests are generated."""
 PODS = "pods"
+"""The output folder for the servers' manifests, as CLIENTS is for those of the clients."""
 FIRST_PODS = ("multipaxos-0", "multipaxos-1", "multipaxos-2")
 STATE_DIRECTORY = "/var/lib/multipaxos/state"
 """Some volumes are world-writable, so the server makes a private directory there."""
@@ -98,6 +99,7 @@ def manifests(
     pods = target.render_template(
         "servers.yaml",
         replicas=1 + max(int(uid[-1]) for uid in servers),
+        # A new digest changes the pod template, which makes Kubernetes restart the pods.
         digest=sha256(b"".join(read_at_start.values())).hexdigest()[:16],
     )
     texts = {

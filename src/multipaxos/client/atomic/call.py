@@ -38,6 +38,7 @@ def make_argument_copier(arguments: list[Any]) -> Callable[[Attempt], list[Any]]
     """Return a function that copies the data in *arguments*, so that an attempt may change it."""
     if SCALARS.issuperset(map(type, arguments)):
         return lambda _: arguments
+    # Opaque objects are not plain data. They are shared instead of copied.
     objects, opaque_objects = reachable_objects(arguments)
     shared = {id(part): part for part in opaque_objects}
     if any(isinstance(part, Iterator) for part in shared.values()):
@@ -127,7 +128,12 @@ class AtomicCall:
     _error: BaseException | None = None
 
     def run_attempt(self, attempt: Attempt) -> None:
-        """Run the function once, and keep its result or its exception."""
+        """
+        Run the function once, and keep its result or its exception.
+
+        The attempt reads from a snapshot of prefetched keys. If it needs any other key,
+        ``has_all_reads`` becomes false, and it must be repeated.
+        """
         self.attempt_count += 1
         self.writes = []
         self._error = None
@@ -161,6 +167,8 @@ class AtomicCall:
         self._result = self.function(*arguments[:positional_count], **options)
         _check_result(self._result)
         if attempt.has_all_reads:
+            # A function may generate a new key in each attempt. So after its first return, assume
+            # that keys written without being read are absent; the commit verifies that.
             self.writes = attempt.writes(assumes_absent=self._has_returned)
             self._has_returned = True
 

@@ -50,7 +50,11 @@ class _FieldOwner(NamedTuple):
 
 
 class OriginTable:
-    """The origins of the objects that one attempt of a transaction has read."""
+    """
+    The origins of the objects that one attempt of a transaction has read.
+
+    The origins from earlier transactions are in the process-wide ORIGIN_REGISTRY.
+    """
 
     def __init__(self) -> None:
         self.entries: dict[int, tuple[object, StoredOrigin]] = {}
@@ -75,7 +79,7 @@ class OriginTable:
 
     def add_decoded(self, decoded: DecodedValue) -> None:
         """Note the objects of a value that was just decoded."""
-        if decoded.initial_copy:
+        if decoded.initial_copy:  # A record of the value's objects at the time of decoding.
             self.add_without_unknown_fields(decoded.initial_copy.objects)
         if decoded.origins:
             self.entries |= {id(child): (child, origin) for child, origin in decoded.origins}
@@ -108,7 +112,7 @@ class UnknownFieldRestorer:
         origin_table: OriginTable,
     ) -> None:
         self.key = key
-        self._value = unwrap_root_model(value)
+        self._value = unwrap_root_model(value)  # Pydantic's RootModel.
         self._codec = codec
         self._replaced_origin = replaced_origin
         self._origin_table = origin_table
@@ -154,6 +158,7 @@ class UnknownFieldRestorer:
             origin.children = origin_after.children
             origin.elements = origin_after.elements
         for owner in self.field_owners:
+            # A stored object's identity is its key, the hash of the key's JSON, and its path there.
             owner.origin.written_identities[self.key] = self.key, hash(self._text), owner.path
         ORIGIN_REGISTRY.remember(self._new_objects, len(self._text))
 

@@ -17,11 +17,12 @@ from multipaxos.machines.state_machine import NEEDS_BUILT_IN
 # -- what older servers send instead of a code or a field ------------------------------------------
 
 _LEGACY_ERROR_PATTERNS = {
+    # REFUSED: the request had no effect. UNKNOWN: it may have had one.
     # Up to release 0.4:
     "REFUSED busy": Code.BUSY,
     r"REFUSED \S+ is not a member of the cluster: ask ": Code.NOT_MEMBER,
     "UNKNOWN it waited so long .* not proposed": Code.NOT_PROPOSED,
-    "UNKNOWN it waited so long": Code.FORGOTTEN,
+    "UNKNOWN it waited so long": Code.FORGOTTEN,  # Too old to be deduplicated.
     "UNKNOWN a later request of this client": Code.SUPERSEDED,
     # Up to release 0.8:
     "REFUSED it asks the other members first": Code.BUSY,

@@ -1,7 +1,7 @@
 """
 Parses the commands EVAL, EVALSHA and SCRIPT.
 
-The module ``port.script_submission`` then submits the scripts to be run.
+The resulting actions are run by :mod:`multipaxos.front_end.port.script_submission`.
 """
 
 from math import inf
@@ -22,6 +22,7 @@ from multipaxos.machines.declaring.command_parser import NOT_AN_INTEGER, try_par
 from multipaxos.machines.pipelines import supports_transactions
 
 COMMANDS = CommandTable()
+# A local command is answered without consulting the other servers.
 COMMANDS.register("SCRIPT EXISTS digest [digest ...]", needs=ANY_USER)(local_command)
 COMMANDS.register("SCRIPT FLUSH [ASYNC | SYNC]", needs=ADMIN)(local_command)
 
@@ -46,7 +47,8 @@ def _eval(request: CommandRequest) -> Action:
 )
 def _eval_by_digest(request: CommandRequest) -> Action:
     _require_script_support(request)
-    return RunScript(_parse_call(decode_truncated(request.arguments[0]).lower(), request), None)
+    digest = decode_truncated(request.arguments[0]).lower()
+    return RunScript(_parse_call(digest, request), source=None)
 
 
 def fast_path_evalsha(request: list[bytes], rights: Rights, database: int) -> RunScript | None:
@@ -64,6 +66,7 @@ def fast_path_evalsha(request: list[bytes], rights: Rights, database: int) -> Ru
             )
             if rights is ALL_RIGHTS:
                 return RunScript(call, None)
+            # The ACL check. A stored key includes the number of its database.
             if not rights.refusal_of_stored_keys(call.stored_keys(), reads=True):
                 return RunScript(call, None)
     return None

@@ -1,8 +1,8 @@
 """
 Performs each action (parsed request) of a Redis client, or passes it to the code that does.
 
-The back end is the server or proxy that submits requests to the cluster. The outcome of a request
-is ``Chosen`` if it has a result.
+This code runs in both the servers and our Redis proxy. The back end is the part of either that
+submits requests to the cluster. The outcome of a request is ``Chosen`` if it has a result.
 """
 
 from collections.abc import Callable
@@ -69,6 +69,7 @@ class Dispatcher:
         close: Callable[[], None],
     ) -> None:
         self._port = submitter.port
+        """The state that all connections to this listening port share."""
         self._request_input = submitter.request_input
         self._submitter = submitter
         self._output = output
@@ -100,7 +101,7 @@ class Dispatcher:
     def perform(self, action: Action) -> None:  # noqa: C901 - a case for each action
         """Serve *action*: reply at once, or begin the work that ends in a reply."""
         match action:
-            case Propose():
+            case Propose():  # A command for the replicated state machine.
                 self._submitter.submit_pipeline(action)
             case SetClientState():
                 self._set_client_state(action)
@@ -121,7 +122,7 @@ class Dispatcher:
                 self._output.send(action)
             case LocalCommand() | ReadStale():
                 self.send(local_reply(action, self._port, self._request_input.client_state))
-            case InterpretInThread(request):
+            case InterpretInThread(request):  # It is too large to parse in the event loop.
                 self._interpret_in_thread(request)
             case _:
                 raise AssertionError(f"the session must serve a {type(action).__name__}")
@@ -145,6 +146,7 @@ class Dispatcher:
     def change_subscriptions(self, action: Subscribe) -> Steps[None]:
         """Return a generator that performs *action*; the client waits until that has finished."""
         if not action.is_unsubscribe:
+            # Keyspace notifications are not supported, so log any attempt to subscribe to them.
             self._port.statistics.refusals.record_keyspace_subscription(
                 self._request_input.client_state, action.names
             )
@@ -282,7 +284,7 @@ class Dispatcher:
 
         def on_wait_ended(outcome: Outcome | None) -> None:
             self.cancel_wait = self.waiter = None
-            port.statistics.add_calls([command], 0.0)
+            port.statistics.add_calls([command], seconds=0.0)
             if outcome is None and self._is_closing:
                 # The wait was cut short because the connection is closing. Send no reply: nil would
                 # wrongly tell the client that its timeout has passed.

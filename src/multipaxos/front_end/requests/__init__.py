@@ -1,1 +1,1 @@
-"""Turns clients' commands, blocking pops and scripts into requests for a server or a proxy."""
+"""Turns Redis clients' commands, blocking pops and Lua scripts into requests to the cluster."""

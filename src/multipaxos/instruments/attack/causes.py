@@ -1,5 +1,5 @@
 """
-Suggests which Paxos mistake made a user's program fail under ``multipaxos attack``.
+Suggests which Paxos mistake made a user's program fail our fault injector, ``multipaxos attack``.
 
 The program's messages are opaque, except ``accept``, which our Paxos course defines. But a shrunk
 run has only the steps that its failure needs, so a suspicious delivery in it is a likely cause.
@@ -35,6 +35,7 @@ class _NodeStep:
 
 def likely_cause(run: AttackRun) -> str | None:
     """Return the likely cause of the failure of *run*; None if its steps show none."""
+    # Only runs in lockstep (deterministic, in virtual time) are shrunk.
     if run.violation is None or not run.is_lockstep:
         return None
     node_steps = _node_steps(run)
@@ -101,7 +102,7 @@ def _find_reply_from_before_crash(node_steps: Sequence[_NodeStep], run: AttackRu
         if node_step.message is None:
             continue
         node = node_step.step.node
-        reply_step = by_number.get(node_step.step.sent_in)
+        reply_step = by_number.get(node_step.step.sent_in)  # The step that sent the message.
         if reply_step is None or reply_step.message is None:
             continue
         request_step = by_number.get(reply_step.step.sent_in)
@@ -111,7 +112,7 @@ def _find_reply_from_before_crash(node_steps: Sequence[_NodeStep], run: AttackRu
         has_acted = any(
             later.step.node == node
             and later.restarts == node_step.restarts
-            and later.step.name == node_step.step.name
+            and later.step.name == node_step.step.name  # The same kind of message.
             and any(output.dest in run.setup.names for output in later.outputs)
             for later in node_steps[index:]
         )

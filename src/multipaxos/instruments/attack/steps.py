@@ -1,7 +1,8 @@
 """
 A test run of ``multipaxos attack`` as data: its setup, the harness's steps, and resulting events.
 
-These structs are stored in the file that replays a failure.
+That command tests a user's server under injected faults, like Jepsen's Maelstrom. These structs are
+stored in the file that replays a failure.
 """
 
 from enum import StrEnum
@@ -17,6 +18,7 @@ DEFAULT_FAULTS = FAULTS[:-1]
 """Maelstrom's clients never retry, so a node that was written for them cannot expect it."""
 
 WorkloadName: TypeAlias = Literal["consensus", "log", "lin-kv", "leader"]
+"""``lin-kv`` is Maelstrom's linearizable key-value store."""
 
 PacketID: TypeAlias = tuple[str, str, str, int, int]
 """Identifies a message: sender, receiver, kind, and :class:`ScheduleStep`'s *sent_in* and *nth*."""
@@ -53,7 +55,7 @@ class Action(StrEnum):
     """What the harness can do to a node."""
 
     DELIVER = "deliver"
-    REPEAT = "repeat"
+    REPEAT = "repeat"  # Deliver a duplicate.
     LOSE = "lose"
     TIMER = "timer"
     REQUEST = "request"
@@ -67,7 +69,7 @@ class ScheduleStep(Struct, frozen=True, omit_defaults=True):
 
     *name* is a timer's name or a message's kind. A message is the *nth* of its kind that *sender*
     sent to the node in step *sent_in*. A client's request has its *body*. With a *cut*, the node
-    crashes when it has printed that many lines.
+    crashes when it has printed that many lines (messages) in this step.
     """
 
     action: Action

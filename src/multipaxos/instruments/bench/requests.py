@@ -51,7 +51,8 @@ def preload_commands(data_set: DataSet, bytes_max: int = 1 << 19) -> Iterator[tu
     if data_set.state == "register":  # This state machine holds a single value, without a key.
         yield (b"SET", data_set.value(0))
         return
-    keys_per_command = max(1, bytes_max // (data_set.value_bytes + 64))
+    key_overhead_bytes = 64
+    keys_per_command = max(1, bytes_max // (data_set.value_bytes + key_overhead_bytes))
     for first in range(0, data_set.keys, keys_per_command):
         numbers = range(first, min(first + keys_per_command, data_set.keys))
         pairs = [(data_set.key(number), data_set.value(number)) for number in numbers]
@@ -63,11 +64,12 @@ def _random_batch(load: Load, data_set: DataSet, rng: random.Random) -> RequestB
     expected = []
     replies = []
     reads = 0
+    read_fraction = load.reads
     for _ in range(load.pipeline):
         number = rng.randrange(data_set.keys)
         target = () if data_set.state == "register" else (data_set.key(number),)
         value = data_set.value(number)
-        if rng.random() < load.reads:
+        if rng.random() < read_fraction:
             reads += 1
             requests.append(encode_resp(b"GET", *target))
             expected.append(b"$%d\r\n%b\r\n" % (len(value), value))

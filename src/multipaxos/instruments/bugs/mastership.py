@@ -4,10 +4,10 @@ Deliberate bugs in which a server skips phase 1 when that is not safe.
 Only the master may skip it, once per link, with proposal number 1. ``wish`` is the proposer's own
 value, and ``founding`` is None until the cluster is bootstrapped.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it. *bounds* limits the
-explorer, our model checker ("firings": timer expirations). *shortest* gives, per invariant, the
-shortest counterexample's steps and the states searched. Class docstrings are shown to users; "Met"
-says where the mistake occurs in practice.
+Each decorator registers a bug. *master* turns on leader election, and *plan* holds other simulator
+arguments that expose the bug. *bounds* limits our model checker ("firings": timer expirations).
+*shortest* gives, per invariant, the shortest counterexample's steps and the states searched. Class
+docstrings are shown to users; "Met" says where the mistake occurs in practice.
 """
 
 from typing_extensions import override
@@ -26,7 +26,8 @@ from multipaxos.instruments.invariants.names import AGREEMENT, ONE_VALUE_PER_NUM
 @bug(
     "lease-guards-the-log",
     master=True,
-    # An Accept that leaves before its proposer's vote breaks another rule first.
+    # With group commit, an Accept is sent before its proposer's vote is saved. The bug would then
+    # break another invariant first.
     plan={"without": ("group-commit",)},
     bounds={"writes": 0},
     shortest={VALUE_IS_SAFE: (6, 40)},

@@ -81,7 +81,7 @@ WRONG_WORKLOAD_HINT = (
 )
 
 SETUP_OPTIONS = ("workload", "nodes", "faults", "seconds")
-"""The options that a course milestone or a saved run already determines."""
+"""The options that a saved run, or a milestone of our build-your-own-Paxos course, determines."""
 
 
 @click.command(context_settings={"allow_interspersed_args": False})
@@ -148,7 +148,7 @@ def attack(command: tuple[str, ...], **options: Any) -> None:
     """
     if not command:
         raise BadInputError("Name the program to attack: multipaxos attack -- python server.py")
-    if not options["lab"]:
+    if not options["lab"]:  # The lab is our browser UI.
         refuse_options(LAB_SERVER_OPTIONS, "{option} is for the lab: add --lab.")
     conflict_message = "{option} does not go with %s: leave out one of the two."
     if options["replay_path"] is not None:
@@ -195,7 +195,7 @@ def _parse_faults(option_value: str | None) -> tuple[str, ...]:
 
 
 def _attack(program: Program, options: dict[str, Any]) -> tuple[AttackRun, int]:
-    """Run the campaign and print its result. Return the last run, and the exit code."""
+    """Run the series of tests and print its result. Return the last run, and the exit code."""
     console = open_console()
     console.print(
         f"Attacking {_format_command(program.command)}. It runs unconfined, with all your rights."
@@ -332,6 +332,7 @@ def print_failure(console: Console, run: AttackRun) -> None:
     width = min(console.width, WIDTH_MAX) if sys.stdout.isatty() else WIDTH
     has_steps = any(event.kind == "step" for event in run.events)
     if has_steps and violation.rule not in (STUCK, DETERMINISM):
+        # ``since`` is the time at which the relevant part of the run begins.
         keeps_end = violation.rule != PROGRESS and not (run.is_lockstep and violation.since)
         is_about_a_key = violation.rule == LINEARIZABILITY and not run.is_lockstep
         shown_run = clients_view(run) if is_about_a_key else run

@@ -1,4 +1,4 @@
-"""``multipaxos diagram``: the space-time diagram of a trace."""
+"""``multipaxos diagram``: draws a trace (a recorded event log) as a space-time diagram."""
 
 import math
 from pathlib import Path

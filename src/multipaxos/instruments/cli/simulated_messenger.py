@@ -19,7 +19,7 @@ from multipaxos.runtime.peers.resolver import SocketAddress
 from multipaxos.runtime.peers.stream_sender import QueuedMessage
 
 ENVELOPE_OVERHEAD_BYTES = 400
-"""The bytes that a message needs in addition to its link or result."""
+"""The bytes that a message needs in addition to the link or the read's result that it carries."""
 
 EPHEMERAL_PORT = 50_000
 """The source port of every TCP connection."""
@@ -38,13 +38,14 @@ class SocketlessMessenger(PeerMessenger):
     """
     Encodes, routes, validates and decodes messages, but returns them instead of sending them.
 
-    If a run lowers the size limit for links, messages with a link or a result are limited too.
+    If a simulation lowers the size limit for links, it also applies to the messages that carry a
+    link, and to ``Answered``, the master's reply to a forwarded read.
     """
 
     def __init__(
         self, replica: BaseReplicatedValue, configuration: ConfiguredAddresses, ask: ProbePeer
     ) -> None:
-        """*ask* sends a probe to a peer."""
+        """*ask* requests a peer's position in the chain."""
         servers = {
             uid: ServerConfig(uid=uid, peer=_parse_address(text), client=_parse_address(text))
             for uid, text in configuration.items()
@@ -53,11 +54,11 @@ class SocketlessMessenger(PeerMessenger):
         super().__init__(
             Config(cluster=replica.membership.cluster, servers=servers),
             replica.uid,
-            lambda *envelopes: self._arrived.extend(envelopes),
-            lambda _reason, _address: None,
+            on_envelopes=lambda *envelopes: self._arrived.extend(envelopes),
+            on_refused=lambda _reason, _address: None,
             position=lambda: (replica.chain_id, replica.instance),
             send_probe=ask,
-            custom_messages=custom_messages(replica),
+            custom_messages=custom_messages(replica),  # Those of a user's protocol extensions.
         )
         self._bytes_max = replica.link_bytes_max + ENVELOPE_OVERHEAD_BYTES
         self._packets: dict[str, Packet] = {}

@@ -24,7 +24,7 @@ class Transmission:
     One copy of a message in transit.
 
     *sent* and *ended* are the trace positions of its departure and of its arrival or loss; None if
-    unknown. *again* marks a duplicate made by the network.
+    unknown. *instance* is the Paxos instance. *again* marks a duplicate made by the network.
     """
 
     sender: str
@@ -92,14 +92,16 @@ def _make_transmission(
     event: TraceEvent, copy: _Departure | None, *, ended: int | None
 ) -> Transmission:
     fields = event.fields
+    sent = None if copy is None else copy.event_index
+    fate = Fate.UNKNOWN if ended is None else Fate(event.kind)
     return Transmission(
         sender=fields["sender"],
         receiver=fields["receiver"],
         instance=fields["instance"],
         message=fields["message"],
-        sent=None if copy is None else copy.event_index,
+        sent=sent,
         ended=ended,
-        fate=Fate.UNKNOWN if ended is None else Fate(event.kind),
+        fate=fate,
         again=copy is not None and copy.is_duplicate,
     )
 

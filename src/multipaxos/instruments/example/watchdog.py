@@ -1,5 +1,5 @@
 """
-Aborts the check of a user's copy of the teaching example if the user's code hangs.
+Aborts the test of a student's edited copy of our example Paxos server, if their code hangs.
 
 A watchdog thread exits the whole process, because the user's code might catch an exception.
 """

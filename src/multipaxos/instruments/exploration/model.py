@@ -12,7 +12,7 @@ Action = TypeVar("Action")
 
 class Model(ABC, Generic[State, Action]):
     """
-    A system of states and actions for the engine to explore.
+    A system of states and actions for the model checker to explore.
 
     A state is hashable, immutable and compact: ideally an int, bytes or a tuple of small ints.
     Equal states must have equal successors, so anything else that a model stores may only be a

@@ -1,5 +1,5 @@
 """
-Checks Accept requests: the value is safe (invariant I4), and the quorums intersect (I6).
+Checks two invariants of Accept requests: the value is safe, and the quorums intersect.
 
 Paxos Made Simple, 2.2, P2c: some quorum has promised the proposal number, and that quorum's highest
 acceptance below the number, if there is any, has the proposed value.
@@ -20,9 +20,9 @@ NumberedBallot: TypeAlias = tuple[ProposalID, Ballot]
 def check_accept_request(
     quorums: QuorumTables, record: LinkRecord, link: int, proposal_id: ProposalID
 ) -> None:
-    """Check the first Accept of *proposal_id*. Not for the master's number, which skips phase 1."""
+    """Check the first Accept of *proposal_id*. Not for the master's ballot, without phase 1."""
     ballot = record.ballots[proposal_id]
-    proposer_bit = quorums.bits[proposal_id.uid]
+    proposer_bit = quorums.bits[proposal_id.uid]  # Sets of servers are bit sets.
     if record.promised.get(proposal_id.uid, LOWEST) >= proposal_id:
         ballot.promises |= proposer_bit
     ballot.promises_at_accept = ballot.promises
@@ -74,6 +74,7 @@ def check_value_is_safe(
 ) -> None:
     """Check that the value of *proposal_id* is safe at that number, given the votes in *record*."""
     value = record.ballots[proposal_id].value
+    # A server with a gap in its event trace may have cast any vote, so assume that it promised.
     promised_by = record.unobserved_voters
     for uid, promised in record.promised.items():
         if promised >= proposal_id:

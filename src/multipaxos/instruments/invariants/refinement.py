@@ -1,5 +1,5 @@
 """
-Checks refinement (invariant I14): the servers take only steps that the specification allows.
+Checks refinement: the servers take only steps that the formal specification allows.
 
 This module has no conditions of its own. It maps each action of a server to a step and its
 arguments, and executes that step in ``spec/rules.py``.
@@ -28,8 +28,9 @@ NONE = rules.NONE
 ONE = rules.ONE
 """The ballot reserved for the master, which needs no phase 1."""
 NO_MASTER = rules.Run(uid="", is_named=True)
-"""The ``office`` of a link after which nobody holds a lease."""
+"""The ``office`` of a link after which nobody holds a lease. ``is_named``: the Run is in use."""
 ROUNDING_SECONDS = 2e-6
+"""The tolerance for rounded timestamps."""
 
 
 @dataclass(eq=False, kw_only=True, repr=False)
@@ -84,6 +85,7 @@ class RefinementChecker(rules.World):
         """Start at link 1. *now* returns real time, not the time of a server's clock."""
         self.quorums_on = quorums_on
         self.now = now
+        # ``founding`` is link 0, which creates the cluster. It also stands for "no value".
         root = self.founding = LinkNode(
             checker=self,
             content=None,
@@ -128,7 +130,7 @@ class RefinementChecker(rules.World):
         """Return a sentence with any facts that the action of *server* conflicts with."""
         parent = server.known
         master = parent.office.uid
-        match rule:
+        match rule:  # ``rules.RULES`` states each rule in words.
             case "promise-grows" | "respect-promise" | "keep-promise":
                 return f"It has promised {_format_ballot(server.promised)}"
             case "no-rival-yet" | "own-renewal":
@@ -319,7 +321,7 @@ class RefinementChecker(rules.World):
         if node.content is not acceptor.accepted_value and accepted != NONE:
             parent = self.decided_link_before(number)
             node = self.find_or_add_child(server, parent, acceptor.accepted_value)
-        self.rewrite(server, promised, accepted, node)
+        self.rewrite(server, promised, accepted, node)  # Requires that no vote was lost.
 
     def on_lease_trusted(self, uid: PeerID, number: int, until: float) -> None:
         """Check that *uid*, at the link *number*, may serve local reads *until* that time."""

@@ -1,8 +1,8 @@
 """
 Export a simulation script as a golden scenario file, or as a pytest that asserts what happened.
 
-A ``Stage`` executes a script on a simulated cluster. If ``tolerant``, it records invariant
-violations instead of raising them.
+The script comes from the lab, our browser UI. A ``Stage`` executes it on a simulated cluster. If
+``tolerant``, the stage records invariant violations instead of raising them.
 """
 
 import re

@@ -27,7 +27,7 @@ class SolutionError(BadCommandError):
 
 
 class UnwrittenError(SolutionError):
-    """A function still raises NotImplementedError, as in the exercise's starter code."""
+    """A function still raises NotImplementedError, as in the exercise's skeleton (starter code)."""
 
 
 class OutOfTimeError(BaseException):

@@ -64,12 +64,12 @@ def would_wait(entries: Entries, command: Command) -> bool:
 
     This does not check whether the holder's lease has expired.
     """
-    lock_value = value_at_time(0, entries.get(command[1])) or ""
+    lock_value = value_at_time(0, entries.get(command[1])) or ""  # At time 0, nothing has expired.
     return lock_value.startswith(HELD_PREFIX)
 
 
 def is_related_key(name: str, lock_keys: Container[str]) -> bool:
-    """Return whether *name* is in *lock_keys*, or could be their token counter or queue entry."""
+    """Return whether *name* is in *lock_keys*, or could be their fencing counter or queue entry."""
     lock_key = name.removesuffix(TOKEN_COUNTER_SUFFIX)
     possible_queue_keys = accumulate(name.split("/"), "{}/{}".format)
     return lock_key in lock_keys or any(map(lock_keys.__contains__, possible_queue_keys))
@@ -98,6 +98,7 @@ def wakeup_notifications(
     return ((wakeup, next_waiter), (wakeup, None)) if next_waiter else ()
 
 
+# is_cheap: the command needs no cost estimate. may_delay: when it may wait to be batched.
 @COMMANDS.writes(f"ACQUIRE {_KEYS_USAGE} value milliseconds", is_cheap=True, may_delay=would_wait)
 def _acquire(
     keyspace: Keyspace, key: str, queue_key: str, entry_key: str, lock_value: str, lease: TimeToLive
@@ -120,6 +121,7 @@ def _acquire(
     if result is not True:
         new_queue_expiry: Expiry = lease_expiry
         if keyspace.time_until(queue_expiry):
+            # An Expiry is a tuple that begins with the time, or is empty for "never".
             new_queue_expiry = max(lease_expiry, queue_expiry[:1])
         keyspace.expire(queue_key, new_queue_expiry)
     return result
@@ -158,6 +160,7 @@ def _lock(
     value of a free lock is a record without an owner. The queue key gets no expiry.
     """
     record = _read_string(keyspace, key)
+    # Old versions of the state machine also accept digits outside ASCII.
     can_parse = record.isascii() or keyspace.encoding.uses_unicode_tables
     is_free = can_parse and lock_records.is_free(record)
     lease_expiry = keyspace.expiry_after(lease)
@@ -225,7 +228,7 @@ def _acquire_or_enqueue(
         # keeps the average cost low.
         waiters = _drop_expired_waiters(keyspace, queue_key, waiters, only_leading=False)
     ahead = waiters.count(" ")
-    escaped = keyspace.encoding.as_escaped
+    escaped = keyspace.encoding.as_escaped  # Escapes the bytes that are not valid UTF-8.
     waiter_name = escaped(entry_key).removeprefix(f"{escaped(queue_key)}/")
     keyspace.put(queue_key, f"{waiters}{waiter_name} ")
     keyspace.put(entry_key, WAITING_PREFIX + keyspace.encoding.as_text(lock_value), lease_expiry)
@@ -248,7 +251,7 @@ def _hand_off(keyspace: Keyspace, key: str, queue_key: str, entry_key: str) -> b
     lease_expiry = keyspace.expiry(first_entry_key)[:1]
     if (
         HANDOFF_SEPARATOR in first
-        and lease_expiry not in ((), (ATTACHED,))
+        and lease_expiry not in ((), (ATTACHED,))  # ATTACHED: it expires with another key.
         and not _has_token_counter(keyspace, key)
     ):
         next_lock_value = _read_queue_entry(keyspace, queue_key, first).removeprefix(WAITING_PREFIX)
@@ -263,7 +266,7 @@ def _hand_off(keyspace: Keyspace, key: str, queue_key: str, entry_key: str) -> b
 def _read_queue(keyspace: Keyspace, queue_key: str) -> str:
     """Return the value of the key *queue_key*, without the expired waiters at its front."""
     waiters = _read_string(keyspace, queue_key)
-    keyspace.add_cost(cost_to_copy(waiters))
+    keyspace.add_cost(cost_to_copy(waiters))  # A cost is a deterministic estimate of CPU time.
     return _drop_expired_waiters(keyspace, queue_key, waiters, only_leading=True)
 
 

@@ -74,6 +74,7 @@ class ClauseParser(GrammarParser):
     def _split_clauses(self, command: Command) -> Iterator[tuple[str, list[tuple[str, str]]]]:
         if len(command) <= self._arguments_min:
             raise self._arity_error()
+        # The usage line has one variant (no subcommands), whose last element holds the options.
         option_group: Any = self.usage.variants[0][-1]
         options = option_group.by_keyword
         remaining = iter(command[1 + len(self.required) :])

@@ -24,7 +24,10 @@ from multipaxos.recipes.leasing.leases import HeldLease, LeaseSet, OnLost, OnRen
 from multipaxos.system.forking import check_for_fork
 
 StoreOrSession: TypeAlias = "BlockingMethods | AsyncMethods | RecipeRunner | Recipe"
-"""What a recipe is built on: a store or a session. The simulator passes a runner."""
+"""
+What a recipe is built on: a store or a session. The simulator instead passes a runner, which
+provides a store's recipes with clocks, events and background jobs.
+"""
 
 
 class RecipeOptions(TypedDict, total=False):
@@ -160,7 +163,7 @@ class Recipe:
         if lost := self.leases.pop_lost(key):
             await self.leases.release_now([lost], call)
         lease = self.leases.new_lease(key, auto_renews=auto_renews, on_lost=on_lost)
-        await self.leases.acquire(lease, {key: None}, call=call)
+        await self.leases.acquire(lease, {key: None}, call=call)  # Only if the key is absent.
         return self.leases.find(key)
 
     async def _release_key(self, key: str, call: RecipeCall) -> bool:

@@ -40,7 +40,7 @@ PORCUPINE_NAMES = {"read": "get", "write": "put", "delete": "put", "append": "ap
 
 
 def edn_lines(history: History, machine: StateMachine) -> Iterator[str]:
-    """Yield the *history* of *machine* in Jepsen's format, as lines without newlines."""
+    """Yield the *history* of a state *machine* in Jepsen's format, as lines without newlines."""
     ordered_entries = history_entries(
         [_unknown_if_result_missing(operation, machine) for operation in history]
     )
@@ -75,7 +75,7 @@ def _type_and_error(entry: HistoryEntry, invocation: Invocation) -> tuple[str, s
         if invocation.function == "cas" and operation.result is False:
             return "fail", f", :error {CAS_MISMATCH_ERROR}"
         return "ok", ""
-    if operation.status is Status.REFUSED:
+    if operation.status is Status.REFUSED:  # It was certainly not executed.
         return "fail", ""
     return "info", ""
 
@@ -154,4 +154,5 @@ def _belongs_in_porcupine_log(operation: Operation, machine: StateMachine) -> bo
 
 
 def _quote(value: object) -> str:
-    return json.dumps("" if value is None else str(value))
+    text = "" if value is None else str(value)
+    return json.dumps(text)

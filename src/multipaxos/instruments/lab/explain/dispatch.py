@@ -3,7 +3,8 @@ Finds the function that explains a trace event: which protocol rule decided it, 
 
 The function is looked up by name in the modules of ``topics``: ``why_round_lost`` for the kind
 ``round lost``, and ``why_catch_up_sent`` or ``why_catch_up_arrived`` for the message CatchUp. A
-timer or a reason for refusal may have its own: ``why_backoff_set``, ``why_refused_too_far``.
+timer or a reason for refusal may have its own: ``why_backoff_set``, ``why_refused_too_far``. The
+browser UI (the ``lab`` package) shows the explanations.
 """
 
 from collections.abc import Callable, Mapping
@@ -49,7 +50,8 @@ def explain_event(context: EventContext) -> RuleExplanation | None:
     explanation = _dispatch(context)
     if explanation is None:
         return None
-    rule, paragraph = add_bug_notice(context.cluster.bug, *explanation)
+    injected_bug = context.cluster.bug
+    rule, paragraph = add_bug_notice(injected_bug, *explanation)
     return rule, truncate(paragraph, PARAGRAPH_LENGTH_MAX)
 
 
@@ -75,6 +77,7 @@ def _dispatch(context: EventContext) -> RuleExplanation | None:
 def _explain_message(context: EventContext, *suffixes: str) -> RuleExplanation | None:
     """Explain a message by the first of *suffixes* that has an explainer, else by its docstring."""
     kind = context.fields["message"]["type"]
+    # MESSAGES has the built-in types. Others come from a user's strategy (protocol mixin).
     message_class = MESSAGES.get(kind)
     purpose: str | None = "It comes from a user's strategy."
     if message_class:
@@ -84,10 +87,10 @@ def _explain_message(context: EventContext, *suffixes: str) -> RuleExplanation |
                 return explain(context)
         purpose = getdoc(message_class)
     first_line = (purpose or "").partition("\n")[0].replace("*", "")
-    paragraph = (
-        f"{safe_text(kind, 60)} is not a message of Paxos itself. {safe_text(first_line, 400)}"
-    )
-    return "refuse-no-strategy", paragraph
+    name = safe_text(kind, length_max=60)
+    summary = safe_text(first_line, length_max=400)
+    paragraph = f"{name} is not a message of Paxos itself. {summary}"
+    return "refuse-no-strategy", paragraph  # The rule that a mixin may define its own messages.
 
 
 def _explain_violation(context: EventContext) -> RuleExplanation:
@@ -99,8 +102,10 @@ def _explain_violation(context: EventContext) -> RuleExplanation:
         protecting_rules = (rule for rule in RULES.values() if rule.invariant == fields["name"])
         rule = next(protecting_rules, RULES["chosen"])
     link_clause = "" if fields["link"] is None else f" in link {fields['link']}"
+    invariant = safe_text(fields["name"], length_max=60)
+    explanation = safe_text(fields["explanation"], length_max=1000)
     return rule.id, (
-        f"{safe_text(fields['name'], 60)} does not hold{link_clause}: "
-        f"{safe_text(fields['explanation'], 1000)}. This cannot happen if every rule is kept: look "
+        f"{invariant} does not hold{link_clause}: "
+        f"{explanation}. This cannot happen if every rule is kept: look "
         "for the earlier event that broke one."
     )

@@ -2,6 +2,7 @@
 The sliders of the story, the interactive Paxos tutorial.
 
 Each position reruns a frame (slide) on a simulated cluster, ``run.stage``, with another parameter.
+A scene is the cluster's state as the browser draws it.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -33,7 +34,7 @@ class Slider:
 
 
 def _replay_with_slow_clock(run: StoryRun, frame: Frame, percent: int) -> StoryRun:
-    clock_command = f"clock A {1 - percent / 100:g}"
+    clock_command = f"clock A {1 - percent / 100:g}"  # Sets the clock rate of server A.
     commands = [
         replace(line, command=clock_command) if line.command.startswith("clock ") else line
         for line in frame.commands
@@ -42,7 +43,8 @@ def _replay_with_slow_clock(run: StoryRun, frame: Frame, percent: int) -> StoryR
 
 
 def _describe_clock(run: StoryRun) -> str:
-    read = run.observer.current_scene()["orders"][-1]
+    client_requests = run.observer.current_scene()["orders"]
+    read = client_requests[-1]
     if "told" in read:  # The read was answered.
         return f"A still trusts its lease, and answers {read['told']}: out of date!"
     return "A sees that its lease is over, and does not answer alone."
@@ -59,13 +61,14 @@ def _replay_with_backoff(run: StoryRun, frame: Frame, milliseconds: int) -> Stor
         # "asked" lists the proposal ids used so far.
         if scene["chosen"] or len(scene["asked"]) >= ROUNDS_MAX:
             break
-        for envelope in list(run.stage.cluster.manual.held):
+        undelivered = list(run.stage.cluster.manual.held)
+        for envelope in undelivered:
             is_slow = type(envelope.message).__name__ == "Accept"
             delay_ms = ACCEPT_DELAY_MS if is_slow else DELAY_MS
             message_id = run.stage.delivery.number(envelope)
             run.execute(ScriptLine(command=f"delay #{message_id} {delay_ms}ms"))
-        run.execute(ScriptLine(command="steps 1"))
-    run.execute(ScriptLine(command="hold"))
+        run.execute(ScriptLine(command="steps 1"))  # Runs the next timer or delivery.
+    run.execute(ScriptLine(command="hold"))  # Stops delivering messages.
     return run
 
 

@@ -1,7 +1,8 @@
 """
 Exercise: the student writes how an acceptor handles Accept (phase 2b).
 
-``solution.ask`` calls the student's code, and ``Orders`` tests it in every order of events.
+``solution.ask`` calls the student's code, and checks that it ``gives`` a result of the right type.
+A2, B2 and C3 are proposal ids: A2, printed as 2.A, is number 2 of server A.
 """
 
 from collections.abc import Iterator
@@ -48,6 +49,7 @@ def receive_accept(acceptor: Acceptor, message: Accept) -> Accepted | Nack:
 
 
 def _variations() -> Iterator[Case]:
+    """Generate more cases, to catch a solution that hard-codes the answers."""
     hint = "Only the promised number decides, whatever the values are."
     return (acceptor_case(state, request, hint, uid="D") for state, request in requests(Accept))
 
@@ -105,7 +107,8 @@ EXERCISE = Exercise(
         ),
     ),
     variations=_variations,
-    roles=Accepting,
+    roles=Accepting,  # The class that acts as proposer, acceptor and learner.
+    # Finally, the model checker tries the solution in every order of events.
     attacks=(
         Orders(
             hint="Between the promise and the request to accept, a higher number may have come."

@@ -75,6 +75,7 @@ class SimulatedDisk:
         self.synced_state = state
         self.unsynced_state: DurableState | None = None
         self.history: list[DecidedLink] = []
+        """The decided log entries that were saved."""
         self.life = 0
         """The incarnation number: how often the server has lost its disk or changed identity."""
         self.rollback: Rollback | None = None

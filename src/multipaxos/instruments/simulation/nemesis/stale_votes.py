@@ -126,7 +126,7 @@ class StaleVoteInjector:
         partition_seconds = PARTITION_LEASES_MAX * lease_seconds
         cluster.time.call_later(partition_seconds, partial(self._heal, partition))
         if dies:
-            cluster.cut_at_save(proposer, CrashPoint.BEFORE_SAVE)
+            cluster.cut_at_save(proposer, CrashPoint.BEFORE_SAVE)  # Schedules the crash.
             network_model = cluster.network.weather
             down_seconds = skew_toward_zero(rng.random() ** 2, lease_seconds)
             restart = partial(self._reconnect_and_restart, partition, proposer)
@@ -157,9 +157,10 @@ class StaleVoteInjector:
         self._partition = None
         self._cut_off([])
         network = self._cluster.network
+        network_model = network.weather
         for envelope in partition.blocked_messages:
             if self._rng.random() < LATE_DELIVERY_FRACTION:
-                seconds = network.weather.delay_seconds_max * (1.0 + self._rng.random())
+                seconds = network_model.delay_seconds_max * (1.0 + self._rng.random())
                 network.repeat(envelope, delay_seconds=seconds)
 
     def _cut_off(self, isolated: list[PeerID]) -> None:
@@ -169,5 +170,5 @@ class StaleVoteInjector:
     def _restart(self, uid: PeerID) -> None:
         if not self._nemesis.stopped:
             self._cluster.crash(uid)
-            self._cluster.mend_disk(uid)
+            self._cluster.mend_disk(uid)  # Clears injected disk faults.
             self._cluster.start(uid)

@@ -81,7 +81,7 @@ class KeyLeftAfterRelease(AsyncLock):
 
     @override
     async def _release_lease(self, lease: HeldLease, call: RecipeCall) -> bool:
-        self._handoff.has_legacy_record = True
+        self._handoff.has_legacy_record = True  # The old format keeps the key of a free lock.
         return await super()._release_lease(lease, call)
 
 
@@ -285,7 +285,9 @@ class RecipeBug:
     A deliberate bug in a recipe.
 
     *workload* names the workload that uses *faulty_class*, and *violates* names the guarantee that
-    the checker must report as broken.
+    the checker must report as broken. Among the lock workloads, "cron" waits only briefly, "once"
+    calls ``run_once``, "rush" has all clients ask at the same instant, and "hoard" holds many locks
+    in one session.
     """
 
     faulty_class: type
@@ -293,6 +295,7 @@ class RecipeBug:
     violates: str
 
 
+# The keys are only ids; each class's docstring describes its bug.
 RECIPE_BUGS: Mapping[str, RecipeBug] = {
     "waiters-lease": RecipeBug(WaiterShortensLease, "lock", checker.EXCLUSION),
     "object-owns-lock": RecipeBug(ObjectOwnsLock, "lock", checker.EXCLUSION),

@@ -32,7 +32,7 @@ class Route:
     """
 
     endpoint: str
-    """The name of a server or a proxy."""
+    """The name of a server, or of an instance of our Redis proxy."""
     is_proxied: bool
     database: int = 0
     resp: int = 2
@@ -51,7 +51,7 @@ class RecordedConnection:
     messages: list[tuple[bytes, bytes]] = field(default_factory=list)
     """The channel and the text of each published message that the client has received."""
     changes: list[list[Any]] = field(default_factory=list)
-    """The changes, heartbeats and gaps that the client has received after MULTIPAXOS WATCH."""
+    """The changes, heartbeats and gap notices from MULTIPAXOS WATCH, our stream of key changes."""
     closed_by_client: Moment | None = None
     """When the client closed the connection, or began to unsubscribe."""
     closed_by_server: Moment | None = None
@@ -98,7 +98,7 @@ class ClientRecording:
     def __init__(self, cluster: SimulatedCluster) -> None:
         self.connections: list[RecordedConnection] = []
         self.script_times: dict[Command, set[int]] = {}
-        """For each write by a Lua script, the cluster times that the script's executions saw."""
+        """For each write by a Lua script, the times on the replicated clock that its runs saw."""
         self._cluster = cluster
         self._sequence_numbers = count()
 
@@ -106,8 +106,8 @@ class ClientRecording:
         """Return a moment that is later than all earlier ones."""
         cluster = self._cluster
         learned = max((server.replica.instance for server in cluster.live()), default=0)
-        links = cluster.invariants.applied.model.length
-        return Moment(next(self._sequence_numbers), cluster.time.now, links, learned)
+        committed = cluster.invariants.applied.model.length
+        return Moment(next(self._sequence_numbers), cluster.time.now, committed, learned)
 
     def record_script_time(self, execution: ScriptExecution) -> None:
         """Record the time that *execution* saw, for each of its writes."""

@@ -72,6 +72,7 @@ class SimulatedServer:
     """Queues the server's events while its process is paused."""
     clock: SimulatedClock
     trace: TraceObserver
+    """Records the server's events."""
     worker: SimulatedSaveThread
     starts: int = 0
     """How many times the server has been started."""

@@ -2,7 +2,8 @@
 Explain trace events in which an acceptor promises, accepts or refuses.
 
 Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
-The texts call a server's incarnation a life; it ends when the server loses its saved state.
+The texts call a server's saved state its memory, and its incarnation a life, which ends when that
+state is lost.
 """
 
 from multipaxos.instruments.invariants.names import (
@@ -31,6 +32,7 @@ from multipaxos.trace.descriptions.values import (
 _ACCEPTOR = "composable_paxos.paxos:Acceptor"
 _BASE = "multipaxos.chain.replicated_value:BaseReplicatedValue"
 
+# The UI shows the source of each rule's *function*, and highlights the lines that contain *mark*.
 RULES = (
     Rule(
         id="promise",
@@ -68,7 +70,7 @@ RULES = (
         text="For a full lease from when it learned of the master, a server votes for no other "
         "server's proposals. So no quorum makes another master while the old one still trusts its "
         "lease.",
-        invariant=ONE_READER,
+        invariant=ONE_READER,  # At most one server serves reads under a lease.
         paper="Paxos Made Live, 5.2",
         function="multipaxos.strategies.lease:LeaseRespect.vote_refusal",
         mark="self.respects_lease",
@@ -204,7 +206,7 @@ def why_promised(context: EventContext) -> RuleExplanation:
     link = context.fields["instance"]
     is_own_proposal = proposer_of(proposal_id) == context.event.server
     self_note = "As its own acceptor it asks itself first. " if is_own_proposal else ""
-    saved_before, _ = context.sibling_events("saved")
+    saved_before, _ = context.sibling_events("saved")  # The saves with the same trigger.
     save_note = "It saves the promise before the answer leaves." if saved_before else ""
     return "promise", (
         f"{self_note}{_explain_promise_check(context, link, proposal_id)} That binds it to refuse "
@@ -266,7 +268,7 @@ def why_accepted(context: EventContext) -> RuleExplanation:
     proposal_id = context.fields["proposal_id"]
     link = context.fields["instance"]
     vote = context.server.vote(link)
-    if context.fields.get("was_early"):
+    if context.fields.get("was_early"):  # A pipelined vote (AcceptEarly) has become final.
         return why_promoted(context)
     if vote.accepted == proposal_id:
         return "accept", (

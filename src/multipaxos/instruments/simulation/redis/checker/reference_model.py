@@ -37,6 +37,7 @@ PUBLISH_COMMANDS = ("PUBLISH", "SPUBLISH")
 PAGE_SIZE_DEPENDENT_COMMANDS = ("MEMORY", "FINGERPRINT", "HSCAN", "SSCAN", "ZSCAN", "XINFO")
 """
 The commands whose replies depend on the size of the pages (tree nodes) that store collections.
+FINGERPRINT is our own command, which returns a hash of a key's value and expiry.
 """
 LONG_WAIT_SECONDS = 2.0
 """A blocking command with at least this timeout may still be waiting when the simulation ends."""
@@ -197,6 +198,7 @@ class _Execution:
             case (b"SCRIPT", b"LOAD", source):
                 return scripts.BY_SOURCE_OR_DIGEST[source].digest
             case (b"MULTIPAXOS", b"PROPOSE", _client, _sequence, _since, *command):
+                # Our own client wraps each command in this way, so that retries are deduplicated.
                 return self._run_command(tuple(command), resp=2, generic_types=True)
             case _ if arguments[0].startswith(b"EVAL"):
                 keys = scripts.declared_keys(arguments)
@@ -208,7 +210,9 @@ class _Execution:
         """
         Run the Redis commands in the arguments of the EVAL *call*, and return their replies.
 
-        This imitates in Python the Lua script in ``workloads.redis.scripts``.
+        This imitates in Python the Lua script in ``workloads.redis.scripts``. A command that begins
+        with IF_STRING runs only if the previous reply was a string. The argument LAST_STRING stands
+        for the latest such reply.
         """
         replies = []
         names = []
@@ -264,11 +268,13 @@ class _Execution:
         if refusal := self._permission_error(command):
             return refusal
         before = self.point
-        if command[0] not in before.machine.forms:
+        supported_commands = before.machine.forms
+        if command[0] not in supported_commands:
             # The version that the cluster runs lacks this command. The wording of the error varies,
             # so expect any error that begins with "ERR".
             return Exception("ERR ")
         self.point, result, _ = before.execute(command)
+        # Failed writes, and blocking pops that found nothing, need not appear in the history.
         if not config.machine.is_read(command) and requires_client_call(command, result):
             self.writes.append(command)
 
