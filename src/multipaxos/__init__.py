@@ -86,7 +86,7 @@ __all__ = [
     "redis_url",
 ]
 
-find_moved_modules()
+find_moved_modules()  # Installs an import hook, so that modules' former names keep working.
 
 _DEFINING_MODULES = dict.fromkeys(__all__, "multipaxos.client") | {
     "BlockingReplicatedValue": "multipaxos.embedding",
@@ -116,6 +116,7 @@ def __getattr__(name: str) -> Any:
     except ModuleNotFoundError as error:
         if not _DEFINING_MODULES[name].startswith(str(error.name)):
             raise
+        # The smaller distribution, multipaxos-client, lacks the server's packages.
         raise ImportError(f"{name} is not in multipaxos-client: install multipaxos") from None
     attribute = getattr(module, name)
     globals()[name] = attribute

@@ -1,9 +1,10 @@
 """
 The lowest base class of the replica: its state, and the effects that it can request.
 
-An *instance* is the run of Paxos that decides one link, and has that link's number. The protocol
-does no I/O itself: while it handles an event, it collects messages, timers and answers in an
-*outbox*, which the *driver* then carries out.
+The *chain* is the replicated log, and a *link* is one of its entries. An *instance* is the run of
+Paxos that decides one link, and has that link's number. The protocol does no I/O itself: while it
+handles an event, it collects messages, timers and answers in an *outbox*, which the *driver* then
+carries out.
 
 The members and the replicated settings (``Rules``) form the snapshot's ``charter``. Names such as
 PromiseKept refer to the protocol's invariants.
@@ -57,7 +58,7 @@ LOWEST_ORDINARY_NUMBER = 2
 """
 The lowest proposal number for an ordinary round.
 
-The number below it is reserved for the master.
+The number below it is reserved for the master (the elected leader).
 """
 
 # These are looked up only once, because accessing a member of an enum is slow.
@@ -108,6 +109,7 @@ class ChainPosition:
         """Resume from *state*, or start empty if it is None. All randomness comes from *rng*."""
         self.membership = membership
         self.settings = settings
+        # ``machine`` later becomes the version of the state machine that the cluster has agreed on.
         self.newest_machine = self.machine = machine
         self.rng = rng
         self.uid = membership.uid
@@ -233,7 +235,8 @@ class ChainPosition:
         """
         Become a new incarnation of this server, which has cast no votes.
 
-        Once the server has started, call ``become_stranger`` instead, which also runs the hooks.
+        Once the server has started, call the subclass's ``become_stranger`` instead, which does
+        the same and also notifies the mixins.
         """
         self.birth = self.draw_name()
         self.votes_from = 0
@@ -266,7 +269,7 @@ class ChainPosition:
 
     def _carry_over_votes(self, votes: AcceptorState) -> None:
         """
-        Begin a recovered chain with the *votes* on the old chain's last link.
+        Keep the *votes* on the old chain's last link, in a forced recovery after quorum loss.
 
         This server must be the only voter, and must not have voted in the new chain (PromiseKept).
         """

@@ -1,4 +1,4 @@
-"""``multipaxos history``: show the most recently decided links."""
+"""``multipaxos history``: show the newest entries (links) of the replicated log."""
 
 import json
 import time
@@ -73,6 +73,7 @@ def _fetch_from_any_server(
         except ClientError as error:
             errors[uid] = error
     why = "; ".join(f"{uid}: {error}" for uid, error in errors.items())
+    # If an unexpected server answers at every address, the addresses are wrong.
     is_bad_input = all(isinstance(error, OtherServerError) for error in errors.values())
     error_class = BadInputError if is_bad_input else CommandFailedError
     raise error_class(f"No history could be read: {why}.")
@@ -120,5 +121,6 @@ def _renews(link: HistoryLink, before: HistoryLink) -> bool:
 
 def _first_link_number(link: HistoryLink) -> int:
     """Return the number of the first lease renewal that the server has merged into *link*."""
-    # A merged link stores the count in place of the id of the bid for mastership.
+    # "bid" normally identifies the master's request for its lease. A merged link stores the number
+    # of renewals there.
     return link.number - merged_renewal_count(link.holds.get("bid"))

@@ -48,7 +48,7 @@ def verify_password(password: bytes, hashed: str) -> bool:
 
 
 def _scrypt(password: bytes, salt: bytes, cost: int) -> bytes:
-    memory_max = 2048 * 2**COST_MAX
+    memory_max = 2048 * 2**COST_MAX  # Twice the 128 * r * N bytes that scrypt needs.
     return hashlib.scrypt(
         password, salt=salt, n=2**cost, r=8, p=1, maxmem=memory_max, dklen=HASH_BYTES
     )

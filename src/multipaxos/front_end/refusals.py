@@ -26,8 +26,8 @@ expects most servers not to know it.
 """
 NEVER_OVER_LIMIT = ("MULTIPAXOS|RECOVER", "MULTIPAXOS|HANDOVER")
 """
-The commands whose REFUSED errors never mean an exceeded limit. For example, RECOVER is refused
-until the server has probed its peers.
+The commands whose REFUSED errors never mean an exceeded limit: forced recovery after quorum loss,
+and leadership transfer. For example, RECOVER is refused until the server has probed its peers.
 """
 NAME_CHARACTERS = 40
 REASON_CHARACTERS = 300
@@ -52,7 +52,7 @@ _NUMBER = re.compile("[0-9]+")
 
 
 class RefusalTracker:
-    """Counts and logs the commands that one server or one proxy has refused."""
+    """Counts and logs the commands that one server, or our Redis proxy, has refused."""
 
     def __init__(self, log: Log, clock: Scheduler) -> None:
         self.counts = {OVER_LIMIT: 0, UNKNOWN_COMMAND: 0}
@@ -92,7 +92,7 @@ class RefusalTracker:
         """
         if any(map(_KEYSPACE_CHANNEL.match, names)):
             why = "it has subscribed, but will receive nothing, since there are none here"
-            why += f"; {VALKEY_ADVICE}"
+            why += f"; {VALKEY_ADVICE}"  # Suggests a real Valkey server, which has all features.
             self._record(UNKNOWN_COMMAND, client_state, "keyspace notifications", why)
 
     def close(self) -> None:

@@ -1,5 +1,5 @@
 """
-Parses and validates the server settings that an application passes to ``multipaxos.join``.
+Parses and validates the settings ("tuning") of the server that ``multipaxos.join`` starts.
 
 They are the keys of the configuration file's table ``[settings]``, plus ``lease_reads`` (whether
 the master may serve reads under its lease) and ``transport`` (how the servers reach each other).

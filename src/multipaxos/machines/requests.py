@@ -1,11 +1,11 @@
 """
 The properties of a request that the replication protocol needs to know.
 
-The packages ``chain``, ``strategies`` and ``speed`` know neither Redis' commands nor how a request
-is laid out. Whatever they need beyond the interface of a state machine is a function here.
+The protocol's code knows neither Redis' commands nor how a request is laid out. Whatever it needs
+beyond the interface of a state machine is a function here.
 
-The *proposer* is the server that puts a request into a link. A client's *session* remembers the
-result of its last write, so that a retry gets the same answer and is not applied twice.
+The *proposer* is the server that puts a request into a log entry (link). A client's *session*
+remembers its last write's result, so that a retry gets the same answer and is not applied twice.
 """
 
 from collections.abc import Sequence
@@ -76,7 +76,8 @@ def needs_preprocessing(request: Command) -> bool:
     """
     Return whether a server must process *request* before adding it to the replicated log.
 
-    A script must be run first, and a transaction with WATCH must have its keys checked.
+    A script must be run first. A transaction with WATCH, which has the condition UNWRITTEN, must
+    have its keys checked.
     """
     return request[0] == SCRIPT or (
         request[0] == TRANSACTION and first_condition_of(request) == UNWRITTEN
@@ -113,14 +114,15 @@ def none_too_slow(results: Sequence[Result]) -> bool:
 
 def depends_on_time(machine: StateMachine, read: Command) -> bool:
     """Return whether the result of *read* depends on the current time, as that of TTL does."""
-    forms = (machine.forms.get(command[0]) for command in commands_of(read))
-    return any(form is not None and form.tells_time for form in forms)
+    signatures = (machine.forms.get(command[0]) for command in commands_of(read))
+    return any(signature is not None and signature.tells_time for signature in signatures)
 
 
 def keys_read_by(machine: StateMachine, read: Command) -> list[str] | None:
     """Return the keys on which the result of *read* depends; None if that may be any key."""
     read_keys: list[str] = []
     for command in commands_of(read):
+        # An indirect read also reads keys that it does not name.
         if command[0] in INDIRECT_READ_COMMANDS or not (keys := machine.keys(command)):
             return None
         read_keys += keys

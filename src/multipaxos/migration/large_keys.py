@@ -1,5 +1,5 @@
 """
-Finds the collections that will be too large for an application's commands after a migration.
+Finds the collections that will be too large for an application's commands once it leaves Redis.
 
 A multipaxos cluster limits the memory that one command may use. The source server's statistics show
 which commands have run, but not on which keys or ranges, so a finding is only a warning.
@@ -60,12 +60,14 @@ def commands_over_memory_limit(
     """
     if type_name not in _FULL_SCAN_COMMANDS:
         return []
+    # ITEM_BYTES and OBJECT_BYTES are the memory overheads per element and per string.
     needed_bytes = ITEM_BYTES[type_name] * size.elements + 2 * size.characters
     if type_name == "stream":
         needed_bytes += OBJECT_BYTES * size.strings + size.characters
     reads, writes = _FULL_SCAN_COMMANDS[type_name]
     names: list[str] = []
-    if needed_bytes > READ_FRACTION * memory_bytes:
+    read_bytes_max = READ_FRACTION * memory_bytes
+    if needed_bytes > read_bytes_max:
         names += reads.split()
     if WRITTEN_COPIES * needed_bytes > COMMAND_MEMORY_BYTES_MAX:
         names += writes.split()

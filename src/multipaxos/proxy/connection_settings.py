@@ -1,5 +1,5 @@
 """
-The addresses, password and certificates with which a proxy reaches the servers.
+The addresses, password and certificates with which our Redis proxy reaches the servers.
 
 The proxy rereads the files with these settings every second, so that a change needs no restart.
 """
@@ -56,7 +56,7 @@ class SettingsReloader:
     def reload(self, proxy: Proxy) -> None:
         """Read the files, and let *proxy* use what has changed."""
         if self._servers.chain_record is not None:
-            # This file records which chain is current, for example after a disaster recovery.
+            # This file has the id of the current replicated log. A disaster recovery changes it.
             self._servers.chain_record.reload()
         try:
             self._apply(self._reread(), proxy)

@@ -1,7 +1,8 @@
 """
 A strategy (a mixin of the replica) that writes to disk only for votes, and lets little wait for it.
 
-The full argument is in docs/explanation/memory.md; in short:
+A link is a log entry, and an instance is the run of Paxos that decides it. A vote is a promise or
+an acceptance. The full argument is in docs/explanation/memory.md; in short:
 
 - What a server knows of decided links is true whether it is saved or not: a quorum has saved the
   acceptances that decided them. A server that goes back to its last vote has forgotten nothing that
@@ -40,6 +41,7 @@ class GroupCommit(SpeedHooks):
     Invariant (SavedBeforeSent): a Promise or an Accepted leaves after the save of the vote.
     """
 
+    # Not part of textbook ("plain") multi-Paxos, and only for clusters that elect a master.
     strategy = Strategy("group-commit", is_plain=False, for_masters=True)
 
     decided_links_max: ClassVar = DECIDED_LINKS_MAX

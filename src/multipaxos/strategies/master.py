@@ -1,8 +1,9 @@
 """
 A strategy (a mixin of the replica) that elects a master, which decides links in one round trip.
 
-A server obtains or renews the master's lease with a *bid*: a proposal of a NewMaster link for
-itself. Names such as OneReader refer to the protocol's invariants.
+A server obtains or renews the master's lease with a *bid*: it proposes a log entry (link) of type
+NewMaster that names itself. Other links hold *updates*, the clients' requests. A *foreign* lease is
+another server's. Names such as OneReader refer to the protocol's invariants.
 """
 
 from typing import Any
@@ -124,6 +125,7 @@ class MasterLease(BaseReplicatedValue):
 
     @override
     def voted_early(self, link: Link) -> None:
+        # With pipelining, *link* is proposed before the previous link is decided.
         super().voted_early(link)
         self._start_bid_timer(link)
 
@@ -136,6 +138,7 @@ class MasterLease(BaseReplicatedValue):
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
+        # *learned* is the link that was just decided; None if there is none, as after a snapshot.
         may_name_master = learned is None or isinstance(learned, NewMaster)
         self._updates_have_priority = may_name_master and self.master == self.uid
         if isinstance(learned, NewMaster) and learned == self.bid:
@@ -185,7 +188,7 @@ class MasterLease(BaseReplicatedValue):
         if charter is None:
             return False
         for update in updates_in(link):
-            if update.command[0] == MULTIPAXOS:
+            if update.command[0] == MULTIPAXOS:  # An admin command, which may change the members.
                 changed, _ = apply_charter_command(charter, self.instance, update.command)
                 charter = changed or charter
         return charter.member(self.uid) is None

@@ -25,7 +25,7 @@ class TraceEvent:
     """
     An event of some *kind* on *server*, at *seconds* on its clock.
 
-    The *fields* depend on the kind, and are JSON values from :func:`multipaxos.trace.plain.plain`.
+    The *fields* depend on the kind, and are JSON values, to which ``plain`` converts any object.
     """
 
     seconds: float
@@ -78,8 +78,10 @@ class TraceObserver:
 
         *at* is the time of the event, by default now.
         """
+        if at is None:
+            at = self.seconds()
         event = TraceEvent(
-            seconds=self.seconds() if at is None else at,
+            seconds=at,
             server=self.server,
             kind=kind,
             fields={name: plain(value) for name, value in fields.items()},
@@ -98,7 +100,7 @@ class TraceObserver:
         clock: str,
         about: Mapping[str, object],
     ) -> None:
-        """Record ``trace``, the header that describes the run."""
+        """Record ``trace``, the run's header. *engine* names its source, such as a real server."""
         self.record(
             "trace",
             {
@@ -144,8 +146,8 @@ class TraceObserver:
         return {
             "sender": envelope.sender,
             "receiver": envelope.receiver,
-            "chain": envelope.chain_id,
-            "instance": envelope.instance,
+            "chain": envelope.chain_id,  # The id of the replicated log.
+            "instance": envelope.instance,  # An index in that log.
             "message": envelope.message,
         }
 
@@ -173,7 +175,7 @@ class TraceObserver:
                 "promised": state.acceptor.promised_id,
                 "accepted": state.acceptor.accepted_id,
                 "value": state.acceptor.accepted_value,
-                "votes_from": state.votes_from,
+                "votes_from": state.votes_from,  # The first log index at which it may vote.
                 "decided": outbox.save.decided,
             },
         )
@@ -235,14 +237,15 @@ class TraceObserver:
     def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
         """Record ``returned``: the *outcome* of a client's *command*, which may be unknown."""
         chosen = outcome if isinstance(outcome, Chosen) else None
+        reason = "" if isinstance(outcome, Chosen) else outcome.reason
         self.record(
             "returned",
             {
                 **_call_fields(request_id, command),
                 "status": _STATUS[type(outcome)],
                 "result": chosen and chosen.result,
-                "link": chosen and chosen.link,
-                "reason": "" if isinstance(outcome, Chosen) else outcome.reason,
+                "link": chosen and chosen.link,  # The log index.
+                "reason": reason,
             },
         )
 

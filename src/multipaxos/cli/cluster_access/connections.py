@@ -78,8 +78,9 @@ def client_config(
     """
     Return the configuration in the file *path*, or the built-in one. Login options override it.
 
-    With *allows_join_variables*, the environment variables of ``multipaxos.join()``, such as
-    MULTIPAXOS_PEERS, are used if the file is missing.
+    With *allows_host_list*, the file may be a configuration of Patroni (the failover manager for
+    PostgreSQL) that lists only hosts. With *allows_join_variables*, a missing file is replaced by
+    the environment variables with which applications form a cluster, such as MULTIPAXOS_PEERS.
     """
     load = load_servers_or_hosts if allows_host_list else load_config
     login = login_option_values()

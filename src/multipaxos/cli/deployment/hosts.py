@@ -54,7 +54,7 @@ class Hosts:
         return responses
 
     def run_installer(self, name: str, *options: str) -> int:
-        """Send a server or proxy its files, run ``install.sh``, and return the exit code."""
+        """Run ``install.sh`` with the files of a server or Redis proxy; return the exit code."""
         command = ["sudo", "--non-interactive"] if self.user != "root" else []
         command += ["sh", "-c", UNPACK_AND_RUN, "sh", *options, *self.options]
         ssh = ["ssh", "-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=15", "-l", self.user]
@@ -87,6 +87,7 @@ def apply_to_pods(deployment: Deployment, *, force: bool) -> None:
         raise CommandFailedError("kubectl could not read the pods' files; its message is above.")
     secret = json.loads(process.stdout.strip() or "{}").get("data", {})
     installed = {name: b64decode(text) for name, text in secret.items()}
+    # The folder's revision history must include the revision that the pods have.
     revisions = read_file(deployment.folder / file_contents.REVISIONS)
     if not (force or descends_from(revisions, installed.get(file_contents.REVISIONS, b""))):
         message = OLD_FOLDER_MESSAGE.format(folder=deployment.folder, who="the pods")

@@ -1,4 +1,4 @@
-"""Splits a line of ``multipaxos shell`` into words, with quotes and escapes."""
+"""Splits a line of our interactive Redis shell into words, with quotes and escapes."""
 
 import re
 from itertools import groupby

@@ -1,5 +1,5 @@
 """
-Runs atomic functions (optimistic transactions, ``store.atomic``) for the asyncio client.
+Runs atomic functions for the asyncio client: optimistic transactions that rerun after a conflict.
 
 Concurrent calls are batched into rounds: one read, an attempt of each call, and one commit.
 """
@@ -108,7 +108,8 @@ class AsyncAtomicRunner(AtomicRunner):
 
     async def _run_worker(self) -> None:
         while calls := [*islice(self._calls, CALLS_PER_COMMIT_MAX)]:
-            # Calls that keep conflicting must not delay the calls that use other keys.
+            # Calls that keep conflicting reserve their keys, which asks others to leave them alone.
+            # Such calls must not delay the calls that use other keys.
             contended_keys = {key for call in calls for key in call.keys_to_reserve}
             uncontended_calls = [call for call in calls if contended_keys.isdisjoint(call.read_set)]
             contended_calls = [

@@ -93,7 +93,7 @@ def _child_types(annotation: Any, step: PathStep) -> Iterable[Any]:
         if arguments := get_args(annotation):
             return arguments
         return [Any] if origin in (Any, dict, list) else []
-    aliases = field_names(origin) or {}
+    aliases = field_names(origin) or {}  # The JSON keys under which each field may appear.
     return [
         hint
         for name, hint in _field_types(origin).items()

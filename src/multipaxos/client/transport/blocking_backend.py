@@ -25,7 +25,7 @@ class BlockingBackend(IOBackend):
         self,
         connect: Connect = socket.create_connection,
         *,
-        clock: Callable[[], float] = boot_seconds,
+        clock: Callable[[], float] = boot_seconds,  # The monotonic time since boot.
     ) -> None:
         self._connect = connect_with_timeout if connect is socket.create_connection else connect
         self._socket_lock = threading.Lock()
@@ -115,9 +115,9 @@ def connect_with_timeout(server: Endpoint, seconds: float) -> socket.socket:
     deadline = boot_seconds() + seconds
     host_name, port = server
     host = cached_host(host_name)
-    lookup, lookup_seconds = host.start_lookup()
+    lookup_future, lookup_wait_seconds = host.start_lookup()
     with suppress(TimeoutError):
-        lookup.result(min(seconds, lookup_seconds))
+        lookup_future.result(min(seconds, lookup_wait_seconds))
     addresses = host.addresses()
     failure: OSError = TimeoutError()
     while addresses:

@@ -52,6 +52,7 @@ larger, the connection is closed, as in Redis.
 
 RAISE_LIMIT_ADVICE = "raise limits.value_bytes_max"
 SEND_LESS_ADVICE = "send it in parts"
+# Both the server and our Redis proxy parse requests with this module.
 ADD_MEMORY_ADVICE = "send it in parts, or give the server and the proxy more memory"
 
 _HEADER_BYTES_MAX = 32
@@ -314,7 +315,8 @@ class RequestReader:
                 raise RequestError("Protocol error: too big inline request")
             return None
         line = bytes(self._buffer[self._request_offset : end])
-        arguments = split_quoted(line) if b'"' in line or b"'" in line else line.split()
+        has_quotes = b'"' in line or b"'" in line
+        arguments = split_quoted(line) if has_quotes else line.split()
         if arguments is None:
             raise RequestError("Protocol error: unbalanced quotes in request")
         self._request_offset = end + 1

@@ -1,9 +1,9 @@
 """
 One Redis client's connection. Its requests are parsed into actions, and answered in order.
 
-The *back end* is the server or the proxy that takes the requests to the cluster. The *I/O worker*
-(see :mod:`.io_worker`) is a fast path for busy clients that send one command at a time. It takes
-over such a client's socket for a while, and then gives it back.
+This code runs in a server or in our Redis proxy; either is the *back end* that takes the requests
+to the cluster. The *I/O worker* (see :mod:`.io_worker`) is a fast path for busy clients that send
+one command at a time. It takes over such a client's socket for a while, and then gives it back.
 """
 
 from collections.abc import Callable
@@ -102,7 +102,7 @@ class ClientConnection(Protocol):
     """
 
     def __init__(self, port: PortContext, open_session: Callable[[Self], BackEndSession]) -> None:
-        """*port* is the state that all connections share."""
+        """*port* is the state that all connections to the listening port share."""
         self.port = port
         self.tcp: TcpTransport
         self.output: Output
@@ -165,7 +165,7 @@ class ClientConnection(Protocol):
             client_state = client_state._replace(local_address=_format_address(self.tcp.getHost()))
         self.request_input.set_client_state(client_state)
         self._idle_timer.set(self.port.clock, IDLE_SECONDS_MAX, self._check_idle_timeout)
-        self.session.log_in_without_password(None)
+        self.session.log_in_without_password(None)  # None: no name from a TLS certificate.
 
     def set_port_context(self, port: PortContext) -> None:
         """
@@ -218,7 +218,7 @@ class ClientConnection(Protocol):
         self._input_has_ended = True
         waited_seconds = self.port.clock.seconds() - self._last_activity_at
         is_waiting = self.submitter.pending is not None or self.dispatcher.cancel_wait is not None
-        if self.dispatcher.waiter is not None:
+        if self.dispatcher.waiter is not None:  # The client is in a blocking command, like BLPOP.
             self.close()
         elif is_waiting and (
             waited_seconds >= HALF_CLOSE_ABORT_SECONDS or self.session.is_without_server
@@ -291,7 +291,7 @@ class ClientConnection(Protocol):
         if self._is_serving:
             return
         if (
-            self._current_request_bytes > UNCOUNTED_BYTES
+            self._current_request_bytes > UNCOUNTED_BYTES  # The memory budget ignores less.
             or self.output.is_full
             or self in self.port.memory_budget
         ):
@@ -307,7 +307,7 @@ class ClientConnection(Protocol):
 
     @property
     def awaits_pushes(self) -> bool:
-        """Whether the client is a subscriber or runs MULTIPAXOS WATCH. False once it is closing."""
+        """Whether the client awaits Pub/Sub messages or a stream of key changes, and stays open."""
         is_subscribed = (
             bool(self.request_input.client_state.subscription_count) or self.session.is_streaming
         )
@@ -318,9 +318,10 @@ class ClientConnection(Protocol):
         now = self.port.clock.seconds()
         is_active = self._is_serving or self._hand_back_timer is not None
         unsent_bytes = self.output.memory_bytes + self.subscriber.backlog_bytes
+        idle_seconds = 0 if is_active else int(now - self._last_activity_at)
         return {
             "age": int(now - self._opened_at),
-            "idle": 0 if is_active else int(now - self._last_activity_at),
+            "idle": idle_seconds,
             "cmd": self.request_input.last_command_name.lower() or "NULL",
             "qbuf": len(self.request_input),
             "qbuf-free": 0,
@@ -650,8 +651,8 @@ class ClientConnection(Protocol):
         Such a request is a single command that was not pipelined. If *action* is anything else,
         the count goes back to zero.
         """
-        if isinstance(action, Propose):
-            # Only the MULTIPAXOS commands have no encoding.
+        if isinstance(action, Propose):  # A command for the replicated state machine.
+            # Only our own commands, ``MULTIPAXOS ...``, have no reply encoding.
             is_eligible = action.encoding is not None
         else:
             # Only EVALSHA comes without the script's source.

@@ -96,7 +96,7 @@ class KeyValueCall:
         return templates[self.request["type"]].format_map(self.request)
 
     def to_operation(self) -> Operation:
-        """Convert the call for the checker, whose model is the ``Dictionary`` state machine."""
+        """Convert the call for the checker, whose model is our key-value store, ``Dictionary``."""
         request = self.request
         value = None if self.resulting_value is None else canonical_json(self.resulting_value)
         result: Result
@@ -117,7 +117,11 @@ class KeyValueCall:
 
 
 def find_anomaly(calls: Sequence[KeyValueCall]) -> tuple[KeyValueCall, str] | None:
-    """Return the first call with an impossible reply, and why; or None. Raises UndecidedError."""
+    """
+    Return the first call with an impossible reply, and why; or None.
+
+    Raises UndecidedError if the checker gives up its search.
+    """
     if _is_linearizable(calls):
         return None
     replies = sorted((call for call in calls if call.reply), key=_by_return_order)

@@ -1,5 +1,5 @@
 """
-Maelstrom's built-in services, reimplemented for the nodes that ``multipaxos attack`` tests.
+Maelstrom's built-in services, reimplemented for our own runner of Maelstrom nodes.
 
 All three key-value stores are linearizable here, which the two weaker ones are allowed to be.
 """

@@ -8,11 +8,12 @@ from multipaxos.instruments.bench.credentials import NO_CREDENTIALS, BenchCreden
 Endpoint = tuple[str, int]
 
 STATE_MACHINES = ("dictionary", "register")
+"""What the servers may replicate: a key-value store, or a single value."""
 KEY_PREFIX = "multipaxos-bench:"
 
 
 class BenchError(Exception):
-    """A server or a load process has failed; the message has no final full stop."""
+    """A server or a load generator has failed; the message has no final full stop."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,7 +71,7 @@ class DataSet:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadPlan:
     """
-    One run of a load process: its share of the *load*, and the target addresses.
+    One run of a load-generating process: its share of the *load*, and the target addresses.
 
     Clients are assigned to *addresses* round-robin, and move to the next when a connection breaks.
     The first *warm_up_seconds* are not measured. The run ends *seconds* later, or after
@@ -87,4 +88,5 @@ class LoadPlan:
     rest_seconds: float = 0.0
     seed: int = 1
     first_client: int = 0
+    """The number of this process's first client. Clients are numbered across all processes."""
     access: BenchCredentials = NO_CREDENTIALS

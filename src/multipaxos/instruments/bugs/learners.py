@@ -1,10 +1,10 @@
 """
 Learners that are wrong on purpose.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it ("variety": swarm
-seed; "founded": already bootstrapped). *shortest* gives, per invariant, the shortest
-counterexample's steps and the states searched. ONE_READER means that at most one server relies on a
-lease. Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
+Each decorator registers a bug. *plan* holds simulator arguments that expose it. *shortest* gives,
+per invariant, the steps of the model checker's ("explorer's") shortest counterexample, and the
+states searched. ONE_READER means that at most one server relies on a lease. Class docstrings are
+shown to users; "Met" says where the mistake occurs in practice.
 """
 
 from typing_extensions import override
@@ -47,14 +47,14 @@ class ResolvesAtOnce(PaxosInstance):
 
 @bug(
     "late-vote-misread",
-    model=Model.CHAIN,
+    model=Model.CHAIN,  # Needs the whole replicated log, not just single-decree Paxos.
     breaks=(ONE_VALUE_PER_NUMBER, RESOLVED_MEANS_CHOSEN, AGREEMENT, ONE_READER),
-    master=True,
-    # With this swarm seed, votes arrive late and proposers do not wait for them.
+    master=True,  # The servers elect a leader.
     plan={
+        # The seed of a random configuration in which votes are late, and proposers do not wait.
         "variety": 61,
-        "founded": True,
-        "faults": "calm",
+        "founded": True,  # The cluster is already bootstrapped.
+        "faults": "calm",  # Inject no faults.
         "servers": 5,
         "clients": 8,
         "rate": 15.0,

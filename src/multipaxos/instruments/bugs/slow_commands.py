@@ -1,10 +1,11 @@
 """
-Deliberate bugs in the handling of slow Lua scripts, and of long links (those slow to apply).
+Deliberate bugs in the handling of slow Lua scripts, and of slow log entries ("long links").
 
-A ``plant`` method injects its bug by patching a simulated server.
+A bug is a mixin of the replica, or has a ``plant`` method that patches a simulated server.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it. Class docstrings
-are shown to users; "Met" says where the mistake occurs in practice.
+Each decorator registers a bug that only Redis clients can expose. *breaks* names the invariants
+that it violates, and *plan* holds simulator arguments. Class docstrings are shown to users; "Met"
+says where the mistake occurs in practice.
 """
 
 from collections.abc import Iterable
@@ -23,13 +24,13 @@ from multipaxos.instruments.invariants.names import (
     NO_NEEDLESS_WAIT,
 )
 
-FAULT_FREE_PLAN = redis_clients_plan("scripts", faults="calm", seconds=0.5)
+FAULT_FREE_PLAN = redis_clients_plan(fault_profile="scripts", faults="calm", seconds=0.5)
 
 
 @client_port_bug(
     "patient-by-the-clock",
     breaks=(NO_NEEDLESS_WAIT,),
-    plan=redis_clients_plan("waiting", seconds=0.5),
+    plan=redis_clients_plan(fault_profile="waiting", seconds=0.5),
 )
 class WaitsOutItsEstimate(BaseReplicatedValue):
     """
@@ -88,9 +89,9 @@ class ForgetsWaitingUpdates(BaseReplicatedValue):
 
     @override
     def renew_updates(self, effect: LinkEffect) -> None:
-        """Give up on the queued requests that are too old; super() would renew their age."""
+        """Give up on the queued requests that are too old; super() would keep them valid."""
         for update in tuple(self.queue.values()):
-            self.settle(update, effect.snapshot)
+            self.settle(update, effect.snapshot)  # Answers and dequeues it, if it has an outcome.
 
 
 @client_port_bug("expiry-moved", breaks=(LINEARIZABLE,), plan=FAULT_FREE_PLAN)

@@ -1,4 +1,4 @@
-"""The proxy for ``multipaxos demo``, and a minimal Redis client that never retries."""
+"""Runs our Redis proxy for ``multipaxos demo``, with a minimal Redis client that never retries."""
 
 import socket
 import subprocess
@@ -28,7 +28,7 @@ class CounterClient:
         self.sent += count
 
     def check_replies(self) -> None:
-        """Fail the step unless each reply is one more than the last."""
+        """Fail the demo unless each reply is one more than the last."""
         while self.verified < self.sent:
             self.verified += 1
             reply = self._connection.readline()

@@ -1,4 +1,4 @@
-"""``multipaxos simulate --recipes``: simulate contention for locks, elections and queues."""
+"""``multipaxos simulate --recipes``: test the client's locks, elections and queues (recipes)."""
 
 import logging
 from collections import Counter
@@ -38,7 +38,9 @@ def simulate_recipes(printer: Printer, *, seed: int, runs: int, jobs: int, bug: 
     printer.print(f"Playing {runs} {unit} of the recipes, from seed {seed}.")
     tasks = ((task_seed, bug) for task_seed in range(seed, seed + runs))
     total = Counter[str]()
-    processes = min(jobs, runs) if jobs > 1 and runs > 1 else 0
+    processes = 0  # Without worker processes, the runs take place in this process.
+    if jobs > 1 and runs > 1:
+        processes = min(jobs, runs)
     with closing(WorkerPool(run_seed, processes)) as workers:
         reports = workers.map_unordered(tasks) if processes else map(run_seed, tasks)
         for report in reports:

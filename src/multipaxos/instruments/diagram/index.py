@@ -9,6 +9,7 @@ from multipaxos.instruments.diagram.matching import Fate, Transmission, match_me
 from multipaxos.trace.events import TraceEvent
 from multipaxos.trace.plain import master_in
 
+# The kinds of background traffic. With "sync", servers find out whether they must catch up.
 SYNC = "sync"
 RENEWAL = "renewals"
 POSITION_QUERIES = "position queries"
@@ -29,7 +30,7 @@ _KINDS_WITH_LINK_VALUE = frozenset({"chosen", "resolved", "learned", "accepted"}
 
 
 def find_renewal_links(events: Sequence[TraceEvent]) -> set[int]:
-    """Return the links in *events* that only renew the master's lease."""
+    """Return the numbers of the log entries (links) that only renew the master's lease."""
     event_fields = (event.fields for event in events if event.kind in _KINDS_WITH_LINK_VALUE)
     links = {fields["instance"]: fields.get("link") or fields["value"] for fields in event_fields}
     masters = {link: master_in(links[link]) for link in sorted(links)}
@@ -49,7 +50,12 @@ TRIGGER_KINDS = frozenset(
 EXTERNAL_KINDS = frozenset(
     {"trace", "dropped", "duplicated", "wires", "disk", "clock rate", "wiped", "violated", "chosen"}
 )
-"""Events from outside a server, which are never effects. "wires" is a change of partitions."""
+"""
+Events from outside a server, which are never effects.
+
+"trace" is the header, "wires" a change of partitions, and "wiped" the loss of a disk. "violated"
+reports a broken invariant, and "chosen" that a quorum has accepted a value.
+"""
 EFFECTS_MAX = 1000
 """Maximum effects of one event. Only a hostile trace has more."""
 
@@ -109,6 +115,7 @@ class TraceIndex:
     def __init__(self, events: Sequence[TraceEvent]) -> None:
         headers = [event.fields for event in events if event.kind == "trace"]
         body_events = [event for event in events if event.kind != "trace"]
+        # A real server traces only its own events, while a simulation traces all servers.
         self.has_complete_trace = all(header.get("engine") != "server" for header in headers)
         self.servers = list_servers(headers, body_events)
         clients = [str(event.fields["client"]) for event in body_events if "client" in event.fields]

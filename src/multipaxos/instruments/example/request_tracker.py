@@ -12,8 +12,8 @@ class RequestTracker:
     Tracks client values through a user's modified copy of the example.
 
     The copy may encode values in any way, so this wraps ``link_for``, the server method that builds
-    a link from a value. Each node of the checker's chain has a link's number (``place``) and its
-    ``content``.
+    a log entry (link) from a value. The checker keeps all proposed links in a tree, and its
+    ``chain`` lists the decided nodes. A node has a link's number (``place``) and its ``content``.
     """
 
     def __init__(self, checker: ExampleRefinementChecker) -> None:
@@ -47,7 +47,7 @@ class RequestTracker:
     def note_printed(self, uid: PeerID, line: str) -> None:
         """Treat the printed *line* as the answer for each value that it mentions."""
         for value in sorted(value for value in self.unanswered[uid] if value in line):
-            if "missed link" in line:
+            if "missed link" in line:  # The server cannot tell whether the value was written.
                 proposed = self._chain[0].descendants()
                 was_proposed = any(
                     value in self._values_in_link(node.place, node.content) for node in proposed

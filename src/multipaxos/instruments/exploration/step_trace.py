@@ -8,6 +8,7 @@ from multipaxos.instruments.exploration.state_keys import PORTABLE_KEYS, Numberi
 from multipaxos.instruments.simulation.servers.observers import NumberingObserver, TraceList
 
 CLUSTER = "explored"
+"""The cluster's name in the trace."""
 
 
 class StepTrace:
@@ -28,10 +29,11 @@ class StepTrace:
         }
         """An observer for each server, and under "" an observer for cluster-wide events."""
         self.observers[""].header(
-            "exploration", cluster=CLUSTER, servers=uids, clock="steps", about=metadata
+            engine="exploration", cluster=CLUSTER, servers=uids, clock="steps", about=metadata
         )
 
     def _message_number(self, envelope: Envelope) -> int:
+        # The key is a hashable form of the message's content, the same in every search.
         return self._numbers[PORTABLE_KEYS.key(envelope)] + 1
 
     def _trace_delivery(self, envelope: Envelope) -> None:

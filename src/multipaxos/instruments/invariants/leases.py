@@ -1,4 +1,4 @@
-"""Checks invariant I10: at any instant, at most one server relies on a lease for local reads."""
+"""Checks the invariant ONE_READER: at most one server at a time relies on a lease for reads."""
 
 from collections.abc import Callable
 
@@ -26,7 +26,7 @@ class LeaseChecker:
     def check_server(
         self, uid: PeerID, trusts_lease: Callable[[], bool], *, link: int | None = None
     ) -> None:
-        """Check *uid* after its event, which may concern *link*."""
+        """Check *uid* after its event. *link* is the log index to report in a violation."""
         if not trusts_lease():
             self._lease_holders.pop(uid, None)
             return
@@ -65,4 +65,4 @@ def check_lease_respected(
             f", but {follower} respects it for only {respected_seconds:.4f} s: {follower} could "
             f"help elect a second master while {master} still answers reads alone"
         )
-        raise server_violation(ONE_READER, None, master, action, why)
+        raise server_violation(ONE_READER, link=None, server=master, action=action, why=why)

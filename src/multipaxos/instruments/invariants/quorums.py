@@ -2,7 +2,7 @@
 Lookup tables for the invariant checkers: which sets of servers each server considers a quorum.
 
 This module does not count quorums itself. It asks each server about every set of servers once, and
-caches the answers separately for each membership of the chain.
+caches the answers separately for each membership of the cluster.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -30,7 +30,7 @@ class QuorumTables:
         """The quorums that a server uses until :meth:`set_quorums` is called for it."""
         self._policies: dict[PeerID, QuorumPolicy] = {}
         self._tables_by_membership: dict[tuple[tuple[PeerID, ...], Rules], QuorumTables] = {}
-        """The tables for each combination of voters and settings that the chain has had."""
+        """The tables for each combination of voters and settings that the cluster has had."""
         self._last_lookup: tuple[Charter | None, QuorumTables] = (None, self)
         promise_table, accept_table = _build_tables(self.servers, self._default_quorums)
         self._promise_tables = dict.fromkeys(self.servers, promise_table)
@@ -41,7 +41,7 @@ class QuorumTables:
         """For each set of acceptors, whether any server considers it a quorum."""
 
     def unanimous(self, founders: tuple[PeerID, ...]) -> "QuorumTables":
-        """Return the quorums for creating a chain, which needs all *founders* (first members)."""
+        """Return the quorums for bootstrapping, which needs all *founders* (first members)."""
         size = len(founders)
         quorums = Quorums(acceptors=frozenset(founders), promise_size=size, accept_size=size)
         return QuorumTables(self.servers, quorums)
@@ -131,7 +131,9 @@ class QuorumTables:
             f", and {learner} takes the acceptances of {self.format_set(accepted_by)} for one: "
             "no server is in both"
         )
-        raise server_violation(QUORUMS_INTERSECT, None, proposer, action, why)
+        raise server_violation(
+            QUORUMS_INTERSECT, link=None, server=proposer, action=action, why=why
+        )
 
     def format_set(self, members: int) -> str:
         """Format the bit set *members*: ``A, B and C``."""

@@ -25,12 +25,13 @@ def explore_bug(bug_name: str, *, states_max: int = STATES_MAX) -> Mapping[str, 
     breaks an invariant, or None. Raises ValueError for a bug that is unknown or cannot be explored.
     """
     bug = _find_explorable_bug(bug_name) if bug_name else None
-    # Model either a whole chain, or only the roles of single-decree Paxos.
-    needs_chain = bug is not None and bug.model is Model.CHAIN
-    case = chain_case({}, bug) if needs_chain else role_case({}, bug)
+    # Model either the whole replicated log, or only the roles of single-decree Paxos.
+    needs_log = bug is not None and bug.model is Model.CHAIN
+    case = chain_case({}, bug) if needs_log else role_case({}, bug)  # {}: override no bounds.
     result = explore(case.model, states_max=states_max)
     run = None
     if result.violation is not None:
+        # Mark the moments at which values were chosen, and the violation.
         events = add_choices_and_violation(case.build_trace(result), result.violation)
         title = f"The shortest failure of {bug_name or 'correct servers'}"
         run = trace_to_json(events, title=title)
@@ -47,7 +48,7 @@ def _find_explorable_bug(bug_name: str) -> Bug:
 def _describe_result(result: Exploration[Any, Any]) -> str:
     if result.violation is not None:
         steps = pluralize(len(result.path), "step")
-        _, _, invariant = result.violation.name.partition(" ")
+        _invariant_id, _, invariant = result.violation.name.partition(" ")
         return (
             f"{invariant} breaks after {steps}, and in no shorter "
             f"run. The search visited {result.states:,} states."

@@ -105,10 +105,10 @@ class Exercise:
     *variations*, which are more cases, generated to vary what a solution might hard-code; and then
     the *attacks*.
 
-    The functions plug in as in :class:`multipaxos.instruments.bugs.Bug`: as the *roles* of
-    single-decree Paxos, as the *quorums*, or as a *mixin* over all strategies. Roles and mixin find
-    the solution in their attribute *solution*. *settings* are the first lines of each script, such
-    as ``without sync``.
+    The functions plug into a server as the *roles* of single-decree Paxos (proposer, acceptor and
+    learner), as the *quorums*, or as the replica's outermost *mixin*. Roles and mixin find the
+    solution in their attribute *solution*. *settings* are the first lines of each script, which
+    configure the simulated cluster.
     """
 
     title: str

@@ -68,7 +68,7 @@ WRITE_FLAGS = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 def main() -> None:
     """Check the solution that the command line names, and leave the verdict in a file."""
     name = sys.argv[1]
-    exercises()
+    exercises()  # Load the exercises before the restrictions apply.
     with Path(RESULT_FILE).open("w", encoding="ascii") as result:
         _set_resource_limits()
         _start_watchdog(f"{name}.py")
@@ -102,7 +102,7 @@ def _start_watchdog(filename: str) -> None:
         threading.Thread(target=_emulate_cpu_timer, daemon=True).start()
         return
     signal.signal(signal.SIGVTALRM, watchdog(filename))
-    # Most endless loops start in the first case: an early first signal halves the wait for them.
+    # Most endless loops start in the first test case: an early signal halves the wait for them.
     signal.setitimer(signal.ITIMER_VIRTUAL, CALL_SECONDS_MAX / 10, CALL_SECONDS_MAX)
 
 

@@ -135,6 +135,7 @@ class RecordReader:
         if len(text) <= ELEMENT_BYTES_MAX and text.isascii() and text.isprintable():
             self._keyspace.add_command_cost(ELEMENT_COST + len(text))
             return text
+        # ``encoding`` has the formats and feature flags of the state machine's running version.
         may_be_large = self._keyspace.encoding.allows_large_requests and not is_field_or_member
         if may_be_large and texts.byte_length(text) > ELEMENT_BYTES_MAX:
             return self._encode_large(text)

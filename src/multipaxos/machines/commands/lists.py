@@ -22,6 +22,9 @@ from multipaxos.machines.state_machine import CommandFailedError, Result
 POSITION_BYTES = 40
 """The memory of a position that a search has found."""
 
+# ``reads`` and ``writes`` register a command by its syntax. ``is_cheap`` skips the estimate of its
+# running time. ``returns_old_value`` lets the servers remember a longer result for retries.
+# ``run_batch`` executes several such commands on one key at once.
 COMMANDS = DeclarationTable()
 reads = COMMANDS.reads
 writes = COMMANDS.writes

@@ -101,7 +101,7 @@ class BlockingWait(NamedTuple):
 
 
 def _parse_arguments(command: Command) -> Sequence[Any]:
-    command, _ = split_size_limit(command)
+    command, _ = split_size_limit(command)  # A server may have appended its limit on value sizes.
     return BLOCKING_COMMANDS[command[0]].syntax.parse(command)
 
 
@@ -112,7 +112,7 @@ def parse_wait(command: Command) -> BlockingWait | None:
     >>> parse_wait(("BRPOPLPUSH", "from", "to", "0.5"))[:3]
     ('list', ('from',), 0.5)
     """
-    command, database = split_database(command)
+    command, database = split_database(command)  # A command carries its database's number.
     wait = _parse_wait(command)
     if wait is None:
         return None
@@ -131,6 +131,7 @@ def _parse_wait(command: Command) -> BlockingWait | None:
         type_name = "zset" if "Z" in name else "list"
         return BlockingWait(type_name, keys, seconds)
     (parsed,) = arguments
+    # XREADGROUP waits only if all its ids are ">", which is parsed as ID_MAX.
     if "BLOCK" not in parsed or ("GROUP" in parsed and min(parsed["id"]) < ID_MAX):
         return None
     wait = BlockingWait(STREAM, parsed["key"], parsed["timeout"] / 1000)
@@ -191,6 +192,7 @@ def push_back_command(command: Command, result: Any) -> Command | None:
     name = command[0]
     arguments = _parse_arguments(command)
     key, *popped = result
+    # SIDES has the commands whose name says at which end they pop, such as BLPOP and BZPOPMIN.
     if "Z" in name:
         pairs = [popped] if name in SIDES else popped[0]
         scored = (argument for pair in pairs for argument in reversed(pair))

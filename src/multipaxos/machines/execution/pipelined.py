@@ -58,13 +58,13 @@ from multipaxos.machines.state_machine import (
 
 _COPIED_ATTRIBUTES = (
     "kind",
-    "forms",
+    "forms",  # The commands' signatures.
     "examples",
-    "is_keyed",
+    "is_keyed",  # Whether the state maps keys to values.
     "version",
     "is_built_in",
-    "keeps_time",
-    "upgraded",
+    "keeps_time",  # Whether commands see a clock.
+    "upgraded",  # Converts a state from the previous version.
     "upgraded_from",
     "ends",  # The expiry times of keys.
     "can_wait",  # Whether a command may be delayed.
@@ -95,7 +95,7 @@ class PipelinedMachine(StateMachine):
             self._pipeline_names = PIPELINE_NAMES - {TRANSACTION}
         self._read_names = {
             READ_PIPELINE,
-            *(name for name, form in machine.forms.items() if form.reads),
+            *(name for name, signature in machine.forms.items() if signature.reads),
         }
 
     @override
@@ -164,6 +164,8 @@ class PipelinedMachine(StateMachine):
             return bool(is_time) and has_cost_limit(self.machine)
         if condition[0] == UNWRITTEN and not _NUMBER.fullmatch("".join(condition[1:2])):
             return False
+        # The remaining conditions contain a read. They came in the same version as our command
+        # FINGERPRINT.
         read = read_for_condition(condition)
         return (
             supports_fingerprints(self.machine)

@@ -3,7 +3,8 @@ The keyspace: the interface through which commands read and change the state.
 
 Every key holds a ``str``. For a Redis string, that is the value, encoded in base64 if it is binary
 (:mod:`multipaxos.machines.texts`). For a collection, it is a short header that refers to the pages,
-the tree nodes that hold the elements (:mod:`.pages`).
+the tree nodes that hold the elements (:mod:`.pages`). A key's entry is that ``str``, or a tuple
+that begins with the ``str`` and its expiry time: ATTACHED if the key expires with another key.
 
 A cost is an estimate of the time that commands take, in units of about a nanosecond.
 """
@@ -91,7 +92,7 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
     """
 
     quota_exempt_bytes = 0
-    """The bytes of the state's growth that do not count against the quota."""
+    """The bytes of the state's growth that do not count against the cluster's memory quota."""
     _last_measured = "", 0
     """The value that :meth:`write` stored last, and an upper bound on its size."""
 
@@ -137,8 +138,8 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
             return None
         if (
             META_PAGE_KEY in self._entries
-            and self.encoding.header_prefixes
-            and self.page(META_PAGE_KEY)[0]
+            and self.encoding.header_prefixes  # Empty in versions without collections.
+            and self.page(META_PAGE_KEY)[0]  # Lists the pages of deleted collections.
         ):
             self._collect_garbage()
         return self._freeze_entries()
@@ -431,8 +432,8 @@ class Keyspace(PageStore, KeySearch, DatabaseSelection):
         Delete all keys of the selected database, except the entries that *preserved* returns.
 
         By default, the locks that are held through our client library are kept. Each is marked to
-        show that its holder has lost it. From version 10 on, the keys in which
-        ``multipaxos valkey`` stores the data of Valkey servers are kept too.
+        show that its holder has lost it. The cluster can also store the data of external Valkey
+        servers ("valkeys"). From version 10 of the state machine on, those keys are kept too.
         """
         entries = self._freeze_entries()
         key_index = build_key_index(entries) if self.key_index is None else self.key_index

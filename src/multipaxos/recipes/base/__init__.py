@@ -1,1 +1,1 @@
-"""The recipes' base classes: common options, and which thread or task owns a lease."""
+"""Base classes of locks, elections and the like: options, and which thread or task owns a lease."""

@@ -28,7 +28,12 @@ from multipaxos.recipes.leasing.leases import (
 UNATTACHED_MAX = 10
 """With more unattached keys, a session attaches them. A renewal checks this many attached keys."""
 LINKS_PER_SECOND_MAX = 100_000
-"""No chain is this fast, but a restore or a recovery skips ten times as many links a second."""
+"""
+More log entries (links) than any cluster commits in a second.
+
+A restore from a backup, or a forced recovery after quorum loss, skips ten times as many log indexes
+for each second, so the jump reveals it.
+"""
 
 
 class SessionLeaseSet(LeaseSet):
@@ -43,10 +48,10 @@ class SessionLeaseSet(LeaseSet):
         """The attached leases. The next to be verified comes first."""
         self._session_lease: HeldLease | None = None
         self._last_link_and_time = 0, -inf
-        """The link of the latest reply, and when that reply arrived."""
+        """The log index in the latest reply, and when that reply arrived."""
 
     async def renew_all(self, call: RecipeCall) -> None:
-        """Renew everything that is held."""
+        """Renew everything that is held. *call* sends the requests."""
         await self._renew_and_attach(list(self._unattached), call)
 
     @override
@@ -65,6 +70,7 @@ class SessionLeaseSet(LeaseSet):
         unattached = [
             lease for lease in leases if self.is_held(lease) and lease is not self._session_lease
         ]
+        # A key that is listed in another key, its index, must be renewed together with that index.
         unattached = [lease for lease in unattached if lease.index_key is None]
         if len(unattached) > UNATTACHED_MAX:
             await none_if_refused(self._attach(unattached, call))
@@ -92,7 +98,8 @@ class SessionLeaseSet(LeaseSet):
                 ("TIE", lease.key, session_lease.key, lease.value) for lease in batch
             ]
             commands = [*self._renewal_commands(session_lease), *attach_commands]
-            reply = await call.transact({session_lease.key: session_lease.value}, *commands)
+            expected_values = {session_lease.key: session_lease.value}
+            reply = await call.transact(expected_values, *commands)
             if reply.result is None:
                 return
             with self._lock:
@@ -103,7 +110,8 @@ class SessionLeaseSet(LeaseSet):
 
     async def _acquire_session_lease(self, prefix: str, call: RecipeCall) -> None:
         key = f"{prefix}{self.runner.new_id()}"
-        session_lease = HeldLease(key, SESSION_LEASE_VALUE, (("DEL", key),))
+        release_commands = (("DEL", key),)
+        session_lease = HeldLease(key, SESSION_LEASE_VALUE, release_commands)
         # This TIE attaches nothing, but fails the transaction if the servers lack the command.
         await self.acquire(session_lease, {}, ("TIE", key, key, ""), call=call)
         with self._lock:

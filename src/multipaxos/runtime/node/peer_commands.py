@@ -50,6 +50,7 @@ class PeerCommands:
                 # An older release cannot report its commands, so assume that they equal ours.
                 self._commands_by_peer[envelope.sender] = self._local_commands
             case WhereAreYou() | IAmAt() if self._replica.lists(envelope.sender):
+                # The sender is a member, or is about to join.
                 self._send(envelope.sender, self._local_commands)
         while self._waiting and self.are_known():
             resume = next(iter(self._waiting))
@@ -108,6 +109,7 @@ def _command_signatures(machine: StateMachine) -> Iterator[CommandSignature]:
 
 def _switches_to_known_version(commands: KnownCommands, request: Command) -> bool:
     """Return whether *request* switches the state machine to a version listed in *commands*."""
+    # MULTIPAXOS RULES SET changes the cluster's replicated settings.
     is_switch = request[:3] == (MULTIPAXOS, "RULES", "SET") and request[-2] == "machine_version"
     return is_switch and any(str(version) == request[-1] for version, *_ in commands.forms)
 

@@ -198,7 +198,7 @@ class LogOutput(io.RawIOBase):
         If the write fails while the process is exiting, give up and return the length of *block*.
         """
         try:
-            written = native.file_calls.write(self._descriptor, block)
+            written = native.file_calls.write(self._descriptor, block)  # The platform's os.write.
         except BlockingIOError:
             # Another process that shares the open file has made the file non-blocking. Wait for it
             # to become writable; the caller then tries again.

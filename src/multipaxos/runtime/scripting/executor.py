@@ -85,7 +85,8 @@ class Executor:
 
     def __init__(self, value_bytes_max: int) -> None:
         """Start an interpreter; no value may take more than *value_bytes_max*."""
-        self._config = CommandConfig(machine=Dictionary(), value_bytes_max=value_bytes_max)
+        key_value_machine = Dictionary()
+        self._config = CommandConfig(machine=key_value_machine, value_bytes_max=value_bytes_max)
         # The commands that _parse_fast handles itself, indexed by the name that a script uses.
         #
         # A command is left out if the server must parse its arguments to add a value of its own,
@@ -104,7 +105,7 @@ class Executor:
         self._is_read_only = False
         """Whether the current script is forbidden to write."""
         self._is_restricted = False
-        """Whether the script is read-only, has limited rights, or may not be using database 0."""
+        """Whether the script is read-only, has limited ACL rights, or may not be in database 0."""
         self._cpu_time_at_start = 0.0
         """The thread's processor time when the execution began."""
         self._check_at = 0.0
@@ -137,6 +138,7 @@ class Executor:
         execution = self._execution
         request = execution.request
         workspace = execution.workspace
+        # The preconditions of a transaction, such as WATCH, in the form of the cluster's version.
         conditions = (
             downgrade_command(workspace.machine, condition) for condition in request.conditions
         )
@@ -161,7 +163,7 @@ class Executor:
         compile_error = self._sandbox.compile(step.digest, source)
         if compile_error is not None:
             return resp.error(compile_error)
-        if not isinstance(step, ScriptCall):
+        if not isinstance(step, ScriptCall):  # SCRIPT LOAD
             return resp.bulk(step.digest)
         self._is_read_only = step.is_read_only or NO_WRITES in parse_shebang_flags(source)
         self._database = step.database
@@ -212,6 +214,7 @@ class Executor:
         if command is None:
             name = command_name(arguments[0])
             signature = self._config.machine.forms.get(name)
+            # COMMAND_TABLE has the commands that the server handles outside the state machine.
             if name in COMMAND_TABLE or signature is None:
                 is_status = name == "PING" and len(arguments) == 1
                 shape = STATUS if is_status else PLAIN
@@ -246,7 +249,9 @@ class Executor:
         if declaration is None or not is_plain or not declaration.form.fits(len(arguments) - 1):
             parsed = fast_path_command(arguments, config, ALL_RIGHTS, 0)
             needs_timestamp = declaration is not None and declaration.syntax.has_time_after_key
-            return self._add_timestamp(parsed) if parsed and needs_timestamp else parsed
+            if parsed and needs_timestamp:
+                return self._add_timestamp(parsed)
+            return parsed
         command = (name, *map(bytes.decode, arguments[1:]))
         if declaration.syntax.has_time_after_key:
             command = self._add_timestamp(command)
@@ -293,7 +298,8 @@ class Executor:
         command = self._config.machine.dated(command, self._wall_microseconds // 1000)
         if supports_fingerprints(self._execution.workspace.machine):
             return command
-        # State machine versions without FINGERPRINT need TTLs instead of absolute expiry times.
+        # Older state machine versions, which also lack our command FINGERPRINT, need TTLs instead
+        # of absolute expiry times.
         return with_durations(command)
 
     def _select(self, number: bytes) -> Result:
@@ -335,6 +341,7 @@ def _has_fast_path(name: str) -> bool:
     if name in COMMAND_TABLE:
         return False
     syntax = COMMANDS[name].syntax
+    # An injected argument is filled in by the server.
     return not syntax.injected and (syntax.has_time_after_key or not syntax.takes_unix_time)
 
 
@@ -347,7 +354,9 @@ def _stop_if_refused(result: Result) -> Result:
     the script keeps the promise, because it discards those writes.
     """
     if type(result) is Failure and result.text.startswith("REFUSED"):
-        raise StoppedError(AbortReason.FAULT if result == INTERNAL_ERROR else AbortReason.COMMAND)
+        if result == INTERNAL_ERROR:
+            raise StoppedError(AbortReason.FAULT)
+        raise StoppedError(AbortReason.COMMAND)
     return result
 
 

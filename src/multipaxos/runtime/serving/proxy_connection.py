@@ -1,8 +1,9 @@
 """
-A server's side of a proxy's connection. ``front_end.commands.proxy_protocol`` defines the messages.
+A server's side of a connection from our Redis proxy. ``proxy_protocol`` defines the messages.
 
 The proxy forwards its clients' requests, which this module validates and proposes. As in RPC, a
-call is a message that expects an answer. Its ``number`` is the id that the answer repeats.
+call is a message that expects an answer. Its ``number`` is the id that the answer repeats. A
+successful outcome is ``Chosen``; its ``link`` is a log index, or 0 if no log entry is involved.
 """
 
 import re
@@ -131,7 +132,7 @@ class ProxyConnection:
     """Serves the calls of one proxy, many at a time, with the rights of the connection's user."""
 
     def __init__(self, back_end: ServerBackEnd, connection: ClientConnection) -> None:
-        port = back_end.port
+        port = back_end.port  # The state that all connections to the Redis port share.
         request_input = connection.request_input
         self._back_end = back_end
         self._node = back_end.node
@@ -250,7 +251,7 @@ class ProxyConnection:
         match message:
             case proxy_protocol.Ping():
                 self._send(self._status())
-            case proxy_protocol.Await(command=command):
+            case proxy_protocol.Await(command=command):  # A blocking command, such as BLPOP.
                 rights = self._input.client_state.login.rights
                 message.command = self._validate_command(command, rights)
                 self._blocked_clients.wait(message)
@@ -265,7 +266,7 @@ class ProxyConnection:
                 self._answer(call_id, Chosen(link=0, result=value_from_bytes(reply)))
             case proxy_protocol.Sources(call_id, digests):
                 self._send_sources(call_id, digests)
-            case proxy_protocol.Changed(call_id, watched_at):
+            case proxy_protocol.Changed(call_id, watched_at):  # Was a key written since its WATCH?
                 rights = self._input.client_state.login.rights
                 raise_if_refused(rights.refusal_of_stored_keys(watched_at, reads=True))
                 self._back_end.check_watched(watched_at, partial(self._answer, call_id))
@@ -325,6 +326,7 @@ class ProxyConnection:
 
     def _submit(self, call: proxy_protocol.Submit, *, will_flush: bool) -> None:
         node = self._node
+        # ``rest`` has the arguments of a large request, in chunks that are still encoded.
         size = sum(map(len, call.command)) + sum(map(len, call.rest))
         request = _ForwardedRequest(
             call, self._input.client_state, size, self._port.clock.seconds()
@@ -332,7 +334,7 @@ class ProxyConnection:
         if not supports_script_effects(node.replica.machine):
             raise InvalidCommandError(f"REFUSED {proxy_protocol.NOT_UPGRADED}")
         in_flight_max = proxy_protocol.SUBMITS_IN_FLIGHT_MAX + self._script_blocked_count
-        if node.replica.founding is None:  # This server has no state yet.
+        if node.replica.founding is None:  # This server lacks even the first log entry.
             self._answer(call.number, busy_refusal("this server has no state yet"))
         elif len(self._submitted) >= in_flight_max:
             self._answer(
@@ -420,6 +422,7 @@ class ProxyConnection:
         # Leave out the argument is_divisible. With it, this server could refuse a costly pipeline,
         # so that its commands are sent again in smaller parts. But the pipeline may be a retry of
         # one that was already applied, so only the proxy knows whether that would be safe.
+        # ``since`` is the first log index that could hold an earlier attempt.
         requests.submit(request_id, command, answer, since=call.since, will_flush=will_flush)
 
     def _finish(self, request: _ForwardedRequest, outcome: Outcome) -> None:
@@ -488,6 +491,7 @@ class ProxyConnection:
 
     def _validate_command(self, command: Command, rights: Rights) -> Command:
         config = self._port.command_config
+        # Any user may send a no-op, or distribute a script's source to all servers.
         source = broadcast_payload(SCRIPT_SOURCE_TOPIC, command)
         if command == NOOP_REQUEST or (source and len(bytes_of(source)) <= config.value_bytes_max):
             return command
@@ -517,9 +521,9 @@ class ProxyConnection:
             actions: list[Propose | RunScript] = []
             for step in script_request.steps:
                 if isinstance(step, Apply):  # An ordinary command in a transaction with scripts.
-                    actions.append(Propose(None, step.command, None))
+                    actions.append(Propose(request_id=None, command=step.command, encoding=None))
                 else:
-                    actions.append(RunScript(step, None))
+                    actions.append(RunScript(step, source=None))
             replies = result.replies or ()
             self._port.statistics.add_scripts(self._input.client_state, actions, replies, seconds)
 
@@ -557,7 +561,8 @@ class ProxyConnection:
             case LocalCommand("INFO") as query:
                 # Always report the role "master". Clients that saw "replica" would look elsewhere
                 # for a master, although the proxy accepts writes whichever server it uses.
-                return self._back_end.info_reply(query, caller, Role(link=self._node.instance - 1))
+                last_log_index = self._node.instance - 1
+                return self._back_end.info_reply(query, caller, Role(link=last_log_index))
             case LocalCommand(name) as query if name.startswith(proxy_protocol.FORWARDED_COMMANDS):
                 reply = local_reply(query, port, caller)
                 return reply if isinstance(reply, bytes) else b"".join(reply)

@@ -1,5 +1,5 @@
 """
-Compacts, caches and replays the history of decided links.
+Compacts, caches and replays the history of decided log entries (links).
 
 The master renews its lease on leadership by adding a link to the log. To save space, a lease and
 its consecutive renewals are merged into one link in the older part of the history.

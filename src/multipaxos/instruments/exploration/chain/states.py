@@ -1,4 +1,9 @@
-"""The local states of one server in the model checker, and the transitions between them."""
+"""
+The local states of one server in the model checker, and the transitions between them.
+
+A *process* is a server's memory and disk between two events. Processes are interned, and referred
+to by number.
+"""
 
 from dataclasses import dataclass, field
 from typing import TypeAlias
@@ -9,7 +14,7 @@ from multipaxos.instruments.exploration.chain.events import ClientRequest, Event
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
 MessagesByReceiver: TypeAlias = tuple[tuple[int, int], ...]
-"""Pairs of a receiver's position and a bit set of the messages to it."""
+"""Pairs of a receiver's index among the servers and a bit set of the messages to it."""
 
 Outboxes: TypeAlias = tuple[tuple[DurableState, Outbox], ...]
 """The outboxes (batches of effects) of one event, each with the state on disk before it."""
@@ -49,11 +54,15 @@ class EventOutcome:
     event: Event
     step: Transition
     links: tuple[int, ...]
-    """The links in progress before, during and after the step."""
+    """The numbers of the log entries in progress before, during and after the step."""
     needs_timer: int = 0
     """The bit of the lease timer that must still be running for the event to happen."""
     next_histories: dict[tuple[int, int], int] = field(default_factory=dict)
-    """Caches the number of the next ``RunHistory``, by previous number and checked votes."""
+    """
+    Caches the number of the run's next history, by previous number and checked votes.
+
+    A history holds the counts of faults, the clients' calls and the chosen log entries.
+    """
 
 
 @dataclass(slots=True)

@@ -89,6 +89,8 @@ RULES_BROKEN_BY_BUG: Mapping[str, tuple[str, ...]] = {
 """
 The ids of the rules that each bug may break, by the bug's name.
 
+Both are only identifiers here. ``BUGS`` describes each bug, and each :class:`Rule` has its text.
+
 An explanation that cites one of them adds a warning, so that it never justifies the bug. Other bugs
 break their rule in an event that is visibly wrong.
 """
@@ -113,7 +115,7 @@ def bug_as_rule(bug: Bug) -> Rule:
         title=title,
         text=f"{bug.mistake} The rule: {bug.rule}",
         invariant=bug.breaks[0],
-        paper="",
+        paper="",  # No citation.
         function=f"{bug_class.__module__}:{bug_class.__qualname__}",
         mark="def ",  # Selects the source line to highlight.
     )

@@ -2,7 +2,8 @@
 Apply a reader's moves to a frame (slide) of the interactive tutorial, and simulate what follows.
 
 A scene is the JSON for one picture. It lists the messages in flight (``under_way``) and the
-customers' requests (``orders``). ``run.stage`` holds the simulated cluster.
+requests (``orders``) of the clients, whom the tutorial calls customers. ``run.stage`` holds the
+simulated cluster. Directives are annotations of a frame in the tutorial's source.
 """
 
 import math
@@ -36,6 +37,7 @@ TRANSITIONS_MAX = 50
 
 def is_drawn(message: Mapping[str, Any]) -> bool:
     """Return whether to draw *message*. Votes are broadcast, which would crowd the picture."""
+    # A proposal number ends with its proposer's name. "held" means that the reader delays it.
     is_to_non_proposer = message["kind"] == "Accepted" and message["number"][-1] != message["to"]
     return not is_to_non_proposer or "held" in message
 
@@ -63,6 +65,7 @@ class Playground:
         event_count = self._run.event_count
         caption = self._apply_move(names[-1])
         change = self._change_since(before, event_count)
+        # The directive "dare" names a goal for the reader to reach.
         challenge = "".join(self._frame.directive_arguments("dare"))
         has_run = names[-1].endswith((RUN_MOVE, SOLVE_MOVE))
         is_won = bool(challenge and CHALLENGE_CHECKS[challenge](change))
@@ -85,8 +88,8 @@ class Playground:
             "is_told": has_run,
             "is_won": is_won,
             "since": initial.scene,
-            "beats": [transition.to_json() for transition in drawn],
-            "offers": move_menus(self._run, change.after),
+            "beats": [transition.to_json() for transition in drawn],  # The steps to animate.
+            "offers": move_menus(self._run, change.after),  # The moves that are possible next.
         }
 
     def _apply_move(self, name: str) -> str:
@@ -142,7 +145,7 @@ class Playground:
 
     def _change_since(self, before: StoryScene, event_count: int) -> SceneChange:
         run = self._run
-        uses_simple_words = self._frame.view == "tickets"
+        uses_simple_words = self._frame.view == "tickets"  # This view avoids the terms of Paxos.
         return SceneChange(
             before,
             self._current_scene(),
@@ -153,10 +156,12 @@ class Playground:
 
     def _current_scene(self) -> StoryScene:
         scene = self._run.observer.current_scene()
-        in_flight = [
-            message | {"held": True} if message["id"] in self._held_message_ids else message
-            for message in scene["under_way"]
-        ]
+        in_flight = []
+        for message in scene["under_way"]:
+            if message["id"] in self._held_message_ids:
+                in_flight.append(message | {"held": True})
+            else:
+                in_flight.append(message)
         return scene | {"under_way": in_flight}
 
     def _keep_drawn_messages(self, transition: Transition) -> Transition:
@@ -226,7 +231,8 @@ class Playground:
         if self._run.stage.setup.master:
             # Wait until a master holds a valid lease.
             return any(server.get("trusts") for server in awake.values())
-        return len({server["at"] for server in awake.values()}) <= 1
+        log_positions = {server["at"] for server in awake.values()}
+        return len(log_positions) <= 1
 
     def _seconds_to_next_timer(self) -> float:
         awake = (server for server in self._run.stage.cluster.live() if not server.gate.is_paused)
@@ -239,5 +245,6 @@ def _message_selectors(messages: Sequence[Mapping[str, Any]]) -> str:
 
 
 def _durable_states(scene: StoryScene) -> list[list[object]]:
+    # "at" is the position in the log, and "voteless" marks a server that may not vote.
     parts = ("at", "promised", "accepted", "voteless")
     return [[server.get(part) for part in parts] for server in scene["servers"].values()]

@@ -54,7 +54,7 @@ class Fault:
     """The protocol event (*trigger*) that the fault waits for; None if it has a fixed time."""
 
     def triggered_by(self, uid: PeerID, uids: Sequence[PeerID]) -> "Fault":
-        """Return this fault with its target set: *uid* or a random server, as *condition* says."""
+        """Return this fault aimed at *uid*, where its trigger occurred, or at a random server."""
         assert self.condition is not None
         index = uids.index(uid)
         if not self.condition.targets_source:

@@ -1,7 +1,7 @@
 """
 Records how keys change in a simulated cluster, for the simulated programs that watch those keys.
 
-A restore or a recovery begins a new chain.
+A restore from a backup, or a forced recovery after quorum loss, begins a new log (chain).
 """
 
 from bisect import bisect_left
@@ -44,6 +44,7 @@ class SimulatedChangeFeed:
     @property
     def state(self) -> Map[str, State]:
         """The store's contents after the newest committed entry of the replicated log."""
+        # The checkers' reference model has a snapshot for each prefix of the log.
         state: Map[str, State] = self.cluster.invariants.applied.model.prefixes[-1].value
         return state
 
@@ -77,7 +78,7 @@ class SimulatedChangeFeed:
         for number in range(self._next_link, model.length):
             link = invariants.chosen[number].value
             after = model.state_before(number + 1)
-            if isinstance(link, Updates):
+            if isinstance(link, Updates):  # A log entry with clients' commands.
                 if any(update.command[0] == "FLUSHDB" for update in link.updates):
                     self.erased_at = self.cluster.time.now
                 for old, new in pairwise((*after.intermediate_states, after.value)):
@@ -97,10 +98,11 @@ class SimulatedChangeFeed:
         changed = [(key, after.get(key)) for key in keys if before.get(key) != after.get(key)]
         for command in chain.from_iterable(map(commands_of, commands)):
             if command[0] in ("RELEASE", "UNLOCK"):
-                # Releasing a lock also notifies the next waiter, through its watch.
+                # Our commands that release a lock also notify the next waiter through its watch.
                 changed += wakeup_notifications(old, new, command)
         self.changes += [Change(link=link, index=0, key=key, value=value) for key, value in changed]
 
 
 def _string_values(state: Map[str, State]) -> dict[str, str | None]:
+    # At time 0, no key has expired yet.
     return {key: value_at_time(0, entry) for key, entry in state.items()}

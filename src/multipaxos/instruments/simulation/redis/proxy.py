@@ -1,4 +1,4 @@
-"""A real proxy in virtual time, and its network paths to the servers."""
+"""Runs the real code of our Redis proxy in virtual time, with simulated paths to the servers."""
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -175,10 +175,12 @@ class SimulatedProxy:
         Raise InvariantViolation if a server that the proxy can use still has those messages.
         Otherwise call *drop_subscribers*, which disconnects the subscribers of *login_context*.
         """
-        after = login_context.pubsub_feed.fetched_link
+        fetched_index = login_context.pubsub_feed.fetched_link  # An index in the replicated log.
         for connection in login_context.upstream.usable_connections():
             node = self._by_address[connection.server].port.node
-            if node and after is not None and node.back_end.message_log.complete_after <= after:
+            if not node or fetched_index is None:
+                continue
+            if node.back_end.message_log.complete_after <= fetched_index:
                 message = f"{self.name} drops its subscribers, but {node.uid} has their messages"
                 raise InvariantViolation(NO_INTERRUPTION, None, message)
         drop_subscribers(reason)

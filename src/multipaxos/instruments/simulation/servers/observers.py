@@ -1,4 +1,4 @@
-"""Observers that record a simulated server's trace, and when each link is first proposed."""
+"""Observers that record a simulated server's trace, and when each log entry (link) is proposed."""
 
 from collections.abc import Callable
 from itertools import count
@@ -28,7 +28,7 @@ class FirstSeenRecorder:
 
     def sent(self, envelope: Envelope) -> None:
         """If *envelope* asks a server to accept a link, record that link's tag."""
-        if isinstance(envelope.message, Accept | AcceptEarly):
+        if isinstance(envelope.message, Accept | AcceptEarly):  # AcceptEarly is a pipelined Accept.
             self._record(envelope.message.value)
 
     def saved(self, outbox: Outbox) -> None:

@@ -1,7 +1,9 @@
 """
 Explain trace events about saves to disk, and the messages that must wait for them.
 
-Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
+Each ``why_*`` function is named after an event, and returns the id of the protocol rule behind it
+and a text for the web UI. A "link" is an entry of the replicated log (the "chain"), and a "life"
+lasts from a server's start to its crash.
 """
 
 from collections.abc import Mapping, Sequence
@@ -28,6 +30,7 @@ TYPES_NEEDING_SAVE = ("Prepare", "Promise", "Accept", "Accepted")
 def why_saved(context: EventContext) -> RuleExplanation:
     """Explain a save: what is new in it, what waits for it, what did not wait."""
     changes = _describe_changes(context)
+    # The messages that the server sent while it handled the same input.
     sent_before, sent_after = map(_message_types, context.sibling_events("sent"))
     waiting = [kind for kind in sent_after if kind in TYPES_NEEDING_SAVE]
     paragraph = (
@@ -126,7 +129,7 @@ def describe_unsaved_promise(context: EventContext) -> str:
     message = context.fields["message"]
     number = parse_proposal_id(message["proposal_id"]).number
     if number == MASTERS_NUMBER and context.cluster.reserves_master_number:
-        return ""
+        return ""  # The leader's reserved proposal number needs no promise.
     paragraph = _describe_durability(context, message)
     return f" {paragraph}" if RULE_BROKEN_MARKER in paragraph else ""
 

@@ -11,7 +11,7 @@ The search for each call's linearization point follows these rules:
   call's writes. Each write in the history belongs to exactly one call.
 - A call that only reads may be at any point where the reference model gives the same reply.
 - A call comes after all calls that were answered before it began, and after the earlier calls of
-  its own connection. It comes before the links that were committed after its reply.
+  its own connection. It comes before the log entries (links) that were committed after its reply.
 - A call also comes after the links that any server had learned when the call began. That server
   could have exposed them to a client, so it does not matter whether it really did.
 - A call is *indeterminate* if it got no reply, or the error UNKNOWN. It may take effect at any time
@@ -77,7 +77,11 @@ _ALWAYS_WRITING = {
     for name, declaration in COMMANDS.items()
     if not (declaration.is_read or name in (*BLOCKING_COMMANDS, EXPIRED))
 }
-"""The commands that appear as a write in the history whenever they succeed."""
+"""
+The commands that appear as a write in the history whenever they succeed.
+
+EXPIRED is the servers' own command for removing expired keys.
+"""
 _END_SENTINEL = Transition(link=2**63)
 """
 A dummy transition after the last state of the history.
@@ -211,7 +215,7 @@ class LinearizationSearch:
         transition = self._transition_at(index)
         if _overdue_call(candidate, transition):
             return
-        if not transition.requires_client_call:
+        if not transition.requires_client_call:  # The servers may have made this step themselves.
             yield index + 1, candidate
         if not transition.command:
             return
@@ -452,7 +456,7 @@ def _contains_command(call: RecordedCall, transition: Transition) -> bool:
     """Return whether the name of the command in *transition* is among the arguments of *call*."""
     names = {name.encode() for name in transition.command[:1]}
     if b"PEXPIRE" in names:
-        # A server may have rewritten either of these commands as PEXPIRE (see ``with_durations``).
+        # A server may have rewritten an absolute expiry time as a duration.
         names |= {b"EXPIREAT", b"PEXPIREAT"}
     return any(not names.isdisjoint(arguments) for arguments in call.requests)
 
@@ -463,8 +467,9 @@ def _has_written(requests: Sequence[RawCommand], reply: object) -> bool:
     if len(requests) > 1:
         parts = requests[1:-1]
     elif arguments[0].startswith(b"EVAL"):
-        # Look only at the script's commands before its first conditional command. That command may
-        # have been skipped, so from there on the replies may not line up with the commands.
+        # A generated script runs the commands in its arguments. Look only at those before the first
+        # conditional command, which IF_STRING marks. That command may have been skipped, so from
+        # there on the replies may not line up with the commands.
         parts = [*takewhile(lambda command: command[0] != IF_STRING, embedded_commands(arguments))]
     else:
         return arguments[0] in _ALWAYS_WRITING and not isinstance(reply, Exception)
