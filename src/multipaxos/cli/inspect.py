@@ -67,11 +67,14 @@ def _summarize(reader: BackupReader) -> dict[str, Any]:
             continue  # The entries of a user-defined state machine are opaque.
         for name, item in entries:
             # An item is a value, or a list of a value and its expiry time.
-            text = item[0] if isinstance(item, list) and item else item
+            text = item
+            if isinstance(item, list) and item:
+                text = item[0]
             used_bytes += ENTRY_BYTES + len(name or "") + len(str(text))
             database, key = split_qualified_key(name or "")
             if name and valkey_name_of(key, str(text)):
                 valkey_entries[name] = str(text) if name.endswith("/head") else ""
+            # This expiry time marks the tree nodes that store a collection's elements.
             is_internal = isinstance(item, list) and item[1:2] == [HIDDEN_EXPIRY]
             if item is not None and not is_internal:
                 keys_by_database[database] += 1
@@ -91,7 +94,7 @@ def _describe_valkeys(
     valkey_entries: dict[str, str], space: ClusterSpace
 ) -> Iterator[dict[str, Any]]:
     """
-    Describe the data sets that ``multipaxos valkey`` has stored in the cluster.
+    Describe the data of each Valkey server that uses the cluster as its durable storage.
 
     Each has a head key, which lists its snapshot chunks and log chunks. *valkey_entries* has all
     these keys, but values only for the heads.
@@ -126,8 +129,8 @@ def _summary_rows(summary: dict[str, Any]) -> Iterator[tuple[str, str]]:
         yield "", ", ".join(f"{count:,} in database {number}" for number, count in keys.items())
     for valkey in summary.get("valkeys", ()):
         yield "valkey", next(describe_valkey(valkey))
-    settings = summary["rules"]
-    yield "rules", ", ".join(f"{name} {value}" for name, value in settings.items())
+    replicated_settings = summary["rules"]
+    yield "rules", ", ".join(f"{name} {value}" for name, value in replicated_settings.items())
 
 
 @contextmanager
@@ -138,7 +141,8 @@ def read_backup(path: Path, *, display_path: Path | None = None) -> Iterator[Bac
     try:
         if path != STDIO_PATH:
             _refuse_state_file(path, name)
-        with open_backup(None if path == STDIO_PATH else path) as reader:
+        file_path = None if path == STDIO_PATH else path
+        with open_backup(file_path) as reader:
             yield reader
     except OSError as error:
         raise BadInputError(f"{name} cannot be read: {describe_error(error)}.") from error
@@ -153,7 +157,7 @@ def _refuse_state_file(path: Path, name: object) -> None:
     owner: tuple[str, str] | None = None
     if beginning == SQLITE_MAGIC:
         owner = _owner_of_database(path)
-    elif beginning.startswith(SEPARATOR):
+    elif beginning.startswith(SEPARATOR):  # The record separator of our write-ahead log.
         owner = _owner_of_log(path)
     elif beginning.startswith(JSON_STATE_PREFIX):
         with suppress(ValueError, KeyError, TypeError):

@@ -98,6 +98,8 @@ def restore(
     run it. Exit code 2: the servers already have a state, the old ones still serve, or the command
     is invalid.
     """
+    # The environment variables of multipaxos.join(), with which an application runs its own
+    # servers, may take the place of a configuration file.
     config = client_config(config_path, allows_join_variables=True)
     require_server(config, uid)
     directory = state_directory(config, directory)
@@ -109,11 +111,13 @@ def restore(
     except (OSError, StorageError) as error:
         raise BadInputError(f"{directory} cannot be used: {error}.") from error
     previous_backup = backup_path(directory, uid)
-    target = previous_backup.with_suffix(COPY_SUFFIX if is_copy else REPLACE_SUFFIX)
+    suffix = COPY_SUFFIX if is_copy else REPLACE_SUFFIX
+    target = previous_backup.with_suffix(suffix)
     with write_atomically(target, may_replace=True) as file:
         _copy(path, file)
         with read_backup(Path(file.name), display_path=path) as reader:
-            _check_machine_compatible(reader.header, state or config.options.state_machine)
+            machine_name = state or config.options.state_machine
+            _check_machine_compatible(reader.header, machine_name)
             for _ in reader.entries():  # Reading to the end verifies the checksum.
                 pass
         if not (is_copy or force):
@@ -155,8 +159,8 @@ def _check_machine_compatible(header: BackupHeader, machine: str | None) -> None
 
 def _refuse_if_old_cluster_active(config: Config, header: BackupHeader) -> None:
     """Refuse to replace a working cluster, which the new servers would contact and stop at once."""
-    # cluster.former lists each removed server with the origin of the chain that it last served.
-    # The origin is the part of a chain id that stays the same through restores and recoveries.
+    # The file cluster.former lists each removed server with the origin of its last chain: the part
+    # of a chain id that survives restores, and forced recoveries after quorum loss.
     former = {} if config.path is None else read_former_servers(config.path)
     listed = {server.peer for server in config.servers.values()}
     peers = [peer for peer in former if peer not in listed]
@@ -184,9 +188,9 @@ def _refuse_older_users(config: Config, header: BackupHeader) -> None:
     if config.users_file is None or USERS_NUMBER not in header.rules:
         return
     text, _ = read_text_and_users(config.users_file, "users_file")
-    local_file = edition_of(text).file
+    local_version = edition_of(text).file
     digest = f"{header.rules.get(USERS_DIGEST, 0):08x}"
-    if local_file.digest != digest and local_file.number < header.rules[USERS_NUMBER]:
+    if local_version.digest != digest and local_version.number < header.rules[USERS_NUMBER]:
         raise BadInputError(
             f"Not done: {config.users_file} is older than the users' file {digest}, which the "
             "cluster had at the time of the backup, so a removed user could return. Put the newest "

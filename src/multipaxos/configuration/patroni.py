@@ -1,4 +1,8 @@
-"""The section ``multipaxos`` of Patroni's YAML: where the servers are, and which one runs here."""
+"""
+Parses the section ``multipaxos`` in the YAML of Patroni, the failover manager for PostgreSQL.
+
+The section says where our servers are, and which of them runs on this host.
+"""
 
 import json
 import re
@@ -49,7 +53,7 @@ def parse_section(section: object) -> PatroniSection:
     known_keys = ["hosts", *STRING_KEYS]
     if "servers" in options:
         known_keys += TOP_KEYS
-    read_table(options, "", known_keys)
+    read_table(options, "", known_keys)  # Rejects unknown keys.
     for key in STRING_KEYS:
         if key in options and not (isinstance(options[key], str) and options[key]):
             raise ConfigError(f"{key} must be a string: put it in quotes")
@@ -60,16 +64,20 @@ def parse_section(section: object) -> PatroniSection:
     cluster_options = {key: value for key, value in options.items() if key not in STRING_KEYS}
     # The round trip through JSON turns all keys into strings, as in TOML.
     document = json.loads(json.dumps(cluster_options, default=str))
+    hosts = _read_hosts(options["hosts"]) if "hosts" in options else None
+    user = check_user_name(options["user"], "user") if "user" in options else None
+    tls_files = {
+        setting: user_path(options[key]) for key, setting in TLS_FILES.items() if key in options
+    }
+    directory = user_path(options["data_dir"]) if "data_dir" in options else None
     return PatroniSection(
-        hosts=_read_hosts(options["hosts"]) if "hosts" in options else None,
+        hosts=hosts,
         config_file=options.get("config"),
         document={"cluster": "patroni", **document},
-        user=check_user_name(options["user"], "user") if "user" in options else None,
+        user=user,
         password=options.get("password"),
-        tls_files={
-            setting: user_path(options[key]) for key, setting in TLS_FILES.items() if key in options
-        },
-        directory=user_path(options["data_dir"]) if "data_dir" in options else None,
+        tls_files=tls_files,
+        directory=directory,
     )
 
 

@@ -122,11 +122,11 @@ class LocalWatch(AsyncIterator[Change]):
 
 def to_client_changes(changes: Changes, server: Server) -> Iterator[Change]:
     """Convert *changes* at *server* to the form that watchers receive."""
-    if changes.changes is None:
+    if changes.changes is None:  # The individual changes are unknown.
         yield _gap_notice(server, None)
         return
     for index, (key, value) in enumerate(changes.changes):
-        if is_watched(key, None, ""):
+        if is_watched(key, key=None, prefix=""):
             yield Change(
                 link=changes.link,
                 index=index,
@@ -143,7 +143,7 @@ def _to_client_change(change: LoggedChange, *, wants_bytes: bool) -> Change:
 
 def _gap_notice(server: Server, key: str | None) -> Change:
     """Return a Change that reports missed changes, and carries the current value of *key*."""
-    position = server.change_log.complete_after
+    position = server.change_log.complete_after  # No later change is missing from the log.
     value = _current_value(server.replica, key)
     return Change(
         link=position.link,
@@ -156,8 +156,9 @@ def _gap_notice(server: Server, key: str | None) -> Change:
 
 def _current_value(replica: BaseReplicatedValue, key: str | None) -> Any:
     state = replica.snapshot.value
-    if replica.machine.is_built_in:
+    if replica.machine.is_built_in:  # Not a user-defined state machine.
         machine = replica.machine
+        # Our GET without a key reads a single value that is stored apart from all keys.
         read = ("GET",) if key is None else ("GET", key)
         # The cluster may run an older version of the state machine, with another encoding.
         _, result = apply_safely(machine, state, downgrade_command(machine, read))

@@ -2,7 +2,8 @@
 Reads a connection's requests, and turns each into an *action*: an object that says what to do.
 
 The actions are defined in :mod:`~multipaxos.front_end.commands.actions`. ``Propose`` submits a
-command to the cluster; its encoding is None for the MULTIPAXOS commands, which reply in JSON.
+command to the cluster. Its ``encoding`` formats the RESP reply, and is None for our own extension
+commands (``MULTIPAXOS ...``), which reply in JSON.
 """
 
 from collections import deque
@@ -152,6 +153,7 @@ class RequestInput(RequestReader):
         bytes_left = PIPELINE_CHARACTERS_MAX - first.size_bytes
         if self.read_ahead or not isinstance(first.step, ScriptCall):
             return gathered
+        # len(self) is the number of unread bytes.
         while len(self) and len(gathered) < PIPELINE_COMMANDS_MAX and bytes_left > 0:
             action = self.next_action()
             if not (isinstance(action, RunScript) and isinstance(action.step, ScriptCall)):
@@ -207,7 +209,8 @@ class RequestInput(RequestReader):
             if subcommand and subcommand in COMMAND_TABLE[name]:
                 return f"{name}|{subcommand}"
             return name
-        return statistics_name((name, subcommand)) if name in self.config.machine.forms else ""
+        command_signatures = self.config.machine.forms
+        return statistics_name((name, subcommand)) if name in command_signatures else ""
 
 
 def interpret_large_request(

@@ -1,5 +1,5 @@
 """
-Generates the configuration, keys and certificates of the server that ``join`` runs.
+Generates the files of the server that an application starts by calling ``multipaxos.join()``.
 
 All replicas (instances) of the application share a secret, or several during a rotation. Each
 secret yields a cluster key for the traffic between servers, and the private key of a certificate
@@ -42,7 +42,8 @@ def write_files(settings: JoinSettings, local_entry: Entry | None) -> None:
     """
     Write the files of the server for *local_entry*, this replica's entry on the peer list.
 
-    With None, the files serve only the command-line tools. The caller must hold the server lock.
+    With None, the files serve only the command-line tools. The caller must hold the file lock that
+    allows only one server to run in the directory.
     """
     entries = set(settings.entries)
     if local_entry is not None:

@@ -53,7 +53,7 @@ WRITE_COST = 5000
 MERGED_COST_DIVISOR = 8
 """When a write is merged into an earlier one, its estimated run time is divided by this number."""
 
-STORAGE_DEPENDENT_READS = frozenset({"FINGERPRINT", "MEMORY"})
+STORAGE_DEPENDENT_READS = frozenset({"FINGERPRINT", "MEMORY"})  # Our FINGERPRINT hashes a value.
 """
 The read commands whose result depends on the form in which a value is stored.
 
@@ -108,7 +108,7 @@ class ScriptKeyspace(Keyspace):
         """Run *command*, and return its result."""
         machine = self.machine
         cost_before = self.total_cost
-        # In old versions, a flush would erase the data that ``multipaxos valkey`` stores here.
+        # In old versions, a flush would erase the data that Valkey servers persist in this cluster.
         is_flush_safe = self.encoding.flush_preserves_valkeys
         if not is_flush_safe and machine.erases_valkey(self.before, [command]):
             return Failure(f"ERR {FLUSH_WOULD_ERASE_VALKEY}")
@@ -155,6 +155,7 @@ class ScriptKeyspace(Keyspace):
         for write, cost in zip(self.writes, self._write_costs, strict=True):
             is_mergeable = cost is not None and _is_mergeable(write)
             stripped, database = split_database(write)
+            # A server may have appended the database and a limit on value sizes to the command.
             arguments = split_size_limit(stripped)[0] if is_mergeable else stripped
             qualified_key = qualify_key(database, write[1]) if is_mergeable else ""
             previous = last_write_by_key.get(qualified_key)
@@ -167,7 +168,8 @@ class ScriptKeyspace(Keyspace):
             if is_mergeable:
                 last_write_by_key[qualified_key] = merged[-1][0]
                 continue
-            # No later write may be moved ahead of a command that uses the same key.
+            # No later write may be moved ahead of a command that uses the same key. An indirect
+            # read, as in SORT, may use keys that the command does not name.
             keys = self.machine.keys_of_all([write])
             if keys is None or write[0] in INDIRECT_READ_COMMANDS:
                 last_write_by_key.clear()
@@ -226,6 +228,7 @@ class ScriptKeyspace(Keyspace):
     def entry(self, key: str) -> Entry:
         self._read_keys.add(DATABASE_PREFIXES[self.database] + key)
         entry: Entry = self._entries.get(key)
+        # The entry of a key with a TTL is a tuple, with the expiry time at index 1.
         if type(entry) is tuple and self.time < entry[1] < self._earliest_expiry:
             self._earliest_expiry = entry[1]
         return entry
@@ -256,7 +259,7 @@ class ScriptKeyspace(Keyspace):
 
     @override
     def stamp(self, key: str) -> str | None:
-        """Return the version stamp of *key*, and record the read."""
+        """Return the random id that *key* keeps until its next write, and record the read."""
         self.predicate_reads.add(append_database(("GETSTAMP", key), self.database))
         return super().stamp(key)
 
@@ -280,6 +283,7 @@ class ScriptKeyspace(Keyspace):
         return super().matching_keys(pattern, checksum_range)
 
     def _record_predicate_read(self, read: Command) -> None:
+        # Such a read is validated later by a hash of its result, which old versions cannot do.
         if not supports_fingerprints(self.machine):
             raise CommandFailedError(NOT_UPGRADED)
         self.predicate_reads.add(append_database(read, self.database))

@@ -1,5 +1,5 @@
 """
-What the target of a migration can hold: which keys, and how many bytes.
+What the target of a data migration between Redis and multipaxos can hold: which keys and sizes.
 
 A "cluster" is a multipaxos cluster, never a Redis Cluster.
 """
@@ -63,9 +63,10 @@ class TargetLimits:
         names = ("quota_bytes", "quota_used_bytes") if is_cluster else ("maxmemory", "used_memory")
         limit, used = (int(info.get(name, 0)) for name in names)
         (length,) = target.pipeline([(streams.LENGTH_COMMAND, b"")])
+        free_bytes = max(0, limit - used) if limit else None
         return cls(
             is_multipaxos=is_cluster,
-            free_bytes=max(0, limit - used) if limit else None,
+            free_bytes=free_bytes,
             value_bytes_max=int(target.setting("proto-max-bulk-len") or REDIS_VALUE_BYTES),
             has_streams=classify_error(length) is not ErrorKind.UNKNOWN_COMMAND,
             memory_bytes=int(info.get("total_system_memory", 0)),
@@ -79,6 +80,7 @@ class TargetLimits:
         strings = [chunk.strings for chunk in chunks]
         longest = max(map(len, chain.from_iterable(strings)))
         last_expiry = max(entry.expires_at or 0 for entry in batch)
+        # ESCAPE_BYTES_MAX is the most that one character can take when it is escaped in JSON.
         return (
             longest <= min(self.value_bytes_max, ELEMENT_BYTES_MAX // ESCAPE_BYTES_MAX)
             and max(len(entry.key) for entry in batch) <= KEY_CHARACTERS_MAX
@@ -87,7 +89,7 @@ class TargetLimits:
 
     def key_problem(self, entry: SourceEntry) -> str | None:
         """Return why the target cannot hold *entry*'s type, name or expiry, or None if it can."""
-        if entry.length_command is None:
+        if entry.length_command is None:  # Each of Redis' core types has one, such as LLEN.
             return f"its type, {entry.type.decode(errors='replace')}, belongs to a module"
         if entry.type == streams.STREAM and not self.has_streams:
             return "the target has no streams"

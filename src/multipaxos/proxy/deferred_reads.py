@@ -1,4 +1,4 @@
-"""Makes a proxy send reads with long replies one at a time, so that they delay no other replies."""
+"""Makes our Redis proxy send reads with long replies one at a time, so as not to delay others."""
 
 from collections.abc import Callable
 from heapq import heappop, heappush
@@ -17,7 +17,7 @@ def deferred_reply_length(outcome: Outcome) -> int:
 
     A server holds a long reply back while it is busy sending other long replies.
     """
-    match outcome:
+    match outcome:  # Chosen is the outcome of any request that was executed.
         case Chosen(result=Failure(text=text)) if text.startswith(REPLY_DEFERRED_PREFIX):
             return int(text.removeprefix(REPLY_DEFERRED_PREFIX))
         case _:

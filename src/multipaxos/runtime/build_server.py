@@ -54,12 +54,13 @@ def build_server(
     clock = BootTimeClock(reactor)
     with ExitStack() as on_failure:
         try:
-            machine = _find_machine(options.state, warn)
+            machine = _find_machine(name=options.state, warn=warn)
             certificate = _load_certificate(options, warn)
             if options.trace is not None:
                 trace_file = on_failure.enter_context(closing(_open_trace(options.trace)))
                 sinks = [*sinks, trace_file]
             storage = on_failure.enter_context(closing(_open_storage(options, machine, warn)))
+            # is_restored: the operator has declared (--restored) that the disk is an older copy.
             if storage.load() is None and not options.is_restored:
                 make_empty_replica = partial(_compose_replica, options, machine, None)
                 save_first_state(options, make_empty_replica, storage)
@@ -105,6 +106,7 @@ def _load_backup(replica: BaseReplicatedValue, path: Path) -> None:
 
 def _require_quorum_of_peers(replica: BaseReplicatedValue) -> None:
     """Raise NotStartedError unless the other members form a quorum without this server."""
+    # The usual quorums are those of every link after the cluster's bootstrap.
     if not replica.usual_quorums.can_decide(replica.peers):
         raise NotStartedError(
             f"with --restored, {replica.uid} would give up its vote, and the other members are too "
@@ -122,7 +124,8 @@ def _find_machine(name: str, warn: Callable[[str], None]) -> StateMachine:
     machine = find_machine(name, warn)
     server_commands = COMMAND_TABLE.keys() | pipelines.PIPELINE_NAMES
     reserved_names = server_commands - OVERRIDABLE_COMMANDS - {pipelines.TRANSACTION}
-    conflicts = sorted(reserved_names & machine.forms.keys())
+    command_signatures = machine.forms
+    conflicts = sorted(reserved_names & command_signatures.keys())
     if conflicts:
         raise NotStartedError(
             f"state machine {name} has a command {conflicts[0]}, which the server itself uses: "

@@ -74,12 +74,13 @@ class Heartbeats(SpeedHooks):
     Renews the master's lease with a round of messages, and without a link.
 
     The master sends requests only to peers that have granted its last request, or offered to. It
-    polls the other peers with ``WhereAreYou``. A peer that replies without an offer can only renew
-    through a link, so the next renewal is a bid.
+    polls the other peers with ``WhereAreYou``, which they answer with their position (``IAmAt``). A
+    peer that replies without an offer can only renew through a link, so the next renewal is a bid.
 
     Invariant (OneReader, I10): while a master trusts its lease, no quorum promises another server.
     """
 
+    # Not part of textbook ("plain") multi-Paxos, and model-checked ("explored") only on request.
     strategy = Strategy(
         "heartbeats", needs=("master",), for_masters=True, is_plain=False, is_explored=False
     )
@@ -128,8 +129,9 @@ class Heartbeats(SpeedHooks):
         else:
             super().timeout(timer)
             if timer is Timer.RENEWAL and self.awaits_own_link:
+                # This master is still applying its own slow link, so it cannot bid yet.
                 self.set_timer(Timer.RENEWAL, self.settings.renewal_head_start_seconds)
-                self.ask_around()
+                self.ask_around()  # Poll all peers.
         if timer is Timer.RENEWAL:
             self._granting_peers = set()
             self._responding_peers = set()
@@ -157,6 +159,7 @@ class Heartbeats(SpeedHooks):
 
     def _may_grant_renewal(self) -> bool:
         """Require no promise in this instance, a bid since the last restart, and known members."""
+        # Lower proposal numbers are reserved for the master, which skips phase 1.
         has_no_promise = self.paxos.state.promised_id.number < LOWEST_ORDINARY_NUMBER
         is_new_bid = self.snapshot.master != self._bid_at_start
         return has_no_promise and is_new_bid and self.snapshot.charter is not None
@@ -212,7 +215,8 @@ class Heartbeats(SpeedHooks):
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
         super().receive_i_am_at(envelope, message)
         self._responding_peers.add(envelope.sender)
-        # An older release refuses a renewal when it is beyond the master's link.
+        # An older release refuses a renewal when it is beyond the master's link. So only newer
+        # peers may learn that a link is chosen before the master does.
         if message.release >= LEARNER_RELEASE:
             self.may_learn_first.add(envelope.sender)
         else:
@@ -254,7 +258,7 @@ class Heartbeats(SpeedHooks):
             refused = self._refused_proposers
             self._refused_proposers = {}
             for uid in sorted(refused.keys() - {self.master}):
-                self.help_peer(uid, refused[uid])
+                self.help_peer(uid, refused[uid])  # Send it the links that it has missed.
 
     # -- a server that the requests do not reach ---------------------------------------------------
 

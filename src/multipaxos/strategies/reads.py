@@ -39,16 +39,18 @@ class LocalReads(BaseReplicatedValue):
         """Handle the client request *update* if it can be a local read; otherwise call super()."""
         command = update.command
         may_read_locally = self.lease or self.awaits_own_link
+        # takes_link(): some reads depend on the time, which only a link can record.
         if not (may_read_locally and self.machine.is_read(command)) or self.takes_link(command):
             super().take_update(update, origin=origin)
         elif (update.request_id, origin) in self.pending_reads:
-            return  # A Forward was retransmitted or duplicated.
+            return  # A follower's forwarded request was retransmitted or duplicated.
         elif len(self.pending_reads) >= self.settings.queue_max:
             refusal = busy_refusal(f"{len(self.pending_reads)} reads are already waiting")
             self.answer(update.request_id, refusal)
         else:
             awaited_link = self.last_link_ahead_of(command)
             if awaited_link < self.instance and self.lease:
+                # for_quick_reads() makes the state machine abort a read that turns out to be slow.
                 self._read(update, origin, for_quick_reads(self.machine, self.time_to_read_at()))
             else:
                 self.pending_reads[update.request_id, origin] = update, awaited_link
@@ -97,6 +99,7 @@ class LocalReads(BaseReplicatedValue):
 
     def _redo_reads_of_old_lease(self) -> None:
         """Redo this event's reads under the previous lease, whose timer may soon be reused."""
+        # The outbox holds the replies that are sent once the current event has been handled.
         if self.outbox.reads and self.outbox.reads[0].lease is not self.lease:
             for read in self.outbox.reads:
                 key = read.update.request_id, read.origin

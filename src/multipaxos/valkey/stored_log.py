@@ -1,7 +1,8 @@
 """
 Reads and writes a Valkey's log and snapshot in the cluster, for its keeper (the sidecar process).
 
-The head record lists the log's chunks as ``pieces``, and the snapshot's chunks as ``parts``.
+The log is the Valkey's replication stream. The head record lists the log's chunks as ``pieces``,
+and the snapshot's chunks as ``parts``; ``live`` is the range of chunk numbers in use.
 
 Every write is a transaction that replaces the head, on condition that the head is still what this
 keeper last wrote. That one rule gives the log its order, ends a term when another begins, and makes
@@ -67,14 +68,14 @@ BALLAST_BYTES = 128 * 1024
 FENCING_BALLAST_BYTES = BALLAST_BYTES // 4
 """This much of the ballast is only for beginning a term, and for writes of the head alone."""
 REPORT_TTL_SECONDS = 4
-"""A keeper's report expires after this time."""
+"""A keeper's status report expires after this time."""
 
 
 class StoredLog:
     """The keys of one Valkey. A call waits for as long as the cluster does not answer."""
 
     def __init__(self, connect: Callable[[], Awaitable[AsyncValue]], name: str, log: Log) -> None:
-        """Use the client that *connect* returns, and a new one whenever a login is refused."""
+        """Get a cluster client from *connect*, and a new client whenever a login is refused."""
         self.name = name
         self.keys = StorageKeys(name)
         self.last_error = ""
@@ -241,9 +242,10 @@ class StoredLog:
             with suppress(ClusterFullError):
                 return await self._transact(expected, writes)
             self.is_at_quota = True
-        expiring = [
-            (*write, *RESERVE_TTL_OPTION) if write[0] == "SET" else write for write in writes
-        ]
+        expiring = list(writes)
+        for index, write in enumerate(writes):
+            if write[0] == "SET":
+                expiring[index] = (*write, *RESERVE_TTL_OPTION)
         return await self._transact(expected, expiring)
 
     async def _transact_with_ballast(

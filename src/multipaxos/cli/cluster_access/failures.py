@@ -58,10 +58,11 @@ def report_errors(*, as_json: bool) -> Iterator[None]:
 def add_cluster_options(advice: str) -> str:
     """Add this command's connection options to the commands that *advice* suggests."""
     parameters = click.get_current_context().params
-    via = parameters.get("via")
+    via = parameters.get("via")  # The servers to connect to.
     if via and "@" in via:
         via = "ADDRESSES"  # Never show a password.
-    # A cluster that was found through environment variables needs no --config.
+    # A cluster that was found through the environment variables of multipaxos.join() needs no
+    # --config.
     config_path = None if uses_join_variables() else parameters.get("config_path")
     options = {"config": config_path, "via": via, **login_option_values()}
     return with_options(advice, {option_flag(name): value for name, value in options.items()})

@@ -1,7 +1,8 @@
 """
 ``multipaxos install``: bring a cluster's hosts up to date with its deployment folder ("set-up").
 
-The proxies here include the keepers: the ``multipaxos valkey`` processes, which each run a Valkey.
+"Proxies" here are our Redis proxies, and also the keepers: sidecar processes that each run a Valkey
+and store its data in the cluster.
 """
 
 import time
@@ -44,7 +45,7 @@ from multipaxos.configuration.advice import shell_quote
 UNHEALTHY = -1
 """A pseudo exit code for a server that was installed, but does not serve."""
 RELOAD_SECONDS = 2.0
-"""A server loads changed users and keys within this time."""
+"""A server reloads changed user accounts and encryption keys within this time."""
 STEADY_SECONDS = 6.0
 """A started server must stay healthy this long: longer than it takes to notice a lost quorum."""
 
@@ -187,16 +188,18 @@ class Installation:
             self._restart(uid)
         done = [uid for uid in uids if not self.exit_codes[uid]]
         were_started = any(checks.why_unhealthy(uid, before) for uid in done)
-        self._wait_until_healthy(done, STEADY_SECONDS if were_started else 0.0)
+        steady_seconds = STEADY_SECONDS if were_started else 0.0
+        self._wait_until_healthy(done, steady_seconds)
 
     def update_proxies(self, proxies: Sequence[str], responses: StatusResponses) -> None:
         """Record the newest chain for clients and proxies, and then update the *proxies*."""
         deployment = self.hosts.deployment
         statuses = successful_statuses(responses).values()
+        # A restore, or a forced recovery after quorum loss, replaces the chain with a successor.
         for successor in filter(None, map(successor_chain, statuses)):
             deployment.record_successor(successor)
         deployment.save()
-        # The origin is the part of a chain id that survives restores and recoveries.
+        # The origin is the part of a chain id that all its successors keep.
         origins = {origin_of(status["chain"]) for status in statuses if status.get("chain")}
         served = "several"
         if len(origins) <= 1:

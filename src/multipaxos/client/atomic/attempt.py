@@ -66,7 +66,12 @@ class _CachedObject(NamedTuple):
 
 
 class Attempt:
-    """An attempt's view of *store*: a *snapshot*, plus the writes of earlier calls in its batch."""
+    """
+    An attempt's view of the data, through the client *store*.
+
+    Concurrent calls may be committed as one batch. So an attempt sees a *snapshot*, plus the writes
+    of the earlier calls in its batch.
+    """
 
     def __init__(
         self, store: object, snapshot: ReadSnapshot, earlier_writes: Mapping[str, str | None]
@@ -196,7 +201,7 @@ class Attempt:
     def _encode_changes(self, *, assumes_absent: bool) -> dict[str, str]:
         """Return the JSON of each object that was assigned, or changed in place."""
         json_by_key = {}
-        # A validator may read further keys meanwhile, which then join the read set.
+        # A validator of the value's class may read further keys, which then join the read set.
         for key, (value, codec, decoded) in [*self._objects.items()]:
             if decoded is None or codec.has_changed(key, decoded):
                 json_value = json_by_key[key] = codec.encode(key, value)
@@ -242,6 +247,7 @@ class Attempt:
             if key in json_by_key or self._differs_from_stored(key, restored_json):
                 json_by_key[key] = restored_json
         absent = {key for key in self.read_set if self._stored_json(key) is None}
+        # An object must not be written to several places with unknown fields that it inherited.
         check_inherited_once(self._restorers)
         check_no_element_loses_fields(self._restorers, deleted=absent.union(self._deleted))
 
@@ -282,7 +288,7 @@ def current_attempt(store: object) -> Attempt | None:
 
 class NonAtomicMethod(partial[Any]):
     """
-    Wraps a method of a store, a lock or the like, to raise TypeError within an atomic function.
+    Wraps a method of a store or recipe (such as a lock), to raise TypeError in an atomic function.
 
     The method cannot check that itself: a plain function cannot await it, so it would never run.
     """

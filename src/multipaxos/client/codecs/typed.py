@@ -1,8 +1,9 @@
 """
-The JSON codec of a ``ReplicatedDict`` with a value type. It checks that each value round-trips.
+The JSON codec of a typed ``ReplicatedDict``, a dict that is stored in the cluster.
 
-Decoding also finds each object's *origin*: its stored JSON, including any fields that its class
-does not declare. A later write uses the origin to preserve those fields.
+Encoding checks that each value round-trips. Decoding also finds each object's *origin*: its stored
+JSON, including any fields that its class does not declare. A later write uses the origin to
+preserve those fields.
 """
 
 import sys
@@ -134,6 +135,7 @@ class TypedCodec(Codec):
 
 
 def _structural_copy(key: str, value: Any, *, with_attributes: bool = True) -> StructuralCopy:
+    """Copy *value* for comparison: its declared ``fields``, and its other ``attributes``."""
     try:
         return StructuralCopy(value, with_attributes=with_attributes)
     except RecursionError:

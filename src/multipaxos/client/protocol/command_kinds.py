@@ -1,5 +1,8 @@
 """
-What a client must know about the built-in commands.
+What a client must know about the servers' commands.
+
+All are Redis commands, except GETPREFIX (read all keys with a prefix) and FINGERPRINT (hash a key's
+value).
 
 These sets follow from the servers' command declarations, which are slow to import. A test keeps the
 sets in step with the declarations.

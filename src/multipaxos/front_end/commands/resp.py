@@ -87,6 +87,7 @@ def array(replies: Sequence[Reply]) -> Reply:
 
 OK = simple("OK")
 RESULT_LOST_ERROR = error(f"UNKNOWN {RESULT_LOST}")
+"""The reply to a command that was executed, but whose result was too large to keep."""
 RESP2_NULL_ARRAY = b"*-1\r\n"
 """RESP2's null array: the reply of an aborted EXEC."""
 RESP3_NULL = b"_\r\n"
@@ -171,6 +172,7 @@ class Encoding:
         """Encode the items of a list, without its header."""
         if {*map(type, result)} == {str}:
             # A list of strings is the most common kind. This shortcut is three times as fast.
+            # Strings with BASE64_PREFIX hold binary values, which bulk() must decode first.
             encoded = "".join([f"${len(text)}\r\n{text}\r\n" for text in result])  # type: ignore[arg-type]
             if encoded.isascii() and BASE64_PREFIX not in encoded:
                 return encoded.encode()
@@ -210,7 +212,7 @@ class TypedEncoding(Encoding):
             else:
                 yield from Encoding(self.version).chunks(result)
         elif self.shape.type is ReplyType.ROWS:
-            # The result is a list of rows in RESP2, but a map in RESP3.
+            # The result is a list of [key, value] rows in RESP2, but a map in RESP3.
             items, shape = as_map(result, self.shape)
             yield from self.with_shape(shape).chunks(items)
         else:

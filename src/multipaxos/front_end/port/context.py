@@ -1,7 +1,8 @@
 """
 The state that all connections on the TCP port for Redis clients share.
 
-The back end is the server or proxy that submits their requests to the cluster.
+Both a cluster server and our Redis proxy have such a port. The back end is the part of either that
+submits the clients' requests to the cluster.
 """
 
 from collections import OrderedDict
@@ -82,8 +83,8 @@ class PortContext:
         self._push_scheduler = TimeSlicer(clock)
         self._pending_pushes: OrderedDict[Callable[[], None], None] = OrderedDict()
         """
-        The pending callbacks, oldest first. Each writes to a subscriber or to a MULTIPAXOS WATCH
-        client.
+        The pending callbacks, oldest first. Each writes to a Pub/Sub subscriber, or to a client
+        that watches keys for changes.
         """
         self.time_budget = TimeBudget(clock)
         self.connections: dict[Any, None] = {}

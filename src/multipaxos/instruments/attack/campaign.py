@@ -1,6 +1,7 @@
 """
 Tests a user's program under faults, run after run, until a run fails; saves and replays failures.
 
+The program is a node of a distributed system, and exchanges JSON lines as in Jepsen's Maelstrom.
 Only runs in lockstep (one event at a time, in virtual time) can be shrunk and replayed.
 """
 
@@ -138,7 +139,7 @@ def _counterexample(program: Program, run: AttackRun) -> AttackRun:
 
 def _check_determinism(program: Program, run: AttackRun) -> AttackRun:
     """Replay *run* in new processes, with logs. Return the rerun, which fails if it differs."""
-    program.end_idle()
+    program.end_idle()  # Idle processes would otherwise be reused.
     checks_progress = run.violation is None or is_liveness_failure(run)
     steps = run.steps[: run.fault_free_from] if checks_progress else run.steps
     rerun = replay(program, run.setup, steps, checks_progress=checks_progress, collects_logs=True)
@@ -146,12 +147,14 @@ def _check_determinism(program: Program, run: AttackRun) -> AttackRun:
     if difference is None and run.violation is not None and rerun.violation is None:
         difference = f"this did not happen again: {run.violation.explanation}"
     if difference is not None:
+        log = run.violation.log if run.violation else ()
+        # "now" and "seed" are fields of the messages that a node receives.
         rerun.violation = Violation(
             DETERMINISM,
             f"the same run went differently the second time: {difference}\nA node in lockstep "
             "must take the time from now and its randomness from seed, and keep nothing from one "
             "init to the next.",
-            log=run.violation.log if run.violation else (),
+            log=log,
         )
     return rerun
 
@@ -194,7 +197,7 @@ class SavedFailure(msgspec.Struct, kw_only=True, omit_defaults=True):
     sentence: str = ""
 
     def __post_init__(self) -> None:
-        names = (*self.setup.names, *SERVICES)
+        names = (*self.setup.names, *SERVICES)  # The nodes, and Maelstrom's services, like lin-kv.
         for event in self.events or ():
             lacks_step = event.kind == "step" and event.step is None
             lacks_message = event.kind == "output" and event.message is None
@@ -207,11 +210,13 @@ class SavedFailure(msgspec.Struct, kw_only=True, omit_defaults=True):
 def encode_failure(run: AttackRun) -> bytes:
     """Return the failed *run* as the contents of a file."""
     assert run.violation is not None
+    steps = steps_to_reproduce(run) if run.is_lockstep else ()
+    events = None if run.is_lockstep else tuple(run.events)
     saved = SavedFailure(
         multipaxos_attack=1,
         setup=run.setup,
-        steps=steps_to_reproduce(run) if run.is_lockstep else (),
-        events=None if run.is_lockstep else tuple(run.events),
+        steps=steps,
+        events=events,
         rule=run.violation.rule,
         sentence=run.violation.explanation,
     )

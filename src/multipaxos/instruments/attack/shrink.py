@@ -1,4 +1,4 @@
-"""Shrinks a failing test run of ``multipaxos attack``, as long as it still breaks the same rule."""
+"""Shrinks a failed fault-injection run of a user's program, while it violates the same property."""
 
 import dataclasses
 from collections.abc import Callable, Hashable, Sequence
@@ -31,7 +31,7 @@ GROUPINGS: Sequence[Callable[[ScheduleStep], Hashable]] = (
     attrgetter("sender", "node"),
     attrgetter("action", "name", "node"),
 )
-"""Steps that are often needless together, such as all heartbeats."""
+"""Steps that are often needless together, such as all messages or timers with the same name."""
 
 
 def is_liveness_failure(run: AttackRun) -> bool:

@@ -20,9 +20,9 @@ class LoadResult:
     answers: int
     """The number of correct replies in the measured interval."""
     reads: int
-    """The number of successful reads, including warm-up and drain."""
+    """The number of successful reads, including those before and after the measured interval."""
     writes: int
-    """The number of successful writes, including warm-up and drain."""
+    """The number of successful writes, including those before and after the measured interval."""
     unknown: int
     """The number of requests whose connection broke."""
     errors: dict[str, int]

@@ -3,11 +3,16 @@ Deliberate bugs in master leases: two servers rely on a lease at the same instan
 
 A server obtains or renews the lease with a bid: the proposal of a ``NewMaster`` link.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it ("variety": swarm
-seed; "founded": already bootstrapped). *bounds* limits the explorer, our model checker ("firings":
-timer expirations). *shortest* gives, per invariant, the shortest counterexample's steps and the
-states searched. ONE_READER means that at most one server relies on a lease. Class docstrings are
-shown to users; "Met" says where the mistake occurs in practice.
+Each decorator registers a bug:
+
+- *plan* holds simulator arguments that expose it. "faults" rise from calm over rough to cruel, and
+  "rate" is in requests per second.
+- *bounds* limits our model checker. "firings" counts timer expirations, and "elected" starts the
+  search with a master.
+- *shortest* gives, per invariant, the shortest counterexample's steps and the states searched.
+  ONE_READER means that at most one server relies on a lease.
+
+Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
 """
 
 from typing import Any
@@ -103,7 +108,7 @@ class CountsFromCatchUp(BaseReplicatedValue):
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
         # After a catch-up, *learned* is None. The correct server would bid again; this one starts
-        # a lease timer (LEASE_LEFT is one of two) and trusts it.
+        # a lease timer and trusts it. Leases alternate between two timers, called left and right.
         if learned is None and self.lease is None and self.master == self.uid:
             self.lease = Timer.LEASE_LEFT
             self.set_timer(self.lease, self.settings.held_lease_seconds)
@@ -111,7 +116,8 @@ class CountsFromCatchUp(BaseReplicatedValue):
 
 @lease_bug(
     "lease-not-given-up",
-    # With a distinguished learner, the old master is usually the first to learn the link.
+    # "operations" adds an operator, who requests hand-overs. "brevity" would make the old master a
+    # distinguished learner, and so usually the first to learn the link.
     plan={"operations": True, "without": ("brevity",)},
     bounds={"servers": 3, "links": 3, "elected": 1, "handovers": 1, "firings": 0},
     shortest={ONE_READER: (9, 17_357)},
@@ -194,6 +200,7 @@ class ForgetsLeasesInCatchUp(BaseReplicatedValue):
 
 @lease_bug(
     "lease-respected-early",
+    # "variety" is the seed for swarm testing; "founded" starts with a bootstrapped cluster.
     plan={"variety": 214, "founded": True, "faults": "calm", "seconds": 10.0},
     shortest={ONE_READER: (12, 1_504)},
 )

@@ -59,7 +59,7 @@ class Narrator(Printer):
 
 
 def bootstrap_cluster(cluster: DemoCluster, narrator: Narrator) -> None:
-    """Start three servers without any state."""
+    """Start three servers without any state, so that they found (bootstrap) a chain."""
     narrator.explain(
         "A server without state may have made a promise and forgotten it, so it does not vote. It "
         "first asks the others. Here all are new, so they found a chain."
@@ -77,6 +77,7 @@ def bootstrap_cluster(cluster: DemoCluster, narrator: Narrator) -> None:
 
 def choose_a_value(cluster: DemoCluster, narrator: Narrator) -> None:
     """Propose a value through A, and read it through every server."""
+    # SET and CAS without a key act on a single replicated value. "2.A" is ballot 2 of server A.
     narrator.explain(
         f'A client asks A for "{FIRST_VALUE}". Phase 1: A prepares proposal 2.A, and the others '
         "promise to ignore lower ones. Phase 2: A asks them to accept it. As soon as two of the "
@@ -146,6 +147,7 @@ def restart_and_catch_up(cluster: DemoCluster, narrator: Narrator) -> None:
         lambda status: status["link"] >= status_of_a["link"] and status["value"] == SECOND_VALUE,
         f"B did not reach link {status_of_a['link']}",
     )
+    # These lines show B receiving the links that it has missed.
     narrator.print_excerpt(cluster.output_matching("B", "Decided", "told by"))
     narrator.confirm(f'B has caught up: link {status_of_a["link"]}, "{SECOND_VALUE}".')
 

@@ -1,4 +1,4 @@
-"""Run one simulation, and print its plan and its result, or the smallest run that fails."""
+"""Run one simulation. Print its parameters (plan), and its result or the smallest failing run."""
 
 import gc
 import time
@@ -43,6 +43,7 @@ NO_REDIS_CLIENTS = (
     "This run has ordinary clients. Redis clients need --state-machine dictionary, fixed members, "
     "and with a master the strategies forwarding and detours."
 )
+"""Strategies are optional protocol features. These two carry requests to the master."""
 
 
 def simulate_one(printer: Printer, plan: RunPlan, trace: Path | None) -> int:
@@ -52,7 +53,7 @@ def simulate_one(printer: Printer, plan: RunPlan, trace: Path | None) -> int:
     _print_plan(printer, plan)
     collector = StatisticsCollector()
     run = build_run(replace(plan, traced=trace is not None), observers=(collector,))
-    with collecting_seldom():
+    with collecting_seldom():  # Fewer garbage collections.
         violation = run.violation()
         result = run.result()
         gc.freeze()  # The run stays until the program ends, so no collection needs to scan it.
@@ -68,10 +69,10 @@ def simulate_one(printer: Printer, plan: RunPlan, trace: Path | None) -> int:
     print_untested_commands(printer, plan, (request.command for request in run.requests))
     if run.redis is not None:
         printer.print_field("Redis clients", run.redis.summary())
-    if run.undecided is not None:
+    if run.undecided is not None:  # The check of invariant 11, linearizability, gave up.
         printer.print()
         printer.print(f"I11 Linearizable is unknown: {run.undecided}.", style=AMBER)
-    if plan.bug is not None:
+    if plan.bug is not None:  # A deliberately injected bug.
         printer.print()
         printer.print(
             f"The bug {plan.bug} broke no invariant in this run. Leave out --seed to try seeds "
@@ -82,28 +83,27 @@ def simulate_one(printer: Printer, plan: RunPlan, trace: Path | None) -> int:
 
 def _print_plan(printer: Printer, plan: RunPlan) -> None:
     """Print the plan of a run, and the random faults in it."""
-    parts = [
-        pluralize(plan.servers, "server"),
-        "with masters" if plan.master else "without masters",
-    ]
-    parts += [f"with {name}" for name in plan.extra]
-    parts += [f"without {name}" for name in plan.without]
-    if plan.state != Register.kind:
+    mode = "with masters" if plan.master else "without masters"
+    parts = [pluralize(plan.servers, "server"), mode]
+    parts += [f"with {strategy}" for strategy in plan.extra]
+    parts += [f"without {strategy}" for strategy in plan.without]
+    if plan.state != Register.kind:  # Not the default state machine.
         parts.append(f"state: {plan.state}")
     if plan.bug is not None:
         parts.append(f"bug {plan.bug}")
-    if plan.focus is not None:
+    if plan.focus is not None:  # The name of a fault profile.
         parts.append(f"focus on {plan.focus}")
-    if plan.operations:
+    if plan.operations:  # Simulated administration, such as membership changes.
         parts.append("with an operator")
     parts.append(f"faults: {plan.faults}")
     printer.print(f"seed {plan.seed}: {', '.join(parts)}", style="bold")
+    # As in swarm testing, each run has its own random configuration.
     for line in (*plan.fault_plan().describe(), *plan.swarm.describe(plan.strategies)):
         label, _, text = line.partition(": ")
         printer.print_field(label, text)
     if plan.focus and FAULT_PROFILES[plan.focus].has_redis_clients and not plan.has_redis_clients:
         printer.print(NO_REDIS_CLIENTS, style=AMBER)
-    if plan.kept_requests:
+    if plan.kept_requests:  # The requests that remain in a shrunk run.
         scheduled = {request.number for request in plan.request_schedule()}
         unknown = sorted(set(plan.kept_requests) - scheduled)
         if unknown:
@@ -166,7 +166,7 @@ def print_untested_commands(printer: Printer, plan: RunPlan, commands: Iterable[
                 "valid commands in the class's `examples`, as tuples of strings.",
                 style=f"bold {AMBER}",
             )
-    if plan.machine.version > 1:
+    if plan.machine.version > 1:  # Its method `upgraded` migrates the state of older versions.
         printer.print(
             "Not tested: `upgraded`. Call it on real states in your own tests.", style=AMBER
         )
@@ -256,7 +256,8 @@ def _print_counterexample(printer: Printer, plan: RunPlan, original: RunPlan) ->
     printer.print()
     if run.redis is None:
         cluster = run.cluster
-        cluster.servers[cluster.acting].trace.record("violated", violation.traced)
+        last_active_server = cluster.servers[cluster.acting]
+        last_active_server.trace.record("violated", violation.traced)
         # Drawing is imported only now, so that a run without a violation starts sooner.
         from multipaxos.instruments.cli.simulate_diagram import draw_violation
 
@@ -270,6 +271,7 @@ def _print_counterexample(printer: Printer, plan: RunPlan, original: RunPlan) ->
         printer.print("To see the harm that this bug does, in a short run:")
         printer.console.print(f"multipaxos bugs {plan.bug}")
     elif bug is not None and bug.shortest and violation.name != bug.shortest[-1].breaks:
+        # The model checker has a counterexample in which this bug breaks a further invariant.
         printer.print()
         printer.print("This run ends at the first broken rule. To see the harm that follows:")
         printer.console.print(Text(bug.commands[0]))

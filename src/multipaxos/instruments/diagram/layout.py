@@ -42,7 +42,7 @@ class Layout:
 
 
 def lay_out(scene: Scene, *, width: int) -> Layout:
-    """Lay out *scene* in *width* columns, or in its minimum width if that is larger."""
+    """Lay out *scene*, the diagram's participants and events, in at least *width* columns."""
     gutter = _gutter_width(scene)
     servers = scene.servers
     clients = scene.clients

@@ -1,4 +1,4 @@
-"""Draws a test run of the teaching example as a space-time diagram for a terminal."""
+"""Draws a test run of our minimal multi-Paxos for learners, as a space-time diagram in text."""
 
 from collections.abc import Iterator, Sequence
 from math import inf
@@ -19,7 +19,7 @@ class Row(NamedTuple):
     receiver: str = ""
     seconds: float = 0
     request: str = ""
-    """The Prepare or Accept that is sent in this row, unless sending it broke a rule."""
+    """The Prepare or Accept that is sent in this row, unless sending it broke an invariant."""
 
 
 def without_redundant_sends(rows: Sequence[Row]) -> Iterator[Row]:
@@ -51,7 +51,7 @@ def _to_diagram_step(row: Row) -> steps.DiagramStep:
     text = printable(row.text)
     receiver = row.receiver
     timing: Any = {"seconds": row.seconds}
-    if not uid:
+    if not uid:  # A line across the whole diagram, in the style that announces a chosen value.
         return steps.Banner(**timing, words=text, kind=steps.BannerKind.CHOSEN)
     if receiver in ("", uid):
         text = f"{uid} to itself: {text}" if receiver else f"{uid} {text}"

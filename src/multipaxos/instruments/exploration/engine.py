@@ -23,7 +23,7 @@ from multipaxos.instruments.simulation.gc_tuning import collecting_seldom
 PROGRESS_SECONDS = 0.2
 
 
-@collecting_seldom()
+@collecting_seldom()  # Fewer garbage collections.
 def explore(
     model: Model[State, Action],
     *,
@@ -40,7 +40,7 @@ def explore(
     if jobs <= 1:
         store = StateStore(model, jobs=1)
         return _Search(model, 1, lambda calls: [store(calls[0])]).run(states_max, on_progress)
-    # Python in a browser has no processes.
+    # Imported late, because this module also runs in a browser, where Python has no processes.
     from multipaxos.instruments.simulation.campaigns import workers  # noqa: PLC0415
 
     with closing(workers.WorkerPool(StateStore(model, jobs=jobs), jobs)) as processes:

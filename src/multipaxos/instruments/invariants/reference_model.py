@@ -49,7 +49,9 @@ class PrefixState(NamedTuple):
     charter: Charter | None = None
     """The cluster's members and replicated settings (``charter.rules``)."""
     time: int = 0
+    """The replicated clock, in microseconds."""
     proxies: ProxySessions = NO_SESSIONS
+    """The sessions of our Redis proxies, which are kept apart from those of other clients."""
 
 
 class ReferenceModel:
@@ -134,7 +136,7 @@ class ReferenceModel:
             if self._charter is not None:
                 self._sessions_max = self._charter.rules.sessions_max
             self._quota_mib = quota_mib_of(self._charter)
-            time += link.passed
+            time += link.passed  # The microseconds since the previous link with updates.
             for update in link.updates:
                 intermediate_states += (value,)
                 value = self._apply_update(number, value, update, changed_clients, time)
@@ -205,13 +207,14 @@ class ReferenceModel:
             return self._apply_proxy_update(number, value, update, time)
         session = self._sessions.get(client)
         # Apply each request once, and skip any that may have been applied and forgotten.
+        # ``update.since`` is the earliest link that could contain the request.
         if session is not None and session.sequence >= sequence:
             return value
         if session is None and update.since < self._evicted_before:
             return value
         self._check_not_applied_before(number, update.request_id)
         result: Result
-        if update.command[0] == MULTIPAXOS:
+        if update.command[0] == MULTIPAXOS:  # A change of the members or settings.
             self._charter, result = apply_charter_command(self._charter, number, update.command)
         else:
             sized_state = self._sized_state

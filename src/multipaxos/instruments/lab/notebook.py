@@ -27,10 +27,10 @@ class Simulation:
     A cluster in virtual time, for a notebook or a program.
 
     It has 1 to 9 *servers*, which elect a master if *master* is true. For *seconds*, it suffers
-    *faults* (``none``, ``calm``, ``rough`` or ``cruel``) while *clients* make *rate* requests per
-    second in total. All randomness comes from *seed*. *extra* adds strategies, *without* removes
-    some, *bug* switches one on, and *settings* override the servers' settings. The script
-    *commands* run afterwards.
+    *faults* (by rising severity: ``none``, ``calm``, ``rough`` or ``cruel``) while *clients* make
+    *rate* requests per second in total. All randomness comes from *seed*. *extra* adds strategies
+    (optional protocol features) by name, and *without* removes some. *bug* names a deliberate bug
+    to inject, and *settings* override the servers' settings. The script *commands* run afterwards.
 
     Raises ScriptError for an argument of the wrong type.
     """
@@ -111,7 +111,8 @@ class SimulationRun:
     @property
     def events(self) -> list[TraceEvent]:
         """The trace."""
-        return self._script_run.stage.events
+        simulated_cluster = self._script_run.stage
+        return simulated_cluster.events
 
     @cached_property
     def explained(self) -> RunJson:
@@ -175,6 +176,7 @@ _TYPE_CHECKS: Mapping[str, tuple[Callable[[object], bool], str]] = {
     "master": (lambda value: isinstance(value, bool), "True or False"),
     "faults": (lambda value: isinstance(value, str), "a level by name"),
     "bug": (lambda value: isinstance(value, str | None), "a name"),
+    # Two strategies: "thrifty" contacts only a quorum, "sync" catches up lagging peers.
     "extra": (_is_string_list, 'a list of names, as in ["thrifty"]'),
     "without": (_is_string_list, 'a list of names, as in ["sync"]'),
     "commands": (_is_string_list, 'a list of texts, as in ["crash B"]'),

@@ -19,6 +19,7 @@ from multipaxos.instruments.simulation.stage.truncation import truncate_script
 from multipaxos.trace import TraceEvent
 
 EXPECT = "expect"
+"""The script command that asserts an outcome."""
 EVENTS_MAX = 5_000
 LIVELOCK_EVENTS_SHOWN = 100
 """How many events to show of a command that never finishes."""
@@ -41,7 +42,7 @@ class FailingRun:
 
 
 def run_scripted_attack(setup_lines: Sequence[str], attack: Run) -> FailingRun | None:
-    """Run *attack* with each of its seeds; return the shortest failing run, or None."""
+    """Run the scenario *attack* with each of its seeds; return the shortest failing run, if any."""
     failing_runs = []
     for seed in range(attack.seeds):
         lines = list(setup_lines)
@@ -65,6 +66,7 @@ def describe_last_violation(stage: Stage) -> str:
 
 
 def _run_script(setup_lines: Sequence[str], attack: Run) -> FailingRun | None:
+    # A tolerant stage records invariant violations instead of raising them.
     stage = Stage(tolerant=True, on_step=lambda: _check_length(stage))
     performed: list[str] = []
     failing_run: FailingRun | None = None
@@ -78,7 +80,7 @@ def _run_script(setup_lines: Sequence[str], attack: Run) -> FailingRun | None:
         try:
             stage.perform(command)
         except NoSuchMessageError:
-            break
+            break  # The script delivers a message that this solution has not sent.
         except TooManyStepsError:
             is_livelock = True
         except SolutionError:
@@ -86,8 +88,9 @@ def _run_script(setup_lines: Sequence[str], attack: Run) -> FailingRun | None:
         except BadCommandError:
             if not command.startswith(EXPECT):
                 raise
+            unmet_expectation = attack.otherwise
             return failing_run or _make_failing_run(
-                attack, attack.otherwise, performed, stage, len(stage.events)
+                attack, unmet_expectation, performed, stage, len(stage.events)
             )
         kinds = [event.kind for event in stage.events] if stage.begun else []
         if "violated" in kinds[first_event:]:

@@ -37,7 +37,7 @@ def _check_script(command: Command) -> None:
 def _evaluate(
     keyspace: Keyspace, digest: str, _: str, key: str, token: str, *numbers: str
 ) -> Result:
-    expiry = keyspace.expiry(key)
+    expiry = keyspace.expiry(key)  # A tuple that begins with the expiry time; empty without a TTL.
     if not keyspace.has_value(key, token) or (digest.lower() == _EXTEND_SHA and not expiry):
         return 0
     if not numbers:

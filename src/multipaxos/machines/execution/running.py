@@ -1,7 +1,8 @@
 """
 Runs a command, pipeline or transaction in a keyspace, within limits on its cost and memory.
 
-The cost is the estimated running time in nanoseconds, and is the same on all servers.
+The cost is the estimated running time in nanoseconds, and is the same on all servers. A request is
+*slow* if it costs more than QUICK_COST_MAX.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -79,12 +80,12 @@ def run_within_limits(
     Return that copy and the result. The copy is None if the pipeline is too costly.
     """
     cost_limits: Sequence[float]
-    if machine.encoding.has_legacy_cost_limits:
+    if machine.encoding.has_legacy_cost_limits:  # An old version of the state machine.
         if has_cost_limit(machine):
             cost_limits = (legacy_cost_limits.pipeline_cost_limit(pipeline),)
         else:
             cost_limits = (inf,)
-    elif machine.quick_reads_only:
+    elif machine.quick_reads_only:  # The caller will run a slow read in another way.
         cost_limits = (QUICK_COST_MAX,)
     else:
         # Measuring the memory of each command would slow down all pipelines, so it is only done in
@@ -119,8 +120,8 @@ def run_request(machine: KeyedMachine, keyspace: Keyspace, command: Command) -> 
         if AT_TIME in map(itemgetter(0), conditions):
             keyspace.time = transaction_time(conditions, keyspace.time)
         if conditions[0][0] == SCRIPT_REPLY:
-            # These are a script's writes. The server that ran the script has already enforced the
-            # limits of scripts, so no limit applies here.
+            # These are a Lua script's writes, and this pseudo-condition carries its reply. The
+            # server that ran the script has already enforced the limits, so none applies here.
             keyspace.cost_max = keyspace.command_cost_max = keyspace.memory_bytes_max = inf
             keyspace.replays_script = True
             machine.run_commands(keyspace, commands)
@@ -200,6 +201,7 @@ def condition_holds(machine: KeyedMachine, keyspace: Keyspace, condition: Comman
         keyspace.add_cost(result_characters(result) + KEY_COST // 2 * item_count)
         return fingerprint(result) == condition[1]
     if condition[0] == WATCHED:
+        # Keys outside database 0 have a prefix, by which select_for_each() selects their database.
         if not condition[1].startswith(DATABASE_MARKER):
             return _has_value(keyspace, *condition[1:])
         (is_same,) = [
@@ -261,4 +263,5 @@ def _may_write(machine: StateMachine, command: Command) -> bool:
     If a built-in machine does not know the command at all, the command is assumed to be a read from
     a later version. Only that command then fails, and the rest of its pipeline still runs.
     """
+    # ``forms`` maps the name of each known command to its signatures.
     return not machine.is_built_in or command[0] in machine.forms

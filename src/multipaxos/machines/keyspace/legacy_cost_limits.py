@@ -1,5 +1,5 @@
 """
-The low cost limits of versions 4 to 8 of the built-in state machines.
+The low cost limits of versions 4 to 8 of the state machines that implement the Redis commands.
 
 A cost is an estimated running time, in nanoseconds. These versions limit the cost of each command
 on collections, and raise a transaction's limit with its length. Old links must be replayed with the
@@ -18,7 +18,10 @@ COMMAND_COST_MAX = 150_000_000
 CREDIT_PER_CHARACTER = 25
 """A command's credit for each character of its arguments."""
 MANY_ARGUMENTS = 1000
-"""In version 8, a cheap command with more arguments than this gets a credit for each argument."""
+"""
+In version 8, a command with more arguments than this gets a credit for each argument, unless its
+running time may grow with the size of the state.
+"""
 CREDIT_PER_ARGUMENT = 40_000
 UNION_COST_CREDIT = 1_500_000_000
 """The credit of a command that merges HyperLogLogs."""

@@ -1,5 +1,5 @@
 """
-The base classes of locks, elections and semaphores, which track the owner of each held lease.
+The base classes of the lock, election and semaphore recipes. They track who owns each held lease.
 
 A lease belongs to the caller (thread or task) that acquired it. Callers that share a recipe object
 wait in the same queue as other programs. But a loop that polls with a timeout may make each call in
@@ -33,6 +33,7 @@ class AcquirableRecipe(KeyedRecipe, ABC):
     """
 
     shares_leases = True
+    """Recipes with equal options keep their leases in one set, and renew them together."""
 
     def __init__(
         self, session: StoreOrSession, *, key: str, **options: Unpack[RecipeOptions]
@@ -63,6 +64,7 @@ class AcquirableRecipe(KeyedRecipe, ABC):
             for other, owner in self._owners.copy().items():
                 if owner() is None and not (other.auto_renews or self.leases.is_held(other)):
                     self._owners.pop(other, None)
+            # The runner hides whether callers are threads or asyncio tasks.
             self._owners[lease] = ref(self.runner.current_caller())
             if auto_renews:
                 self._start_auto_renewal(lease)
@@ -106,7 +108,11 @@ class FencedRecipe(AcquirableRecipe, ABC):
     """
 
     _last_acquisition: tuple[HeldLease, ref[object], bool] | None = None
-    """The last lease that a call returned, its requester, and whether the call had a timeout."""
+    """
+    The last lease that a call returned, its requester, and whether the call had a timeout.
+
+    The requester is the thread or task for which the call was made; see :func:`with_requester`.
+    """
 
     async def _acquire_or_renew(
         self, call: RecipeCall, *, auto_renews: bool = False, requester: object = None

@@ -30,7 +30,7 @@ WAITERS_MAX = 16
 PREDECESSORS_PER_READ = 64
 """In a long queue, a waiter checks only this many predecessors, unless they are all gone."""
 ENTRY_PADDING_BYTES = 200
-"""Entries are padded, so that deleting an entry frees space for a read lock in a full store."""
+"""Entries are padded, so that deleting an entry frees space for a read lock, even at the quota."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +72,7 @@ class ChangeWaiter:
         poll_deadline = deadline.capped_at(self._poll_seconds)
         while change := await self._call.next_change(poll_deadline):
             observed_value = blocked.observed_values.get(change.key or "", change.value)
+            # ``missed`` means that the watch has skipped some changes.
             if change.missed or observed_value != change.value:
                 self._last_wakeup_link = change.link
                 return
@@ -91,6 +92,7 @@ class QueuedWaiter(Generic[A]):
     """One contender in the wait queue for *key*."""
 
     _allows_parallel_attempts = False
+    """Whether a subclass also lets waiters behind the first try to acquire the resource."""
 
     def __init__(self, leases: LeaseSet, key: str, attempt: Attempt[A], call: RecipeCall) -> None:
         self._leases = leases
@@ -109,7 +111,7 @@ class QueuedWaiter(Generic[A]):
         self, before_attempt: Callable[[RecipeCall], Awaitable[None]] | None = None
     ) -> A | None:
         """Return the result of the first successful attempt, or None after giving up."""
-        runner = self._leases.runner
+        runner = self._leases.runner  # The client's adapter for threads or asyncio.
         call = self._call
         waiter = ChangeWaiter(call, poll_seconds=self._leases.lease_seconds)
         limiter = runner.shared_object(
@@ -222,7 +224,7 @@ class QueuedWaiter(Generic[A]):
         queue_entry = leases.new_lease(entry_key, auto_renews=True, on_lost=None)
         padding = " " * (ENTRY_PADDING_BYTES + len(key))
         queue_entry.value = WAITING_PREFIX + queue_entry.value + padding
-        queue_entry.index_key = key
+        queue_entry.index_key = key  # Renewing the entry then also renews the list.
         departed = set(self._queue_value.split()).difference(self._predecessors)
         commands: list[Command] = []
         if departed:

@@ -127,6 +127,7 @@ class Admission:
         """
         self.headroom = Headroom(memory_limit_bytes())
         self.protects_database_0 = False
+        """Whether part of the space is set aside for Redis database 0."""
         self.peer_commands: PeerCommands | None = None
         """Tracks which commands the peers support. Set only for a user-defined state machine."""
         self._dry_run_bytes_max = min(COMMAND_MEMORY_BYTES_MAX, memory_limit_bytes() // 2)
@@ -164,10 +165,11 @@ class Admission:
             self._read_locally(request_id, command, is_quick=False)
             return
         is_read = self._replica.machine.is_read(command)
-        # In old versions, a flush would erase the data that ``multipaxos valkey`` stores here.
+        # In old versions, FLUSHDB would erase the data that Valkey servers persist in this cluster.
         is_flush_unsafe = self._replica.machine.version < SinceVersion.FLUSH_PRESERVES_VALKEYS
         if is_flush_unsafe and erases_valkey(self._replica, command):
-            self._on_outcome(request_id, PIPELINE_MUST_BE_SPLIT if is_divisible else ERASES_VALKEY)
+            refusal = PIPELINE_MUST_BE_SPLIT if is_divisible else ERASES_VALKEY
+            self._on_outcome(request_id, refusal)
             return
         if self.peer_commands and not self._check_peers_support(request, is_divisible=is_divisible):
             return
@@ -228,7 +230,7 @@ class Admission:
             self._write_queue.release(request_id)
 
     def block_on_script(self, request_id: RequestID, command: Command) -> None:
-        """Give the slot of a request that waits for a slow script to requests on other keys."""
+        """Give the slot of a request that waits for a slow Lua script to requests on other keys."""
         self._read_queue.block_on_script(request_id, command)
         self._write_queue.block_on_script(request_id, command)
 
@@ -294,12 +296,14 @@ class Admission:
         """
         replica = self._replica
         request_id, command, earliest_link = request
+        # A command may carry the wall-clock time, which has aged while the request was queued.
         command = refresh_timestamp(replica.machine, command)
         request = request_id, command, earliest_link
         # A follower answers costly reads itself. If it forwarded them, the master might have to
         # send the long results of a thousand reads at once.
         is_follower = replica.lease is None and replica.master is not None
         is_local = supports_transactions(replica.machine) and replica.machine.is_read(command)
+        # A few reads need a link of their own, to record the time at which they ran.
         if is_local and not needs_link(command) and (is_follower or not estimate.is_complete):
             self._read_locally(request_id, command, is_quick=estimate.is_complete)
         elif not self._needs_full_dry_run(command, estimate):
@@ -347,7 +351,8 @@ class Admission:
             self._flush()
 
         if refusal := peers.refusal(command):
-            self._on_outcome(request_id, PIPELINE_MUST_BE_SPLIT if is_divisible else refusal)
+            outcome = PIPELINE_MUST_BE_SPLIT if is_divisible else refusal
+            self._on_outcome(request_id, outcome)
         elif peers.are_known():
             return True
         else:

@@ -76,8 +76,8 @@ def load_backup(
     that it has in the backup only if all of these are true:
 
     - *holds_version* is true: the operator has pinned the version, to allow a downgrade.
-    - The state machine is a built-in one.
-    - The backup has version 3 or later.
+    - The state machine is not user-defined.
+    - The backup has version 3 (``EXACT_EXPIRY``) or later.
 
     Raises BackupError if the backup cannot be used.
     """
@@ -98,13 +98,16 @@ def load_backup(
             f"upgraded() fails on the backup's state with {error!a:.200}: fix that method, or "
             f"restore with the class of version {header.version}"
         ) from error
+    # Skip far ahead, usually to the time in microseconds, so that no link number is used twice.
     instance = first_link_after(header.link + 1, now_microseconds)
+    replicated_settings = header.rules
+    pinned_version = header.version if holds_version else None
     return Backup(
         chain_id=header.chain,
         instance=instance,
-        sessions_max=header.rules.get("sessions_max", Settings().sessions_max),
-        quota_mib=header.rules.get("quota_mib", 0),
-        pinned_version=header.version if holds_version else None,
+        sessions_max=replicated_settings.get("sessions_max", Settings().sessions_max),
+        quota_mib=replicated_settings.get("quota_mib", 0),
+        pinned_version=pinned_version,
         taken_at=f"at {header.taken_at}, after link {header.link}",
         # Because of `forgotten_before`, a client that retries a request from before the restore is
         # told that the outcome is unknown. The old cluster may have applied that request, either
@@ -124,12 +127,15 @@ def _entries_that_fit(reader: BackupReader) -> Iterator[Entry]:
 
 
 def build_state(entries: Iterable[Entry]) -> State:
-    """Build the state from a backup's *entries*."""
+    """Build the state from a backup's *entries*, whose JSON values are made immutable."""
     builder = StateBuilder()
     for key, value in entries:
         if key is None:  # A state machine without keys has a single entry.
             return freeze(value)
-        builder.put(key, value if type(value) is str else freeze(value))
+        if type(value) is str:
+            builder.put(key, value)
+        else:
+            builder.put(key, freeze(value))
     return builder.finish()
 
 

@@ -1,5 +1,5 @@
 """
-Tracks the servers that have recently sent this server a WhereAreYou probe.
+Tracks the servers that have recently probed this server, by asking for its position in the chain.
 
 Every running server regularly probes all the servers that it knows. The health checks use this list
 to find running servers that are not members, or that have a different chain.
@@ -52,12 +52,13 @@ class ProbingPeers:
         previous = self._peers.get(key)
         if previous or len(self._peers) < PROBING_PEERS_MAX:
             local_chain_id, _ = self._position()
+            first_probe_at = previous.first_probe_at if previous else now
             self._peers[key] = ProbingPeer(
                 uid=envelope.sender,
                 host=host,
                 chain_id=envelope.chain_id,
                 local_chain_id=local_chain_id,
-                first_probe_at=previous.first_probe_at if previous else now,
+                first_probe_at=first_probe_at,
                 last_probe_at=now,
             )
 

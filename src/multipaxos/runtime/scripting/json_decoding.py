@@ -1,5 +1,5 @@
 """
-Parses JSON for ``cjson.decode``, pausing on long texts so that the server can answer its clients.
+Implements ``cjson.decode`` for Lua scripts. It pauses on long texts, so that clients are served.
 
 Lua's strings are bytes, so the JSON is decoded as Latin-1, with one character for each byte. If it
 were decoded as UTF-8, a single emoji would make Python use four bytes for every character.
@@ -53,7 +53,11 @@ class JsonTooLargeError(Exception):
 
 
 def parse_json(text: bytes, *, allows_invalid_numbers: bool = True) -> object:
-    """Parse the JSON *text* as cjson does, or raise InvalidJsonError or JsonTooLargeError."""
+    """
+    Parse the JSON *text* as cjson does, or raise InvalidJsonError or JsonTooLargeError.
+
+    *allows_invalid_numbers* is cjson's option to accept NaN, infinity and hexadecimal numbers.
+    """
     with suppress(ValueError):
         return _parse_strictly(text)
     return parse_leniently(text, _parse_strictly, allows_invalid_numbers=allows_invalid_numbers)

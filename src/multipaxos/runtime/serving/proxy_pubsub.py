@@ -1,4 +1,4 @@
-"""Sends a proxy the Pub/Sub messages that the proxy's clients have subscribed to."""
+"""Sends our Redis proxy the Pub/Sub messages that the proxy's clients have subscribed to."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -34,7 +34,8 @@ class _DummySubscriber:
     is_subscribed = False
 
     def may_read(self, channel: str) -> bool:
-        return channel.startswith(self.request_input.client_state.login.rights.read)
+        readable_prefixes = self.request_input.client_state.login.rights.read
+        return channel.startswith(readable_prefixes)
 
     def queue_messages(self, *_: object) -> None:
         pass
@@ -46,7 +47,8 @@ class ProxyPubSub:
 
     With :class:`Listen`, the proxy asks for newly published messages. With :class:`Audiences`, it
     reports how many of its clients subscribe to each channel and pattern. Both are handled through
-    the server's queue of Pub/Sub jobs, so they take effect in the order of their arrival.
+    the server's queue of Pub/Sub jobs, so they take effect in the order of their arrival. A job is
+    a generator (``Steps``) that yields wherever other work may run.
     """
 
     def __init__(
@@ -59,6 +61,7 @@ class ProxyPubSub:
         self.memory_bytes = 0
         """About how much memory the proxy's subscriptions take."""
         self._port = back_end.port
+        """The state that all client connections of this server share."""
         self._input = request_input
         self._answer = answer
         self._backlog = back_end.message_log
@@ -158,6 +161,7 @@ class ProxyPubSub:
         if self._refused:
             outcome = Refused(reason=next(iter(self._refused.values())))
         elif long_poll.after is None or long_poll.after >= self._backlog.complete_after:
+            # The backlog still has all messages since ``after``, the last link that the proxy saw.
             long_poll.after, requests = self._backlog.requests_after(long_poll.after)
             self._backlog.listeners[self._check_soon] = None
             messages = yield from self._subscribed_messages(requests)

@@ -38,8 +38,10 @@ class _Content(FileIdentity, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     """
 
     saves: int
+    """How many times the state has been saved."""
     state: msgspec.Raw
     history: list[tuple[int, msgspec.Raw]]
+    """The most recently decided links, each with its number."""
 
 
 class JsonStorage(FileStorage):
@@ -117,6 +119,7 @@ class JsonStorage(FileStorage):
 
     @override
     def _is_in_place(self) -> bool:
+        """Return whether the file at the configured path is still the file that we last wrote."""
         return self.files.signature(self.named_path) == self._file_signature
 
     @override

@@ -1,9 +1,11 @@
 """
-Checks whether a history of client operations is linearizable (invariant I11).
+Checks whether a history of client operations is linearizable.
 
 Reading order: operation, sequential_spec, subhistories, unobserved_values, search, indeterminate,
 explanation. jepsen_model and edn export a history for other checkers; edn_parser and history_files
 read a history from a file.
+
+``UNTOLD`` stands for the result of an operation that is only known to have succeeded.
 """
 
 from multipaxos.instruments.invariants.linearizability.edn import (

@@ -11,7 +11,7 @@ from multipaxos.trace import TraceEvent
 from multipaxos.trace.descriptions.values import format_name
 
 RuleExplanation: TypeAlias = tuple[str, str]
-"""The id of the rule that decided an event, and a paragraph on how it did."""
+"""The id of the protocol rule that caused an event, and a paragraph that explains it to a user."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -71,7 +71,7 @@ class StoryHistory:
                 self.non_voting.add(uid)
             case "rejoined" | "promised":
                 self.non_voting.discard(uid)
-            case "lease began" | "foreign lease":
+            case "lease began" | "foreign lease":  # At the master, and at a follower.
                 self.leases[uid] = (fields.get("master", uid), fields["seconds"])
             case "crashed":
                 self.leases.pop(uid, None)
@@ -95,7 +95,7 @@ class StoryHistory:
                         learned[choice["slot"]] = choice["value"]
 
     def _learn(self, uid: str, slot: int, link: object) -> None:
-        if slot > 0:
+        if slot > 0:  # Link 0 only bootstraps the cluster.
             self.learned_values.setdefault(uid, {})[slot] = link_label(link)
 
 
@@ -129,8 +129,9 @@ class SceneObserver:
             "chosen": self._visible_choices(servers),
             "under_way": self._messages_in_flight(),
         }
+        proposals = [*self.history.cluster.ballots.in_link(1)] if self.is_single_decree else []
         optional_fields = {
-            "asked": [*self.history.cluster.ballots.in_link(1)] if self.is_single_decree else [],
+            "asked": proposals,
             "walls": self._partition_boundaries(),
             "has_slots": not self.is_single_decree,
         }
@@ -149,7 +150,7 @@ class SceneObserver:
         state = server.disk.state
         if not server.up:
             status = "down"
-        elif server.gate.is_paused:
+        elif server.gate.is_paused:  # The process is suspended.
             status = "asleep"
         else:
             status = "up"
@@ -183,7 +184,7 @@ class SceneObserver:
             remaining_fraction = round(remaining_seconds / lease_seconds, 3)
             remaining_tenths = math.ceil(10 * round(remaining_seconds, 6))
             view["lease"] = [master, remaining_fraction, remaining_tenths / 10]
-            view["trusts"] = server.trusts_lease
+            view["trusts"] = server.trusts_lease  # Whether it believes that it holds the lease.
         return view
 
     def _order_views(self) -> list[dict[str, Any]]:

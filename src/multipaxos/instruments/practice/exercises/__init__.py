@@ -1,1 +1,1 @@
-"""The exercises, a file each; :mod:`multipaxos.instruments.practice.catalogue` finds them."""
+"""The Paxos course's exercises, a file each. The module ``practice.catalogue`` finds them."""

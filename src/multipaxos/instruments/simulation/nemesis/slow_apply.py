@@ -25,7 +25,7 @@ class SimulatedApplyThread:
     Simulates the background thread in which a server applies slow log entries.
 
     It implements :class:`~multipaxos.chain.evaluation.BackgroundApplier`. *apply_seconds_for* is a
-    function that is given the updates in one log entry, and returns how long they take to apply.
+    function that is given one entry's updates (client requests), and returns how long they take.
     """
 
     server: SimulatedServer
@@ -42,8 +42,9 @@ class SimulatedApplyThread:
         return None if self._last_seconds else work()
 
     def begin(self, work: Callable[[], T], event: Callable[[Callable[[], T]], None]) -> None:
-        """Run *event* after the delay that the last call of :meth:`try_inline` determined."""
+        """Call ``event(work)`` after the delay that :meth:`try_inline` last determined."""
         assert self.server.driver is not None
+        # The driver performs the server's I/O. This lets its next save run in the background.
         self.server.driver.expect_slow_save()
         finish = partial(self.server.driver.finish_slow_link, event, work)
         self.server.clock.call_later(self._last_seconds, finish)

@@ -3,9 +3,9 @@ Checks the recipes' guarantees against the results that simulated client program
 
 The *recipes* are the client library's locks, elections, semaphores and queues.
 
-A restore or a disaster recovery of the cluster can erase a lease. The holder then has the length of
-one lease to notice the loss. During that grace period, the mutual exclusion check ignores the
-holder.
+A restore from a backup, or a forced recovery after quorum loss, replaces the chain and can erase a
+lease. The holder then has the length of one lease to notice the loss. During that grace period, the
+mutual exclusion check ignores the holder.
 
 The grace period does not affect the check that fencing tokens increase. There is no grace period
 after FLUSHDB.
@@ -89,6 +89,7 @@ class Contender:
     resource: "Resource"
     lease_seconds: float
     is_shared: bool
+    """Whether it asks for shared access, as with a read lock."""
     waiting_since: float
     """The simulator's time at which the caller began to wait."""
     renewed_at: float

@@ -1,4 +1,4 @@
-"""Fakes of Twisted's reactor and of ``epoll``, for servers and proxies that run in virtual time."""
+"""Fakes of Twisted's reactor and ``epoll``, to run our Redis front end in virtual time."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -54,7 +54,7 @@ class SimulatedReactor:
     iteration_seconds: float
 
     def seconds(self) -> float:
-        """Return the time."""
+        """Return the time. Unlike other clock reads, ``peek`` never injects a process pause."""
         return self.clock.peek()
 
     def callLater(self, delay: float, action: Callable[..., Any], *arguments: Any) -> DelayedCall:

@@ -102,6 +102,7 @@ class Processes(ClusterAssembly):
         """Notify the process of *uid*, which must be up, that it is about to be stopped."""
         server = self.servers[uid]
         assert server.driver is not None, f"{uid} is down"
+        # The gate runs an event at once, or queues it while the process is paused.
         server.gate.run(partial(server.driver.run, server.replica.prepare_to_stop))
 
     def hand_over(self, uid: PeerID, successor: PeerID) -> None:
@@ -181,15 +182,17 @@ class Processes(ClusterAssembly):
         If :attr:`is_manual` is true, the message is held until it is delivered explicitly.
         """
         rollback = self.servers[envelope.sender].disk.rollback
+        # WhereAreYou only asks for a peer's position, so it is harmless after a disk rollback.
         if rollback and not rollback.is_detected and type(envelope.message) is not WhereAreYou:
             rollback.has_run_undetected = True
-        if type(envelope.message) not in SHARED_MESSAGES:
+        if type(envelope.message) not in SHARED_MESSAGES:  # An optional feature's own message.
             check_sendable(self.servers[envelope.sender].replica, envelope.message)
         if self.audit is not None:
             self.audit.check_message(envelope)
         if self.is_manual:
             self.manual.held.append(envelope)
         elif self.addresses.are_enabled and not self.addresses.encode(envelope):
+            # This run also simulates network addresses and the real wire format.
             self.dropped(envelope, LostBecause.ADDRESS)
         else:
             self.network.send(envelope)
@@ -210,14 +213,16 @@ class Processes(ClusterAssembly):
         self._expect_unrelated_chain(server.uid)
         server.starts += 1
         server.halted = None
-        server.trace.started(memory=state is not None)
+        has_saved_state = state is not None
+        server.trace.started(memory=has_saved_state)
         recovered_outbox = disk.recovered_outbox
         disk.recovered_outbox = None
         if recovered_outbox is not None:
             # The previous process died during a save that still reached the disk. Report that save
             # now, because the observers have not seen it yet.
             observer.saved(recovered_outbox)
-        spec = self.equipment.get(server.uid) or ReplicaSpec(self.replica_class, self.settings)
+        custom_spec = self.equipment.get(server.uid)
+        spec = custom_spec or ReplicaSpec(self.replica_class, self.settings)
         replica_class: Any = spec.replica_class
         # Add __slots__ to the replica's class for speed, but only with the standard driver. A
         # custom driver class may read vars() of the replica, which slots would leave empty.
@@ -250,7 +255,7 @@ class Processes(ClusterAssembly):
             )
         )
         if disk.crash_point or disk.fails_next_save:
-            server.note_outboxes()
+            server.note_outboxes()  # So that an interrupted save leaves a recovered_outbox.
         fan_out(find_listeners("process_began", self.observers))(server)
         server.gate.run(start)
 
@@ -365,6 +370,7 @@ class Processes(ClusterAssembly):
 
         others = list(self.observers)
         if issubclass(self.class_of(uid), Pipelining):
+            # Pipelined links refer to each other by tags, which are short ids.
             others.append(
                 FirstSeenRecorder(self.tags_first_seen, partial(self._event_start_time, server))
             )
@@ -545,13 +551,14 @@ class Processes(ClusterAssembly):
 
     def _on_call(self, server: SimulatedServer, request_id: RequestID, command: Command) -> None:
         if request_id not in self.calls:
-            # Keep the time of the first attempt. A proxy may retry a request at another server
-            # while the first server can still answer it.
+            # A server or our Redis proxy has created this request. Keep the time of the first
+            # attempt: a proxy may retry at another server while the first can still answer.
             first_try = self.own_calls.get(request_id)
+            called_at = self.time.now if first_try is None else first_try.called_at
             self.own_calls[request_id] = ClientCall(
                 request_id=request_id,
                 command=command,
-                called_at=self.time.now if first_try is None else first_try.called_at,
+                called_at=called_at,
                 on_return=lambda: None,
             )
             server.trace.called(request_id, command)

@@ -139,12 +139,12 @@ def client_history(cluster: SimulatedCluster) -> list[Operation]:
     """
     Return the requests that the clients of *cluster* made, with the outcomes that they saw.
 
-    Changes to members and settings are left out, because they are not state machine commands.
+    MULTIPAXOS commands are left out: they change members and settings, not the state machine.
 
     An outcome counts as unknown in three cases:
 
     - The request was not answered.
-    - The request's log entry was later discarded by a recovery or a restore.
+    - The request's log entry was discarded by a restore, or by a forced recovery after quorum loss.
     - The answer came from a second log, which servers may start by mistake after losing their
       disks.
     """

@@ -1,7 +1,8 @@
 """
 Explain trace events in which a timer is set, is cancelled or fires.
 
-Each ``why_*`` function is named after an event, and returns a rule id and a text for the web UI.
+Each ``why_*`` function is named after an event. It returns the id of a protocol rule that the
+simulator's web UI describes, and a text to show there.
 """
 
 from collections.abc import Mapping
@@ -19,7 +20,9 @@ _PURPOSES: Mapping[str, tuple[str, str]] = {
     "part": ("help", "to ask again for a missing part of a state"),
     "pinned snapshot": ("help", "to drop a state that it keeps for a server that is behind"),
     "forward": ("forward", "to send waiting requests to the master again"),
+    # "early-send" is about sending messages without waiting for the disk.
     "settle": ("early-send", "to save decided links, if no vote has forced a save by then"),
+    # "brevity" is the optimization with a distinguished learner.
     "tell": ("brevity", "to tell the others what was decided, if no request does so first"),
     "own vote": ("early-send", "to vote itself, if the others' votes have not sufficed by then"),
     "rejoin": ("waiting", "to ask the others again where they are"),
@@ -28,11 +31,13 @@ _PURPOSES: Mapping[str, tuple[str, str]] = {
     "upgrade": ("waiting", "to ask again whether all servers are of this version"),
     "expiry": ("chains-time", "to remove the next key that expires"),
     "compare": ("differs", "to send the others a digest of its state"),
+    # Founding is the bootstrap of a new cluster.
     "founding grace": ("founded", "to listen for members of an existing chain until then"),
     "greeting": ("waiting", "to greet the others, whose files may not list it"),
     "foreign lease": ("foreign-lease", "to respect the master's lease until then"),
     "election": ("election", "to seek mastership, after a random wait"),
     "renewal": ("election", "to renew its lease before it ends"),
+    # A master's successive leases alternate between these two timers.
     "left hourglass": ("lease-ended", "to know when a lease is over"),
     "right hourglass": ("lease-ended", "to know when a lease is over"),
 }
@@ -72,6 +77,7 @@ def _explain_timer(context: EventContext, template: str) -> RuleExplanation:
         return rule, template.format(
             who=context.server_name, timer=repr(format_name(timer)), to=purpose
         )
+    # A strategy, which is a mixin that adds a protocol feature, may declare its own timers.
     docstring = next((doc for timer_name, doc in TIMERS.items() if timer_name == timer), "")
     summary, _, _ = docstring.partition("\n")
     if not summary:

@@ -44,6 +44,7 @@ def check_quota(applied: AppliedStateChecker) -> None:
         state_pairs = pairwise((*after.intermediate_states, after.value))
         for update, states in zip(updates, state_pairs, strict=True):
             if problem := _describe_violation(applied, link, update, *states):
+                # The quota has no invariant of its own, so use that for applying requests.
                 raise InvariantViolation(APPLIED_ONCE, link, f"{update.request_id} {problem}")
 
 
@@ -51,7 +52,7 @@ def _describe_violation(
     applied: AppliedStateChecker, link: int, update: Update, before: State, after: State
 ) -> str:
     """
-    Describe how *update* breaks the quota's rules; return "" if it does not.
+    Describe how the request *update* breaks the quota's rules; return "" if it does not.
 
     *before* and *after* are the states before and after the update.
     """
@@ -59,6 +60,7 @@ def _describe_violation(
     commands = commands_of(update.command)
     # The quota is part of the charter (the cluster configuration).
     quota_mib = quota_mib_of(model.charter_before(link))
+    # The server that admits a command injects the reserve into it, as an extra argument.
     reserve = max((split_injected(command)[1].reserve_bytes for command in commands), default=0)
     if reserve > max(quota_mib, RESERVE_MIB_MIN) * MIB:
         return f"states a reserve of {reserve} bytes, which is more than a server may grant"
