@@ -30,9 +30,9 @@ def temporary_store(**options: Unpack[EmbeddedOptions]) -> Iterator[Value]:
     """
     Start an empty cluster of one server on free loopback ports, and yield a client of it.
 
-    Other clients reach it at the client's ``addresses``. *options* go to
-    :class:`~multipaxos.BlockingReplicatedValue`, for example your own machine as *state*. Raises
-    NotStartedError if the server does not answer within a few seconds.
+    Other clients reach it at the client's ``addresses``. *options* go to the embedded server, a
+    :class:`~multipaxos.BlockingReplicatedValue`, for example your own state machine as *state*.
+    Raises NotStartedError if the server does not answer within a few seconds.
     """
     with ExitStack() as stack:
         directory = stack.enter_context(_temporary_directory())
@@ -74,7 +74,7 @@ def _start_once(stack: ExitStack, options: dict[str, Any]) -> str:
         peer_port = peer_socket.getsockname()[1]
         client_port = client_socket.getsockname()[1]
     config = built_in_config(
-        1, peer_port=peer_port, client_port=client_port, settings=SINGLE_SERVER_SETTINGS
+        servers=1, peer_port=peer_port, client_port=client_port, settings=SINGLE_SERVER_SETTINGS
     )
     server = BlockingReplicatedValue("A", config, **options)
 

@@ -1,5 +1,7 @@
 """
-The id and the first link number of a chain that replaces another, after a recovery or a restore.
+The id and the first link number of a successor: a chain that replaces another.
+
+A successor begins with a forced recovery after quorum loss, or with a restore from a backup.
 
 Clients use link numbers as fencing tokens and as the positions of watches, so a successor must
 begin above every link of every earlier chain. The server that creates it cannot know these links:
@@ -10,9 +12,9 @@ link per microsecond, so every link number stays below the time at which it was 
 A chain and its successors share an id prefix, their *origin*. Link numbers thus order the chains of
 one origin, and a server or client that knows of two abandons the earlier chain.
 
-A *copy* begins with a backup too, but replaces no chain. It gets a new origin, which its link 0
-(``Founding``) gives in place of a predecessor. No chain has that id, so a copy never supersedes
-another chain (invariant HarmlessCopy).
+A *copy* is an independent clone of a cluster. It begins with a backup too, but replaces no chain.
+It gets a new origin, which its link 0 (``Founding``) gives in place of a predecessor. No chain has
+that id, so a copy never supersedes another chain (the simulator's invariant HarmlessCopy).
 """
 
 from __future__ import annotations
@@ -94,6 +96,6 @@ def as_successor(founding: Founding | None, link: int) -> SuccessorChain | None:
 
 
 def is_superseded(chain_id: str, instance: int, *, by: IAmAt) -> bool:
-    """Return whether the position report *by* shows a successor of *chain_id* at *instance*."""
+    """Return whether the peer status *by* shows a successor of *chain_id* at link *instance*."""
     successor = as_successor(by.founding, by.may_have_voted_on)
     return successor is not None and successor.supersedes(chain_id, instance)

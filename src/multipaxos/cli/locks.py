@@ -1,4 +1,4 @@
-"""``multipaxos locks``: list the holders and waiters of locks, elections and other recipes."""
+"""``multipaxos locks``: list the holders and waiters of locks, elections, semaphores and so on."""
 
 import time
 from collections.abc import Iterator, Sequence
@@ -35,13 +35,14 @@ def locks(targets: Targets, prefix: str, follow: bool) -> None:
                 click.echo(f"as of {format_local_time(time.time())}")
             lines = "\n".join(format_contenders(contenders))
             as_dicts = [contender._asdict() for contender in contenders]
+            # `done` goes into the error message if printing fails.
             print_result(targets, lines, done="The locks were read", locks=as_dicts)
             if not follow:
                 return
 
 
 def _watch_contenders(store: Value, prefix: str) -> Iterator[list[Contender]]:
-    """Yield the holders and waiters under *prefix* now, and whenever they change."""
+    """Yield the holders and waiters under *prefix* now and on each change. *store* is a client."""
     has_changed = Event()
     last_shown = None
     # A Configuration is a local copy of the keys under a prefix, which a watch keeps current.

@@ -1,7 +1,8 @@
 """
 ``multipaxos upgrade``: show the progress of a rolling upgrade, and finalize it.
 
-The version of the state machine is one of the cluster's rules (its replicated settings).
+A release is the software that a server runs. The version is that of the state machine, and is one
+of the cluster's rules (its replicated settings). ``Targets`` holds the servers to contact.
 """
 
 from collections.abc import Iterator, Mapping
@@ -61,6 +62,7 @@ def upgrade(targets: Targets, step: str | None, force: bool) -> None:
         else:
             progress = f"The chain is at version {version}: there is nothing to finish."
         line = f"{describe_releases(responses)}\n{add_cluster_options(progress)}".lstrip()
+        # `done` goes into the error message if printing fails.
         print_result(targets, line, done="The versions were read", version=version, newest=newest)
         return
     if obstacles:

@@ -116,7 +116,7 @@ def match_result_type(outcome: Outcome, command: Sequence[Argument]) -> Outcome:
 
 
 def chosen_or_raise(outcome: Outcome) -> Chosen:
-    """Return *outcome* if the command succeeded; otherwise raise the matching error."""
+    """Return *outcome* if its command was committed (Chosen) and succeeded; otherwise raise."""
     match outcome:
         case Chosen(result=result) if result == RESULT_TOO_LARGE:
             raise UnknownOutcomeError(RESULT_LOST)
@@ -143,8 +143,8 @@ def get_command(method: str, key: Sequence[StrOrBytes]) -> tuple[StrOrBytes, ...
     """
     Return a GET command for *key*, a sequence that holds one key or none.
 
-    With no key, GET reads the one unnamed value that the cluster stores. *method* is the name of
-    the calling method, for the error message.
+    Besides its keys, a cluster can store one value that has no key, and a bare GET reads that
+    value. *method* is the name of the calling method, for the error message.
     """
     if len(key) > 1:
         raise TypeError(f"{method} takes a key, or nothing, not {len(key)} arguments")

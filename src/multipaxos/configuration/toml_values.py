@@ -8,7 +8,7 @@ from multipaxos.text_file import user_path
 
 SECONDS_MAX = 3600.0
 RATE_ERROR_LIMIT = 0.5
-"""At this clock error, a master could trust only a third of its lease."""
+"""If clock rates could be off by this fraction, a master could trust only a third of its lease."""
 
 
 def read_table(

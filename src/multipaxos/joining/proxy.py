@@ -1,8 +1,9 @@
 """
-Runs the local Redis proxy behind ``redis_url``, in a background process of the application.
+Runs the local Redis proxy whose address an application gets from ``redis_url``.
 
-The proxy forwards commands to the cluster that the application has formed with ``join``. Database 0
-of that cluster holds the Python API's shared dicts and locks.
+The proxy is a background process. It forwards commands to the cluster that the application's hosts
+have formed by calling ``multipaxos.join``. Database 0 of that cluster holds the Python API's shared
+dicts and locks.
 """
 
 import socket
@@ -53,11 +54,11 @@ def serve(
     connection_settings = ConnectionSettings(
         servers=build_server_list(settings),
         tls=SharedSecretTlsConnector(settings, *launch_config["keys"]),
-        own_credentials=(),
+        own_credentials=(),  # The proxy needs no login for its health checks.
     )
     options = ProxyOptions(
         settings=connection_settings,
-        reread=lambda: connection_settings,
+        reread=lambda: connection_settings,  # There are no files to reload.
         listen=settings.proxy_address,
         listener=listener,
         restrictions=ClientRestrictions(

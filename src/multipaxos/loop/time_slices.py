@@ -1,5 +1,5 @@
 """
-Runs long jobs in short time slices, between which the reactor handles other events.
+Runs long jobs in short time slices, between which Twisted's reactor handles other events.
 
 A job is a generator that yields wherever it may be interrupted.
 """

@@ -19,7 +19,7 @@ class SinceVersion:
     """An absolute expiry is stored exactly as the client gave it."""
 
     BASE64_VALUES: Final = 4
-    """Binary values are stored in base64. A switch to exactly this version converts them all."""
+    """Binary values are stored in base64. An upgrade to exactly this version converts them all."""
     BOUNDED_COST: Final = 4
     """A request is validated as it runs, and its estimated running time and growth are limited."""
     TRUNCATED_CHECKSUMS: Final = 4
@@ -35,11 +35,11 @@ class SinceVersion:
 
     DATABASES: Final = 7
     SCRIPT_EFFECTS: Final = 7
-    """A script's writes and its reply are replicated as one request."""
+    """A Lua script's writes and its reply are replicated as one request."""
     BOUNDED_MEMORY: Final = 7
     """The memory that a large request allocates is limited."""
     QUOTA_RESERVE: Final = 7
-    """Some requests may exceed the quota, so that workers can drain a full job queue."""
+    """Some requests may exceed the quota on the state's size, so a full job queue can drain."""
 
     EXPLICIT_QUOTA_RESERVE: Final = 8
     """A request itself states how far it may exceed the quota."""
@@ -52,7 +52,11 @@ class SinceVersion:
     """The file of user accounts is replicated through the chain."""
 
     FLUSH_PRESERVES_VALKEYS: Final = 10
-    """A flush keeps the keys in which ``multipaxos valkey`` stores a Valkey server's data."""
+    """A flush keeps the keys in which our sidecar stores an external Valkey server's data."""
 
     STEPWISE_CHANGES: Final = 11
-    """A transaction may report each write to watchers, which shifts the positions of changes."""
+    """
+    A transaction may report each of its writes to clients that subscribe to key changes.
+
+    That shifts the positions of the changes within a link.
+    """

@@ -109,7 +109,9 @@ class EntriesChunk(ValueChunk):
 
     @override
     def halves(self) -> Sequence[ValueChunk]:
-        return [*map(self.from_entries, halves_of(self.entries))] if len(self.entries) > 1 else ()
+        if len(self.entries) <= 1:
+            return ()
+        return [*map(self.from_entries, halves_of(self.entries))]
 
     @override
     def write_commands(self, key: bytes) -> list[Command]:

@@ -1,5 +1,7 @@
 """
-Writes keys to the target of a migration. Each key appears whole, with its expiry, or not at all.
+Writes keys to the target of a migration between Redis-compatible servers.
+
+Each key appears whole, with its expiry, or not at all.
 
 After an interruption each key is therefore either correct or missing, and the next run needs no
 record of the earlier one. A large value is built under a temporary name, the staging key, and is
@@ -45,11 +47,11 @@ def write_batch(
 
     If *replaces* is true, also overwrite the keys that have a different value on *target*.
     """
-    if batch[0].value is None:
+    if batch[0].value is None:  # It was too large to be read at once.
         _write_large(batch[0], source, target, replaces=replaces)
         return
     strings = [entry for entry in batch if entry.type == STRING]
-    if strings and target.has_bulk_commands:
+    if strings and target.has_bulk_commands:  # Only a multipaxos cluster has them.
         # Write the strings with MFILL, a multipaxos command that sets only missing keys and so
         # needs no transaction. Comparing them with the target beforehand is worthwhile in two
         # cases: if keys may be replaced, or if the first key already exists there, which suggests

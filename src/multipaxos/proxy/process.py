@@ -1,4 +1,4 @@
-"""The proxy's process: its sockets, its signals, its log, and its reports to systemd."""
+"""The process of our Redis proxy: its sockets, signals, log, and reports to systemd."""
 
 import gc
 import logging
@@ -32,7 +32,7 @@ from multipaxos.proxy.connection_settings import (
     ConnectionSettings,
     SettingsReloader,
 )
-from multipaxos.proxy.login_context import ClientRestrictions
+from multipaxos.proxy.login_context import ClientRestrictions, LoginContext
 from multipaxos.proxy.proxy import Proxy
 from multipaxos.proxy.server_connection import ProxyEnvironment, Receiver, ServerSocket
 from multipaxos.proxy.sockets import TcpSocket, TlsSocket
@@ -72,6 +72,7 @@ class ProxyOptions:
     ends_with_input: bool
     """Whether the proxy stops when its standard input is closed."""
     restrictions: ClientRestrictions | None = None
+    """Passwords that the proxy checks by itself, and commands that it refuses."""
     listener: socket.socket | None = None
     """A socket that already listens at the address."""
 
@@ -119,9 +120,7 @@ class ProxyProcess:
             own_credentials=options.settings.own_credentials,
             restrictions=options.restrictions,
             connections_max=allowed_connections(CONNECTIONS_MAX),
-            make_worker=lambda login_context: (
-                IoWorker(login_context.port) if hasattr(select, "epoll") else None
-            ),
+            make_worker=_make_io_worker,
         )
         if options.metrics is not None:
             # These imports are slow.
@@ -235,6 +234,13 @@ class ProxyProcess:
             self._reactor.stop()
         else:
             self._reactor.callLater(POLL_SECONDS, self._stop_when_idle, was_finished=is_finished)
+
+
+def _make_io_worker(login_context: LoginContext) -> IoWorker | None:
+    """Return a worker that serves the sockets of all clients with one login, if epoll exists."""
+    if not hasattr(select, "epoll"):
+        return None
+    return IoWorker(login_context.port)
 
 
 def _remove_if_stale(path: Path) -> None:

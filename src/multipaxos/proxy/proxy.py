@@ -1,9 +1,9 @@
 """
 The core of the Redis proxy: accepts clients and tracks their logins. It opens no sockets itself.
 
-Clients with the same user and password share a login context, which has the connections to the
-servers. Restoring a backup or recovering a cluster begins a new chain, and makes the old chain
-obsolete.
+Clients with the same user and password share a login context. Its ``port`` serves these clients,
+and its ``upstream`` has the connections to the servers. A restore from a backup, or a forced
+recovery after quorum loss, begins a new chain (the successor), and makes the old chain obsolete.
 """
 
 from collections import Counter, deque
@@ -56,7 +56,7 @@ have not accepted its login, it is closed at the first check.
 class Proxy(Factory):
     """Accepts clients, and keeps a login context for each set of credentials that they use."""
 
-    noisy = False
+    noisy = False  # Turns off Twisted's log messages about this factory.
 
     def __init__(
         self,
@@ -76,6 +76,7 @@ class Proxy(Factory):
             connections_max=connections_max,
             memory_budget=budget,
             statistics=Statistics(environment.log, environment.clock),
+            # For writes that may still take effect, although their clients get no result.
             in_doubt_log=ThrottledLog("open write", environment.log, environment.clock),
         )
         self.login_contexts: dict[Credentials, LoginContext] = {}
@@ -83,7 +84,7 @@ class Proxy(Factory):
         self.is_stopping = False
         self._was_refused = False
         """Whether the proxy's own password was refused at the last check."""
-        self.internal_errors = InternalErrors(None, environment.clock.seconds)
+        self.internal_errors = InternalErrors(uid=None, now=environment.clock.seconds)
         self._environment = environment
         self._own_credentials = own_credentials
         self._make_worker = make_worker
@@ -244,6 +245,7 @@ class Proxy(Factory):
             self._logged_chain = chain
             text = f"uses chain {chain}, which was restored or recovered from {successor.succeeds}"
             log.warning_event("chain", text, chain=chain)
+            # The chain record is where clients remember successors on disk.
             if servers.chain_record is not None and servers.chain_record.write_error:
                 log.warning_event(
                     "chain",

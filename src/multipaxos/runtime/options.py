@@ -22,8 +22,8 @@ REQUIRED_STRATEGIES = ("sync",)
 """
 The strategies that ``--without`` cannot switch off.
 
-They let a server catch up with the others. A server that is needed for a majority could otherwise
-lag forever.
+With "sync", a server catches up on links that it has missed. A server that is needed for a majority
+could otherwise lag forever.
 """
 
 HOLD_VERSION_VARIABLE = "MULTIPAXOS_HOLD_VERSION"
@@ -46,12 +46,13 @@ class ServerOptions:
 
     config: Config
     uid: str
+    """This server's name in *config*."""
     directory: Path
     """The directory that holds the server's state."""
     storage: str = ""
     """The format of the state file. If it is empty, the format of the existing file is used."""
     state: str = Register.kind
-    """The name of the state machine."""
+    """The name of the state machine. The default has Redis's keys, plus one value without a key."""
     transport: str = "auto"
     """
     Either "auto", which chooses UDP or TCP by a message's size, or "tcp", which never uses UDP.
@@ -63,6 +64,7 @@ class ServerOptions:
     extra: tuple[str, ...] = ()
     """The names of further strategies to run."""
     trace: Path | None = None
+    """Where to record the server's protocol events."""
     metrics: Address | None = None
     listen: str | None = None
     """

@@ -17,8 +17,8 @@ class Synchronization(BaseReplicatedValue):
     """
     Announces this server's link, catches up peers behind it, and asks peers ahead of it.
 
-    Every *sync_seconds*, a server sends its position to a random peer. A server that joins sends it
-    to all peers.
+    Every *sync_seconds*, a server sends a random peer a Sync message with its position: the number
+    of its first undecided link (``instance``). A server that joins sends it to all peers.
 
     A server that is ahead replies with the missed links, or with a snapshot and the chain's link 0
     (``founding``). It sends only decided links, so the receiver applies them as if it had counted
@@ -34,7 +34,8 @@ class Synchronization(BaseReplicatedValue):
 
     @override
     def is_steady(self) -> bool:
-        # The fast path skips instance_began(), which must end the pending request.
+        # A steady server takes a fast path that skips instance_began(), which must end the
+        # pending request.
         return not self.is_catch_up_pending and super().is_steady()
 
     # -- reporting our position --------------------------------------------------------------------
@@ -59,10 +60,11 @@ class Synchronization(BaseReplicatedValue):
     @override
     def charter_changed(self) -> None:
         super().charter_changed()
-        # The membership may have changed, and a server that was alone may have peers now.
+        # The charter (members and settings) is new, so a server that was alone may have peers now.
         self._schedule_next_sync()
 
     def _send_sync_to(self, uid: PeerID) -> None:
+        # `votes_from` is the first link on which this server may vote.
         self.send(uid, Sync(votes_from=self.votes_from))
 
     def _schedule_next_sync(self) -> None:
@@ -112,7 +114,7 @@ class Synchronization(BaseReplicatedValue):
     def receive_decided(self, envelope: Envelope, message: Decided) -> None:
         super().receive_decided(envelope, message)
         if self.founding is None or self.instance == 0:
-            return  # A stale message for an earlier incarnation: this server has no chain yet.
+            return  # A stale message from before this server lost its disk: it has no chain yet.
         if any(isinstance(decided.link, Founding) for decided in message.links):
             self._refuse_other_chain(envelope, message, envelope.chain_id)
             return

@@ -1,4 +1,4 @@
-"""Converts a trace's plain (JSON) values back to the protocol's types, for invariant checkers."""
+"""Converts the plain (JSON) values in a trace of protocol events back to the protocol's types."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -43,7 +43,8 @@ class UsersMessage:
 
 def parse_message(message: object) -> Message | ChainMessage:
     """Parse the plain *message*. Raises ValueError."""
-    # Imported late, because commands that only print should not load all strategies.
+    # MESSAGES has the message classes of all built-in strategies, by name. It is imported late,
+    # because commands that only print should not load all strategies.
     from multipaxos.composition import MESSAGES  # noqa: PLC0415
 
     match message:
@@ -76,7 +77,7 @@ def parse_outcome(outcome: object) -> Outcome:
 
 
 def parse_proposal(text: object) -> ProposalID:
-    """Parse a proposal id such as ``2.A``. Raises ValueError."""
+    """Parse a proposal id such as ``2.A`` (round 2 of server A). Raises ValueError."""
     if isinstance(text, str):
         number, dot, uid = text.partition(".")
         if dot and number.isascii() and number.isdigit():
@@ -207,7 +208,7 @@ _FIELDS_ADDED_LATER = {
     "IAmAt": {"release", "heard", "has_backup", "clock", "voters", "stamps"},
     "Sync": {"digest"},
 }
-"""The fields, by class, that are missing in traces of older versions."""
+"""The fields, by protocol class, that older traces lack. Only their names matter here."""
 
 _LEAF_READERS: dict[Any, _Reader] = {
     ProposalID: parse_proposal,

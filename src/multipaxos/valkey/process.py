@@ -1,4 +1,9 @@
-"""The process of a keeper (Valkey's sidecar): sockets, signals, logging, and reports to systemd."""
+"""
+The process of a keeper: its sockets, signals, logging, and reports to systemd.
+
+A keeper is a sidecar that runs a Valkey server, and stores its writes in the Paxos cluster
+(``StoredLog``). One keeper's Valkey is the primary, and the others are standbys.
+"""
 
 import asyncio
 import gc
@@ -55,6 +60,7 @@ class KeeperOptions:
     command: str
     """The command line that names this Valkey and its settings, for the advice in messages."""
     uses_lease: bool
+    """Whether the primary answers reads under a lease, without asking the cluster."""
     launch: LaunchOptions | None
     """None if this keeper runs no Valkey, and only forwards clients to the primary."""
     listen: Address
@@ -102,7 +108,7 @@ class KeeperProcess:
         self._tls = None if options.certificate is None else _server_context(options.certificate)
         if self._tls and options.launch:
             restrict_tls(self._tls, options.launch.settings)
-        # The keeper reuses some of the proxy's Twisted components, on asyncio's loop.
+        # The keeper reuses some Twisted components of our Redis proxy, on asyncio's loop.
         self._reactor: Any = AsyncioSelectorReactor(asyncio.get_running_loop())
         self._keepalive = Keepalive(self._reactor, log.warning_event)
         self._port = KeeperPort(
@@ -119,7 +125,7 @@ class KeeperProcess:
 
     async def run(self) -> None:
         """
-        Serve until SIGINT, SIGTERM or SIGHUP, and then hand over.
+        Serve until SIGINT, SIGTERM or SIGHUP, and then let another keeper become the primary.
 
         Raises NotStartedError, ConfigError or FormatError.
         """

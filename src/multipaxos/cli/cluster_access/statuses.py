@@ -46,7 +46,8 @@ def newest_status(statuses: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:
 
 def release_of(status: Mapping[str, Any]) -> str:
     """Return the release of the server with this *status*; empty if it is unknown."""
-    version = status.get("machine_version", 0) if status.get("state") in MACHINES else 0
+    is_built_in_machine = status.get("state") in MACHINES
+    version = status.get("machine_version", 0) if is_built_in_machine else 0
     return status.get("release") or EARLIER_RELEASES.get(version, "")
 
 
@@ -80,10 +81,12 @@ def fetch_target_statuses(targets: Targets) -> StatusResponses:
 
 def mark_obsolete_chains(responses: StatusResponses, record: ChainRecord) -> StatusResponses:
     """
-    Mark the statuses of servers whose chain was superseded by a recovery or a restore.
+    Mark the statuses of servers whose chain was replaced by a newer chain.
 
-    The newer chains are taken from the statuses and from *record*. A marked status gets the newer
-    chain's id as ``given_up_for``, and a hint to append to error messages as ``advice``.
+    That happens in a forced recovery after quorum loss, or a restore from a backup. The newer
+    chains are taken from the statuses and from *record*, which clients keep on disk. A marked
+    status gets the newer chain's id as ``given_up_for``, and a hint for error messages as
+    ``advice``.
     """
     statuses = successful_statuses(responses)
     successors = [*record.successors, *filter(None, map(successor_chain, statuses.values()))]
@@ -111,6 +114,7 @@ def successor_chain(status: Mapping[str, Any]) -> SuccessorChain | None:
 
 def has_vote(status: Mapping[str, Any]) -> bool:
     """Return whether the server with this *status* votes on the link in progress."""
+    # A server that is "cut off" cannot reach a majority or is stuck behind it, but still votes.
     return status["phase"] in ("serving", "cut off")
 
 

@@ -1,1 +1,1 @@
-"""What the commands are built from: the entry point, errors, options, output and file writing."""
+"""Building blocks of the command line: the entry point, errors, options, output, file writing."""

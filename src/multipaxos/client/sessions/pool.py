@@ -64,10 +64,11 @@ class SessionPool:
     servers: Servers
     password: str | None = field(repr=False)
     make_backend: Callable[[], IOBackend]
+    """Creates the object that does a session's I/O, for example with blocking calls or asyncio."""
     user: str | None = None
     database: int = 0
     route: MasterRoute = field(default_factory=lambda: MasterRoute(()))
-    """Where commands go. By default, each session stays at its server."""
+    """Directs commands to the master. By default, each session stays at its server."""
     clock: Callable[[], float] = boot_seconds
     """A monotonic clock, to which all deadlines refer."""
     sessions: WeakSet[ClientSession] = field(default_factory=WeakSet)
@@ -79,7 +80,7 @@ class SessionPool:
     backends: WeakSet[IOBackend] = field(default_factory=WeakSet)
     """The I/O backends of all requests and watches. They are closed with the pool."""
     watch_streams: WeakSet[Any] = field(default_factory=WeakSet)
-    """The connections that this client's watches share."""
+    """The connections that this client's watches (subscriptions to key changes) share."""
     forbidden_prefixes: set[str] = field(default_factory=set)
     """Key prefixes that a server refused to watch, as they cover keys the user may not read."""
     is_closed: bool = False

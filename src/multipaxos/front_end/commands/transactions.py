@@ -71,8 +71,12 @@ TOO_MUCH_QUEUED = resp.error(
 )
 
 _FORBIDDEN_ACTIONS = LogIn, Subscribe, StreamChanges, Quit, ServeProxyMessages
-"""The actions that are not allowed in a transaction, such as a login or a subscription."""
+"""
+The actions that are not allowed in a transaction, such as a login, a subscription to channels or to
+key changes, or a batch of requests from our Redis proxy.
+"""
 _FORBIDDEN_COMMANDS = {f"MULTIPAXOS|{word}" for word in ("HELLO", "BACKUP", "RECOVER", "HANDOVER")}
+"""Our own subcommands for a handshake, a backup, recovery from quorum loss, and a new master."""
 
 COMMANDS = CommandTable()
 
@@ -120,7 +124,7 @@ def _aborting_error(action: Action) -> resp.Reply | None:
         is_members_check = action.name == "MULTIPAXOS|MEMBERS" and bool(action.arguments)
         is_forbidden = action.name in _FORBIDDEN_COMMANDS or is_members_check
     else:
-        # A Propose without an encoding has its own request id, or reconfigures the cluster.
+        # A Propose without a RESP encoding has its own request id, or reconfigures the cluster.
         is_forbidden = isinstance(action, (*_FORBIDDEN_ACTIONS, Propose))
     return resp.error("ERR this is not allowed in a transaction") if is_forbidden else None
 

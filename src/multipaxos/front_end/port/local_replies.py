@@ -1,4 +1,4 @@
-"""Replies to the commands that a server or a proxy answers by itself, such as HELLO and ROLE."""
+"""Replies to commands such as HELLO, which a server or our Redis proxy answers by itself."""
 
 from multipaxos.configuration.address import Address
 from multipaxos.front_end.commands import resp
@@ -20,7 +20,11 @@ from multipaxos.front_end.unexpected_errors import report_unexpected_error
 LOCAL_ADMIN_COMMANDS = frozenset(
     {"MULTIPAXOS|RECOVER", "MULTIPAXOS|HANDOVER", "SCRIPT|FLUSH", "CLIENT|KILL", "SLOWLOG|RESET"}
 )
-"""The commands that are answered locally and are logged as administrative."""
+"""
+The commands that are answered locally and are logged as administrative.
+
+RECOVER forces a recovery after quorum loss, and HANDOVER makes another server the master.
+"""
 NO_MASTER = Address(host="?", port=0)
 """
 The placeholder for the master's address in ROLE, if the server is a replica that knows no master.
@@ -34,6 +38,7 @@ def local_reply(
     Return the reply to *action*, a command that the server or proxy answers by itself.
 
     The reply is encoded in the RESP version that the client's connection (*client_state*) uses.
+    *port* is the state that all client connections share. Its ``back_end`` is the server or proxy.
     """
     if isinstance(action, bytes):
         return action
@@ -74,6 +79,7 @@ def _answer(  # noqa: PLR0911 - a case for each command
 
 def hello_reply(client_state: ConnectionState, role: Role) -> resp.Reply:
     """Return the reply to HELLO. It claims to be Redis, because that is what clients expect."""
+    role_name = "master" if role.is_master else "replica"
     return client_state.encoding.mapping(
         {
             "server": resp.bulk("redis"),
@@ -81,7 +87,7 @@ def hello_reply(client_state: ConnectionState, role: Role) -> resp.Reply:
             "proto": resp.integer(client_state.encoding.version),
             "id": resp.integer(client_state.connection_id),
             "mode": resp.bulk("standalone"),
-            "role": resp.bulk("master" if role.is_master else "replica"),
+            "role": resp.bulk(role_name),
             "modules": resp.array([]),
         }
     )
@@ -92,12 +98,13 @@ def role_reply(role: Role) -> resp.Reply:
     if role.is_master:
         return resp.array([resp.bulk("master"), resp.integer(role.link), resp.array([])])
     master = role.master or NO_MASTER
+    connection_state = "connected" if role.is_connected else "connect"
     return resp.array(
         [
             resp.bulk("slave"),
             resp.bulk(master.host),
             resp.integer(master.port),
-            resp.bulk("connected" if role.is_connected else "connect"),
+            resp.bulk(connection_state),
             resp.integer(role.link),
         ]
     )

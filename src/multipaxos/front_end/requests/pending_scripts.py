@@ -51,6 +51,7 @@ class PendingScript:
     @staticmethod
     def may_have_run(outcome: Outcome) -> bool:
         """Return whether a request may have been applied, although its *outcome* has no replies."""
+        # Chosen means committed. Servers discard a result that is too large to keep for retries.
         is_lost = isinstance(outcome, Chosen) and outcome.result == RESULT_TOO_LARGE
         return is_lost or isinstance(outcome, Unknown)
 
@@ -68,6 +69,7 @@ def take_batch(waiting: deque[PendingScript]) -> list[PendingScript]:
     batch = [first]
     bytes_left = 0 if first.must_run_alone else BATCH_BYTES_MAX - first.size_bytes
     step_count = len(first.request.steps)
+    # A batch has one set of access rights, and one RESP version.
     rights_and_protocol = (first.request.rights, first.request.resp)
     while waiting:
         candidate = waiting[0]
@@ -90,7 +92,12 @@ def merge_requests(batch: Sequence[PendingScript]) -> ScriptRequest:
         return batch[0].request
     first = batch[0].request
     script_request = ScriptRequest(
-        [], [], first.resp, first.rights, patterns=first.patterns, is_coalesced=True
+        steps=[],
+        conditions=[],
+        resp=first.resp,
+        rights=first.rights,
+        patterns=first.patterns,
+        is_coalesced=True,
     )
     for pending_script in batch:
         script_request.steps += pending_script.request.steps

@@ -1,7 +1,9 @@
 """
 Runs a user's nodes in lockstep: one event at a time, in virtual time, with a simulated disk.
 
-Lockstep is an extension of Maelstrom's protocol that makes ``multipaxos attack`` reproducible.
+``multipaxos attack`` tests a user's consensus program under faults, as Jepsen's Maelstrom does.
+Lockstep is an extension of Maelstrom's protocol that makes those tests reproducible: a node prints
+a ``done`` message when it has handled an event.
 """
 
 from bisect import bisect_left
@@ -36,8 +38,10 @@ def supports_lockstep(program: Program) -> bool:
     """Return whether *program* opts in to lockstep. Raises Violation or CannotStartError."""
     process = program.start()
     try:
-        line = init_line("n1", Setup(workload="lin-kv", first=0).names)
-        init_ok = initialize(process, line, Services())[-1]
+        node_names = Setup(workload="lin-kv", first=0).names  # Numbered from n0.
+        line = init_line("n1", node_names)
+        maelstrom_services = Services()
+        init_ok = initialize(process, line, maelstrom_services)[-1]
         return init_ok.body.get("lockstep") is True
     finally:
         program.end(process)
@@ -54,7 +58,7 @@ def find_output_between_events(program: Program, inputs: Sequence[Body]) -> Viol
     def violation_after(count: int) -> Violation | None:
         process = program.start()
         try:
-            initialize(process, inputs[0], None)
+            initialize(process, inputs[0], services=None)
             for line in inputs[1:count]:
                 _run_event(process, line)
             stray = process.read_last()
@@ -148,7 +152,7 @@ class LockstepCluster(Cluster):
         node.process = process
         node.starts += 1
         line = init_line(node.name, self.setup.names)
-        *early, answer = initialize(process, line, None)
+        *early, answer = initialize(process, line, services=None)
         if early:
             # In a reused process, the inputs from before this init may have caused the output.
             self.inputs.append(process.inputs)

@@ -70,7 +70,7 @@ class Connection:
         """How many replies to the batch in flight have arrived."""
         self.is_open = False
         self._addresses = islice(cycle(addresses), number % len(addresses), None)
-        # Each client starts at a different position and wraps around.
+        # Each client starts at a different position and wraps around. 97 is an arbitrary prime.
         self._batches = islice(cycle(batches), number * 97 % len(batches), None)
         self._stats = stats
         self._poller = poller
@@ -103,7 +103,7 @@ class Connection:
         return descriptor
 
     def close(self) -> None:
-        """Close the connection; requests in flight count as unknown."""
+        """Close the connection; requests in flight are counted as having an unknown outcome."""
         if self.batch is not None:
             self._stats.unknown += self.batch.size - self.replies_received
         self.batch = None

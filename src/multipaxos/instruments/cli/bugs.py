@@ -54,10 +54,10 @@ def bug_to_json(bug: Bug) -> dict[str, Any]:
         "rule": bug.rule,
         "met": bug.met,  # Where this mistake occurs in practice.
         "breaks": list(bug.breaks),
-        "master": bug.master,
+        "master": bug.master,  # Whether the bug needs master election.
         "commands": list(bug.commands),
-        "not_explored": bug.not_explored,
-        "not_simulated": bug.not_simulated,
+        "not_explored": bug.not_explored,  # Why the model checker cannot find it.
+        "not_simulated": bug.not_simulated,  # Why the simulator cannot find it.
         "shortest": [dataclasses.asdict(example) for example in bug.shortest],
         "code": bug_source(bug),
     }
@@ -118,7 +118,8 @@ def _print_failing_run(printer: Printer, name: str) -> None:
     scripted_cluster = Stage()
     for command in (f"bug {name}", *demonstration.script.splitlines()):
         scripted_cluster.perform(command.strip())
-    # `stage` converts trace events to a scene, the content of a diagram.
+    # `stage` converts trace events to a scene, the content of a diagram. `collapse` shortens its
+    # routine parts, and a stepwise scene counts steps instead of seconds.
     scene = stage(event for event in scripted_cluster.events if event.kind != "violated")
     scene = collapse(dataclasses.replace(scene, stepwise=True))
     printer.print()

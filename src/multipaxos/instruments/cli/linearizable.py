@@ -1,4 +1,10 @@
-"""``multipaxos linearizable``: check a recorded history of client calls."""
+"""
+``multipaxos linearizable``: check a recorded history of client calls.
+
+``multipaxos conform``, which checks servers' traces, can write such a history. *state* names the
+state machine that serves as the model: "dictionary" has Redis's keys, and "register" also has one
+value without a key.
+"""
 
 import sys
 from pathlib import Path
@@ -36,7 +42,8 @@ def linearizable(path: Path, state: str | None) -> None:
     """
     try:
         text = read_text(path)
-        history, machine = read_history(text, None if state is None else find_machine(state))
+        named_machine = None if state is None else find_machine(state)
+        history, machine = read_history(text, named_machine)
     except OSError as error:
         raise BadInputError(f"{path} cannot be read: {error.strerror}.") from error
     except (TextFileError, BadHistoryError) as error:

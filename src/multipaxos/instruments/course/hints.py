@@ -1,4 +1,4 @@
-"""Hints for students: the most common causes of a failure in each milestone of the course."""
+"""Hints for students who implement Paxos in six milestones: the common causes of each failure."""
 
 from multipaxos.instruments.attack.protocol import AGREEMENT, LINEARIZABILITY, PROGRESS, VALIDITY
 

@@ -48,7 +48,8 @@ BANNER_CSS_CLASSES = {
     BannerKind.MEMBERS: "members",
 }
 
-# CSS classes: "outside" is a non-member, "trusting" a lease holder, and "across" a banner's line.
+# CSS classes: "outside" is a non-member, "trusting" a lease holder, "wires" a partition, "mark" a
+# save to disk, and "across" the line of a banner, which spans the whole diagram.
 STYLE = f"""\
 svg {{ background: #ffffff; font: {FONT_SIZE}px "DejaVu Sans", Verdana, sans-serif; }}
 text {{ fill: #1b1f23; stroke: #ffffff; stroke-width: 4px; paint-order: stroke; }}
@@ -80,7 +81,8 @@ line, polyline {{ stroke: #5b6570; stroke-width: 2px; fill: none; }}
 
 def svg(events: Iterable[TraceEvent]) -> str:
     """Return *events* as an SVG document."""
-    return draw_svg(collapse(stage(events)))
+    scene = collapse(stage(events))  # Each run of routine steps becomes one row.
+    return draw_svg(scene)
 
 
 def draw_svg(scene: Scene) -> str:
@@ -173,6 +175,7 @@ class _SvgRenderer:
         x_end: float = x_to
         if arrow.tip is not ArrowTip.ARRIVES:
             x_end = x_to + side * abs(x_to - x_from) / 4
+        # UNSEEN: no trace shows whether the message has arrived.
         is_dotted = arrow.tip in (ArrowTip.IN_FLIGHT, ArrowTip.UNSEEN)
         css_class = ' class="underway"' if is_dotted else ""
         coordinates = f'x1="{x_from}" y1="{y_from}" x2="{x_end:.1f}" y2="{y_to}"'
@@ -182,7 +185,8 @@ class _SvgRenderer:
             self._action_rows[arrow.end].append(row)
         elif arrow.tip is ArrowTip.LOST:
             self._arrow_layer.append(_cross(x_end, y_to))
-        label = f"again: {arrow.words}" if arrow.again else arrow.words
+        is_duplicate = arrow.again
+        label = f"again: {arrow.words}" if is_duplicate else arrow.words
         if arrow.tip is ArrowTip.UNSEEN:
             label += " ?"
         anchor = "end" if side < 0 else "start"

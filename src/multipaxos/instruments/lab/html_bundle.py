@@ -1,5 +1,5 @@
 """
-Bundle a page of the web UI into one HTML file, to serve it or to export it with embedded data.
+Bundle a page of the simulator's web UI into one HTML file, to serve it or export it with its data.
 
 The page's modules are concatenated in dependency order. That relies on rules which the tests
 check: imports come first, list their names and rename nothing, and top-level names are unique

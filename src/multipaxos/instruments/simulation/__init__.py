@@ -11,8 +11,9 @@ object that performs the protocol's effects: it saves, sends and sets timers.
 Reading order:
 
 - the cluster: clock, network, manual_network, disks, servers, cluster
-- what happens to it: random_source, workloads, nemesis, operations, recipes
-- a run: plan, random_run, statistics, rare_states
+- what happens to it: random_source, workloads, nemesis, operations (by simulated operators),
+  recipes (clients that use locks, queues and so on)
+- a run: plan (its parameters), random_run, statistics, rare_states (its coverage)
 - many runs: campaigns
-- scripts: stage, scenario
+- runs that follow a handwritten script: stage, scenario
 """

@@ -34,7 +34,8 @@ class ManualNetwork:
 
     def undelivered(self) -> list[Envelope]:
         """Return all undelivered messages: first those held here, then those in the network."""
-        return [*self.held, *self.network.under_way()]
+        in_transit = self.network.under_way()
+        return [*self.held, *in_transit]
 
     def find(self, sender: PeerID, receiver: PeerID, kind: str) -> Envelope:
         """Return the oldest held message of type *kind* that *sender* sent to *receiver*."""
@@ -82,7 +83,7 @@ class ManualNetwork:
         self.network.observer.duplicated(envelope)
         index = self._held_index(envelope)
         if index is None:
-            self.network.carry(envelope)
+            self.network.carry(envelope)  # Schedules another delivery.
         else:
             self.held.insert(index + 1, envelope)
 

@@ -2,7 +2,7 @@
 The commands that concern all keys of a database, such as KEYS, SCAN and FLUSHDB.
 
 Commands that visit the keys are generators that yield after each batch of keys, so that the server
-can serve other clients in between.
+can serve other clients in between. ``Steps[T]`` is the type of such a generator that returns a T.
 """
 
 from collections.abc import Iterable, Iterator
@@ -47,7 +47,7 @@ def _sort_keys(keyspace: Keyspace, batches: Iterable[list[str]]) -> Steps[tuple[
     unsorted: list[str] = []
     originals: dict[str, str] = {}
     for batch in batches:
-        latin1_keys = keyspace.as_latin1(batch)
+        latin1_keys = keyspace.as_latin1(batch)  # One character per byte.
         unsorted += latin1_keys
         if latin1_keys is not batch:
             originals.update(zip(latin1_keys, batch, strict=True))
@@ -66,8 +66,8 @@ def _filter_by_type(
     keyspace: Keyspace, type_name: str, batches: Iterator[list[str]]
 ) -> Iterator[list[str]]:
     if not keyspace.encoding.header_prefixes:
-        # The cluster runs an old version of the commands, in which every value is a string. A
-        # search for any other type finds nothing, so it need not visit the keys.
+        # No prefix marks a value as a collection, so this is an old version in which every value is
+        # a string. A search for any other type finds nothing, so it need not visit the keys.
         return batches if type_name == STRING else iter(())
     return ([key for key in batch if keyspace.type_name(key) == type_name] for batch in batches)
 
@@ -84,7 +84,8 @@ def _get_prefix(keyspace: Keyspace, prefix: str) -> Steps[Result]:
 
     The keys are sorted.
     """
-    # A longer prefix can be cut short, because no key matches it either way.
+    # The escaped form has a special character for each byte that is not valid UTF-8. A prefix that
+    # is longer than any key can be cut short, because no key matches it either way.
     escaped_prefix = keyspace.encoding.as_escaped(prefix)[: KEY_CHARACTERS_MAX + 1]
     pattern = escape_pattern(escaped_prefix) + "*"
     batches = keyspace.matching_keys(keyspace.encoding.from_escaped(pattern))
@@ -147,6 +148,7 @@ def _random_key(keyspace: Keyspace, seed: int = 0) -> Steps[Result]:
     return nearest[0][1] if nearest else None
 
 
+# A cheap command neither copies a value nor visits all keys.
 @reads("DBSIZE", is_cheap=True)
 def _size(keyspace: Keyspace) -> Result:
     return keyspace.count()

@@ -124,14 +124,15 @@ REMOVAL_BATCH_SIZE = 2**17
 """
 The most members that are removed at once. Freeing the copies of more would stall a server.
 
-State machine versions with legacy cost limits must not remove in batches: the resulting B+ tree
-would differ from the tree that they built when the command was first applied.
+Old versions of the state machine (``has_legacy_cost_limits``) must not remove in batches: the set's
+B+ tree would differ from the tree that they built when the command was first applied.
 """
 _CONVERTERS = {"start": str, "stop": str, "offset": parse_int, "count": parse_int}
 _LIMIT = "[LIMIT offset count]"
 _RANGE = f"start stop [BYSCORE | BYLEX] [REV] {_LIMIT}"
 
 
+# `shape_by_option` gives the reply's RESP3 types if WITHSCORES is present.
 @reads(f"ZRANGE key {_RANGE} [WITHSCORES]", converters=_CONVERTERS, shape_by_option=WITH_SCORES)
 def _range(
     keyspace: Keyspace,
@@ -197,6 +198,7 @@ def _remove(range_type: str | None, keyspace: Keyspace, key: str, low: str, high
     return len(ranks)
 
 
+# A cheap command neither copies a value nor visits all keys.
 reads("ZCOUNT key min max", is_cheap=True)(partial(_count, "BYSCORE"))
 reads("ZLEXCOUNT key min max", is_cheap=True)(partial(_count, "BYLEX"))
 writes("ZREMRANGEBYRANK key start stop", converters=_CONVERTERS)(partial(_remove, None))

@@ -211,7 +211,7 @@ def entry_growth_bytes(key: str, old: Entry, new: Entry) -> int:
     if type(old) is tuple and type(new) is tuple and old[1:] == new[1:] and old[0] is not new[0]:
         old = old[0]
         new = new[0]
-    elif value_at_time(0, old) is value_at_time(0, new):
+    elif value_at_time(0, old) is value_at_time(0, new):  # At time 0, nothing has expired.
         # Only the expiry changes, so the text need not be measured.
         old = ("", *old[1:]) if type(old) is tuple else ""
         new = ("", *new[1:]) if type(new) is tuple else ""

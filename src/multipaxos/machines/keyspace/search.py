@@ -26,7 +26,7 @@ Such keys are slow to convert, and the search can be paused only between steps.
 
 
 class KeySearch(WorkingCopy):
-    """The part of the keyspace that finds keys by pattern."""
+    """Adds the search by pattern to the working copy of the state, on which a command runs."""
 
     scan_index: ScanIndex | None = None
     """An optional index of the keys in SCAN order. With it, SCAN need not visit all keys."""
@@ -60,6 +60,7 @@ class KeySearch(WorkingCopy):
 
         If all are ASCII, return the same list object.
         """
+        # The encoding depends on the state machine's version. Old versions match by character.
         if not self.encoding.is_bytewise or _are_plain_ascii(keys):
             return keys
         # Count the estimated time only for the keys that are not ASCII, although all are converted.
@@ -82,5 +83,6 @@ class KeySearch(WorkingCopy):
 
 
 def _are_plain_ascii(keys: Iterable[str]) -> bool:
+    """Return whether all *keys* are ASCII, and none is a binary key that is stored in base64."""
     joined = "".join(keys)
     return joined.isascii() and texts.BASE64_PREFIX not in joined

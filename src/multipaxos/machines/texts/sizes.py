@@ -1,4 +1,8 @@
-"""How large commands and results are in a message, and the limits on both."""
+"""
+How large commands and results are in a message, and the limits on both.
+
+Messages are JSON, so a binary value is held as a string: BASE64_PREFIX, then its bytes in base64.
+"""
 
 from typing import Any
 

@@ -1,1 +1,1 @@
-"""Runs the recipes' requests, waits and background jobs, in threads or under asyncio."""
+"""Runs the requests, waits and jobs of recipes (locks, queues, ...) in threads or asyncio."""

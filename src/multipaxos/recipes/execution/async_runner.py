@@ -50,6 +50,7 @@ class AsyncRunner(RecipeRunner):
 
     async def run_job(self, work: JobFunction) -> None:
         """Do *work* as a job, in the calling task."""
+        # The job sends its requests through `call`. The limiter caps how many run concurrently.
         with RecipeCall(self, self.job_limiter) as call:
             await work(call)
 

@@ -9,6 +9,8 @@ own, and counts from when it joined the queue. Its fencing token is the link of 
 
 A waiter that is not woken in time falls back to watching its predecessor. If it then finds that the
 lock was handed to it, it acquires the lock again. If it gives up, it frees the lock.
+
+LOCK and UNLOCK replace ACQUIRE and RELEASE for a lock that older client libraries use too.
 """
 
 from contextlib import suppress
@@ -124,7 +126,7 @@ class HandoffWaiter(QueuedWaiter[HeldLease]):
         return await self._enqueue_for_handoff() or await super()._enqueue()
 
     async def _enqueue_for_handoff(self) -> HeldLease | Blocked | None:
-        """Return the lease if it comes soon, else Blocked; None if the command is refused."""
+        """Return the lease if it comes soon, else Blocked (keep waiting); None if refused."""
         leases = self._leases
         key = self._key
         handoff = self._handoff
@@ -176,7 +178,7 @@ class HandoffWaiter(QueuedWaiter[HeldLease]):
 
     async def _wait_for_wakeup(self, name: str, link: int, predecessor_count: int) -> int | None:
         """Watch from *link* on; return the link of the handoff to *name*, if it is seen in time."""
-        runner = self._leases.runner
+        runner = self._leases.runner  # Runs this client's background jobs, in threads or tasks.
         key = wakeup_key(self._key, name)
         wakeup = runner.shared_object(key, lambda: WakeupKey(key))
         was_idle = not wakeup.last_enqueue_link
@@ -187,6 +189,7 @@ class HandoffWaiter(QueuedWaiter[HeldLease]):
         timeout_seconds = self._handoff.wakeup_timeout_seconds(predecessor_count)
         deadline = self._call.deadline.capped_at(timeout_seconds)
         self._call.watch(link, key=key)
+        # `missed` means that the watch has skipped changes, perhaps including the wake-up.
         while (change := await self._call.next_change(deadline)) and not change.missed:
             if change.value == name:
                 return change.link

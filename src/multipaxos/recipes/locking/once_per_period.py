@@ -70,7 +70,11 @@ def period_bounds(now: float, seconds: float, zone: tzinfo | str | None) -> tupl
 
 
 class PeriodReservation:
-    """One caller's attempt to reserve a period, given as two Unix times, for the lock *key*."""
+    """
+    One caller's attempt to reserve a period, given as two Unix times, for the lock *key*.
+
+    Methods send their requests through *call*, which has the caller's client and deadline.
+    """
 
     def __init__(self, leases: LeaseSet, key: str, start_and_end: tuple[float, float]) -> None:
         start, end = start_and_end
@@ -97,11 +101,13 @@ class PeriodReservation:
         # Even a call with a timeout of 0 waits to see whether a caller that has reserved the period
         # starts the job.
         deadline = call.deadline
-        if deadline.grace_seconds == inf:
+        has_zero_timeout = deadline.grace_seconds == inf
+        if has_zero_timeout:
             deadline = Deadline.after(deadline.clock, 2 * lease_seconds)
         waiter = ChangeWaiter(call, poll_seconds=lease_seconds)
         link, value = await self.read(call)
         while RESERVED_MARKER in parse_lease_fields(value) and not deadline.has_passed:
+            # Wait until the key no longer has the value that was read at `link`.
             await waiter.wait(Blocked(link, {self.key: value}), deadline)
             link, value = await self.read(call)
         if value is None:
@@ -141,7 +147,8 @@ class PeriodReservation:
         if now > self._start_deadline:
             return False
         started_value = _with_marker(lease.value, STARTED_MARKER, lease.key)
-        marker = HeldLease(self.key, started_value, (("DEL", self.key),))
+        release_commands = (("DEL", self.key),)
+        marker = HeldLease(self.key, started_value, release_commands)
         seconds = max(self._start_deadline - now, LATE_SECONDS_MAX) + LATE_SECONDS_MAX
 
         async def write() -> bool:

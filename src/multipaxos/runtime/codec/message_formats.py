@@ -171,6 +171,7 @@ _FIELD_CODECS: Mapping[Any, _FieldCodec] = {
     links.Update: _FieldCodec(
         wire.RawUpdate, conversions.update_to_wire, conversions.update_from_wire
     ),
+    # Link 0, which bootstraps the cluster.
     links.Founding: _FieldCodec(
         wire.WireFounding, partial(convert, kind=wire.WireFounding), conversions.founding_from_wire
     ),
@@ -217,7 +218,8 @@ _FIRST_RELEASE_FIELDS: Mapping[type, Mapping[str, tuple[str, _FieldCodec]]] = {
         ),
     },
     # A status probe and its reply. "birth" is the sender's incarnation id, and "asked_in" echoes
-    # the probe's id. "founders" are the initial members, and "stamps" are counts of saves to disk.
+    # the probe's "birth". "founders" are the initial members, and "stamps" are counts of saves to
+    # disk. Only earlier releases send "heard", a link number with a proposal id.
     WhereAreYou: {"birth": ("birth", _NAME)},
     IAmAt: {
         "asked_in": ("asked_in", _NAME),

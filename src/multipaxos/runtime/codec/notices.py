@@ -6,9 +6,9 @@ from typing import TypeAlias
 from multipaxos.chain.message_fields import Natural
 
 NOTICES_RELEASE = 7
-"""The first release that understands Subscribers and LongMessageComing."""
+"""The first version of the peer protocol that has Subscribers and LongMessageComing."""
 KNOWN_COMMANDS_RELEASE = 10
-"""The first release that understands KnownCommands."""
+"""The first version of the peer protocol that has KnownCommands."""
 
 SubscriberCounts: TypeAlias = tuple[tuple[str, Natural], ...]
 CommandSignature: TypeAlias = tuple[int, str, int, int | None]
@@ -35,3 +35,4 @@ class KnownCommands:
     """Reports to a peer which commands the sender's user-defined state machine supports."""
 
     forms: tuple[CommandSignature, ...]
+    """The signature of each supported command."""

@@ -25,6 +25,7 @@ class ClusterKeyReloader(FileReloader[PeerEncryption]):
     def _load(self, path: Path | None, *, is_first: bool) -> None:
         self._consumer.start_period()
         keys = NO_KEY if path is None else read_keys(path)
+        # A removed server may have only a retired key. These secrets sign its notice of removal.
         self._consumer.retired_secrets = () if path is None else read_retired(path)
         if is_first:
             self._consumer.set_keys(keys)

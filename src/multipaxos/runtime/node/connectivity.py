@@ -282,7 +282,11 @@ class ConnectivityMonitor:
             self._request_catch_up(max(replies, key=lambda uid: replies[uid].instance))
 
     def _is_stuck_behind(self) -> bool:
-        """Return whether a peer is ahead, and this server has not advanced since the last poll."""
+        """
+        Return whether a peer is ahead, and this server has not advanced since the last poll.
+
+        A server that is applying a slow link in the background is not stuck.
+        """
         instance = self._replica.instance
         is_behind = any(reply.instance > instance for reply in self._current_replies().values())
         return is_behind and instance == self._instance and not self._replica.is_applying

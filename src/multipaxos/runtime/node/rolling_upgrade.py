@@ -29,14 +29,16 @@ def erases_valkey(replica: BaseReplicatedValue, request: Command) -> bool:
     """
     Return whether *request* has a flush that would erase a Valkey server's data in this cluster.
 
-    Newer versions of the state machine preserve that data during a flush.
+    ``multipaxos valkey`` stores the data of an external Valkey server in the cluster's keys. Newer
+    versions of the state machine preserve that data during a flush.
     """
-    machine = unwrap_machine(replica.machine)
+    machine = unwrap_machine(replica.machine)  # Without the wrapper that runs pipelines.
     return (
         ("FLUSHDB" in request or FLUSHALL in request)
         and isinstance(machine, KeyedMachine)
         and request[0] != SCRIPT
         and replica.machine.refusal(request) is None
+        # tally() returns the state with its size and its index of special keys.
         and machine.erases_valkey(replica.snapshot.tally(), commands_of(request))
     )
 
@@ -45,7 +47,7 @@ def to_compatible_request(
     replica: BaseReplicatedValue, request: Request, value_bytes_max: int
 ) -> Request | Refused:
     """Return *request* in a form that all members of the cluster understand, or a refusal."""
-    request_id, command, since = request
+    request_id, command, newest_known_link = request
     has_joined = replica.founding is not None  # It knows the chain's first link.
     has_replicated_membership = replica.snapshot.charter is not None
     if has_joined and not has_replicated_membership:
@@ -57,6 +59,7 @@ def to_compatible_request(
         command = without_append_limits(command)
     if replica.newest_machine.is_built_in:
         if not has_joined or not supports_fingerprints(replica.machine):
+            # Versions that predate the command FINGERPRINT also lack absolute expiry times.
             command = with_durations(command)
         # Until this server has joined the cluster, it does not know the version of the state
         # machine. So it writes binary values in escaped form, which every version accepts.
@@ -64,7 +67,7 @@ def to_compatible_request(
             command = _escape_binary_values(command)
         elif replica.machine.version < SinceVersion.VALUE_LIMITS:
             command = downgrade_command(replica.machine, command)
-    return request_id, command, since
+    return request_id, command, newest_known_link
 
 
 def _escape_binary_values(command: Command) -> Command:

@@ -165,7 +165,9 @@ class StreamSender:
         """
         queues = self._queues.get((receiver, False), {})
         queue = queues.get(addresses[0])
-        connection = queue.connection if queue and len(addresses) == 1 else None
+        connection = None
+        if queue and len(addresses) == 1:
+            connection = queue.connection
         if connection is None or not connection.is_recently_acked:
             duplicate = QueuedMessage(payload=payload, supersedes=False, is_duplicate=True)
             self.send(duplicate, receiver, *addresses)
@@ -183,7 +185,7 @@ class PeerQueue(ClientFactory):
     failure there is neither, and messages are dropped until the backoff has passed.
     """
 
-    noisy = False
+    noisy = False  # Turns off Twisted's log messages about this factory.
 
     def __init__(
         self, sender: StreamSender, peer: str, address: SocketAddress, *, is_large: bool
@@ -325,6 +327,7 @@ class PeerQueue(ClientFactory):
         # Failure. Cut that off.
         error = reason.getErrorMessage().partition(": [Failure instance")[0]
         if not all(message.is_duplicate for message in self._waiting):
+            # `blocked_tcp` tracks the peers that cannot be reached over TCP.
             self._sender.message_receiver.blocked_tcp.record_failure(self._peer, error)
         self._back_off(error)
 

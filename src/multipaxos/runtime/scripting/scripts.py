@@ -60,6 +60,7 @@ class ServerScripts(ScriptSubmitter):
         upgraded. Their servers use the log to take turns at running scripts; see
         ``optimistic_scripts.py``.
         """
+        # A script's effects are the writes that it made, which are replicated in its place.
         if not is_script_effects(transaction.command):
             self._optimistic.learn(transaction)
             source = broadcast_payload(SCRIPT_SOURCE_TOPIC, transaction.command)
@@ -83,7 +84,7 @@ class ServerScripts(ScriptSubmitter):
             self._dispatch(pending_script)
 
     def _on_caught_up(self, pending: PendingScript, outcome: Outcome) -> None:
-        if not isinstance(outcome, Chosen):
+        if not isinstance(outcome, Chosen):  # The read barrier has failed.
             pending.finish(outcome)
         elif not supports_transactions(self._server.replica.machine):
             pending.finish(NOT_UPGRADED)

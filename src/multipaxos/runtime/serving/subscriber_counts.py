@@ -41,9 +41,10 @@ def fill_receiver_counts(
     port: PortContext, subscribers: ClusterSubscribers, request: Command, outcome: Chosen
 ) -> Generator[bytes, None, Chosen]:
     """
-    Return *outcome* with the number of subscribers as the result of each PUBLISH.
+    Return the successful *outcome* with the number of subscribers as the result of each PUBLISH.
 
-    Yield empty bytes whenever other work should run.
+    *port* is the state that the server's client connections share. Yield empty bytes whenever other
+    work should run.
     """
     receivers: Counter[Command] = Counter()
 
@@ -116,7 +117,7 @@ def _counts_for_script(
 def pubsub_reply(
     subscribers: ClusterSubscribers, query: LocalCommand, rights: Rights
 ) -> resp.Reply:
-    """Return the reply to PUBSUB, with only the names that *rights* allow to be read."""
+    """Return the reply to PUBSUB, with only the names that the user's access *rights* can read."""
     kind = SHARD if "SHARD" in query.name else CHANNEL
     if query.name == "PUBSUB|NUMPAT":
         patterns = {*subscribers.names(PATTERN)}
@@ -133,11 +134,11 @@ def _list_channels(
     subscribers: ClusterSubscribers, kind: SubscriptionKind, pattern: str, rights: Rights
 ) -> resp.Reply:
     matches = matcher(pattern)
-    cost_per_character = cost_to_match(pattern)[1]
+    _, cost_per_character = cost_to_match(pattern)
     replies = {}
-    cost = 0
+    cost = 0  # The estimated running time, in nanoseconds.
     for channel in subscribers.names(kind):
-        name = as_latin1(channel)
+        name = as_latin1(channel)  # One character per byte, as patterns match bytes.
         conversion_cost = 1 if name is channel else ESCAPE_COST
         cost += SUBSCRIPTION_COST_NS + conversion_cost * len(name)
         cost += cost_per_character * len(name)

@@ -84,7 +84,8 @@ SCHEMA = """
 """
 The tables identity, life, votes and snapshot have one row each; links and blocks have many.
 
-``life`` describes the server's incarnation, and ``blocks`` holds batches of keys and values.
+``life`` describes the server's incarnation, which lasts until it loses its disk. ``blocks`` holds
+batches of keys and values. ``instance`` is the number of a link, and ``saves`` counts the saves.
 """
 JOURNAL_SUFFIXES = ("-wal", "-journal")
 """Suffixes of the files that SQLite keeps beside a database; they hold part of the state."""
@@ -133,6 +134,7 @@ class SqliteStorage(FileStorage):
 
     kind = "sqlite"
     why_old = "with SQLite, the file ending in -wal is part of it"
+    """The hint in the error about a state file that lacks its latest saves."""
 
     @override
     def __post_init__(self) -> None:
@@ -167,6 +169,7 @@ class SqliteStorage(FileStorage):
 
     @override
     def _read(self) -> StateFileContents | None:
+        # A dummy journal is a file with which we keep older releases from starting.
         remove_dummy_journal(self.named_path, self.files)
         if not self.path.exists():
             self._refuse_orphaned_journals()
@@ -286,7 +289,10 @@ class SqliteStorage(FileStorage):
             signatures = []
             for old, new in zip(self._file_signatures, self._read_file_signatures(), strict=True):
                 is_same_file = old is None or (new is not None and new.file_id == old.file_id)
-                signatures.append(new if is_same_file else old)
+                if is_same_file:
+                    signatures.append(new)
+                else:
+                    signatures.append(old)
             self._file_signatures = signatures
 
     @override
@@ -329,6 +335,7 @@ class SqliteStorage(FileStorage):
         database.execute("BEGIN IMMEDIATE")
         with database:  # This commits at the end, or rolls back after an exception.
             for link, size in self._links.put(database, save):
+                # A link that is slow to replay counts as larger, so a checkpoint comes sooner.
                 self._checkpoint.record_link(link, size + self._replay_penalty_bytes)
                 self._replay_penalty_bytes = 0
             # Find out whether replaying the saved links would reproduce the new state. It would not
@@ -420,7 +427,7 @@ class SqliteStorage(FileStorage):
             blocks_from = self._blocks.first_live
             snapshot = replace(snapshot, value=None)
         # The state is no longer a map of keys, so delete the stored keys. This happens with the
-        # "register" state machine, whose state is a plain value while it has no named keys.
+        # default state machine, whose state is a single value while it has no keys.
         elif self._blocks.entries:
             yield from self._blocks.write_checkpoint(database, Map(), None)
         self._has_entries = entries is not None
@@ -467,7 +474,7 @@ class SqliteStorage(FileStorage):
 
 def _incarnation_row(state: DurableState) -> tuple[object, ...]:
     """Return what the table ``life`` holds of *state*."""
-    return incarnation_fields(state), state.early_votes
+    return incarnation_fields(state), state.early_votes  # Pipelined votes on later links.
 
 
 def _connect(path: Path) -> sqlite3.Connection:
@@ -502,4 +509,5 @@ def _only_row(database: sqlite3.Connection, query: str) -> tuple[Any, ...]:
 
 
 def _may_have_pages(state: object) -> bool:
+    """Return whether *state* has the hidden entry for collections, or for databases 1 to 15."""
     return isinstance(state, Map) and (META_PAGE_KEY in state or OTHER_DATABASES_KEY in state)

@@ -1,5 +1,5 @@
 """
-Checks one server step in the model checker against the safety invariants I1 to I9.
+Checks one server step in the model checker against Paxos's safety invariants, such as agreement.
 
 It reuses the simulator's checkers, which normally watch a run event by event. Here there is only a
 state, so they are fed the votes that it shows: on the disks, and in the messages that can still be
@@ -131,9 +131,11 @@ class CachedChecker:
     def __init__(self, bounds: ChainBounds, servers: Sequence[ChainServer]) -> None:
         self.bounds = bounds
         self.servers = servers
-        self.quorums = QuorumTables(bounds.uids, Quorums.majority(bounds.founders))
+        initial_members = bounds.founders
+        self.quorums = QuorumTables(bounds.uids, Quorums.majority(initial_members))
         for uid, server in zip(bounds.uids, servers, strict=True):
-            throwaway = throwaway_server(server.runner.replica_class, bounds.founders)
+            # This replica never runs. It only shows which quorums its class would use.
+            throwaway = throwaway_server(server.runner.replica_class, initial_members)
             self.quorums.set_policy(uid, throwaway.choose_quorums)
         self._verdicts: dict[object, CheckResult] = {}
         self._facts = Numbering[VoteFact]()
@@ -170,7 +172,7 @@ class CachedChecker:
             return step.failure, ()
         key = (
             server_index,
-            step.effects_number,
+            step.effects_number,  # Equal for steps that look the same to the checkers.
             fact_bits,
             history.chosen,
             history.calls if step.answers else (),
@@ -218,6 +220,7 @@ class CachedChecker:
     ) -> None:
         """Check *step* of server *uid*, which follows *history*. Raises InvariantViolation."""
         disk = invariants.disks[uid]
+        # An outbox holds the effects of one event: a save, messages, and answers to clients.
         disk.state, _ = step.outboxes[0]
         disk.life = step.disk_losses  # The disk's incarnation.
         check = ServerCheck(invariants, uid, disk)

@@ -62,7 +62,7 @@ class Findings:
 
 
 class RoleChecker:
-    """Checks the invariants named in *checked*, causes before their consequences."""
+    """Checks the Paxos roles against the invariants in *checked*, causes before consequences."""
 
     def __init__(
         self, uids: tuple[PeerID, ...], quorums: Quorums, checked: Collection[str]

@@ -130,7 +130,7 @@ class HistoryBuilder:
         )
 
     def history(self, links: Mapping[int, Link]) -> list[Operation]:
-        """Return the clients' history; the chosen *links* show what became of each request."""
+        """Return the clients' history; the committed *links* show what became of each request."""
         chosen_requests = _chosen_requests(links)
         operations: list[Operation] = []
         for request_id, request in self._requests.items():
@@ -139,7 +139,7 @@ class HistoryBuilder:
 
     @property
     def are_keyless(self) -> bool:
-        """Whether none of the requests names a key."""
+        """Whether all requests use only the register: the single value that has no key."""
         commands = (commands_of(request.command) for request in self._requests.values())
         return all(map(is_keyless, chain.from_iterable(commands)))
 
@@ -186,7 +186,7 @@ class HistoryBuilder:
                 for read_attempt in request.attempts
             ]
         if request.command[0] == SCRIPT and chosen is None:
-            return []  # Only the chosen link records the effects of a Lua script.
+            return []  # Only the chosen link records the effects (the writes) of a Lua script.
         successful = [
             attempt for attempt in request.attempts if isinstance(attempt.outcome, Chosen)
         ]
@@ -194,7 +194,9 @@ class HistoryBuilder:
         last = min(successful, key=attrgetter("returned_at"), default=request.attempts[-1])
         combined = replace(last, called_at=min(attempt.called_at for attempt in request.attempts))
         # With more than one try, a final refusal leaves the outcome unknown.
-        tries = 1 if successful or is_refused else 2
+        tries = 2
+        if successful or is_refused:
+            tries = 1
         link = None
         command = request.command
         if chosen is not None:

@@ -45,8 +45,10 @@ JEPSEN_FUNCTIONS = {
 def to_invocation(command: Command, machine: StateMachine) -> Invocation:
     """Translate a *command* of *machine* into Jepsen's terms."""
     name, *arguments = command
-    machine = unwrap_machine(machine)
+    machine = unwrap_machine(machine)  # Without the wrapper that runs pipelines.
     key = None
+    # Both built-in state machines have Redis's keys. A Register also has one value without a key,
+    # which GET, SET and CAS use if they omit the key.
     has_key = isinstance(machine, Dictionary) or not is_keyless(command)
     if has_key and arguments and isinstance(machine, Register | Dictionary):
         key, *arguments = arguments

@@ -49,7 +49,7 @@ def _apply_round_event(
             _on_promised(cluster, server, fields)
         case "accepted":
             _on_accepted(cluster, server, fields, event_index)
-        # A refusal by the proposer's own acceptor never crosses the network.
+        # A Nack from the proposer's own acceptor, which has promised a higher id, is never sent.
         case "refused" if fields["reason"] == "promised" and fields["sender"] == server.uid:
             proposal_id = fields["message"]["proposal_id"]
             ballot = cluster.ballots.get_or_create(fields["instance"], proposal_id)
@@ -63,7 +63,7 @@ def _apply_round_event(
 def _apply_progress_event(cluster: ClusterState, server: ServerState, event: TraceEvent) -> None:
     fields = event.fields
     match event.kind:
-        case "resolved" | "learned":
+        case "resolved" | "learned":  # It has counted a quorum itself, or was told by a peer.
             server.advance_to(fields["instance"] + 1)
             cluster.record_election(fields["instance"], fields["link"])
             server.master = master_in(fields["link"]) or server.master
@@ -71,7 +71,7 @@ def _apply_progress_event(cluster: ClusterState, server: ServerState, event: Tra
             server.advance_to(fields["instance"])
         case "saved":
             server.last_save = fields
-            server.votes_from = fields["votes_from"]
+            server.votes_from = fields["votes_from"]  # The first link on which it may vote.
             if server.link is None:
                 server.advance_to(fields["instance"])
         case "rejoined":
@@ -106,9 +106,9 @@ def _apply_client_event(cluster: ClusterState, server: ServerState, event: Trace
             cluster.acknowledged_link_at_call.setdefault(
                 fields["request"], cluster.newest_acknowledged_link
             )
-        case "answered":
+        case "answered":  # The replica has produced the outcome.
             server.pending_requests.pop(fields["request"], None)
-        case "returned":
+        case "returned":  # The client's call has ended.
             server.pending_requests.pop(fields["request"], None)
             cluster.acknowledged_link_at_call.pop(fields["request"], None)
             if fields["status"] == "ok":
@@ -123,7 +123,7 @@ def _apply_process_event(server: ServerState, event: TraceEvent) -> None:
             server.stop()
         case "started":
             server.start(has_saved_state=event.fields["memory"])
-        case "wiped":
+        case "wiped":  # Its disk was erased.
             server.last_save = None
         case "disk" if event.fields["fault"] in ("lost writes", "torn write"):
             # After a restart, the server will not find what it saved.

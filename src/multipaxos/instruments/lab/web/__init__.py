@@ -1,5 +1,6 @@
 """
 The HTTP server of the lab, the simulator's web UI.
 
-It listens on loopback and answers only its own page. Reading order: guard, pages, server.
+It listens on loopback, and ``guard`` refuses requests that do not come from the UI's own page. Read
+that module first, then ``pages`` and ``server``.
 """

@@ -1,7 +1,8 @@
 """
 Exercise: the student writes how an acceptor handles Prepare (phase 1b).
 
-``solution.ask`` calls the student's code, and ``Orders`` tests it in every order of events.
+``solution.ask`` calls the student's code, and checks the type that it *gives* back. ``A2`` is the
+proposal id 2.A: round 2 of server A. In the fixed cases, the acceptor is server B.
 """
 
 from collections.abc import Iterator
@@ -114,7 +115,8 @@ EXERCISE = Exercise(
         ),
     ),
     variations=_variations,
-    roles=Promising,
+    roles=Promising,  # The proposer, acceptor and learner that the servers run.
+    # After the cases, the model checker tries every order of events.
     attacks=(
         Orders(hint="An acceptor's answer binds it: compare what it says with what it remembers."),
     ),

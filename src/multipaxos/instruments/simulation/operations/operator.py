@@ -2,8 +2,8 @@
 Simulated operators, who change a cluster's members and settings during a run.
 
 The members and the replicated settings (``RULES``) are stored in the chain as a ``Charter``. A
-disaster recovery or a restore replaces the chain with a successor chain. Servers that have lost
-their disks may also bootstrap an unrelated chain by mistake.
+forced recovery after quorum loss, or a restore from a backup, replaces the chain with a successor
+chain. Servers that have lost their disks may also bootstrap an unrelated chain by mistake.
 """
 
 from collections.abc import Callable, Iterator
@@ -108,8 +108,9 @@ class OnCallOperator:
     A state is useless if it belongs to an unrelated or replaced chain. It is also useless if the
     disk was rolled back and the server is no longer a member.
 
-    If *is_strict* is true, a permanent halt for any other reason raises InvariantViolation. A halt
-    caused by a clone of the cluster (``restore --copy``) is always a violation.
+    A server halts when it stops itself on purpose. If *is_strict* is true, a permanent halt for any
+    other reason raises InvariantViolation. A halt caused by a copy, an independent cluster that was
+    cloned from a backup, is always a violation.
     """
 
     cluster: SimulatedCluster
@@ -119,6 +120,7 @@ class OnCallOperator:
         """Handle the halt of the server whose event is being simulated (``cluster.acting``)."""
         cluster = self.cluster
         server = cluster.servers[cluster.acting]
+        # The driver does a running replica's I/O.
         if server.driver is None or not server.driver.halted_permanently:
             return
         chain_id = server.replica.chain_id

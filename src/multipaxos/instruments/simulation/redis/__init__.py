@@ -1,5 +1,5 @@
 """
-Redis clients in a simulated cluster, whose servers and proxies run the production code.
+Redis clients in a simulated cluster, whose servers and Redis proxies run the production code.
 
 A *run* is one simulation, in which a random seed decides everything. Read the modules in this
 order:

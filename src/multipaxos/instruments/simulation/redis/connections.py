@@ -44,7 +44,7 @@ class Pipe:
 
 
 class Endpoint(Protocol):
-    """A server or a proxy, as its clients see it."""
+    """A server, or our Redis proxy in front of the servers, as its clients see it."""
 
     @property
     def name(self) -> str:

@@ -20,8 +20,9 @@ from multipaxos.instruments.simulation.workloads.redis.command_generator import 
 
 HEADING = "What the clients sent and got, and the faults, by seconds:"
 CALLS_MAX = 30
-"""The most calls on the same keys that are shown, if a run could not be shrunk further."""
+"""The most calls on the same keys that are shown, if a failing run could not be minimized more."""
 _KEYS = frozenset({*KEYS, *map(setup_key, SETUP_COMMANDS)})
+"""All keys that the workload uses, including those of the commands that create its initial data."""
 _CHANNELS = frozenset({*CHANNELS, *PATTERNS})
 _HANDSHAKE_COMMANDS = frozenset({b"SELECT", b"HELLO", b"AUTH"})
 _FLUSH_COMMANDS = frozenset({b"FLUSHDB", b"FLUSHALL"})
@@ -50,8 +51,8 @@ def format_transcript(
     """
     Return a heading, and a line for each of the *calls* and *faults*. A fault comes with its time.
 
-    The *blamed* calls are marked, and unrelated calls are only counted. The proxies'
-    *server_switches* are shown if they happened during a call.
+    The *blamed* calls are marked, and unrelated calls are only counted. In *server_switches*, a
+    Redis proxy moves to another server. They are shown if they happened during a call.
     """
     data_calls = [
         call for call in calls if call in blamed or call.requests[0][0] not in _HANDSHAKE_COMMANDS
@@ -109,7 +110,9 @@ def _switch_overlaps_call(at: float, server_switch: str, calls: Sequence[Recorde
 
 def _end_time(call: RecordedCall) -> float:
     is_subscription = call.requests[0][0].endswith(b"SUBSCRIBE")
-    return inf if call.returned is None or is_subscription else call.returned.seconds
+    if call.returned is None or is_subscription:
+        return inf
+    return call.returned.seconds
 
 
 def _all_arguments(call: RecordedCall) -> set[bytes]:

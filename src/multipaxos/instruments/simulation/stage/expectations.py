@@ -4,7 +4,8 @@ The scenario commands that inspect the cluster; the script fails if a claim abou
 They are mixed into ``Stage``, a simulated cluster that a script controls. A comment in a script
 describes what happens, and an ``expect`` command beside it checks that this really happens.
 
-Values are converted to the trace's JSON form with ``plain`` before they are described.
+Each command gets the *rest* of its script line. Values are converted to JSON form with ``plain``
+before they are described. A server's ``instance`` is the number of its first undecided link.
 """
 
 from composable_paxos import LOWEST, PeerID
@@ -133,6 +134,7 @@ class ExpectCommand(StageBase):
         return answers or [NOTHING]
 
     def _claim_broken(self, _details: list[str]) -> list[str]:
+        """Evaluate ``broken I1``: the invariant with the number 1 has been violated."""
         names = [name.partition(" ")[0] for name, _ in self.cluster.violations]
         return names or [NOTHING]
 

@@ -77,6 +77,7 @@ SCRIPTS = (
     _build_script(),
     _build_script(call=b"call"),
     _build_script(prelude=_KEYLESS_CALLS),
+    # `share` is never read. It only makes cjson encode and decode a float.
     _build_script(arguments=b"cjson.decode(cjson.encode({words = ARGV, share = 0.5})).words"),
     _build_script(replies=b"cmsgpack.unpack(cmsgpack.pack({all = replies})).all"),
 )
