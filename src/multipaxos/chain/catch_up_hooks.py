@@ -36,8 +36,8 @@ class CatchUpHooks(ChainPosition):
         )
         self.note_refusal(envelope.message, refusal, sender=envelope.sender)
 
-    def receive_sync(self, envelope: Envelope, message: Sync) -> None:  # noqa: ARG002 - for strategies
-        """Handle a position report: start a catch-up of whichever server is behind."""
+    def receive_sync(self, envelope: Envelope, message: Sync) -> None:  # noqa: ARG002 - for mixins
+        """Handle a peer's report of its link number: catch up whichever server is behind."""
         if envelope.instance < self.instance:
             self.help_peer(envelope.sender, envelope.instance)
         elif envelope.instance > self.instance:

@@ -53,7 +53,7 @@ class RequestQueue(ChainPosition):
         self, request_id: RequestID, command: Command, since: int | None = None
     ) -> None:
         """
-        Submit a request from a client of this server. Its outcome is reported as an Answer effect.
+        Submit a request from a client of this server. :meth:`answer` later reports its outcome.
 
         *since* is the newest link that the client knew when it first sent the request, if given.
         """
@@ -93,7 +93,7 @@ class RequestQueue(ChainPosition):
     def prepare_to_stop(self) -> None:
         """Propose any state that a shutdown would lose. The server waits briefly for the result."""
 
-    def take_update(self, update: Update, *, origin: PeerID) -> None:  # noqa: ARG002 - for strategies
+    def take_update(self, update: Update, *, origin: PeerID) -> None:  # noqa: ARG002 - for mixins
         """
         Queue *update*, unless the chain has it already; the caller then calls propose_next.
 
@@ -151,6 +151,9 @@ class RequestQueue(ChainPosition):
         """
         before = self.snapshot
         after = effect.snapshot
+        # Sessions deduplicate retries, and our Redis proxies have a separate table of them. An
+        # update from before link *forgotten_before* may have lost its session; its outcome is then
+        # FORGOTTEN (unknown).
         proxy_sessions = after.proxies or NO_SESSIONS
         forgotten_before = max(after.forgotten_before, proxy_sessions.forgotten_before)
         if min(map(_since_of, self.queue.values())) >= forgotten_before:
@@ -159,7 +162,7 @@ class RequestQueue(ChainPosition):
             request.client for request, outcome in effect.outcomes if outcome is not FORGOTTEN
         }
         # apply_link() also reads *since*, to find the updates that predate a change of the charter
-        # (the cluster configuration).
+        # (the members, and the replicated settings or "rules").
         rules_changed_at = (after.charter and after.charter.since) or -1
         too_old = [update for update in self.queue.values() if update.since < forgotten_before]
         for update in too_old:
@@ -181,11 +184,12 @@ class RequestQueue(ChainPosition):
         An acceptor reports its vote to every later proposer, so after a vote that fits no message
         it could never reply again.
         """
+        # Usually it fits even if JSON must escape every character.
         if ESCAPE_BYTES_MAX * update.characters <= self.link_bytes_max:
             return True
         command = update.command
         command_bytes_max = self.link_bytes_max - UPDATE_OVERHEAD_BYTES_MAX
-        if isinstance(command, MeasuredRequest):
+        if isinstance(command, MeasuredRequest):  # It has cached its size.
             return command.json_bytes <= command_bytes_max
         return fits_message(command, command_bytes_max)
 

@@ -127,7 +127,7 @@ class _LockCommand(click.Command):
 )
 @cluster_options(timeout=timeout_option(default=30.0), has_json=False)
 def lock(
-    targets: Targets,
+    targets: Targets,  # The servers to contact, and the timeout.
     *,
     key: str,
     command: tuple[str, ...],
@@ -167,19 +167,21 @@ def lock(
     with as_bad_input(ValueError):
         period_range = period_bounds(time.time(), period, zone) if period else None
     if wait is None:
-        wait = 0 if no_wait or period else inf
+        tries_once = no_wait or period
+        wait = 0 if tries_once else inf
     with SupervisedCommand(_find_program(command[0]), command, leaves_running=leave_running) as job:
         deadline = time.monotonic() + wait
         with (
             _explain_errors(job, key),
             connect_for_request(
                 targets, key, name or "", key=key, is_read=True, wait_seconds=wait
-            ) as store,
+            ) as client,
             as_bad_input(ValueError),
         ):
-            store.timeout_seconds = targets.timeout_seconds  # Connecting has used up some of it.
-            cluster_lock = Lock(store, key=key, name=name, lease_seconds=lease)
+            client.timeout_seconds = targets.timeout_seconds  # Connecting has used up some of it.
+            cluster_lock = Lock(client, key=key, name=name, lease_seconds=lease)
             leases = cluster_lock.leases
+            # The reservation records in the cluster that the command has run in this period.
             reservation = PeriodReservation(leases, key, period_range) if period_range else None
             seconds_left = max(0.0, deadline - time.monotonic())
             run_job = partial(job.run, cluster_lock)
@@ -187,8 +189,10 @@ def lock(
             if has_run and job.exit_code is None:
                 raise LockLostError
         if job.exit_code is not None:
+            if job.exit_code >= 0:
+                sys.exit(job.exit_code)
             # A negative code means death by a signal, which shells report as 128 plus its number.
-            sys.exit(job.exit_code if job.exit_code >= 0 else EXIT_SIGNAL - job.exit_code)
+            sys.exit(EXIT_SIGNAL - job.exit_code)
     if sys.stderr.isatty():
         what = "the lock or this period" if period else "the lock"
         click.echo(f"not done: somebody else has {what}", err=True)

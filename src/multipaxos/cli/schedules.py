@@ -80,6 +80,7 @@ def schedules(targets: Targets, prefix: str, check: bool) -> None:
     To remove a schedule that no program uses any more, delete its record:
       multipaxos delete 'KEY#last'
     """  # noqa: D301 - click does not rewrap a paragraph that follows a backspace
+    # *targets* holds the servers to contact, from the command line options.
     with connect_for_request(targets, prefix, key=prefix, is_read=True) as store:
         now = run_blocking(ThreadRunner(store).servers_time())
         statuses = list(read_schedules(store, prefix, now))
@@ -90,7 +91,7 @@ def schedules(targets: Targets, prefix: str, check: bool) -> None:
 
 
 def read_schedules(store: Value, prefix: str, now: float) -> Iterator[ScheduleStatus]:
-    """Yield the schedules under *prefix*, by key."""
+    """Yield the schedules under *prefix*, by key. *store* is a client of the cluster."""
     record_keys = store.keys(f"{escape_pattern(prefix)}*{LAST_RUN_SUFFIX}")
     keys = sorted(key.removesuffix(LAST_RUN_SUFFIX) for key in record_keys)
     for first in range(0, len(keys), SCHEDULES_PER_REQUEST):
@@ -109,13 +110,16 @@ def read_schedules(store: Value, prefix: str, now: float) -> Iterator[ScheduleSt
 def _status(key: str, record: ScheduleRecord, now: float, *, is_locked: bool) -> ScheduleStatus:
     timetable = record.timetable or Timetable()
     next_due = _seconds(record.next_due)
+    overdue = None
+    if next_due is not None:
+        overdue = now > next_due + OVERDUE_SECONDS
     return ScheduleStatus(
         key=key,
         cron=timetable.cron,
         every_seconds=timetable.every_seconds,
         zone=timetable.zone,
         next_due=next_due,
-        overdue=None if next_due is None else now > next_due + OVERDUE_SECONDS,
+        overdue=overdue,
         last_run=_last_run(record, now, is_locked=is_locked),
     )
 

@@ -1,7 +1,8 @@
 """
 Decides which server a client tries next, and how long the client waits for an answer.
 
-A recovery or a restore ends a chain and begins a new one, its *successor*.
+A forced recovery after quorum loss, or a restore from a backup, ends a chain (the replicated log)
+and begins a new one, its *successor*.
 """
 
 import re
@@ -63,7 +64,7 @@ class ChainProgress:
     The highest log position (entry number) that any server has reported to this client.
 
     If two threads update it at once, the lower number may win. That is safe, because requests use
-    the number only as a lower bound (``Request.since``).
+    the number only as a lower bound on the entry that may have applied them.
     """
 
     link: int = 0
@@ -97,7 +98,7 @@ class Servers:
     """
     The servers of a cluster, in the order in which they are tried.
 
-    All sessions of a client share this object, so each benefits from what the others found out.
+    All connections of a client share this object, so each benefits from what the others found out.
     """
 
     def __init__(

@@ -57,7 +57,8 @@ def connect(  # noqa: PLR0913 - all but the first are optional keyword arguments
     the CA in that file, instead of a CA that the system knows. *tls_certificate_file* and
     *tls_key_file* are for servers that ask clients for a certificate.
 
-    Raises BadArgumentError, NotReachableError, AuthenticationError or OtherServerError.
+    Raises BadArgumentError, NotReachableError or AuthenticationError; or OtherServerError, if an
+    unexpected server answers.
 
     >>> value = connect("127.0.0.1:7001, 127.0.0.1:7002, 127.0.0.1:7003")
     >>> value.set("hello")
@@ -112,7 +113,7 @@ class Value(BaseValue, BlockingMethods):
     outcome was unknown: the earlier write has either taken effect already, or never will.
     """
 
-    _coalescer_type = ThreadCoalescer
+    _coalescer_type = ThreadCoalescer  # Batches the commands of concurrent threads.
 
     execute = blocking(BaseValue._execute_command)
     stale_get = blocking(BaseValue._stale_get)

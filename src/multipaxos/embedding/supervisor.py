@@ -19,8 +19,8 @@ class EmbeddedSupervisor:
     """
     Warns while a server cannot vote or is partitioned, and restarts it after a transient failure.
 
-    Each start of the server creates a new supervisor, which has at most one timer pending. Without
-    *restart*, a server that halts stays down.
+    Each start of the server creates a new supervisor, which has at most one timer pending. A server
+    *halts* when it stops itself after a failure. Without *restart*, it then stays down.
     """
 
     server: Server
@@ -56,11 +56,11 @@ class EmbeddedSupervisor:
     def _warn_unless_voting(self) -> None:
         server = self.server
         self._timer = self._call_later(REMINDER_SECONDS, self._warn_unless_voting)
-        if server.connectivity.voters_without_state():
+        if server.connectivity.voters_without_state():  # Too many have lost their disks.
             self.warn(f"it does not take part: {server.why_not_ready()}")
         elif phase(server.replica) != "serving":
             self.warn(f"it has no vote: {server.why_not_ready()}. {_membership_hint(server)}")
-        elif server.connectivity.why_cut_off:
+        elif server.connectivity.why_cut_off:  # It is partitioned from its peers.
             self.warn(f"it is cut off: {server.why_not_ready()}. See 'multipaxos status'")
 
     def _try_restart(self, restart: Callable[[], object]) -> None:

@@ -1,8 +1,9 @@
 """
 The temporary single-server cluster of the pytest plugin.
 
-Every call of ``multipaxos.join`` in the test run, and in its subprocesses, connects to this cluster
-instead of the application's real cluster.
+An application calls ``multipaxos.join`` to start a server on its own host and get a client (a
+*store*). In the test run and its subprocesses, every such call connects to this cluster instead of
+the application's real cluster.
 """
 
 import atexit
@@ -28,7 +29,7 @@ from multipaxos.recipes.leasing.leases import all_lease_sets
 FIRST_PORT = 12_000
 """All ports lie below the ephemeral range that systems use for outgoing connections."""
 PORT_BLOCKS = 20
-"""The number of port ranges to choose from. Each range has client, peer and proxy ports."""
+"""The number of port ranges to choose from. Each has client, peer and Redis proxy ports."""
 PORT_ATTEMPTS = 100
 TIMEOUT_SECONDS = 60.0
 """Generous, because the servers of many test processes may start at once."""
@@ -39,7 +40,7 @@ class IsolatedTestCluster:
 
     def __init__(self) -> None:
         """Reserve a port and a directory, without starting the server. Raises ConfigError."""
-        if supervisors:
+        if supervisors:  # join() registers a supervisor for each server that it runs.
             raise ConfigError(
                 "join has run before the plugin, so the tests could reach a real cluster. Do not "
                 "import the program from a plugin, or before pytest starts"
@@ -59,17 +60,18 @@ class IsolatedTestCluster:
         return join(timeout_seconds=TIMEOUT_SECONDS)
 
     def reset(self) -> None:
-        """Delete all data, free all locks, and refresh the cached ``Configuration`` views."""
+        """Delete all data, free all locks, and refresh each ``Configuration`` (cached settings)."""
         store = self._store
         supervisor = supervisors[self._directory]
-        for leases in [*all_lease_sets]:
+        for leases in [*all_lease_sets]:  # Each lock holder's record of its leases.
             if supervisor.owns_store(leases.runner.store):
                 leases.forget_all()
         store.call("FLUSHALL")
         for key in store.keys("*"):  # FLUSHALL revokes held locks, but leaves their keys.
             store.call("DEL", key)
         for view in live_views():
-            if supervisor.owns_store(view.value) and isinstance(view, Configuration):
+            view_store = view.value
+            if supervisor.owns_store(view_store) and isinstance(view, Configuration):
                 with suppress(ClosedError):
                     view.refresh()
 

@@ -55,7 +55,7 @@ _OPTIONS = [
 ]
 _TCP_INFO = struct.Struct("2xBB52xI")
 """Three fields of Linux' tcp_info: tcpi_retransmits, tcpi_probes and tcpi_last_ack_recv (ms)."""
-_RESET_ON_CLOSE = struct.pack("ii", 1, 0)
+_RESET_ON_CLOSE = struct.pack("ii", 1, 0)  # SO_LINGER: enabled, with a timeout of 0.
 
 
 class Keepalive:

@@ -87,6 +87,7 @@ class GuardedMachine(StateMachine):
     def upgraded(self, state: State) -> State:
         """Convert *state* to this version; ValueError if the result cannot be saved."""
         try:
+            # The stack's depth differs between servers, so an overflow is retried on a fresh stack.
             upgraded = with_enough_stack(self.machine.upgraded, state)
             if not is_state(upgraded):
                 raise ValueError(f"the upgraded state of {self.kind} cannot be saved")  # noqa: TRY301

@@ -97,7 +97,7 @@ def expiry_times(ttls: Iterable[int]) -> list[float | None]:
 
     A key that never expires gets None.
     """
-    now = boot_seconds()
+    now = boot_seconds()  # A monotonic clock that also counts a suspend.
     return [None if ttl == NO_EXPIRY else now + ttl / 1000 for ttl in ttls]
 
 
@@ -173,7 +173,7 @@ def _entry_without_value(source: StoreClient, key: bytes) -> SourceEntry | None:
     try:
         ttl, type_name = source.execute_all([(b"PTTL", key), (b"TYPE", key)])
     except RefusedError as error:
-        return SourceEntry(key, NO_TYPE, None, None, refusal=str(error))
+        return SourceEntry(key, NO_TYPE, expires_at=None, value=None, refusal=str(error))
     if ttl == TTL_MISSING or type_name == NO_TYPE:
         return None
     (expires_at,) = expiry_times([ttl])
@@ -196,12 +196,13 @@ def _read_entries(source: StoreClient, keys: Sequence[bytes]) -> Iterator[Source
             yield SourceEntry(key, STRING, expiry, WholeString([value]))
     types = source.execute_all([(b"TYPE", key) for key in expiries])
     others = [
-        SourceEntry(key, type_name, expiries[key], None)
+        SourceEntry(key, type_name, expiries[key], value=None)
         for key, type_name in zip(expiries, types, strict=True)
     ]
     # Skip a key if TYPE now says "none" or "string": the key has changed since the MGET.
     large = [other for other in others if other.type not in {*CHUNK_CLASSES, STRING, NO_TYPE}]
     collections = [other for other in others if other.type in CHUNK_CLASSES]
+    # CHUNK_CLASSES has a reader for each type of collection. Read the first chunk, at cursor 0.
     first_reads = (
         CHUNK_CLASSES[other.type].build_read(other.key, 0, FIRST_READ_ELEMENTS)
         for other in collections

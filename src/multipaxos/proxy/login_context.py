@@ -1,5 +1,5 @@
 """
-The state that a Redis proxy shares among all clients with the same user and password.
+The state that our Redis proxy shares among all clients with the same user and password.
 
 Each such login context has its own connections to the servers, and logs in there with its clients'
 credentials.
@@ -90,6 +90,7 @@ class SharedProxyState:
 
 @cache
 def _machine_for_version(version: int) -> StateMachine:
+    """Return the Redis key-value state machine of *version*, with support for pipelines."""
     return PipelinedMachine(Dictionary()).of_version(version)
 
 
@@ -109,7 +110,7 @@ class _ProxyScriptSubmitter(ScriptSubmitter):
     @override
     def fetch_sources_and_queue(self, pending_script: PendingScript) -> None:
         def on_fetched(outcome: Outcome) -> None:
-            if not isinstance(outcome, Chosen):
+            if not isinstance(outcome, Chosen):  # It was refused, or its outcome is unknown.
                 pending_script.finish(outcome)
                 return
             sources: Any = outcome.result
@@ -135,7 +136,7 @@ class LoginContext:
     rights, and the proxy needs no list of users.
     """
 
-    is_halted = False
+    is_halted = False  # Only a server stops itself after a failure.
 
     def __init__(
         self,
@@ -172,7 +173,9 @@ class LoginContext:
             open_session,
             config=config,
             clock=environment.clock,
-            audit_log=AuditLog(environment.log, config.machine, "proxy", None, environment.clock),
+            audit_log=AuditLog(
+                environment.log, config.machine, uid="proxy", path=None, clock=environment.clock
+            ),
             budget=shared.memory_budget,
             statistics=shared.statistics,
         )
@@ -189,7 +192,7 @@ class LoginContext:
         self.server_switches = 0
         """How often this login context has switched to a different server."""
         self._client_names: dict[int, Named] = {}
-        """The clients' names (CLIENT SETNAME), keyed by the number of the client's connection."""
+        """The message that reports each client's name (CLIENT SETNAME), by connection number."""
         self._unsent_names: dict[int, Named] = {}
         """The name changes that have yet to be sent to the server, keyed by connection number."""
 
@@ -200,7 +203,8 @@ class LoginContext:
 
     def role(self) -> Role:
         """Report the proxy as a master: it accepts writes, no matter which server it is using."""
-        return Role(link=max(0, self.environment.servers.progress.link - 1))
+        last_decided_link = max(0, self.environment.servers.progress.link - 1)
+        return Role(link=last_decided_link)
 
     def why_unavailable(self, received_at: float) -> str | None:
         """
@@ -258,7 +262,7 @@ class LoginContext:
     def close(self) -> None:
         """Close the connections to the servers."""
         self.upstream.close()
-        if self.port.io_worker is not None:
+        if self.port.io_worker is not None:  # The fast path for busy connections.
             self.port.io_worker.close()
 
     def _take_notifications(self) -> list[ProxyMessage]:
@@ -280,7 +284,7 @@ class LoginContext:
         self.server_switches += 1
         self.blocked_clients.unsent_leaves = []
         self._unsent_names = dict(self._client_names)
-        self.pubsub_feed.resend_all_counts()
+        self.pubsub_feed.resend_all_counts()  # The numbers of subscribers.
         address = format_endpoint(connection.server)
         user = connection.status.rights.user
         role = "master" if connection.status.is_master else "server"
@@ -339,6 +343,7 @@ class LoginContext:
             connection.is_login_refused for connection in connections
         ):
             self._replace_login(UNAUTHENTICATED)
+        # Stop waiting also if the cluster's release is too old to support proxies.
         if self.login is not None or self.upstream.why_unavailable == NOT_UPGRADED:
             while self.login_callbacks:
                 next(iter(self.login_callbacks))()
@@ -359,7 +364,8 @@ class LoginContext:
         login = self.login
         # If the user has lost a right, replace the login, which disconnects its clients.
         if login is None or login is UNAUTHENTICATED or rights.refusal_of_rights(login.rights):
-            auth_method = NO_AUTH_REQUIRED if status.is_open else ("server", "")
+            needs_no_credentials = status.is_open
+            auth_method = NO_AUTH_REQUIRED if needs_no_credentials else ("server", "")
             self._replace_login(Login(rights.user, rights, auth_method))
         else:
             login.rights = rights

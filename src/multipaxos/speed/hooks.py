@@ -28,7 +28,8 @@ class SpeedHooks(BaseReplicatedValue):
     """
     Lets strategies send before a save, defer a save, and send shorter messages.
 
-    By itself it changes nothing.
+    The replica handles one event (a message, timer or request) at a time. Normally, the event's
+    messages wait until its state is saved to disk. By itself this class does not change that.
     """
 
     _reorders_saves: ClassVar = False
@@ -59,7 +60,7 @@ class SpeedHooks(BaseReplicatedValue):
 
     def draw_tag(self) -> str:
         """Return a unique id for a link that is proposed while several links may be in flight."""
-        return self.draw_name()
+        return self.draw_name()  # 64 random bits.
 
     def tag_decided(self, tag: str) -> None:
         """Handle the decision of the link with *tag*. Does nothing by default."""
@@ -140,7 +141,7 @@ class SpeedHooks(BaseReplicatedValue):
     # -- reads that need not wait ------------------------------------------------------------------
 
     def keys_changed_by(self, updates: Sequence[Update]) -> ChangedKeys:
-        """Return the keys that *updates* may change; None if they may change anything."""
+        """Return the keys that *updates* (client requests) may change; None for anything."""
         if not (self.machine.is_keyed and has_no_reconfiguration(updates)):
             return None
         keys = self.machine.keys_of_all([update.command for update in updates])

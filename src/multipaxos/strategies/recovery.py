@@ -29,6 +29,7 @@ from multipaxos.machines.charter import Charter, Member
 class Recovering(BaseReplicatedValue):
     """Continues alone on an operator's request, and detects peers on another chain."""
 
+    # Not part of textbook multi-Paxos, and model-checked only on request.
     strategy = Strategy("recovery", is_plain=False, is_explored=False)
 
     def __init__(self, **arguments: Any) -> None:
@@ -43,9 +44,9 @@ class Recovering(BaseReplicatedValue):
         """
         Begin another chain with this server's state, and with itself as the only member.
 
-        Links decided without this server are lost. The updates that it accepted last stay, because
-        they may have been chosen. The new name keeps the old chain's servers out, and the new chain
-        begins far above the lost links.
+        Links decided without this server are lost. The updates (client requests) that it accepted
+        last stay, because they may have been chosen. The new chain id keeps the old chain's servers
+        out, and the new chain begins far above the lost links.
         """
         super().go_on_alone()
         assert self.founding is not None, "recovery needs a chain"
@@ -54,13 +55,13 @@ class Recovering(BaseReplicatedValue):
         votes = self.paxos.state
         to_repropose = self._early_voted_updates()
         rules = self.first_rules() if old_charter is None else old_charter.rules
-        rules = replace(rules, promise_size=0, accept_size=0)  # 0 means a majority.
+        rules = replace(rules, promise_size=0, accept_size=0)  # Quorum sizes; 0 means a majority.
         first_link = first_link_after(self.instance, self.wall_microseconds)
         self._begin_incarnation(votes_from=first_link)
         old_member = None if old_charter is None else old_charter.member(self.uid)
         member = replace(old_member or Member(uid=self.uid), birth=self.birth, replaces="")
         founding = Founding(
-            chain_id=successor_name(self.chain_id, self.draw_name()),
+            chain_id=successor_name(self.chain_id, self.draw_name()),  # A random id.
             machine_kind=self.founding.machine_kind,
             founders=((self.uid, self.birth),),
             rules=rules,
@@ -85,12 +86,14 @@ class Recovering(BaseReplicatedValue):
         """Return the updates in the early votes that follow the accepted value without a gap."""
         links: list[Link] = [self.paxos.state.accepted_value]
         for vote in sorted(self.early_votes, key=lambda vote: vote.link):
+            # An early vote names the link that it must follow by that link's unique tag.
             if (vote.link, vote.after) == (self.instance + len(links), tag_of(links[-1])):
                 links.append(vote.value)
         return [link for link in links[1:] if isinstance(link, Updates)]
 
     @override
     def is_steady(self) -> bool:
+        # False disables the fast path for ordinary writes.
         return not (self._is_checking_chain or self._links_to_repropose) and super().is_steady()
 
     @override
@@ -101,7 +104,7 @@ class Recovering(BaseReplicatedValue):
         super().propose_next()
 
     def timeout_doubt(self) -> None:
-        """Evaluate the peers' replies."""
+        """Evaluate the peers' replies about which chain they are on."""
         self._is_checking_chain = False
         self._halt_if_quorum_on_other_chain()
 
@@ -123,7 +126,11 @@ class Recovering(BaseReplicatedValue):
             self.set_timer(Timer.DOUBT, self.settings.rejoin_seconds)
 
     def _halt_if_quorum_on_other_chain(self) -> None:
-        """Halt if a quorum reports the same other chain, unless that chain is older or a copy."""
+        """
+        Halt if a quorum reports the same other chain, unless that chain is older or a copy.
+
+        A copy was restored from a backup to run beside the original cluster, not to replace it.
+        """
         own_chain = as_successor(self.founding, self.instance)
         chain_by_peer = {
             uid: position.founding.chain_id

@@ -1,7 +1,8 @@
 """
 Files, locks and background processes on Linux and macOS. ``windows`` has the same interface.
 
-A background process is a server or proxy that a user's program starts, and that may outlive it.
+A background process is one of our servers or Redis proxies. A user's program starts it, and may
+exit before it does.
 """
 
 import errno
@@ -154,7 +155,8 @@ def detach_from_parent() -> None:
     """Detach from the parent's terminal, and close the inherited sockets and pipes."""
     with suppress(PermissionError):  # It already leads a session.
         os.setsid()
-    for name in os.listdir("/proc/self/fd" if sys.platform == "linux" else "/dev/fd"):  # noqa: PTH208
+    descriptor_directory = "/proc/self/fd" if sys.platform == "linux" else "/dev/fd"
+    for name in os.listdir(descriptor_directory):  # noqa: PTH208
         if int(name) > sys.stderr.fileno():
             with suppress(OSError):
                 os.close(int(name))

@@ -11,7 +11,7 @@ RENEWALS_REMEMBERED = 16
 
 
 class IdleTrafficFilter:
-    """Passes events on to a *sink*, except periodic position reports, probes and lease renewals."""
+    """Passes events on to a *sink*, except log position reports, pings and lease renewals."""
 
     def __init__(self, sink: Sink) -> None:
         self._sink = sink
@@ -39,6 +39,7 @@ class IdleTrafficFilter:
             case "refused":
                 return bool(fields["message"]["type"] in ("Probe", "RenewLease", "LeaseRenewed"))
             case "resolved" | "learned" if master := master_in(fields["link"]):
+                # A link that elects a master was decided: this server saw the quorum, or was told.
                 previous_master = self._master
                 self._master = master
                 return master == previous_master
@@ -52,9 +53,10 @@ class IdleTrafficFilter:
         return False
 
     def _is_idle_message(self, message: Any, instance: int) -> bool:
+        # Sync reports a log position. Probe and Probed are the master's ping and its reply.
         if message["type"] in ("Sync", "Probe", "Probed", "RenewLease", "LeaseRenewed"):
             return True
-        if message["type"] in ("WhereAreYou", "IAmAt"):
+        if message["type"] in ("WhereAreYou", "IAmAt"):  # A log position query, and its reply.
             return instance > 0  # After bootstrap, members keep polling unresponsive peers.
         # Proposal number 1 is reserved for the master. Any other number means an election.
         if message["type"] not in ("Accept", "Accepted") or message["proposal_id"][:2] != "1.":

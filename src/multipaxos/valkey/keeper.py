@@ -1,5 +1,5 @@
 """
-The main loop of a keeper, the sidecar that replicates a Valkey through a log in the cluster.
+The main loop of a keeper, the sidecar that replicates a Valkey through a log in our Paxos cluster.
 
 It starts a Valkey, follows the log as a standby, and may become the primary for one term. After any
 failure it starts again with a new Valkey. The log's head record names the primary, and lists the
@@ -43,7 +43,7 @@ FROZEN_SECONDS = 3
 
 
 class Keeper:
-    """Keeps the *port* pointed at the primary, and runs a Valkey that can take over."""
+    """Routes the clients of *port* to the primary, and runs a Valkey that can take over."""
 
     def __init__(
         self, stored_log: StoredLog, port: KeeperPort, log: Log, *, command: str, uses_lease: bool
@@ -58,6 +58,7 @@ class Keeper:
         self._uses_lease = uses_lease
         self._monitor = HeadMonitor(stored_log)
         self.recovery = DeletionRecovery(stored_log, self._monitor, log, command)
+        """Saves Valkey's data to local files if the log is erased from the cluster."""
         self._term: Term | None = None
         """The term that its current Valkey has begun, even if that has ended."""
         self._snapshots: Snapshotter | None = None
@@ -82,7 +83,7 @@ class Keeper:
     @property
     def lag_bytes(self) -> int | None:
         """How much of the log a standby has yet to apply; None while it loads the snapshot."""
-        if self.port.gate is not None:
+        if self.port.gate is not None:  # Only the primary has an output gate.
             return 0
         if self.standby is None or self.standby.applied_offset < 0 or self.port.head is None:
             return None
@@ -144,6 +145,7 @@ class Keeper:
         self._term = None
         try:
             following = standby.follow(self.port.advertised, on_ready=self.recovery.forget_files)
+            # watch_feed() raises if Valkey rejects the replication stream.
             self._term = term = await until_one_ends(following, valkey.watch_feed())
             try:
                 await self._serve_as_primary(term, valkey)
@@ -157,10 +159,11 @@ class Keeper:
 
     async def _serve_as_primary(self, term: Term, valkey: Valkey) -> None:
         term.uses_lease = self._uses_lease
-        quota = QuotaGuard(term, valkey, self._log)
+        quota = QuotaGuard(term, valkey, self._log)  # Limits writes if the cluster runs full.
         await quota.prepare()
-        stream = await valkey.promote(term.head.offset, term.head.notifications)
-        gate = OutputGate(term, valkey, stream, quota)
+        notify_keyspace_events = term.head.notifications
+        stream = await valkey.promote(term.head.offset, notify_keyspace_events)
+        gate = OutputGate(term, valkey, stream, quota)  # Delays replies until writes are durable.
         self._snapshots = Snapshotter(term, valkey, quota, self._log, self.counts)
         self.port.lead(gate)
         self.counts["terms"] += 1
@@ -253,12 +256,13 @@ class Keeper:
             problem = self.why_not_ready()
             if not problem:
                 problem = gate.quota.refusal if gate else None
+            failed_snapshot = None if self.has_caught_up else self._failed_snapshot
             own_report = KeeperReport(
                 address=self.port.advertised.address,
                 is_primary=gate is not None,
                 lag_bytes=self.lag_bytes,
                 trouble=problem,
-                failed_snapshot=None if self.has_caught_up else self._failed_snapshot,
+                failed_snapshot=failed_snapshot,
             )
             for report in await self.stored_log.exchange_reports(own_report):
                 if (

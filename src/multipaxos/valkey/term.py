@@ -1,15 +1,17 @@
 """
-A term: the writes of one primary Valkey to its log in the cluster, and its lease for reads.
+A term: the writes of one primary Valkey to its log in our Paxos cluster, and its lease for reads.
 
 Each write is a compare-and-swap on the head record, which lists the log's chunks as ``pieces`` and
-the snapshot's chunks as ``parts``. The writer is Valkey's sidecar process, the keeper.
+the snapshot's chunks as ``parts``. Each list is a range of chunk numbers: obsolete from ``oldest``,
+committed from ``first``, and uncommitted from ``end`` up to ``staged``. The writer is Valkey's
+sidecar process, the keeper.
 
 Why the lease is safe: a standby ends a term only after it has seen the same head for
 FAILOVER_SECONDS, or a head in which the primary has resigned. It cannot have seen a head before the
 primary first sent it. So for somewhat less than that time after it sent a write that succeeded, the
-primary knows that no other term has begun. It gives up the lease before it resigns. A restore or an
-import brings a head that no primary has just written, so a standby then waits just as long: see
-``head_monitor``.
+primary knows that no other term has begun. It gives up the lease before it resigns. Restoring a
+backup or importing an RDB file brings a head that no primary has just written, so a standby then
+waits just as long: see ``head_monitor``.
 """
 
 import asyncio
@@ -78,8 +80,9 @@ class Term:
             *map(keys.snapshot_chunk, old.parts.incomplete),
         ]
         if primary:
-            leftovers.append(keys.deletion_notice)
+            leftovers.append(keys.deletion_notice)  # Written after an accidental deletion.
         fence = ("SET", keys.log_chunk(old.pieces.end), LogChunk(old.term, term, b"").encode())
+        # The probe key may be left over from a test for free space.
         await stored_log.replace_head(seen_head, head, ("DEL", keys.probe, *leftovers), fence)
         return cls(stored_log, head)
 
@@ -116,7 +119,7 @@ class Term:
             await self._write()
 
     async def publish_settings(self, *, is_protected: bool, notifications: str | None) -> None:
-        """Put these two settings into the head, if they have changed."""
+        """Put Valkey's protected mode and ``notify-keyspace-events`` into the head, if changed."""
         async with self._write_lock:
             head = self.head
             primary = head.primary and replace(head.primary, is_protected=is_protected)

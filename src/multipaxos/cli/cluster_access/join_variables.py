@@ -19,7 +19,7 @@ from multipaxos.configuration.tls_files import TlsFiles
 
 PEERS_VARIABLE = "MULTIPAXOS_PEERS"
 JOINED_CONFIG = "joined_config"
-"""The key that caches the configuration in click's context, because a proxy rereads it."""
+"""The key that caches the configuration in click's context, because our Redis proxy rereads it."""
 
 
 def config_from_join_variables(path: Path | None) -> Config | None:
@@ -62,13 +62,15 @@ def _derive_config(context: click.Context) -> Config:
     from multipaxos.joining.tls import temporary_file
 
     settings = read_settings()
-    certificate_file = context.with_resource(temporary_file(issue_certificate(settings, None)))
+    client_certificate = issue_certificate(settings, local_entry=None)
+    certificate_file = context.with_resource(temporary_file(client_certificate))
     ca_file = context.with_resource(temporary_file(ca_certificates(settings)))
     return Config(
         cluster=CLUSTER_NAME,
         servers={entry.uid: entry.server for entry in settings.entries},
         tls=TlsFiles(certificate_file=certificate_file, ca_file=ca_file),
         options=ServerDefaults(state_dir=settings.directory),
-        # The replica's record of restores and recoveries lies beside this path.
+        # Beside this path, clients record when the cluster was restored from a backup, or was
+        # forcibly recovered after quorum loss.
         path=settings.directory / CONFIG_FILE,
     )

@@ -1,4 +1,9 @@
-"""Reads and edits ``proxies.toml``, where ``multipaxos setup`` lists proxy and Valkey hosts."""
+"""
+Reads and edits ``proxies.toml``, where ``multipaxos setup`` lists the hosts that serve clients.
+
+Each host runs our Redis proxy, or a Valkey that is replicated through the cluster, or a forwarder,
+which only passes clients on to the primary Valkey.
+"""
 
 import re
 import tomllib

@@ -4,8 +4,8 @@ The requests of atomic functions (optimistic transactions): reads, commits and r
 A slow or distant caller could lose every race for a busy key. So a call that keeps conflicting
 reserves the key for one attempt, and the commits of others fail meanwhile. Safety never depends on
 a reservation. It is stored under the key's name plus a suffix, so the same ACL rules apply, and it
-expires. It is a Redis set, because watches and ``get_prefix`` see only strings. Any other key with
-such a name is an invalid reservation, and is ignored.
+expires. It is a Redis set, because our change feeds and prefix reads (GETPREFIX) see only strings.
+Any other key with such a name is an invalid reservation, and is ignored.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
@@ -30,7 +30,7 @@ from multipaxos.machines.texts.sizes import RESULT_LOST, RESULT_TOO_LARGE
 
 Send: TypeAlias = Callable[[Command], Awaitable[Any]]
 """
-Sends a request, and returns its result or raises the store's error.
+Sends a request to the cluster, and returns its result or raises its error.
 
 The result is RESULT_TOO_LARGE if the request was applied, but its reply was lost and was too large
 for the servers to keep.
@@ -78,11 +78,11 @@ async def read_snapshot(
 async def _execute_reads(send: Send, reads: list[Command]) -> Any:
     with suppress(RefusedError, CommandError, UnicodeEncodeError):
         results = await send(pack_batch(reads))
-        if RESEND_ALONE not in results:
+        if RESEND_ALONE not in results:  # The result of a read that the batch has left out.
             return results
     # A batch is limited in length, and leaves out what is invalid or follows a long reply. A
     # transaction costs a write, but is answered in full or refused with the reason.
-    results = await send(pack_conditional((), reads))
+    results = await send(pack_conditional((), reads))  # A transaction without preconditions.
     if results == RESULT_TOO_LARGE or RESULT_TOO_LARGE in results:
         raise UnknownOutcomeError(RESULT_LOST)  # It was resent. The next attempt reads again.
     return results

@@ -1,8 +1,9 @@
 """
-The codec of a ``ReplicatedDict`` without a value type: it stores whatever ``json`` can write.
+The codec of a ``ReplicatedDict`` (our dict-like client) that declares no type for its values.
 
-It is also the base class of the typed codec. Only that subclass tracks *origins*: the stored JSON
-behind each object, including the unknown fields, which the object's class does not declare.
+It stores whatever ``json`` can write. It is also the base class of the typed codec. Only that
+subclass tracks *origins*: the stored JSON behind each object, including the unknown fields, which
+the object's class does not declare.
 """
 
 import json
@@ -27,7 +28,7 @@ class DecodedValue(NamedTuple):
 
     value: Any
     initial_json: str
-    """Its JSON right after it was read, with any new defaults."""
+    """Its JSON right after it was read, with defaults for the fields that were not stored."""
     initial_copy: StructuralCopy | None = None
     """Its fields at that moment, including those that JSON does not show."""
     origins: Sequence[tuple[object, StoredOrigin]] = ()

@@ -84,7 +84,7 @@ class AbortReason(Enum):
     DATA = f"the script writes and returns more than {DATA_BYTES_MAX // 2**20} MiB"
     WORK = (
         "the script's writes would take each server more than about "
-        f"{REQUEST_COST_MAX // 10**9} s, while all other writes wait"
+        f"{REQUEST_COST_MAX // 10**9} s, while all other writes wait"  # Costs are in nanoseconds.
     )
     COMMAND = "a value exceeds limits.value_bytes_max, or a command of the script is too large"
     CONTESTED = "other clients kept changing the script's keys while it ran"
@@ -227,7 +227,7 @@ def encode_large_script_request(script_request: ScriptRequest) -> Command:
             arguments.append(value_from_bytes(msgpack.encode(steps)))
             steps = []
             size = 0
-    request = measure_if_large(tuple(arguments))
+    request = measure_if_large(tuple(arguments))  # A LargeRequest caches its size.
     if type(request) is LargeRequest:
         # Cache a copy, so that this process need not decode the request again.
         request.cached(ScriptRequest, lambda _: structs.replace(script_request))

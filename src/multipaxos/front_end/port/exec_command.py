@@ -1,8 +1,8 @@
 """
 Serves EXEC: submits the commands that a client has queued since MULTI, and builds the reply.
 
-``commands.transactions`` has queued them as actions (parsed commands). ``Propose`` and
-``RunScript`` actions go to the cluster, and all others are answered locally.
+``commands.transactions`` has queued them as actions (parsed commands). ``Propose`` (a data command)
+and ``RunScript`` actions go to the cluster, and all others are answered locally.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -72,7 +72,7 @@ def prepare_transaction(
     # - There are writes, and the cluster's version of the state machine is new enough. When memory
     #   is full, a transaction is refused as a whole, whereas a pipeline might have only some of its
     #   writes refused.
-    is_new_enough = pipelines.supports_fingerprints(machine)
+    is_new_enough = pipelines.supports_fingerprints(machine)  # Serves only as a version test.
     may_exceed_quota = is_new_enough and not all(map(machine.is_read, commands))
     if client_state.conditions or may_exceed_quota:
         command = pipelines.pack_conditional(client_state.conditions, commands)
@@ -80,7 +80,8 @@ def prepare_transaction(
         command = submitter.pack_pipeline(commands)
     else:
         return PreparedTransaction(client_state, actions)
-    return PreparedTransaction(client_state, actions, pipelines.measure_if_large(command, machine))
+    command = pipelines.measure_if_large(command, machine)  # A large request caches its size.
+    return PreparedTransaction(client_state, actions, command)
 
 
 def execute_transaction(
@@ -91,7 +92,7 @@ def execute_transaction(
 
     Pass *prepared* if a thread has already built the request.
     """
-    port = submitter.port
+    port = submitter.port  # The state that all connections of the client port share.
     if prepared is None:
         client_state = submitter.request_input.client_state
         prepared = prepare_transaction(submitter, client_state, port.back_end.machine)
@@ -112,7 +113,7 @@ def execute_transaction(
         return client_state.encoding.result(result)
 
     def build_reply(outcome: Outcome) -> resp.Reply | resp.Chunks:
-        if not isinstance(outcome, Chosen):
+        if not isinstance(outcome, Chosen):  # It was refused, or its outcome is unknown.
             return failure_reply(outcome)
         if command is not None and isinstance(outcome.result, tuple):
             port.statistics.add_request(client_state, command, outcome, submitter.elapsed_seconds)
@@ -194,5 +195,6 @@ def _replies(
 
 def _result_chunks(action: Propose | RunScript, result: Result) -> resp.Chunks:
     assert isinstance(action, Propose), "a transaction with scripts is run as a script request"
+    # Only our own client library supplies request ids. Plain Redis commands have a reply encoding.
     assert action.encoding is not None, "only requests without an id are queued"
     return action.encoding.chunks(result)

@@ -4,8 +4,8 @@ Coalescing: the commands of several clients are submitted together, as one pipel
 They then share the overhead of a request, such as its id and its place in the server's queue. A
 client that gives its request an id may retry under that id, so such requests are never coalesced.
 
-Nothing here knows what a command costs. If the back end (the server or proxy) finds a pipeline too
-costly, it rejects it, and each of its commands is then submitted by itself.
+Nothing here knows how long a command takes. If the back end (a server, or our Redis proxy) finds a
+pipeline too costly, it rejects it, and each of its commands is then submitted by itself.
 """
 
 from collections.abc import Callable, Sequence
@@ -43,7 +43,8 @@ class CommandCoalescer(Generic[Caller]):
         self._requests = requests
         self._clock = clock
         self._deliver_outcome = deliver_outcome
-        self._read_command_names = {name for name in machine.forms if machine.is_read((name,))}
+        command_names = machine.forms
+        self._read_command_names = {name for name in command_names if machine.is_read((name,))}
         self._writes: dict[Caller, Command] = {}
         """Maps each caller to its write command that has not been submitted yet."""
         self._reads: dict[Caller, Command] = {}
@@ -85,7 +86,7 @@ class CommandCoalescer(Generic[Caller]):
     def flush(self) -> None:
         """Submit the waiting commands for as long as the server or proxy is ready for more."""
         requests = self._requests
-        deadline = self._clock.seconds() + CLIENT_SLICE_SECONDS
+        deadline = self._clock.seconds() + CLIENT_SLICE_SECONDS  # Then yield to the event loop.
         for waiting in (self._writes, self._reads, self._unbatched):
             while waiting and requests.is_ready(for_reads=waiting is self._reads):
                 self._submit(waiting)
@@ -148,7 +149,7 @@ class CommandCoalescer(Generic[Caller]):
             request_id,
             request,
             partial(self._on_outcome, request_id),
-            is_divisible=len(commands) > 1,
+            is_divisible=len(commands) > 1,  # Whether the back end may ask us to split it.
             will_flush=True,
         )
 
@@ -205,7 +206,7 @@ def _take_pipeline(waiting: dict[Caller, Command]) -> dict[Caller, Command]:
 
 
 def split_results(outcome: Chosen, count: int) -> Sequence[Result]:
-    """Split the result of a pipeline of *count* commands into the result of each."""
+    """Split the result of a committed pipeline of *count* commands into the result of each."""
     results = outcome.result
     if count > 1 and isinstance(results, tuple) and len(results) == count:
         return results

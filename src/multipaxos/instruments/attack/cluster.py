@@ -1,8 +1,9 @@
 """
-The cluster that ``multipaxos attack`` tests: the user's nodes, their disks, timers and messages.
+The cluster that the fault injector ``multipaxos attack`` tests: nodes, disks, timers and messages.
 
-Nodes speak Maelstrom's protocol on standard input and output. Subclasses run them in real time, or
-in lockstep: one event at a time, in virtual time.
+Nodes are the user's programs, and speak Maelstrom's protocol on standard input and output.
+Subclasses run them in real time, or in lockstep: one event at a time, in virtual time. In lockstep,
+nodes use control messages to save data, set timers, and report that an event is handled (``Done``).
 """
 
 import re
@@ -114,7 +115,7 @@ class Cluster(ABC):
         self.choose_crash_point: Callable[[str, Sequence[Message]], int | None] = lambda *_: None
         """Returns after how many of an event's outputs the node crashes; None for no crash."""
         self._sent: Counter[tuple[str, str, str, int]] = Counter()
-        self._services = Services()
+        self._services = Services()  # Maelstrom's built-in services, such as lin-kv.
         self._highest_step_number = 0
 
     @abstractmethod
@@ -188,7 +189,7 @@ class Cluster(ABC):
         """
         Return the message that *step* delivers.
 
-        If shrinking removed the step that sent it, return the newest message of the same kind.
+        If minimizing a failed run removed the step that sent it, return the newest of its kind.
         """
         exact = self.packets.get(step.packet_id)
         if exact is not None and exact.lost:
@@ -296,6 +297,7 @@ def initialize(process: NodeProcess, line: Body, services: Services | None) -> l
     while (message := process.read()).dest != INIT_SENDER:
         if services is not None and message.dest in SERVICES:
             reply = Message(message.dest, process.name, services.call(message))
+            # is_new=False keeps the timeout of init running.
             process.write(reply, awaited="answer init", is_new=False)
         else:
             printed.append(message)

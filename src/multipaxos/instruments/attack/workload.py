@@ -1,5 +1,5 @@
 """
-The base class of the workloads with which ``multipaxos attack`` tests a user's server.
+The base class of the workloads of ``multipaxos attack``, which tests a user's server under faults.
 
 A workload generates the clients' requests, and checks that the nodes agree.
 """
@@ -44,7 +44,7 @@ class Workload(Checker):
         """The first message to a client that matched none of its requests."""
         self.random = RandomSource(setup.seed).stream("clients")
         self.slots: dict[int, tuple[str, object]] = {}
-        """For each slot, the node that first reported it, and the value."""
+        """For each log slot, the node that first reported its decision, and the value."""
 
     @abstractmethod
     def next_request(self, node: str, now: float) -> ScheduleStep | None:

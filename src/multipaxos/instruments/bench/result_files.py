@@ -14,6 +14,7 @@ KIND = "multipaxos bench"
 VERSION = 1
 RESULTS_FILE = "results.json"
 LOADS_FILE = "loads.csv"
+"""One row per measured load: a number of clients, a pipeline depth and a share of reads."""
 OVER_TIME_FILE = "over-time.csv"
 
 LATENCY_FIELDS = ("p50_seconds", "p99_seconds", "p999_seconds", "max_seconds")
@@ -54,7 +55,7 @@ def _slice_cells(measurement: Measurement, time_slice: TimeSlice) -> dict[str, o
 
 
 def _load_cells(measurement: Measurement) -> dict[str, object]:
-    usages = measurement.uses
+    usages = measurement.uses  # The CPU and memory usage of each server.
     master = next((usage for usage in usages if usage.is_master), None)
     total_cpu = sum(usage.cpu for usage in usages) if usages else None
     return {
@@ -68,11 +69,13 @@ def _load_cells(measurement: Measurement) -> dict[str, object]:
         "cpu_of_all": total_cpu,
         "memory_bytes_of_master": master and master.memory_bytes,
         "memory_bytes_max": max((usage.memory_bytes for usage in usages), default=None),
-        "saves_per_write": measurement.saves_per_write,
+        "saves_per_write": measurement.saves_per_write,  # Saves to disk.
         "messages_per_write": measurement.messages_per_write,
         "writes_per_link": measurement.writes_per_link,
         "cpu_seconds_per_request": measurement.cpu_seconds_per_request,
+        # The CPU time of the load generator.
         "load_cpu_seconds_per_request": measurement.load_cpu_seconds_per_request,
+        # The longest time without an acknowledged request.
         "gap_seconds": measurement.failover and measurement.failover.gap_seconds,
     }
 

@@ -1,13 +1,13 @@
 """
-Deliberate bugs in membership changes and disaster recovery.
+Deliberate bugs in membership changes, restores from backups, and forced recovery after quorum loss.
 
 The charter is the replicated cluster configuration: its members, users and shared settings (rules).
 A member's birth is its incarnation id, which the charter records when a link admits the server.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it. *bounds* limits the
-explorer, our model checker ("firings": timer expirations). *shortest* gives, per invariant, the
-shortest counterexample's steps and the states searched. Class docstrings are shown to users; "Met"
-says where the mistake occurs in practice.
+Each decorator registers a bug, and the invariants that it *breaks*. *plan* holds simulator
+arguments that expose it. *bounds* limits the explorer, our model checker ("firings": timer
+expirations). *shortest* gives, per invariant, the shortest counterexample's steps and the states
+searched. Class docstrings are shown to users; "Met" says where the mistake occurs in practice.
 """
 
 from dataclasses import replace
@@ -38,6 +38,7 @@ from multipaxos.machines.charter import Charter
 @bug(
     "change-counts-early",
     breaks=(RESOLVED_MEANS_CHOSEN, VALUE_IS_SAFE, AGREEMENT, PROGRESS),
+    # "cruel" is the highest fault level. Spares are extra servers that may join.
     plan={"faults": "cruel", "spares": 2, "servers": 1},
     bounds={"joins": 1, "leaves": 1, "links": 3, "writes": 0, "firings": 0},
     shortest={RESOLVED_MEANS_CHOSEN: (4, 5)},
@@ -73,7 +74,7 @@ class ChangesAtOnce(BaseReplicatedValue):
             self.snapshot,
             self.instance,
             link,
-            machine=self.newest_machine,
+            machine=self.newest_machine,  # The newest version of the state machine.
             sessions_max=self.sessions_max,
         )
         charter = after.snapshot.charter
@@ -146,6 +147,7 @@ class HelpsAnybody(BaseReplicatedValue):
 @bug(
     "old-chain-serves",
     breaks=(ONE_CHAIN,),
+    # A simulated operator, random delays as the only faults, and 0.5 requests a second.
     plan={"operations": True, "spares": 1, "faults": "calm", "rate": 0.5},
     not_explored="the explorer knows only one chain; multipaxos simulate has an operator.",
 )

@@ -138,6 +138,7 @@ def shell_arguments(text: str, name: str) -> tuple[str, ...]:
     help="Run each load for this many seconds before measuring.",
 )
 @machine_option(
+    # "dictionary" is the Redis key-value store, and "register" holds a single value.
     metavar=None,
     type=click.Choice(STATE_MACHINES),
     default="dictionary",
@@ -228,7 +229,7 @@ def _credentials(via: ParsedAddresses | None) -> BenchCredentials:
                 "--user, --password-file and --tls-... are for the servers that --via names."
             )
         return NO_CREDENTIALS
-    config = client_config(None)
+    config = client_config(path=None)
     tls = config.tls
     if tls is None and via.uses_tls:
         tls = TlsFiles()

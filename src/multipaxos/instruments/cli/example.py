@@ -42,12 +42,14 @@ def _check_copy(copy: Path) -> None:
     missing = [name for name in FILES if name.endswith(".py") and not (copy / name).is_file()]
     if missing:
         raise BadInputError(f"{copy} is no copy of the example: it has no {missing[0]}.")
+    # composable_paxos is our single-decree Paxos library, which the example imports.
     if (copy / "composable_paxos.py").exists() or (copy / "composable_paxos/__init__.py").exists():
         raise BadInputError(f"The check cannot use the composable_paxos in {copy}; write a mixin.")
     with exit_if_stuck(copy):
         failure = first_failure(copy)
     if failure:
         raise CommandFailedError(failure)
+    # The rules are the invariants of Paxos. --master is the example's option for a stable leader.
     click.echo(f"No rule was broken in {RUNS} random runs, with and without --master.")
 
 

@@ -1,5 +1,5 @@
 """
-Supplies the simulator with the production storage engines and peer messenger.
+Supplies the simulator with the production storage engines and peer messaging code.
 
 It lives in the CLI because the simulator must not import the server runtime.
 """
@@ -41,16 +41,18 @@ class FrequentCheckpointLog(LogStorage):
     """A log that is writing a checkpoint about half of the time, one record with each save."""
 
     replay_words = 200  # The replay cost, in command arguments, that triggers a checkpoint.
+    # A save of n bytes also writes step_bytes + step_factor * n bytes of the checkpoint.
     step_bytes = 1
     step_factor = 2
-    unsynced_bytes = 1000
+    unsynced_bytes = 1000  # The checkpoint is synced whenever it has grown by this much.
 
 
 def disk_factory(plan: RunPlan) -> Callable[[PeerID], SimulatedDisk]:
     """Return a function that makes the servers' disks for the storage in *plan*."""
     if plan.storage == "simulated":
         return lambda _uid: SimulatedDisk()
-    settings = {"machine": plan.machine, "sessions_max": plan.sized_settings.sessions_max}
+    client_sessions_max = plan.sized_settings.sessions_max
+    settings = {"machine": plan.machine, "sessions_max": client_sessions_max}
     if plan.storage == "json":
         return partial(FileDisk, make_storage=partial(json_storage, **settings))
     return partial(
@@ -61,7 +63,7 @@ def disk_factory(plan: RunPlan) -> Callable[[PeerID], SimulatedDisk]:
 def make_messenger(
     replica: BaseReplicatedValue, configuration: ConfiguredAddresses, ask: ProbePeer
 ) -> Messenger:
-    """Return a real server's messenger. Most runs need none, so it is imported only now."""
+    """Return a real server's codec and address book. Few runs need them, so the import is lazy."""
     from multipaxos.instruments.cli.simulated_messenger import SocketlessMessenger
 
     return SocketlessMessenger(replica, configuration, ask)

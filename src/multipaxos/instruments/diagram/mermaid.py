@@ -23,7 +23,8 @@ SAFE_CHARACTER = re.compile(r"[A-Za-z0-9 .,_\"'()/=|!?*-]")
 
 def mermaid(events: Iterable[TraceEvent]) -> str:
     """Return *events* as the text of a Mermaid diagram."""
-    return draw_mermaid(collapse(stage(events)))
+    scene = stage(events)
+    return draw_mermaid(collapse(scene))  # Collapsing summarizes routine and repeated steps.
 
 
 def draw_mermaid(scene: Scene) -> str:
@@ -56,6 +57,7 @@ def _step_lines(scene: Scene, names: dict[str, str]) -> Iterator[str]:
                 end = names[step.end]
                 yield f"{start}{ARROWS[step.tip]}{end}: {_escape(_arrow_label(step))}"
             case Note():
+                # "saved" means that the server wrote its state to disk.
                 label = f"{step.words}, saved" if step.saved else step.words
                 yield f"Note over {names[step.server]}: {_escape(label)}"
             case Banner():
@@ -63,6 +65,7 @@ def _step_lines(scene: Scene, names: dict[str, str]) -> Iterator[str]:
 
 
 def _arrow_label(arrow: Arrow) -> str:
+    # "again" marks a duplicate of a message.
     label = f"again: {arrow.words}" if arrow.again else arrow.words
     if arrow.tip is ArrowTip.IN_FLIGHT:
         return f"{label} (on its way)"

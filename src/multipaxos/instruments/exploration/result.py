@@ -68,7 +68,7 @@ class ViolationAtStep:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExplorationCase:
     """
-    A *model* to explore, with a *title* and its *bounds* by name.
+    A *model* to explore, with a *title*, and the *bounds* that keep its state space finite.
 
     *warning* says why the search will be slow, if it will. *build_trace* turns a counterexample
     into a trace, and *violations_on_path* lists each invariant that breaks along it. *jobs_max*

@@ -1,8 +1,8 @@
 """
 Checks that a server's decisions, state and answers follow from the chosen links.
 
-What a server resolves (considers decided) must have been chosen: invariant I7. Each link and each
-request must be applied once, in order: invariant I9.
+What a server resolves (considers decided) must have been chosen: RESOLVED_MEANS_CHOSEN. Each link
+and each request must be applied once, in order: APPLIED_ONCE.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -72,6 +72,7 @@ class AppliedStateChecker:
 
     def _check_chosen(self, uid: PeerID, decided: DecidedLink) -> None:
         chosen = self.votes.chosen.get(decided.number)
+        # A partial trace may lack the votes that chose the link.
         if chosen is None and self.votes.may_be_chosen_unobserved(decided.number, decided.link):
             self.extend_model()
             return
@@ -135,7 +136,7 @@ class AppliedStateChecker:
             actual = _format_state_with_master(actual, snapshot.master)
             expected = _format_state_with_master(expected, prefix.master)
             return f"has {actual}; the chosen links give {expected}"
-        proxies = snapshot.proxies or NO_SESSIONS
+        proxies = snapshot.proxies or NO_SESSIONS  # The sessions of our Redis proxies.
         if proxies is not prefix.proxies and proxies != prefix.proxies:
             return "has sessions of proxies that differ from the chosen links"
         clients: Collection[str] = prefix.changed_clients
@@ -144,7 +145,7 @@ class AppliedStateChecker:
         return _describe_session_differences(snapshot.sessions, prefix.sessions, clients)
 
     def check_position(self, uid: PeerID, instance: int) -> None:
-        """I7: *uid* is at *instance* only if the link before it was chosen."""
+        """Check that *uid* is at *instance* only if the link before it was chosen."""
         previous_link = instance - 1
         is_chosen = previous_link < self.model.length or previous_link in self.votes.chosen
         if not is_chosen and not self.votes.may_be_chosen_unobserved(previous_link):
@@ -153,7 +154,7 @@ class AppliedStateChecker:
             raise server_violation(RESOLVED_MEANS_CHOSEN, previous_link, uid, action, why)
 
     def check_caught_up_value(self, uid: PeerID, instance: int, value: State) -> None:
-        """I7, I9: check the state *value* with which *uid* caught up to link *instance*."""
+        """Check the state *value* with which *uid* caught up to link *instance*."""
         self.check_position(uid, instance)
         if instance > self.model.length:
             return
@@ -177,6 +178,7 @@ class AppliedStateChecker:
                 self._check_chunk(uid, message)
 
     def _check_chunk(self, uid: PeerID, chunk: SnapshotPart) -> None:
+        """Check one *chunk* of a snapshot of the state before link ``chunk.at``."""
         self.check_position(uid, min(chunk.at, self.model.length + 1))
         entries = chunk.snapshot.value
         full_state = self.model.state_before(chunk.at).value
@@ -196,7 +198,7 @@ class AppliedStateChecker:
         self, uid: PeerID, command: Command, answer: Answer, *, earlier: Outcome | None
     ) -> None:
         """
-        Check what *uid* answers to a *command* against the chosen links (I7, I9).
+        Check what *uid* answers to a *command* against the chosen links.
 
         A link is chosen once it is on a quorum's disks, and an answer reveals no more than that.
         The server need not have saved the link, because its crash cannot undo what the others hold.
@@ -245,7 +247,7 @@ class AppliedStateChecker:
         self._check_result(uid, request_id, outcome)
 
     def _check_result(self, uid: PeerID, request_id: RequestID, outcome: Chosen) -> None:
-        """I9: every retry gets the result of the first application."""
+        """Check that every retry gets the result of the first application."""
         if outcome.link >= self.model.length:
             return  # The trace begins in the middle of the chain, so the state is unknown.
         applied_request = self.model.applied_requests.get(request_id)

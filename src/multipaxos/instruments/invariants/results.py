@@ -21,10 +21,11 @@ def may_be_cached_as(result: Result, cached: object) -> bool:
         return True
     if not isinstance(result, tuple) or cached_result(result) != RESULT_TOO_LARGE:
         return False
-    return cached == tuple(
-        item if _character_count(item) <= PIPELINED_CHARACTERS_MAX else RESULT_TOO_LARGE
-        for item in result
-    )
+    return cached == tuple(map(_cached_pipeline_item, result))
+
+
+def _cached_pipeline_item(item: Result) -> Result:
+    return item if _character_count(item) <= PIPELINED_CHARACTERS_MAX else RESULT_TOO_LARGE
 
 
 def _character_count(result: Result) -> int:

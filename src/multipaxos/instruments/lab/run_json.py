@@ -6,7 +6,7 @@ is no such event.
 
 - ``version``: the format's version
 - ``title``: what the run is called
-- ``script``: the script; empty if none gives this run
+- ``script``: the simulator commands that produce this run; empty if there are none
 - ``source``: ``script``, ``trace``, or ``live`` for a stretch of a running cluster
 - ``servers``: their uids
 - ``clients``: their names
@@ -14,13 +14,14 @@ is no such event.
 - ``events``: the trace, its header first
 - ``said``: one sentence for each event
 - ``values``: for each event its link, state, result or change of members, in brief, or ``null``
-- ``why``: for each event the name of its rule and a paragraph, or ``null``
+- ``why``: for each event the name of the protocol rule behind it and a paragraph, or ``null``
 - ``rules``: the rules that are named, each with ``title``, ``text``, ``invariant``, ``paper``,
   ``file``, ``line`` and ``source``
 - ``messages``: each copy of a message: ``id``, ``sender``, ``receiver``, ``kind``, ``proposal``,
   ``link`` and ``text``; the indexes ``sent`` and ``ended``; its ``fate`` (``delivered``,
   ``dropped`` or ``unknown``); whether it was ``refused``, the ``reason``, and whether it came
-  ``again``; in a script's run, whether a cleanup command dropped it (``offstage``)
+  ``again`` (as a duplicate); whether a script's cleanup command dropped it as irrelevant
+  (``offstage``)
 - ``marks``: for each script command other than a setting, the number of ``events`` after it,
   the ``command``, and its ``caption``
 - ``decisions``: what was chosen: the index ``event``, ``link``, ``proposal``, ``value``,
@@ -37,8 +38,8 @@ is no such event.
 - ``remarks``: what limits that check: which trace is missing, which last line was cut off
 - ``end``: the ``time`` at the end, and the ``timers`` that run then
 - ``totals``: ``messages``, ``lost``, ``rounds``, ``wasted_rounds``, ``decisions``, ``seconds``
-- ``scenario``: of a scenario its ``name``, ``number``, ``title``, ``why``, ``look``, ``question``
-  and ``answer``; else ``null``
+- ``scenario``: for a bundled teaching example, its ``name``, ``number``, ``title``, ``why`` it
+  matters, what to ``look`` at, a ``question`` and its ``answer``; else ``null``
 """
 
 from collections.abc import Mapping, Sequence
@@ -108,6 +109,7 @@ def trace_to_json(
     header = next(event for event in events if event.kind == "trace")
     servers = header.fields["servers"]
     active_servers = [event.server for event in events if event.server]
+    # The events "called" and "returned" are the start and the end of a client's request.
     clients = [str(event.fields["client"]) for event in events if event.kind == "called"]
     explained = explain(events).plain()
     return {
@@ -154,7 +156,7 @@ def _describe_event_value(event: TraceEvent) -> str | None:
     match value:
         case None:
             return None
-        case {"type": "Founding"}:
+        case {"type": "Founding"}:  # Link 0, which bootstraps the cluster.
             return "a new chain"
         case link:
             return describe_decided(link)

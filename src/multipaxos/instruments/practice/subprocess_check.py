@@ -36,7 +36,8 @@ def check_in_subprocess(name: str, source: str) -> tuple[Assessment, str]:
         exit_code = _run(name, Path(folder), output_path)
         assessment = _read_verdict(Path(folder) / "verdict.json")
         if assessment is None:
-            assessment = Assessment(outcome=Outcome.FAILED, said=_describe_abnormal_exit(exit_code))
+            explanation = _describe_abnormal_exit(exit_code)
+            assessment = Assessment(outcome=Outcome.FAILED, said=explanation)
         with output_path.open(encoding="utf-8", errors="replace") as file:
             return assessment, file.read(OUTPUT_LENGTH_MAX)
 

@@ -109,7 +109,7 @@ def merge_into_leaf(
         if new is not None:
             chunks.append(new)
             added += 1
-        changes.append(new or TAB + sort_key)
+        changes.append(new or TAB + sort_key)  # A leading tab marks a deletion.
         copied_up_to = begin
     if copied_up_to < len(leaf):
         chunks.append(leaf[copied_up_to:])

@@ -8,7 +8,7 @@ from multipaxos.machines.keyspace.entries import INTEGER_MAX
 from multipaxos.machines.state_machine import CommandFailedError
 
 FLOAT_CHARACTERS_MAX = 5 * 1024
-FLOAT_EXPONENT_MAX = 4932
+FLOAT_EXPONENT_MAX = 4932  # That of C's long double, which Redis uses.
 FLOAT_DIGITS = 17
 """The maximum number of decimal places in the result of INCRBYFLOAT or HINCRBYFLOAT."""
 DIGIT_COST = 30

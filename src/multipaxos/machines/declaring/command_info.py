@@ -1,4 +1,4 @@
-"""Derives what Redis' COMMAND INFO reports from a usage line: the arity, and where keys are."""
+"""Derives COMMAND INFO's arity and key positions from a usage line, such as ``GET key``."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -51,7 +51,8 @@ def info_from_form(form: CommandForm) -> CommandInfo:
     """
     Return the arity and key positions of a command of a user-defined state machine.
 
-    They are taken from the numbers in *form*, because such a command's usage line may be any text.
+    They are taken from *form*, the command's declared signature, because such a command's usage
+    line may be any text.
     """
     minimum = 1 + form.arguments_min
     arity = minimum if form.arguments_max == form.arguments_min else -minimum

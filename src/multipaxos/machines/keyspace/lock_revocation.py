@@ -39,12 +39,12 @@ def flush_survivors(
     """
     Yield the keys and entries that survive a FLUSHDB of *entries*.
 
-    Only the keys in *indexed_keys* are examined, so it must include all held locks. A lock that is
-    still held at *time* survives, marked as lost. A read-write lock has a main key, and one key for
-    each reader. If a reader's key survives, so does the main key.
+    Only *indexed_keys*, an index over some of *entries*, is examined, so it must include all held
+    locks. A lock that is still held at *time* survives, marked as lost. A read-write lock has a
+    main key, and one key for each reader. If a reader's key survives, so does the main key.
     """
     for key in indexed_keys:
-        entry = entries[key]
+        entry = entries[key]  # A bare string, or a tuple that begins with the value.
         lost_value = mark_lost(entry[0]) if is_held_lock(entry) else None
         if not lost_value:
             continue
@@ -55,6 +55,7 @@ def flush_survivors(
         # ATTACHED is the placeholder that attached keys store as their expiry time.
         if isinstance(expires_at, int) and time < expires_at < ATTACHED:
             yield key, (lost_value, expires_at)
+            # A stored key may be in base64. Convert it to escaped text, which can be split.
             main_key, is_reader, _ = encoding.as_escaped(key).rpartition(READERS_INFIX)
             main_key = encoding.from_escaped(main_key)
             if (

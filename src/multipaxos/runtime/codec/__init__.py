@@ -22,6 +22,7 @@ into lines::
 ``chain`` is the id of the replicated log. The entries of that log are called *links*, and ``link``
 is the number of one entry. All messages have the fields ``cluster``, ``chain``, ``link``, ``from``
 and ``to``, which make up the *envelope*. A proposal's id is written as ``[number, server name]``.
+An *update* is a client's request: ``do`` is its command, and no link before ``since`` applied it.
 A client's data may be any text without lone surrogates, which UTF-8 cannot encode.
 
 The module ``wire`` defines the fields of links and envelopes, with their character sets and ranges.

@@ -124,12 +124,15 @@ def annotate_with_reserve(
 
     def annotate(command: Command) -> Command:
         may_grow = not (machine.is_read(command) or command[0] in PUBLISH_COMMANDS)
-        fraction = next(remaining, NO_RESERVE) if may_grow or is_pipeline else NO_RESERVE
-        if not (fraction and may_grow and command[0] in machine.forms):
+        fraction = NO_RESERVE
+        if may_grow or is_pipeline:
+            fraction = next(remaining, NO_RESERVE)
+        known_commands = machine.forms
+        if not (fraction and may_grow and command[0] in known_commands):
             return command
-        client_command, injected = split_injected(command)
+        client_command, injected = split_injected(command)  # Split off what the server has added.
         return inject_arguments(
-            keyed_machine.with_key(client_command),
+            keyed_machine.with_key(client_command),  # Fills in the key, if it was omitted.
             injected._replace(reserve_bytes=int(fraction * reserve_bytes)),
         )
 
@@ -137,4 +140,4 @@ def annotate_with_reserve(
         annotated = map_commands(request, annotate)
     else:
         annotated = annotate(request)
-    return measure_if_large(annotated, machine)
+    return measure_if_large(annotated, machine)  # A large request caches its size and keys.

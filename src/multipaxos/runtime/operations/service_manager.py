@@ -95,7 +95,7 @@ class ServiceManager:
 
     def monitor_proxy(self, why_not_ready: Callable[[], str | None], reactor: Scheduler) -> None:
         """
-        Report the status of a proxy, now and periodically.
+        Report the status of our Redis proxy (``multipaxos proxy``), now and periodically.
 
         A proxy counts as started as soon as it listens, because it queues commands until it can
         forward them.
@@ -104,7 +104,10 @@ class ServiceManager:
             reason = why_not_ready()
             seconds = min(CHECK_SECONDS, self.heartbeat_seconds)
             self._notify("READY=1", "WATCHDOG=1")
-            self.set_status("Serving." if reason is None else f"Not ready: {reason}.")
+            if reason is None:
+                self.set_status("Serving.")
+            else:
+                self.set_status(f"Not ready: {reason}.")
             reactor.callLater(seconds, lambda: self.monitor_proxy(why_not_ready, reactor))
 
     def set_status(self, status: str) -> None:

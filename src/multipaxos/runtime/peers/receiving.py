@@ -19,7 +19,11 @@ IncomingMessage: TypeAlias = tuple[bytes, SocketAddress]
 
 
 class DropReason(StrEnum):
-    """Why a message or a connection was dropped. The values are labels in status reports."""
+    """
+    Why a message or a connection was dropped.
+
+    The values are labels in status reports. They must stay stable, even where the name is clearer.
+    """
 
     UNENCRYPTED = "unsealed"
     UNKNOWN_KEY = "unknown key"
@@ -51,7 +55,9 @@ class MessageReceiver(Protocol):
 
     address_book: AddressBook
     blocked_tcp: BlockedTcpDetector
+    """Finds the peers that are reachable by UDP, but not by TCP."""
     large_messages: LargeMessages
+    """Encodes and decodes large messages, and estimates how long they keep the peers busy."""
 
     def receive(self, messages: Iterable[IncomingMessage], *, via_tcp: bool = False) -> None:
         """Deliver or refuse each message in *messages*."""

@@ -98,8 +98,9 @@ def _string_token(text: bytes, begin: int, decode_string: Callable[[bytes], obje
         return _Token("T_STRING", begin, end + 1, decode_string(text[begin : end + 1]))
     if text.startswith(rb"\u", end):
         return _Token("invalid unicode escape code", end)
-    is_escape = text.startswith(b"\\", end)
-    return _Token("invalid escape code" if is_escape else "unexpected end of string", end)
+    if text.startswith(b"\\", end):
+        return _Token("invalid escape code", end)
+    return _Token("unexpected end of string", end)
 
 
 def _other_token(text: bytes, begin: int, *, allows_invalid_numbers: bool) -> _Token:

@@ -1,5 +1,5 @@
 """
-Validates the commands that a proxy forwards, because a proxy is trusted no more than a client.
+Validates the commands that our Redis proxy forwards, because it is trusted no more than a client.
 
 The proxy has already translated its clients' commands into the state machine's internal form. So
 each command is turned back into what the client would have sent, and is parsed and checked again.
@@ -42,8 +42,8 @@ WATCH_COMMANDS = frozenset({PRESENT, "FINGERPRINT"})
 """
 The names of the read commands that a proxy sends when its client calls WATCH.
 
-Their keys are checked separately, because a proxy of release 0.6.0 prefixes each key with its
-database.
+PRESENT is an EXISTS across databases, and FINGERPRINT hashes the keys' contents. Their keys are
+checked separately, because a proxy of release 0.6.0 prefixes each key with its database.
 """
 _LINK_NUMBER = re.compile("[0-9]{1,18}")
 
@@ -72,7 +72,7 @@ def validate_script_request(
 ) -> ScriptRequest:
     """Return a copy of *request* that runs with *rights*, or raise InvalidCommandError."""
     for step in request.steps:
-        if isinstance(step, Apply):
+        if isinstance(step, Apply):  # An ordinary command in the same transaction as a script.
             step.command = _validate_command(step.command, config, rights)
         elif isinstance(step, ScriptCall):
             _require_well_formed(
@@ -85,13 +85,14 @@ def validate_script_request(
         )
         parse_shebang_flags(source)
     _require_well_formed(request.resp in resp.VERSIONS)
+    restricted_rights = None if rights is ALL_RIGHTS else rights
     return ScriptRequest(
         request.steps,
         [_validate_condition(condition, config, rights) for condition in request.conditions],
         request.resp,
-        None if rights is ALL_RIGHTS else rights,
+        restricted_rights,
         sources=request.sources,
-        is_coalesced=request.is_coalesced,
+        is_coalesced=request.is_coalesced,  # Whether it batches several clients' scripts.
     )
 
 
@@ -101,10 +102,10 @@ def _validate_command(command: Command, config: CommandConfig, rights: Rights) -
     # shortcut does not work for a command with a binary value. Nor does it work if the proxy has
     # added an argument to specify the database or a size limit.
     if command and joined.isascii() and "\0" not in joined:
-        parsed = fast_path_command([*map(str.encode, command)], config, rights, 0)
+        parsed = fast_path_command([*map(str.encode, command)], config, rights, database=0)
         if parsed:
             return parsed
-    is_known_command = command and command[0] in config.machine.forms
+    is_known_command = command and command[0] in config.machine.forms  # Signatures, by name.
     _require_well_formed(is_known_command)
     command, database = split_database(command)
     if command[0] in WATCH_COMMANDS and not database:

@@ -87,6 +87,7 @@ class CheckpointTracker:
         jitter_bytes = crc32(uid.encode()) % CHECKPOINT_BYTES_MIN
         self._jitter_factor = 1 + jitter_bytes / (2 * CHECKPOINT_BYTES_MIN)
         self._is_keyed = is_keyed
+        """Whether the state is a key-value map."""
         self.instance = 0
         """The checkpoint holds the state after all links below this number."""
         self.is_outdated = False
@@ -111,7 +112,7 @@ class CheckpointTracker:
         if self._is_keyed:
             self.links.append(link)
         self._links_bytes += size
-        updates = link.updates if isinstance(link, Updates) else ()
+        updates = link.updates if isinstance(link, Updates) else ()  # Its client requests.
         self._argument_count += 1 + sum(len(update.command) for update in updates)
 
     def begin_next(self) -> None:
@@ -151,6 +152,7 @@ class LinkRows:
         """Keep *history_max* decided links, plus any needed for replay."""
         self.history_max = history_max
         self._unmerged_max = unmerged_max(history_max)
+        """The number of newest links among which lease renewals are not merged."""
         self.accepted: AcceptedRow | None = None
         """The row of the accepted value, if there is one."""
         self._newest_number = -1
@@ -187,7 +189,9 @@ class LinkRows:
             database, f"WHERE number < ? AND {IS_LEASE_SQL} ORDER BY number", (instance,)
         )
         self._count = count - len(leases) + len(merge_renewals(leases))
-        self._last_decided = leases[-1] if leases and leases[-1].number == newest else None
+        self._last_decided = None
+        if leases and leases[-1].number == newest:
+            self._last_decided = leases[-1]
 
     def load_accepted(self, database: sqlite3.Connection, number: int) -> AcceptedRow:
         """Return the row of the value accepted for link *number*. Raises CorruptStateError."""
@@ -222,7 +226,7 @@ class LinkRows:
 
     def put(self, database: sqlite3.Connection, save: Save) -> list[tuple[Link, int]]:
         """
-        Write those links in *save* that are not stored yet.
+        Write the links that are not stored yet. *save* is the replica's request to persist state.
 
         Return all decided links in *save*, each paired with its size in bytes.
         """
@@ -232,6 +236,7 @@ class LinkRows:
             encoded = encode_link(decided.link)
             links.append((decided.link, len(encoded)))
             self._newest_number = max(self._newest_number, decided.number)
+            # A NewMaster link grants or renews a lease.
             last = self._last_decided if isinstance(decided.link, NewMaster) else None
             if last is None or merge_renewal(last, decided) is None:
                 self._count += 1
@@ -314,7 +319,7 @@ class LinkRows:
 
 def _accepted_row(state: DurableState, row: AcceptedRow | None) -> AcceptedRow | None:
     """Return the row for the accepted value of *state*, reusing *row* if it matches."""
-    if state.acceptor.accepted_id == LOWEST:
+    if state.acceptor.accepted_id == LOWEST:  # Nothing has been accepted.
         return None
     number = state.instance
     link = state.acceptor.accepted_value

@@ -1,4 +1,4 @@
-"""Explains a whole trace for the lab's web page: its events, messages, decisions and violations."""
+"""Explains a whole trace for the browser UI: its events, messages, decisions and violations."""
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -40,7 +40,7 @@ class ExplainedMessage:
         transmission = self.transmission
         message = transmission.message
         name = message["type"]
-        if name == "Sync":
+        if name == "Sync":  # A server's periodic report of its log position.
             label = f"Sync, at link {transmission.instance}"
         else:
             label = message_label(message)
@@ -52,8 +52,8 @@ class ExplainedMessage:
             "proposal": message.get("proposal_id"),
             "link": transmission.instance,
             "text": label,
-            "sent": transmission.sent,
-            "ended": transmission.ended,
+            "sent": transmission.sent,  # The index of the event that sent it.
+            "ended": transmission.ended,  # The index of its delivery or loss.
             "fate": transmission.fate.value,
             "refused": self.refused,
             "reason": self.reason,
@@ -91,9 +91,8 @@ def _explain_message(
             if refusal is not None:
                 reason = why_refused(events[refusal].fields)
     message_id = events[_first_event_index(transmission)].fields.get("id")
-    return ExplainedMessage(
-        transmission, message_id, refused=refusal is not None, reason=safe_text(reason, 200)
-    )
+    reason = safe_text(reason, length_max=200)
+    return ExplainedMessage(transmission, message_id, refused=refusal is not None, reason=reason)
 
 
 TEXT_LENGTH_MAX = 2000
@@ -106,6 +105,8 @@ RESULT_KINDS_BY_MESSAGE: Mapping[str, tuple[str, ...]] = {
     "Decided": ("learned",),
     "CatchUp": ("caught up",),
     "SnapshotPart": ("caught up",),
+    # From its peers' log positions, a starting server may bootstrap the cluster ("founded"), or
+    # detect that its own disk was rolled back ("forgot").
     "IAmAt": ("founded", "forgot", "rejoined", "waiting"),
 }
 """The immediate effects of a message that explain its arrival."""
@@ -137,7 +138,7 @@ def parse_violation(
     words = set(_WORD.findall(explanation))
     return ExplainedViolation(
         place=event_index,
-        name=safe_text(fields["name"], 60),
+        name=safe_text(fields["name"], length_max=60),
         link=fields["link"],
         text=safe_text(description, TEXT_LENGTH_MAX),
         servers=tuple(uid for uid in cluster.uids if uid in words),
@@ -166,8 +167,8 @@ class Explanation:
     """
     The explanation of a trace.
 
-    For each event, a sentence (*said*) and the rule that decided it, if any (*why*); the *rules*
-    cited; and all *messages*, *decisions*, *proposals* and *violations*.
+    For each event, a sentence (*said*) and the protocol rule that caused it, if any (*why*); the
+    *rules* cited; and all *messages*, *decisions*, *proposals* and *violations*.
     """
 
     said: tuple[str, ...]
@@ -243,7 +244,7 @@ def _event_sentence(event: TraceEvent, servers: Sequence[str]) -> str:
 
 def _cited_rules(cluster: ClusterState, cited_rule_ids: Iterable[str]) -> tuple[Rule, ...]:
     rules = dict(RULES)
-    if cluster.bug is not None:
+    if cluster.bug is not None:  # A deliberately injected bug.
         bug_rule = bug_as_rule(cluster.bug)
         rules[bug_rule.id] = bug_rule
     return tuple(rules[rule] for rule in cited_rule_ids)

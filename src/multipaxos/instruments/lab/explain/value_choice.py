@@ -22,10 +22,10 @@ from multipaxos.trace.descriptions.values import (
 
 FREE_CHOICE = "free"
 BOUND_CHOICE = "bound"
-PHASE_1_SKIPPED = "number one"
+PHASE_1_SKIPPED = "number one"  # Proposal number 1 is reserved for the master.
 UNKNOWN_CHOICE = "unknown"
 REPORTS_MAX = 5
-"""Maximum reports listed; the rest are only counted."""
+"""The most reports (earlier acceptances, sent in promises) to list; the rest are only counted."""
 
 
 def classify_choice(cluster: ClusterState, ballot: Ballot) -> str:

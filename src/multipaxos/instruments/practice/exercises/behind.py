@@ -1,7 +1,8 @@
 """
 Exercise: the student writes how a lagging server catches up from a snapshot.
 
-``solution.ask`` calls the student's code, and the attacks test it in a simulated cluster.
+``solution.ask`` calls the student's code. The exercise's ``cases`` and ``variations`` are unit
+tests, and its ``attacks`` are scripted runs of a simulated cluster.
 """
 
 from collections.abc import Callable, Iterator
@@ -82,6 +83,7 @@ class Server:
 class CatchingUp(Synchronization):
     """Catches up, and helps others catch up, as behind.py says."""
 
+    # This mixin of the replica follows the mixin "lease" in method resolution order.
     strategy = Strategy(inside="lease")
     solution: Solution
 
@@ -99,6 +101,7 @@ class CatchingUp(Synchronization):
 
         return Server(
             self.instance,
+            # Sync reports this server's link. votes_from is the first link on which it may vote.
             tell=lambda name: self.send(name, Sync(votes_from=self.votes_from)),
             help=lambda name: self.help_peer(name, self.instance),
             install=install,
@@ -170,13 +173,14 @@ def _position_case(sender: str, link: int, hint: str, *, local_link: int = 5) ->
 def _snapshot_case(
     link: int, hint: str, *, local_link: int = 5, state: object = "the state"
 ) -> Case:
+    answer = _describe_install(link, state) if link > local_link else "nothing"
     return Case(
         situation=(
             f"A server works on link {local_link}. It gets {in_words(state)} after all links below "
             f"{link}."
         ),
         ask=lambda solution: _record_actions(solution, local_link, "take", link, state),
-        answer=_describe_install(link, state) if link > local_link else "nothing",
+        answer=answer,
         hint=hint,
     )
 
@@ -208,8 +212,9 @@ EXERCISE = Exercise(
     ),
     variations=_variations,
     mixin=CatchingUp,
-    settings=("without sync",),
+    settings=("without sync",),  # Disable the built-in catch-up mixin.
     attacks=(
+        # "flow" turns on automatic delivery, and "expect at C 3" requires C to reach link 3.
         Run(
             script="""
 # C is cut off while two links are decided.
@@ -250,6 +255,7 @@ deliver B->C Accept
 """,
             hint="What arrives late must undo nothing.",
         ),
+        # Runs with random faults.
         runs_by_chance(
             hint="Think of messages that are lost or late, and of servers that come back."
         ),

@@ -57,6 +57,7 @@ class FileDisk(SimulatedDisk):
 
     @override
     def lose_power(self, surviving_fraction: float) -> str:
+        """Keep only *surviving_fraction* of the unsynced changes."""
         return self.files.lose_power(surviving_fraction)
 
     @override
@@ -66,6 +67,7 @@ class FileDisk(SimulatedDisk):
 
     @override
     def _write(self, save: Save, *, dies: bool, fails: bool) -> None:
+        """Persist *save*. With *dies*, crash midway; with *fails*, inject an I/O error."""
         if self._storage is None:
             self._load()
         assert self._storage is not None
@@ -89,6 +91,7 @@ class FileDisk(SimulatedDisk):
             problem = f"would load {loaded} as save {storage.saves}, not {state} as save {saves}"
         action = "has saved its state"
         explanation = f", but after a restart it {problem}"
+        # The invariant: state is durable before any message that depends on it is sent.
         raise server_violation(SAVED_BEFORE_SENT, state.instance, self._uid, action, explanation)
 
     @override
@@ -107,6 +110,7 @@ class FileDisk(SimulatedDisk):
 
     def _make_fault_hook(self, *, dies: bool, fails: bool) -> Callable[[], None]:
         """Return a hook to call before each file operation, which raises when a fault is due."""
+        # written_fraction, from 0 to 1, says how far an interrupted save gets.
         index = int(self.written_fraction * len(self._faulty_operations))
         faulty_operation = self.files.operation_count + self._faulty_operations[index]
 

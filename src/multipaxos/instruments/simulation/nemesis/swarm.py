@@ -7,7 +7,8 @@ strategies (mixins that each add one protocol feature) and settings, and add fau
 events trigger. Each configuration does only some of these things, because they can mask each other
 (Groce et al., Swarm Testing, 2012). The option ``--variety`` selects a configuration by its number.
 
-The strings passed to ``RandomSource`` only seed the choices. Changing them would change the runs.
+The strings passed to ``RandomSource`` are arbitrary labels that only seed the choices. Changing
+them would change the runs.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -37,15 +38,15 @@ SWARM_SEED_MAX = 999_999_999
 """The highest number that ``--variety`` accepts. Each number selects one swarm configuration."""
 
 LIVENESS_STRATEGIES = ("resolution", "sync")
-"""The names of the mixins that every server needs if the cluster is to make progress."""
+"""The mixins that every server needs for progress: those for retrying rounds and for catch-up."""
 
 SMALL_LIMITS: Final[Mapping[str, tuple[int, ...]]] = {
-    "part_characters": (1, 1, 12),
-    "kept_links_max": (1, 1, 2, 5),
+    "part_characters": (1, 1, 12),  # The size of a snapshot chunk.
+    "kept_links_max": (1, 1, 2, 5),  # Recent links, kept for lagging peers.
     "message_characters_max": (1, 60),
-    "forwards_at_once_max": (1, 2),
+    "forwards_at_once_max": (1, 2),  # Requests forwarded to the master together.
     "link_characters_max": (1, 80),
-    "decided_links_max": (0, 1, 3),
+    "decided_links_max": (0, 1, 3),  # Decided links that may stay unsaved.
     "link_bytes_max": (1500, 4000),
 }
 """
@@ -55,15 +56,15 @@ names of class attributes.
 
 SETTING_CHOICES: Final[Mapping[str, tuple[float, ...]]] = {
     "retransmit_seconds": (0.1, 0.3),
-    "takeover_seconds": (0.2, 1.0),
+    "takeover_seconds": (0.2, 1.0),  # Before a server completes a peer's stalled proposal.
     "backoff_seconds_max": (0.02, 0.2),
-    "sync_seconds": (0.5, 3.0),
+    "sync_seconds": (0.5, 3.0),  # Between reports of a server's log position.
     "catch_up_seconds": (0.01, 0.1),
-    "settle_seconds": (0.001, 1.0),
-    "tell_seconds": (0.0001, 0.05, 0.5),
+    "settle_seconds": (0.001, 1.0),  # How long decided links may stay unsaved.
+    "tell_seconds": (0.0001, 0.05, 0.5),  # How long a decision waits to be piggybacked.
     "election_seconds_max": (0.001, 0.01),
     "queue_max": (1, 3),
-    "sessions_max": (2, 50),
+    "sessions_max": (2, 50),  # Client sessions, which deduplicate retries.
 }
 """For each setting, the non-default values to choose from."""
 
@@ -422,7 +423,7 @@ def _random_missing_strategies(
     optional = [name for name in strategies if name not in (*INDISPENSABLE, *LIVENESS_STRATEGIES)]
     missing = {name for name in optional if source.happens(name, probability)}
     if is_unoptimized:
-        missing.update(name for name in NOT_PLAIN if name in strategies)
+        missing.update(name for name in NOT_PLAIN if name in strategies)  # Not textbook Paxos.
     if source.happens("--elect-master", probability / 2):
         missing.update(name for name in MASTER_ONLY if name in strategies)
     # The last loop below puts back every strategy that a remaining strategy needs. "heartbeats" and
@@ -462,7 +463,7 @@ def _random_triggered_faults(source: RandomSource) -> Iterator[Fault]:
         condition = TriggerCondition(
             trigger,
             count=child_source.choice("count", TRIGGER_COUNTS),
-            targets_source=child_source.happens("hits", 0.7),
+            targets_source=child_source.happens("hits", 0.7),  # Hit the event's own server.
             repeats=outage_seconds_max <= REPEATING_OUTAGE_SECONDS_MAX,
         )
         yield random_fault(

@@ -1,7 +1,7 @@
 """
-A simulated program: its clock, its tasks and its client, for the asyncio recipes.
+A simulated application, with its clock, tasks and client, that uses our asyncio recipes.
 
-The *recipes* are the client library's locks, elections and queues.
+As in ZooKeeper, *recipes* are the client library's locks, elections and queues.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Generator
@@ -118,6 +118,7 @@ class ClientProgram(AsyncRunner):
         self, feed: SimulatedChangeFeed, name: str, *, clock_rate: float, timeout_seconds: float
     ) -> None:
         self.feed = feed
+        """The simulated cluster's changes to keys, which watches read."""
         self.time = feed.cluster.time
         self.rng = Random(f"{feed.cluster.seed}/{name}")
         super().__init__(self)
@@ -248,7 +249,7 @@ class ClientProgram(AsyncRunner):
                 await self.wait(lambda: call.answered, min(seconds, RETRY_SECONDS))
             else:
                 await self.sleep(min(seconds, RETRY_SECONDS / 10))
-            if not isinstance(call.outcome, Chosen):
+            if not isinstance(call.outcome, Chosen):  # It is not known to be committed.
                 self._server = self.rng.choice([uid for uid in cluster.uids if uid != server])
         await self.network_delay()
         self._ids.release(call.request_id)
@@ -304,6 +305,7 @@ class SimulatedWatch:
         changes = self._program.feed.changes
         while self._next_index < len(changes):
             change = changes[self._next_index]
+            # A change with *missed* marks a gap in the feed, which concerns every watch.
             if change.link >= self._from_link and (change.missed or self._matches(change.key)):
                 return True
             self._next_index += 1

@@ -22,6 +22,8 @@ def with_slots(replica_class: type) -> type[BaseReplicatedValue]:
 
 @cache
 def _standard_attributes() -> tuple[str, ...]:
-    replica_class = compose(strategy_names(master=True))
-    sample_replica = throwaway_server(replica_class, ("A",))
+    standard_mixins = strategy_names(master=True)  # Including those that elect a master.
+    replica_class = compose(standard_mixins)
+    server_ids = ("A",)
+    sample_replica = throwaway_server(replica_class, server_ids)
     return tuple(vars(sample_replica))

@@ -2,7 +2,13 @@
 Runs all checks of what the Redis clients saw in one simulation run.
 
 A call is one command or one transaction that a client has sent. The history is the replicated log,
-replayed on one state machine. docs/reference/invariants.md defines the invariants, such as NO_GAP.
+replayed on one state machine: its ``transitions`` are the steps, and its ``points`` the states
+between them. The invariants, besides linearizability:
+
+- NO_GAP: a subscriber gets its messages in order, and skips none.
+- NO_INTERRUPTION: a client gets no cluster error or disconnect without a valid reason.
+- NO_SILENT_WAIT: a connected client gets every reply and message that is due.
+- ONE_TAKER: a popped element reaches one client, or is put back.
 """
 
 from dataclasses import dataclass
@@ -112,8 +118,8 @@ class RunChecker:
         Return two lists: the calls with a definite reply, and the calls with an unknown outcome.
 
         A call that was refused for a valid reason, such as a fault, is in neither list. The history
-        must therefore contain no write of that call. Subscriptions, HELLO, MULTIPAXOS WATCH and
-        MULTIPAXOS BACKUP are also left out.
+        must therefore contain no write of that call. Subscriptions, HELLO, and our own commands
+        MULTIPAXOS WATCH (a change feed) and MULTIPAXOS BACKUP are also left out.
         """
         answered, indeterminate = [], []
         for call in self.record.calls():
@@ -173,7 +179,7 @@ class RunChecker:
             if (
                 script_times
                 and transition.written_keys
-                and transition.command[-2:-1] == (NOW_KEYWORD,)
+                and transition.command[-2:-1] == (NOW_KEYWORD,)  # The server added its time of day.
                 and point.machine.time not in script_times
             ):
                 command = format_command(transition.command)
@@ -198,6 +204,7 @@ class RunChecker:
 
     def _may_be_lost(self, pop: UndeliveredPop) -> bool:
         """Return whether the element of *pop* was lost in a case that the manual allows."""
+        # "Forgotten" means that a server has answered that it no longer knows the result.
         if pop.request in self.allowed_errors.forgotten_requests:
             return True
         if (
@@ -205,8 +212,8 @@ class RunChecker:
             or pop.undo in self.history.failed_writes
         ):
             return True
-        # The client's server may have stopped before it could put the element back. A simulated
-        # proxy never stops, so this does not apply to a pop through a proxy.
+        # The client's server may have stopped before it could put the element back. Our Redis proxy
+        # never stops in a simulation, so this does not apply to a pop through it.
         identical_calls = (
             call for call in self.record.calls() if call.requests == pop.call.requests
         )
@@ -244,12 +251,12 @@ class RunChecker:
                 continue
             if call.replies == [OK]:
                 feed_checker.check(call)
-            elif not str(call.replies[0]).startswith("GAP"):
+            elif not str(call.replies[0]).startswith("GAP"):  # Those changes were trimmed.
                 raise wrong_reply_violation(NO_INTERRUPTION, call)
 
     def _may_still_wait(self, call: RecordedCall) -> bool:
         """Return whether *call* may still be blocked: it has a long timeout and no data yet."""
-        if call.requests[0][:2] == PROPOSE:
+        if call.requests[0][:2] == PROPOSE:  # Our client library wraps its commands in this.
             # A server that is cut off keeps such a request, since its client retries elsewhere.
             return call.connection.has_lost_server
         if not self.model.may_outlast_run(call):
