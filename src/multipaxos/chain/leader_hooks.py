@@ -41,7 +41,8 @@ class LeaderHooks(RequestQueue):
         """
         Return whether *uid* may vote and propose in this instance, as far as this server knows.
 
-        A server that has lost its disk (``memoryless``) may not until it is readmitted.
+        A server that has lost its disk (``memoryless``) may not until a command readmits it;
+        ``admitted_by`` returns the server that a command admits.
         """
         if uid == self.uid:
             return not self.memoryless and self.is_member and self.instance >= self.votes_from
@@ -68,7 +69,7 @@ class LeaderHooks(RequestQueue):
     # -- forwarding --------------------------------------------------------------------------------
 
     def receive_forward(self, envelope: Envelope, message: Forward) -> None:
-        """Queue the updates that another server has forwarded for its clients."""
+        """Queue the updates (client requests) that another server has forwarded."""
         for update in message.updates:
             self.take_update(update, origin=envelope.sender)
         self.propose_next()
@@ -88,7 +89,7 @@ class LeaderHooks(RequestQueue):
     # -- leases and local reads --------------------------------------------------------------------
 
     def _start_next_lease_timer(self) -> Timer:
-        """Start and return the idle lease timer of the two. Call it before requesting a lease."""
+        """Start and return the idle one of two alternating timers, before requesting a lease."""
         timer = Timer.LEASE_RIGHT if self.lease is Timer.LEASE_LEFT else Timer.LEASE_LEFT
         held_seconds = self.settings.held_lease_seconds
         self.set_timer(timer, held_seconds)
@@ -127,7 +128,7 @@ class LeaderHooks(RequestQueue):
         return self.instance - 1 if self.is_untouched else self.instance
 
     def time_to_read_at(self) -> int:
-        """Return the chain's time for a read made now: by default that of the newest link."""
+        """Return the replicated clock's time for a read; by default, the newest link's time."""
         return self.snapshot.time
 
     def read_at_once(self, commands: Mapping[K, Command]) -> dict[K, Result]:  # noqa: ARG002

@@ -89,6 +89,7 @@ def proxy(
     from multipaxos.proxy.process import ProxyOptions, ProxyProcess
     from multipaxos.runtime.ports import NotStartedError
 
+    # *targets* holds the servers to contact, from --config or from the addresses in --via.
     if targets.database:
         raise BadInputError("The proxy takes no database in --via: each client selects its own.")
     settings = _connection_settings(targets)
@@ -116,10 +117,16 @@ def _connection_settings(targets: Targets) -> "ConnectionSettings":
     endpoints = [server.endpoint for server in targets.servers.values()]
     user = config.client_user or DEFAULT_USER
     password = config.client_password
+    # The local record of which chains replaced others, after a restore or a loss of quorum.
+    chain_record = targets.chain_record()
+    servers = Servers(endpoints, targets.identities, chain_record)
+    credentials: tuple[str, bytes] | tuple[()] = ()
+    if password is not None:
+        credentials = (user, password.encode())
     return ConnectionSettings(
-        servers=Servers(endpoints, targets.identities, targets.chain_record()),
+        servers=servers,
         tls=config.tls,
-        own_credentials=() if password is None else (user, password.encode()),
+        own_credentials=credentials,
     )
 
 

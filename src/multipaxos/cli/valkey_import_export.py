@@ -127,7 +127,9 @@ class _LogInBackup(StoredLog):
         with read_backup(path) as reader:
             for qualified_key, item in chain.from_iterable(reader.entries()):
                 key_database, key = split_qualified_key(qualified_key or "")
-                value = item[0] if isinstance(item, list) and item else item
+                value = item
+                if isinstance(item, list) and item:
+                    value = item[0]  # Metadata, such as an expiry time, follows the value.
                 if key_database == database and key.startswith(self.keys.prefix.decode()):
                     self._values[key.encode()] = bytes_of(str(value))
 

@@ -3,7 +3,8 @@ The methods of a *store*: the object through which a program uses the replicated
 
 The network client, ``Value``, is one kind of store. The methods are written as coroutines that
 build on ``execute``. :class:`BlockingMethods` generates blocking versions from the same code. In
-the examples, ``value`` and ``dictionary`` are blocking stores.
+the examples, ``value`` and ``dictionary`` are blocking stores. A command is *chosen* once Paxos has
+committed it.
 """
 
 from abc import ABC, abstractmethod
@@ -83,7 +84,7 @@ class BaseStore(ABC):
 
     @abstractmethod
     def _new_atomic_runner(self) -> AtomicRunner:
-        """Return a runner of atomic functions that suits this kind of store."""
+        """Return what runs this store's transactions; see :meth:`BlockingMethods.atomic`."""
 
     @cached_property
     def _atomic_runner(self) -> AtomicRunner:

@@ -42,6 +42,7 @@ def config_problems(config: Config) -> Iterator[str]:
     options = {key: string for key, string in asdict(config.options).items() if type(string) is str}
     yield from _section_problems(servers=addresses)
     yield from _section_problems(settings=asdict(config.settings))
+    # The history is the decided links that a server keeps.
     yield from _section_problems(history={"links_max": config.history_max})
     yield from _section_problems(limits={"value_bytes_max": config.value_bytes_max})
     yield from _section_problems(options=options)

@@ -37,10 +37,7 @@ from multipaxos.machines.texts import bytes_of, from_python_string
 from multipaxos.trace import printable
 
 EVERY_KEY = ""
-"""
-The empty prefix, which matches all keys. The empty string is also the default key of the *register*
-state machine (an alternative to the Redis-like one), which uses it when a command names no key.
-"""
+"""The empty prefix, which matches all keys."""
 SHOWN_CHARACTERS_MAX = 128
 
 _SIMPLE_FORMS = frozenset(
@@ -123,6 +120,7 @@ class Rights:
             prefixes = self.read if forms <= _SIMPLE_READ_FORMS else self.write
             keys = [*map(_first_argument, commands)]
             are_allowed = all(map(str.startswith, keys, repeat(prefixes)))
+            # A key outside database 0 is prefixed with DATABASE_MARKER and the database's number.
             if are_allowed and DATABASE_MARKER not in "".join(keys):
                 return None
         for inner_command in commands:
@@ -207,10 +205,11 @@ class Rights:
         return next(filter(None, refusals), None)
 
     def _refusal_of_command(self, command: Command, machine: StateMachine) -> str | None:
+        # machine.forms has the syntax of each of the state machine's commands, by name.
         if command == pipelines.PLACEHOLDER_COMMAND and command[0] not in machine.forms:
             # It replaces an invalid command in a batch, and always fails.
             return None
-        if command[0] == MULTIPAXOS:
+        if command[0] == MULTIPAXOS:  # It changes the cluster's configuration.
             return self.refusal_to_administer()
         declaration = COMMANDS.get(command[0]) if machine.is_built_in else None
         keys = machine.keys(command)
@@ -221,8 +220,12 @@ class Rights:
             key_refusal = self.refusal_of_stored_keys(keys, reads=reads)
             return key_refusal or next(filter(None, refusals), None)
         command, database = split_database(command)
-        used_databases = DATABASES if declaration and command[0] == FLUSHALL else [database]
-        prefix = _key_prefix(command, declaration) if declaration and not keys else EVERY_KEY
+        used_databases: Iterable[int] = [database]
+        if declaration and command[0] == FLUSHALL:
+            used_databases = DATABASES
+        prefix = EVERY_KEY
+        if declaration and not keys:
+            prefix = _key_prefix(command, declaration)
         if declaration and declaration.publishes:
             used_databases = []  # Channels belong to no database.
         prefix_refusal = self.refusal_of_prefix(prefix, reads=reads)

@@ -1,9 +1,10 @@
 """
 The check ``multipaxos ready``, which decides whether a rolling restart may stop the next voter.
 
-It runs in a replica (an application instance) that has started a server with ``join``. That server
-cannot answer the question alone. It may reach a majority only through the voter that is stopped
-next, and a server that has yet to be added is never notified of that. So all servers are probed.
+It runs in a replica (an application instance) that embeds a server with ``multipaxos.join()``. That
+server cannot answer the question alone. It may reach a majority only through the voter that is
+stopped next, and a server that has yet to be added is never notified of that. So all servers are
+probed.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -50,6 +51,7 @@ def check_ready(settings: JoinSettings, timeout_seconds: float) -> str:
     """Return why this replica is ready. Raises ConfigError or OSError if it is not."""
     if settings.is_server_disabled:
         return f"{STOPPED_VARIABLE} is set"
+    # This replica's entry in the peer list. The setting "me" names it, if it is set.
     local_entry = find_local_entry(settings)
     if isinstance(local_entry, ClientOnly) and not local_entry.is_certain:
         raise NotReadyError(
@@ -74,6 +76,7 @@ def check_ready(settings: JoinSettings, timeout_seconds: float) -> str:
         local_result = results.get(local_entry.uid, ProbeResult({}, failure="it is not listed"))
         _check_server(settings, local_entry, local_result)
     if isinstance(local_entry, ClientOnly) or not voters:
+        # No server reports a bootstrapped ("founded") cluster.
         states = (
             f"{uid}: {result.failure or result.status['phase']}" for uid, result in results.items()
         )

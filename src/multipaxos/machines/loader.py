@@ -14,7 +14,11 @@ from multipaxos.machines.state_machine import CommandForm, StateMachine
 MACHINES: dict[str, type[StateMachine]] = {
     machine.kind: machine for machine in (Register, Dictionary)
 }
-"""The classes of the built-in state machines, by name (their ``kind`` attribute)."""
+"""
+The classes of the built-in state machines, by name (their ``kind`` attribute).
+
+Both are Redis-like key-value stores. Register also accepts commands without a key, such as GET.
+"""
 
 
 class UnknownMachineError(MultipaxosError, ValueError):
@@ -34,6 +38,7 @@ def find_machine(name: str, report_error: Callable[[str], None] | None = None) -
     Raises UnknownMachineError if *name* does not refer to a valid machine. If the module could not
     be imported, that exception has the original error as its ``__cause__``.
     """
+    # PipelinedMachine adds Redis pipelines and transactions to any state machine.
     built_in = MACHINES.get(name)
     if built_in is not None:
         return PipelinedMachine(built_in())
@@ -46,6 +51,7 @@ def _load_user_machine(name: str, report_error: Callable[[str], None] | None) ->
     if problem is not None:
         raise UnknownMachineError(f"the class {name} is not a valid state machine: {problem}")
     try:
+        # The guard validates what the user's code returns, and catches its exceptions.
         machine = GuardedMachine(machine_class(), report_error)
         machine.initial()
     except Exception as error:

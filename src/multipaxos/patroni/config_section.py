@@ -28,7 +28,7 @@ class DcsSettings:
     """The validated content of the section."""
 
     connect: Callable[..., Value]
-    """Takes ``timeout_seconds``, and returns a client."""
+    """Takes ``timeout_seconds``, and returns a ``Value``: the store's blocking client."""
     config: Config
     uid: str
     """The name of the server that this Patroni embeds, if it has a *directory*."""
@@ -66,7 +66,7 @@ def check_host(section: DcsSettings, postgresql_directory: str | None) -> None:
     if find_spec("multipaxos.embedding") is None:
         raise ConfigError("data_dir runs a server here: install multipaxos, not only its client")
     if section.config.cluster_key_file is not None:
-        read_keys(section.config.cluster_key_file)
+        read_keys(section.config.cluster_key_file)  # They encrypt the traffic between servers.
     if section.config.users_file is not None:
         read_users(section.config.users_file)
     directory = section.directory.resolve()

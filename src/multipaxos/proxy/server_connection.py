@@ -1,8 +1,8 @@
 """
-A proxy's connection to one server. It logs in, polls the server's status, and reconnects.
+Our Redis proxy's connection to one server. It logs in, polls the server's status, and reconnects.
 
-Restoring a backup or recovering a cluster begins a new chain with a new name, and makes the old one
-obsolete.
+Restoring a backup, or a forced recovery after quorum loss, begins a new chain with a new name, and
+makes the old chain obsolete.
 """
 
 from collections.abc import Callable, Sequence
@@ -204,6 +204,7 @@ class ServerConnection:
             return self._failure
         if why_obsolete := self.why_obsolete:
             return f"it {why_obsolete}"
+        # why_not is the server's own reason why it should not be used.
         if self.status.why_not is None and self.has_wrong_chain:
             return "it has the data of another cluster: restart the proxy only if its own is gone"
         return UNRESPONSIVE if self.is_unresponsive else self.status.why_not
@@ -252,10 +253,11 @@ class ServerConnection:
         """Close the connection, because the socket has ended or the server has sent an error."""
         self.is_login_refused = why.startswith(("WRONGPASS", "NOAUTH"))
         if self.status is None:
+            # REST_SECONDS_MAX is the client library's longest backoff between retries.
             backoff_seconds = LOGIN_RETRY_SECONDS if self.is_login_refused else REST_SECONDS_MAX
             self._next_ping_at += backoff_seconds
         if classify_error(why) is ErrorKind.UNKNOWN_SUBCOMMAND:
-            why = NOT_UPGRADED
+            why = NOT_UPGRADED  # The server's release is too old to serve a proxy.
         self.close(why)
         self._on_change()
 
@@ -311,6 +313,7 @@ class ServerConnection:
             member_list.chain, predecessor=member_list.succeeds, link=member_list.link
         ):
             return
+        # servers.progress tracks the highest log position seen, and the server that reported it.
         if previous_chain != member_list.chain:
             servers.progress.change_chain(member_list.link + 1, self.server)
         servers.progress.observe(member_list.link + 1, self.server)

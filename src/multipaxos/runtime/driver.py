@@ -70,8 +70,14 @@ If the last attempt goes unanswered, the protocol starts anyway.
 
 FAILURE_DETECTION_TIMERS = frozenset(
     {
-        *(Timer.RETRANSMIT, Timer.FORWARD, Timer.CATCH_UP, Timer.SYNC, Timer.COMPARE),
-        *(Timer.TAKEOVER, Timer.FOREIGN_LEASE, Timer.ELECTION),
+        Timer.RETRANSMIT,
+        Timer.FORWARD,
+        Timer.CATCH_UP,
+        Timer.SYNC,  # Reports this server's log position to a peer.
+        Timer.COMPARE,  # Sends the peers a digest of the state.
+        Timer.TAKEOVER,  # Finishes a link whose proposer has stalled.
+        Timer.FOREIGN_LEASE,  # Waits out another server's lease.
+        Timer.ELECTION,
     }
 )
 """
@@ -155,6 +161,7 @@ class Driver:
     replica: BaseReplicatedValue
     _: KW_ONLY
     host: DriverHost
+    """The callbacks of the server that owns this driver."""
     storage: Storage
     messenger: Messenger
     clock: Clock

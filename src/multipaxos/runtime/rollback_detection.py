@@ -81,13 +81,15 @@ class RollbackDetector:
         It is compared with the counts that the peers remember. It is None if the disk needs no
         further checking.
         """
-        self.detected_by = replica.uid if is_restored and disk_count else None
+        self.detected_by: PeerID | None = None
         """
         The id of the peer whose answer has shown that the disk is old.
 
         If the operator has declared the disk old, this is the server's own id. It is None while the
         disk is not known to be old, and :meth:`report` resets it to None.
         """
+        if is_restored and disk_count:
+            self.detected_by = replica.uid
         self._peer_counts: dict[PeerID, dict[tuple[str, str], SaveCount]] = defaultdict(dict)
         """For each peer, the highest save count received from each run of the peer's process."""
         self._probed_at: dict[PeerID, float] = {}
@@ -187,6 +189,7 @@ class RollbackDetector:
             advice = "Leave that out at the next start"
         else:
             cause = f"{detected_by} has seen a later save"
+            # A server that a program embeds with multipaxos.join() has no command-line options.
             has_restored_option = replica.membership.cluster != JOIN_CLUSTER_NAME
             option = "with --restored, or " if has_restored_option else ""
             advice = (

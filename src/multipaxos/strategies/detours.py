@@ -21,6 +21,7 @@ class Detouring(BaseReplicatedValue):
     AppliedOnce). Repeating a read is harmless.
     """
 
+    # "Plain" strategies are those of textbook multi-Paxos, and those needed for safety.
     strategy = Strategy("detours", needs=("forwarding",), is_plain=False)
 
     def __init__(self, **arguments: Any) -> None:

@@ -27,7 +27,7 @@ from multipaxos.machines.state_machine import EXPIRED
 REMOVALS_PER_LINK_MAX = 500
 """The most keys that one link removes, so that it does not delay other updates."""
 INLINE_INDEX_KEYS_MAX = 8192
-"""If a slow link may change the expiry of more keys, they are indexed in the background."""
+"""A link that is applied in a thread also updates the index there if it changes more expiries."""
 IDLE_TICK_SECONDS = 10.0
 """
 How often an idle chain records the time while it has expiring keys.
@@ -57,7 +57,7 @@ class Expiring(BaseReplicatedValue):
     has tree pages left (garbage), because each write frees only some pages.
     """
 
-    strategy = Strategy("expiry", is_explored=False)
+    strategy = Strategy("expiry", is_explored=False)  # The model checker omits it by default.
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
@@ -67,13 +67,13 @@ class Expiring(BaseReplicatedValue):
         """When this server first saw the link that it has accepted."""
         self._proposed_at: dict[int, float] = {}
         """When this server made each link that it proposes, by number."""
-        # Scripts may read the time before start(). Infinity makes the elapsed time 0 until then.
+        # Lua scripts may read the time before start(). Infinity makes the elapsed time 0 till then.
         self._last_updates_at = inf
         """When this server first saw the updates that were decided last."""
         self._expiries = ExpiryIndex()
         """The expiry time of each key."""
         self._prebuilt_expiries: tuple[Snapshot, ExpiryIndex] | None = None
-        """The snapshot that was loaded or that follows a slow link, with its expiry index."""
+        """A snapshot that was loaded from disk or computed in a thread, with its expiry index."""
         self._scheduled_expiry: int | None = None
         """The expiry time that the timer is set for."""
         self._removal_request_id: RequestID | None = None
@@ -91,7 +91,7 @@ class Expiring(BaseReplicatedValue):
 
     @property
     def expiring_keys(self) -> Counter[int]:
-        """How many keys of each database have a TTL, or are attached to a lease key."""
+        """How many keys of each database have a TTL, or expire together with another key."""
         databases = self._expiries.databases
         with_ttl = Counter({number: len(database.by_key) for number, database in databases.items()})
         attached = Counter(split_qualified_key(key)[0] for key in self._expiries.attached_to)
@@ -115,6 +115,7 @@ class Expiring(BaseReplicatedValue):
         # A chain without a charter (replicated cluster configuration) may have servers of the
         # first release, which do not understand elapsed times.
         knows_time = self.machine.keeps_time and self.snapshot.charter is not None
+        # The tag is the id by which pipelined votes refer to the link.
         return Updates(updates=link.updates, passed=elapsed, tag=link.tag) if knows_time else link
 
     @override
@@ -153,7 +154,7 @@ class Expiring(BaseReplicatedValue):
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         # instance_began comes too late: new members may make this server propose before it.
         proposed_at = self._proposed_at.pop(self.instance, self.now)
-        if learned is None:
+        if learned is None:  # The server skips ahead to a snapshot.
             self._last_updates_at = self.now
             self._proposed_at = {}
         elif isinstance(learned, Updates):

@@ -21,24 +21,24 @@ STYLES = {
     "Promise": AMBER,
     "Accept": SKY,
     "Accepted": SKY,
-    "AcceptEarly": SKY,
+    "AcceptEarly": SKY,  # A pipelined Accept, for a future link.
     "AcceptedEarly": SKY,
     "Nack": RED,
     "refused": RED,
     "datagram refused": RED,
     "round lost": RED,
-    "resolved": f"bold {GREEN}",
-    "learned": f"bold {GREEN}",
+    "resolved": f"bold {GREEN}",  # A quorum has accepted the link.
+    "learned": f"bold {GREEN}",  # A peer has reported the decided link.
     "caught up": GREEN,
-    "founded": GREEN,
+    "founded": GREEN,  # The cluster was bootstrapped.
     "rejoined": GREEN,
     "members": GREEN,
     "lease began": VIOLET,
     "lease ended": VIOLET,
-    "foreign lease": VIOLET,
-    "takeover": VIOLET,
-    "waiting": f"bold {AMBER}",
-    "forgot": f"bold {AMBER}",
+    "foreign lease": VIOLET,  # Another server holds the lease.
+    "takeover": VIOLET,  # A server completes another's stalled proposal.
+    "waiting": f"bold {AMBER}",  # A server needs its peers to bootstrap or join.
+    "forgot": f"bold {AMBER}",  # A disk was rolled back.
     "crashed": f"bold {RED}",
     "halted": f"bold {RED}",
     "wiped": RED,
@@ -46,7 +46,7 @@ STYLES = {
     "paused": AMBER,
     "resumed": AMBER,
     "clock rate": AMBER,
-    "differs": f"bold {RED}",
+    "differs": f"bold {RED}",  # Two servers' state checksums differ.
 }
 """Colours by kind of event and type of message, for the console and for diagrams."""
 

@@ -145,7 +145,7 @@ async def check_file(launch: LaunchOptions, file: RdbFile) -> None:
 async def check_settings(launch: LaunchOptions) -> None:
     """Raise ConfigError unless Valkey starts with the user's settings."""
     try:
-        await with_quiet_valkey(launch, Valkey.is_protected)
+        await with_quiet_valkey(launch, Valkey.is_protected)  # Any query shows that it runs.
     except ValkeyError as error:
         raise ConfigError(f"Valkey does not start: {error}") from error
 
@@ -156,6 +156,7 @@ async def _running_valkey(
 ) -> AsyncIterator[tuple[Valkey, asyncio.subprocess.Process]]:
     """Start an empty Valkey in a temporary directory, and kill it on exit."""
     settings = launch.settings
+    before_exec = _die_with_parent if sys.platform == "linux" else None
     with ExitStack() as stack:
         try:
             Path(tempfile.gettempdir()).mkdir(0o700, parents=True, exist_ok=True)  # noqa: ASYNC240 - it is quick
@@ -169,8 +170,8 @@ async def _running_valkey(
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
-                start_new_session=True,  # Ctrl+C is for the keeper, which hands over first.
-                preexec_fn=_die_with_parent if sys.platform == "linux" else None,
+                start_new_session=True,  # On Ctrl+C, the keeper first hands over the primary role.
+                preexec_fn=before_exec,
             )
         except OSError as error:
             raise ValkeyError(f"{launch.program.path} cannot be run: {error}") from error

@@ -167,15 +167,16 @@ class ClientConnection(PipedConnection):
         elif self.gate is None:
             self.counterpart.write(data)
         else:
-            quota = self.gate.quota
+            quota = self.gate.quota  # The storage quota of the replicated log.
             self.requests.script_permissions = self.gate.valkey.script_permissions
             filtered = self.requests.filter(
                 data, is_full=quota.is_full, scripts_are_read_only=quota.scripts_are_read_only
             )
             self.counterpart.write(filtered)
-            if self.gate.is_congested:
+            if self.gate.is_congested:  # Too many writes are not durable yet.
                 self.pause("congested")
                 self.gate.when_uncongested(partial(self.resume, "congested"))
+            # The filter holds a command back until the user's ACL permissions are known.
             if self.requests.waiting_command and self._permission_task is None:
                 self.pause("asking")
                 self._permission_task = asyncio.create_task(
@@ -276,7 +277,8 @@ class ValkeyConnection(PipedConnection):
         if requests.login.pending_user is not None:
             requests.login.on_output(data)
             self._client.login_is_answered.set()
-        # Another client can have its invalidations sent to this connection.
+        # Replies to connection setup, such as HELLO, show no data and skip the gate. But another
+        # client can redirect its CLIENT TRACKING invalidations to this connection.
         if requests.is_in_handshake and b"invalidate" in data:
             requests.is_in_handshake = False
         if requests.is_in_handshake or (not self._held_bytes and BUSY.fullmatch(data)):
@@ -510,4 +512,6 @@ class KeeperPort:
 
 def _serving_term(head: LogHead | None) -> str | None:
     """Return the term whose primary serves, if one does."""
-    return head.term if head and head.primary else None
+    if head and head.primary:
+        return head.term
+    return None

@@ -1,5 +1,5 @@
 """
-Both ends of Valkey's replication protocol, to copy its writes to and from a log in the cluster.
+Both ends of Valkey's replication protocol, to copy its writes to and from a Paxos-replicated log.
 
 A replica sends ``PSYNC id offset``. The primary answers ``+CONTINUE`` and resumes the stream at
 that offset, or it answers ``+FULLRESYNC id offset`` and first sends an RDB file.
@@ -222,5 +222,6 @@ class ReplicaFeed:
                         return is_authenticated
                     case [b"AUTH", bytes(password)]:
                         is_authenticated = hmac.compare_digest(password, self.password.encode())
-                writer.write(b"+PONG\r\n" if command == [b"PING"] else b"+OK\r\n")
+                reply = b"+PONG\r\n" if command == [b"PING"] else b"+OK\r\n"
+                writer.write(reply)
         return False

@@ -12,7 +12,8 @@ Read the files in this order:
 2. :mod:`.folder`: which files are sources, and how the folder is saved.
 3. :mod:`.file_contents`: the contents of the files, many of them from ``templates``.
 4. :mod:`.config` and :mod:`.proxies`: ``cluster.toml`` and ``proxies.toml``.
-5. :mod:`.valkey` and :mod:`.kubernetes`: the files for Valkey hosts, and for pods.
+5. :mod:`.valkey` and :mod:`.kubernetes`: the files for hosts that run a replicated Valkey server,
+   and for pods.
 6. :mod:`.install`: the command that updates one host after another.
 7. :mod:`.checks` and :mod:`.data_loss_guard`: the checks before and after each step.
 8. :mod:`.hosts`: how ``install`` reaches a host, where ``templates/install.sh`` does the work.

@@ -47,7 +47,8 @@ The event loop handles these commands itself, without a thread, so more argument
 _EXEMPT_FROM_ARGUMENT_LIMIT = ("EVAL", "MULTIPAXOS|PROPOSE", "MULTIPAXOS|STALE")
 """
 The commands that are exempt from EVENT_LOOP_ARGUMENTS_MAX, given as prefixes of their names. They
-only pass their arguments on to a script or to the state machine.
+only pass their arguments on: to a script, or as a command for the state machine, which PROPOSE
+submits to Paxos and STALE runs on this server's possibly stale state.
 """
 
 
@@ -186,12 +187,11 @@ class CommandTable(dict[str, dict[str, CommandEntry]]):
                 subcommand = subcommand_of(usage_parts)
                 arguments = usage_parts[1:] if subcommand else usage_parts
                 upper_bound = inf if allows_extra_arguments else arguments_max(arguments)
-                form = CommandForm(
-                    usage=usage,
-                    arguments_min=arguments_min(arguments),
-                    arguments_max=None if upper_bound == inf else int(upper_bound),
+                count_max = None if upper_bound == inf else int(upper_bound)
+                syntax = CommandForm(
+                    usage=usage, arguments_min=arguments_min(arguments), arguments_max=count_max
                 )
-                self.setdefault(name, {})[subcommand] = CommandEntry(form, needs, interpret)
+                self.setdefault(name, {})[subcommand] = CommandEntry(syntax, needs, interpret)
             return interpret
 
         return declare

@@ -1,7 +1,7 @@
 """
 The Twisted factory that accepts the connections of Redis clients.
 
-The back end is the server or proxy that submits their requests to the cluster.
+The back end submits their requests to the cluster. It is a Paxos server, or our Redis proxy.
 """
 
 from collections.abc import Callable
@@ -51,12 +51,12 @@ class ClientPort(PortContext, Factory):
         """
         for connection in tuple(self.connections):
             connection.dispatcher.fail(reason)
-        if self.io_worker is not None:
+        if self.io_worker is not None:  # It serves the connections that were handed off to it.
             self.io_worker.fail_all(reason)
 
     def close_subscribers_and_watchers(self, reason: str) -> None:
         """
-        Disconnect all subscribers and MULTIPAXOS WATCH clients.
+        Disconnect all pub/sub subscribers, and clients that stream key changes (MULTIPAXOS WATCH).
 
         The *reason* is logged if there are subscribers among them.
         """

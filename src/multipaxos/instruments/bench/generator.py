@@ -53,7 +53,7 @@ class LoadGenerator:
         addresses = [resolve_address(endpoint) for endpoint in plan.addresses]
         self._rng = random.Random(plan.seed)
         data_set = plan.content
-        # With counting, the clients share no batches: each increments a key of its own.
+        # In the counter workload, the clients share no batches: each increments a key of its own.
         batches = [] if data_set.counting else generate_batches(plan.load, data_set, self._rng)
         self._clients = [
             Connection(

@@ -30,7 +30,7 @@ class Model(StrEnum):
     """Which of the explorer's models shows a bug."""
 
     ROLES = "roles"
-    """One decision, by the roles of :mod:`composable_paxos`."""
+    """One decision, by the proposers, acceptors and learners of single-decree Paxos."""
     CHAIN = "chain"
     """A few links of the chain, with leases, restarts and clients."""
 
@@ -160,22 +160,22 @@ def redis_clients_plan(fault_profile: str, **overrides: Any) -> dict[str, Any]:
     """Return simulator arguments for a run with Redis clients, *fault_profile* and *overrides*."""
     plan = {
         "focus": fault_profile,
-        "state": "dictionary",
+        "state": "dictionary",  # The Redis-like state machine.
         "founded": True,  # Start with a bootstrapped cluster.
         "seconds": 2.0,
-        "rate": 100.0,
+        "rate": 100.0,  # Requests per second.
     }
     return plan | overrides
 
 
 SPEED_STRATEGIES = ("brevity", "group-commit")
-"""Distinguished learner and group commit add many states, but no way to win or lose a lease."""
+"""Distinguished learner ("brevity") and group commit add many states, but do not affect leases."""
 
 # Bugs of one kind share their search settings. "firings" bounds how often timers fire.
 durability_bug = partial(bug, bounds={"writes": 1}, shortest={SAVED_BEFORE_SENT: (1, 2)})
 lease_bug = partial(
     bug,
-    breaks=(ONE_READER, LINEARIZABLE),
+    breaks=(ONE_READER, LINEARIZABLE),  # ONE_READER: at most one server holds a lease.
     master=True,
     bounds={"writes": 0, "firings": 2},
     unexplored=SPEED_STRATEGIES,

@@ -3,9 +3,9 @@ Deliberate bugs in heartbeats, with which a master renews its lease without prop
 
 The lease is first won by a bid (a proposal to become master). A quorum must grant each renewal.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it ("focus": fault
-profile; "founded": already bootstrapped). Class docstrings are shown to users; "Met" says where the
-mistake occurs in practice.
+Each decorator registers a bug. *plan* holds simulator arguments that expose it; *not_explored* says
+why the model checker cannot. Class docstrings are shown to users; "Met" says where the mistake
+occurs in practice.
 """
 
 from functools import partial
@@ -18,11 +18,11 @@ from multipaxos.instruments.bugs.bug import lease_bug, liveness_bug
 from multipaxos.speed.heartbeats import Heartbeats, RenewLease
 
 _IDLE_CLUSTER_PLAN = {
-    "extra": ("heartbeats",),
-    "focus": "rest",
-    "founded": True,
+    "extra": ("heartbeats",),  # The optional protocol mixins to enable.
+    "focus": "rest",  # The fault profile for an idle cluster.
+    "founded": True,  # Start with a bootstrapped cluster.
     "seconds": 3.0,
-    "rate": 2.0,
+    "rate": 2.0,  # Requests per second.
 }
 _heartbeat_bug = partial(
     lease_bug,
@@ -131,7 +131,7 @@ class RenewsAloneWhileApplying(Heartbeats):
     @override
     def _ask_for_grants(self) -> None:
         super()._ask_for_grants()
-        # While it applies a slow link of its own, the master counts a grant from every peer,
+        # While its own link takes long to apply, the master counts a grant from every peer,
         # without waiting for any reply.
         if self.awaits_own_link:
             for uid in self.peers:

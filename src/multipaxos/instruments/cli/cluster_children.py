@@ -1,4 +1,4 @@
-"""Run the servers of ``multipaxos cluster``, and prefix their output with their names."""
+"""Run the local servers of ``multipaxos cluster``, and prefix their output with their names."""
 
 from collections.abc import Sequence
 
@@ -47,7 +47,7 @@ class ChildServers:
         terminate_all(list(self.processes.values()))
 
     def _print(self, uid: str, line: Text) -> None:
-        # Lines about messages already begin with the server's name.
+        # Lines that trace Paxos messages already begin with the server's name.
         if not line.plain.startswith(f"{uid} "):
             line = Text.assemble((uid, uid_style(uid)), GAP, line)
         self.console.print(line)

@@ -34,11 +34,12 @@ from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.ports import DriverHost
 
 REPLICA_CLASS = compose(strategy_names(master=True))
+"""The multi-Paxos class, composed of the default mixins (strategies) for an elected master."""
 INDEFINITE_ERROR = 13
 
 
 class ServiceNode(Node):
-    """Runs the real protocol and driver. The harness provides the clock, disk and network."""
+    """Runs the real protocol, whose driver does I/O on the harness's clock, disk and network."""
 
     @override
     def on_start(self, disk: Body) -> None:
@@ -48,11 +49,11 @@ class ServiceNode(Node):
         replica = REPLICA_CLASS(
             membership=Membership(cluster=CLUSTER, uid=self.name, servers=tuple(self.nodes)),
             settings=Settings(),
-            machine=Dictionary(),
+            machine=Dictionary(),  # The key-value state machine.
             state=state,
             rng=random.Random(random.random()),
         )
-        ports: Any = SimpleNamespace(
+        io_adapter: Any = SimpleNamespace(
             send=self._send,
             save=self._save,
             seconds=lambda: self.now,
@@ -62,9 +63,9 @@ class ServiceNode(Node):
         self._driver = Driver(
             replica,
             host=DriverHost(on_answer=self._reply_to_client, on_halt=sys.exit),
-            storage=ports,
-            messenger=ports,
-            clock=ports,
+            storage=io_adapter,
+            messenger=io_adapter,
+            clock=io_adapter,
         )
         self._driver.start()
 

@@ -1,7 +1,7 @@
 """
 Locates the example, a small multi-Paxos for teaching, and checks a user's modified copy of it.
 
-To read the checker, begin with the modules cluster and refinement.
+To read the checker, begin with :mod:`.cluster` and :mod:`.refinement`.
 """
 
 from pathlib import Path
@@ -10,9 +10,9 @@ FILES = (
     "README.md",
     "config.py",
     "replicated_value.py",
-    "resolution_strategy.py",
-    "sync_strategy.py",
-    "master_strategy.py",
+    "resolution_strategy.py",  # Drives a proposal until a value is chosen.
+    "sync_strategy.py",  # Lets a lagging server catch up.
+    "master_strategy.py",  # Elects a master with a lease.
     "server.py",
     "messenger.py",
     "client.py",

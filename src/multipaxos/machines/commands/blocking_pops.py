@@ -38,6 +38,7 @@ def _parse_timeout(argument: str) -> float:
     return milliseconds / 1000
 
 
+# Declares a write command by its usage line.
 _writes = partial(
     COMMANDS.writes,
     converters={"timeout": _parse_timeout, "count": parse_positive_count},
@@ -54,6 +55,7 @@ def _pop_from_first_nonempty(name: str, keyspace: Keyspace, *keys_and_timeout: A
 
 
 for _name in SIDES:
+    # The RESP types of the reply; that of a PLAIN item follows from its Python type.
     _shape = array(PLAIN, PLAIN, DOUBLE) if _name.startswith("BZ") else ARRAY
     _declare = _writes(f"{_name} key [key ...] timeout", reply_shape=_shape)
     _declare(partial(_pop_from_first_nonempty, _name))

@@ -100,6 +100,9 @@ STREAM_CONVERTERS: Mapping[str, Converter] = {
     "start": _parse_start,
     "end": _parse_end,
     "timeout": _parse_timeout,
+    # The Unix time, which the receiving server appends to the command.
     "now": int_at_least(0, "ERR the time of day is out of range"),
+    # Not an argument: it builds the error for unequal numbers of keys and ids.
     UNBALANCED_ERROR: _unbalanced_error,
 }
+"""The parser of each argument, by the argument's name in a command's usage line."""

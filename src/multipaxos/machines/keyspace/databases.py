@@ -30,7 +30,11 @@ from multipaxos.machines.texts import BASE64_PREFIX
 
 DATABASES = range(16)
 DATABASE_MARKER = f"{BASE64_PREFIX}@"
-"""The start of every database prefix. The database's number follows in two digits."""
+"""
+The start of every database prefix. The database's number follows in two digits.
+
+BASE64_PREFIX marks a client's string that is stored in base64, which never contains "@".
+"""
 DATABASE_PREFIXES = ("", *(f"{DATABASE_MARKER}{number:02}" for number in DATABASES[1:]))
 """The prefix of each database, by its number. The prefix of database 0 is empty."""
 FLUSHALL = "FLUSHALL"
@@ -48,7 +52,7 @@ class FlushChanges(NamedTuple):
     """The numbers of the databases that were cleared."""
     qualified_keys: tuple[str, ...]
     """
-    The keys that may have been written, and the locks that have survived the flush.
+    The keys that may have been written, and those of clients' held locks, which survive a flush.
 
     Each key has the prefix that identifies its database: see :func:`qualify_key`.
     """

@@ -86,6 +86,7 @@ def _add_older_version(command_names: str, encoding: Encoding) -> DeclarationTab
     return commands
 
 
+# The commands that Redis lacks, such as CAS, LOCK, STAMP and MFILL, are our extensions.
 _NAMES_V1 = "SET GET CAS DEL EXISTS INCR INCRBY APPEND MSET MGET KEYS SCAN DBSIZE"
 _NAMES_V2 = f"""{_NAMES_V1} UNLINK TOUCH SETNX GETSET GETDEL DECR DECRBY INCRBYFLOAT STRLEN
     GETRANGE SETRANGE MSETNX RENAME TYPE RANDOMKEY FLUSHDB FLUSHALL MEMORY SETEX PSETEX GETEX
@@ -263,6 +264,7 @@ def _clear(preserved: PreservedEntries, keyspace: Keyspace, mode: str = "SYNC") 
 def _without_expiring_locks(
     time: int, entries: Entries, indexed_keys: Entries, encoding: Encoding
 ) -> Iterator[tuple[str, Entry]]:
+    """Yield what survived a flush in version 3: held locks, but no unchanged entry with a TTL."""
     surviving = flush_survivors(time, entries, indexed_keys, encoding)
     return (
         (key, entry) for key, entry in surviving if type(entry) is str or entry is not entries[key]

@@ -1,5 +1,5 @@
 """
-Loads all keys with a given prefix, for the recipe that caches an application's settings.
+Loads all keys with a given prefix, for the client-side cache of an application's settings.
 
 The keys are loaded on demand, or in the background before the application first reads a setting.
 ``Value`` is the blocking client of the store.
@@ -37,8 +37,8 @@ class LoadedKeys(NamedTuple):
 
 
 async def load_prefix(prefix: str, call: RecipeCall) -> LoadedKeys:
-    """Read all keys that start with *prefix*."""
-    start_link, _ = await call.execute("EXISTS", prefix)
+    """Read all keys that start with *prefix*. *call* runs commands within one deadline."""
+    start_link, _ = await call.execute("EXISTS", prefix)  # Any read returns the current link.
     loaded = LoadedKeys({}, {}, start_link)
     keys = [prefix + name for name in await call.key_suffixes(prefix)]
     for start in range(0, len(keys), KEYS_PER_READ):

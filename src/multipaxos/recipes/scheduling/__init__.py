@@ -1,1 +1,1 @@
-"""Schedule internals: cron expressions, time zones, due times, and the stored record."""
+"""Internals of the distributed cron: expressions, time zones, due times, and its stored state."""

@@ -36,7 +36,7 @@ from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.system.memory import READ_FRACTION, memory_limit_bytes
 
 MAY_BE_LOCAL = SCANNING_COMMANDS | {pipelines.READ_PIPELINE, pipelines.PRESENT}
-"""The names of the reads that a server may have to answer from its own state."""
+"""The reads that a server may have to answer from its own state. PRESENT starts a WATCH."""
 READ_BARRIER: Command = pipelines.pack((), reads=True)
 """
 The read barrier: an empty read, which finds out how far the chain has advanced.
@@ -230,7 +230,7 @@ class CostlyReads:
         return self._scan_orders[database]
 
     def _add_keys(self, _event: object, keys: Collection[str] | None) -> None:
-        if keys is None or len(keys) > CHUNK_ITEMS:
+        if keys is None or len(keys) > CHUNK_ITEMS:  # Unknown keys, or too many for one step.
             self._drop_scan_orders()  # The next scan sorts the keys again, incrementally.
             return
         database_keys = [*map(split_qualified_key, keys)]

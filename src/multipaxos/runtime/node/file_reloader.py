@@ -1,4 +1,4 @@
-"""The base class for reloading a file, such as the cluster's key file, while the server runs."""
+"""The base class for reloading a file, such as that of encryption keys, while the server runs."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable

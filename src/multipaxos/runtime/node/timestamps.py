@@ -19,11 +19,13 @@ from multipaxos.system.clock import wall_milliseconds
 
 def refresh_timestamp(machine: StateMachine, command: Command) -> Command:
     """Return *command* with the current time, unless rebuilding it would stall the event loop."""
+    # The timestamp is the argument after NOW_KEYWORD.
     if type(command) is LargeRequest or NOW_KEYWORD not in command:
         return command
-    if any(condition[0] == AT_TIME for condition in split_request(command).conditions):
-        return command  # A script's writes must be applied at the time that the script saw.
-    return machine.dated(command, wall_milliseconds())
+    preconditions = split_request(command).conditions
+    if any(condition[0] == AT_TIME for condition in preconditions):
+        return command  # A Lua script's writes must be applied at the time that the script saw.
+    return machine.dated(command, wall_milliseconds())  # Sets the timestamp.
 
 
 def refresh_queued_timestamps(

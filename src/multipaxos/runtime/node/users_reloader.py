@@ -168,13 +168,14 @@ class UsersReloader(FileReloader[Logins]):
         if replica.machine.is_built_in:
             return charter.rules.machine_version >= SinceVersion.SHARED_USERS
         # A user-defined state machine's version implies nothing about the servers' releases, so
-        # check the release in each peer's last position report.
-        positions = [
+        # check the release in each peer's last status message.
+        statuses = [
             replica.whereabouts.get(member.uid)
             for member in charter.members
             if member.uid != replica.uid
         ]
         are_upgraded = all(
-            position is not None and position.release >= USERS_RELEASE for position in positions
+            status is not None and status.release >= USERS_RELEASE for status in statuses
         )
-        return charter.users is not None or (are_upgraded and not replica.holds_version)
+        may_be_downgraded = replica.holds_version  # The operator has pinned the version.
+        return charter.users is not None or (are_upgraded and not may_be_downgraded)

@@ -1,7 +1,7 @@
 """
 Encrypts and authenticates the messages between servers, with the cluster's key.
 
-An encrypted message ("sealed", in error messages) is::
+An encrypted message is::
 
     MPX1 | key fingerprint, 4 bytes | nonce, 12 bytes | ciphertext | tag, 16 bytes
 
@@ -73,11 +73,11 @@ class PeerEncryption:
         The test is to send an extra copy of a message, encrypted with the newer key.
         """
         self.retired_secrets: tuple[bytes, ...] = ()
-        """The secrets of earlier keys, used only for signing; see :mod:`.removal_notices`."""
+        """The secrets of earlier keys, only for signing the notice that a server was removed."""
         self.set_keys(keys)
 
     def set_keys(self, keys: ClusterKeys) -> None:
-        """Switch to *keys*; raise ConfigError if they cannot be used."""
+        """Switch to *keys* (newest last; None allows plaintext), or raise ConfigError."""
         self._ciphers = _make_ciphers(keys)
         self.keys = keys
         self.overhead_bytes = 0 if keys == NO_KEY else ENCRYPTION_OVERHEAD_BYTES

@@ -10,5 +10,6 @@ proposing server is in ``runner.py``, ``threads.py``, ``executor.py``,
 ``machines/script_keyspace.py`` and ``effects.py``. ``sandbox.py`` and the Lua files define
 everything that a script can access.
 
-``optimistic_scripts.py`` is used only until a cluster has been upgraded to state machine version 7.
+``optimistic_scripts.py`` runs scripts as optimistic transactions instead. It is used only until a
+rolling upgrade has brought the cluster to state machine version 7.
 """

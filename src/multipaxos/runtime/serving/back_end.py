@@ -103,7 +103,7 @@ class ServerBackEnd:
             ),
             statistics=Statistics(node.log, node.reactor),
             on_served=on_served,
-            is_coalescing=not node.is_unoptimized,
+            is_coalescing=not node.is_unoptimized,  # Batches several clients' commands.
         )
         node.logins.on_revoked = port.disconnect_revoked
         self.cluster_subscribers = ClusterSubscribers(port.channels.subscribers, node.reactor)
@@ -133,7 +133,7 @@ class ServerBackEnd:
         """Return this server's role: whether it leads the cluster, or which leader it follows."""
         return self.node.role()
 
-    def why_unavailable(self, received_at: float) -> str | None:  # noqa: ARG002 - for a proxy
+    def why_unavailable(self, received_at: float) -> str | None:  # noqa: ARG002 - for our Redis proxy
         """Return why this server is cut off; None if it is not."""
         return self.node.connectivity.why_cut_off
 
@@ -166,7 +166,8 @@ class ServerBackEnd:
                 return pubsub_reply(self.cluster_subscribers, query, rights)
             case "WAIT":
                 # A write is acknowledged only when a quorum has saved it, so nothing is awaited.
-                return resp.integer(node.replica.usual_quorums.accept_size - 1)
+                phase_2_quorum_size = node.replica.usual_quorums.accept_size
+                return resp.integer(phase_2_quorum_size - 1)
             case "SCRIPT":
                 return script_cache_reply(query, self.scripts.cache)
             case _:
@@ -185,11 +186,11 @@ class ServerBackEnd:
             return fill_receiver_counts(self.port, self.cluster_subscribers, request, outcome)
         return None
 
-    # -- called by the sessions and the server -----------------------------------------------------
+    # -- called by the sessions (one per client connection) and the server -------------------------
 
     @cached_property
     def message_log(self) -> PubSubBacklog:
-        """The recently published messages, for proxies. Recording starts when a proxy connects."""
+        """The recently published messages, recorded once one of our Redis proxies connects."""
         return PubSubBacklog(self.node)
 
     def info_reply(self, query: LocalCommand, caller: ConnectionState, role: Role) -> resp.Reply:
@@ -240,6 +241,7 @@ class ServerBackEnd:
         subscriptions.
         """
         self.port.fail_pending(reason)
+        # A read barrier (Raft's read index) needs a majority.
         self.blocked_clients.refuse_waiters_needing_barrier(reason)
         if self.node.connectivity.cut_off_seconds >= CUT_OFF_SECONDS_MAX:
             self.blocked_clients.interrupt(reason)

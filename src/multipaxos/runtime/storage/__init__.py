@@ -6,7 +6,7 @@ and one JSON object (:class:`JsonStorage`). A save returns only once it would su
 Before each save, the storage checks that its files are still in place.
 
 A state is refused, with advice on what to do, if it is damaged, is in use, or belongs to another
-server. Only an absent state counts as missing.
+server. It is never mistaken for the empty state of a new server.
 
 An old copy, such as a restored backup or a database whose ``-wal`` file was removed or truncated,
 is also refused, because the lock file records the number of saves. This check has two limits:

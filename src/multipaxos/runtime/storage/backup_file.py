@@ -42,8 +42,8 @@ The names of optional fields of the header. They are stored inside the header's 
 "pages" is the number of entries that do not count as keys. A large list, hash or other collection
 is split into parts, called pages, and each page has an entry of its own.
 
-"users_number" and "users_digest" identify the users' file that the servers shared. A backup does
-not hold the users themselves, because whoever may read all keys may take one.
+"users_number" and "users_digest" are the version and hash of the servers' file of user accounts. A
+backup does not hold the accounts themselves, because whoever may read all keys may take a backup.
 """
 HEADER_BYTES_MAX = 4096
 GZIP_MAGIC = b"\x1f\x8b"
@@ -80,8 +80,8 @@ class BackupHeader(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     ``{"multipaxos_backup":1,"taken_at":"2026-12-21T02:00:00Z","cluster":"main","chain":"…",
     "link":5123,"machine":"dictionary","version":2,"rules":{…},"time":7200000000,"entries":3}``
 
-    *link* is the number of the last link that the backup includes. *version* is the state
-    machine's version. *rules* holds the settings that all servers must share. *time* is the reading
+    *link* is the number of the last link that the backup includes. *machine* and *version* identify
+    the state machine. *rules* holds the settings that all servers must share. *time* is the reading
     of the cluster's clock, in microseconds; expiry times are measured on that clock. *entries* is
     the number of lines between the header and the checksum.
     """

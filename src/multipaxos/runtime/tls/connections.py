@@ -21,7 +21,7 @@ HANDSHAKE_SECONDS_MAX = 30
 
 class TlsConnections(TLSMemoryBIOFactory):
     """
-    Wraps each connection of *port* in TLS.
+    Wraps each connection of *port*, a Twisted protocol factory, in TLS.
 
     *plaintext_reply* is the reply to a client without TLS, in the port's own protocol. If
     *skips_client_auth* is true, no client certificate is requested.

@@ -1,10 +1,10 @@
 """
 Time in the model checker, as a partial order: which lease timers run, and which must expire first.
 
-A master times its lease with one of its two lease timers. Each follower waits out that lease with
-its FOREIGN_LEASE timer. Any timer may fire at any moment, with one exception that bounded clock
-error guarantees: a follower's wait, if long enough, outlasts a lease timer that started before it.
-The model derives this order from the timers that the servers really set.
+A master times its leases with two timers in turn, LEASE_LEFT and LEASE_RIGHT. Each follower waits
+out a lease with its FOREIGN_LEASE timer. Any timer may fire at any moment, with one exception that
+bounded clock error guarantees: a follower's wait, if long enough, outlasts a lease timer that
+started before it. The model derives this order from the timers that the servers really set.
 
 Expiry is not a separate event. It happens at the last possible moment: when the master checks its
 clock, when its timer fires, or when a follower's wait ends that must outlast it. That is the worst

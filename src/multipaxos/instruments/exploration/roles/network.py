@@ -7,7 +7,7 @@ from multipaxos.instruments.exploration.roles.server import SentMessage
 
 
 class RoleNetwork:
-    """Assigns each new message a bit, starting at *first_bit*."""
+    """Assigns a bit to each new message between the Paxos roles, starting at *first_bit*."""
 
     def __init__(self, uids: Sequence[PeerID], *, first_bit: int) -> None:
         self.uids = tuple(uids)
@@ -60,6 +60,7 @@ class RoleNetwork:
                 self.messages_by_value[value] = self.messages_by_value.get(value, 0) | bit
             case Nack():
                 self.nacks |= bit
+            # LOWEST is the proposal id that stands for "nothing accepted".
             case Promise(accepted_id=accepted_id) if accepted_id > LOWEST:
                 self.promises_with_value |= bit
 

@@ -16,7 +16,7 @@ from multipaxos.trace import TraceError, TraceEvent
 from multipaxos.trace.file import numbered_events
 
 CHECKABLE_ENGINES = ("server", "simulation", "scenario")
-"""The kinds of program whose traces can be checked, as named in a trace's header."""
+"""The trace sources that can be checked: real servers, random simulations and scripted ones."""
 
 SIZE_POLLS_MAX = 10_000
 """The maximum number of attempts to read stable file sizes; each takes microseconds."""
@@ -163,6 +163,7 @@ def _check_one_cluster(traces: Sequence[ParsedTrace]) -> None:
                 f"{first.path} and {trace.path} are of two clusters: {first.cluster!r} "
                 f"({first.engine}) and {trace.cluster!r} ({trace.engine})."
             )
+    # Restoring a backup, or forcing a new cluster after quorum loss, begins a chain with a new id.
     path_by_chain = {chain: trace.path for trace in traces for chain in _chain_ids(trace)}
     if len(path_by_chain) > 1 and first.engine == "server":
         listing = "; ".join(f"{chain} in {path}" for chain, path in path_by_chain.items())
@@ -211,6 +212,7 @@ def traced_state_machine(
             )
         return requested
     if kind is None:
+        # The default state machine, wrapped so that it accepts Redis pipelines.
         return PipelinedMachine(Register())
     if kind not in MACHINES:
         raise BadTracesError(

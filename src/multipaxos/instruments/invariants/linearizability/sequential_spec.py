@@ -11,11 +11,11 @@ from multipaxos.machines.state_machine import Failure, Result, State, StateMachi
 def apply_operation(
     machine: StateMachine, state: State, operation: Operation
 ) -> tuple[State, Result]:
-    """Return the state after *operation*, and its result. A quota error is always allowed."""
+    """Return the state after *operation*, and its result. A storage quota error is always legal."""
     observed = operation.result
     if is_over_quota(observed):
         return state, cast("Result", observed)
-    commands = machine.steps(operation.command)
+    commands = machine.steps(operation.command)  # Splits a Redis pipeline.
     if (
         isinstance(observed, tuple)
         and len(observed) == len(commands)
@@ -42,7 +42,7 @@ def changes_nothing(machine: StateMachine, operation: Operation) -> bool:
     """
     Return whether *operation*, given its result, leaves every state unchanged.
 
-    That holds for reads, failed conditions and errors.
+    That holds for reads, errors, and conditional writes (such as SET NX) that returned False.
     """
     observed = operation.result
     return observed is False or isinstance(observed, Failure) or machine.is_read(operation.command)

@@ -13,16 +13,18 @@ Parse a chapter of the story, the interactive Paxos tutorial, from Markdown.
     > around A B                            outline these servers, and dim the others
     > around B C: promised 3.C              the same, with a label
     > look at B                             highlight a server
-    > show list                             the server state to show; at the top, for all frames
+    > show list                             the view of the servers' state, such as list (the log)
+                                            or tickets (a ticket shop); at the top, for all frames
     > customer z at C                       a client that has not sent its request yet
     > plain words                           label messages without Paxos terms
     > without clocks                        hide leases; "without stars" hides the chosen marks
-    > in short                              only its last change is shown
-    > code Class.method                     on request, show these lines of the example
-    > drag clock                            something to drag: majorities, clock or backoff
-    > dare twice                            the reader delivers each message, to reach this goal
-    > solution crash A; run                 commands that reach it
-    > bite I3 It had to refuse.             what to say when the missing rule breaks this invariant
+    > in short                              show only the frame's last change
+    > code Class.method                     on request, show this method of the example program
+    > drag clock                            an interactive widget: majorities, clock or backoff
+    > dare twice                            a challenge: deliver messages to get two values chosen
+                                            (double: a request applied twice; duel: a livelock)
+    > solution crash A; run                 commands that solve the challenge
+    > bite I3 It had to refuse.             the text to show if invariant I3 is violated
     > rule Save, then answer.               a rule that this frame shows; "show rules" lists all
     > side trip A duel                      an optional section, up to the end or "main road"
     > frame 15 14                           its number, if not the next; then its former numbers

@@ -37,7 +37,7 @@ class LabServer:
         """Listen on *port*, or on any free port if it is 0. Raises CannotListenError."""
         self._reactor = reactor
         self._is_closed = False
-        self._threads = ThreadPool(0, 1, "lab")
+        self._threads = ThreadPool(minthreads=0, maxthreads=1, name="lab")
         self.guard = RequestGuard()
         """Holds the lab's URL, and checks each request against it."""
         resource = LabResource(service, self.guard, self._run_in_thread)

@@ -94,6 +94,7 @@ class Server:
             self.disk_when_sent = self.disk
 
 
+# A2 and C3 are proposal ids: round 2 of server A (printed as 2.A), and round 3 of server C.
 PROMISED = AcceptorState(promised_id=A2)
 
 
@@ -191,7 +192,7 @@ EXERCISE = Exercise(
         ),
     ),
     variations=_variations,
-    roles=Saving,
+    roles=Saving,  # The proposer, acceptor and learner that the attacks run.
     attacks=(
         Run(
             script="""

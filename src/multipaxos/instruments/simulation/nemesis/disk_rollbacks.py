@@ -69,7 +69,7 @@ class DiskRollbacks:
             image = earlier[random_number // 2 % len(earlier)]
         if image is current_image:
             return False
-        self._cluster.put_back(uid, *image)
+        self._cluster.put_back(uid, *image)  # Overwrite the disk with the image.
         assert disk.rollback is not None
         # Find the last log entry on which the server may have voted. If the server has lost a disk
         # since the copy was made, its current disk may not show that entry. In that case, take the
@@ -94,7 +94,7 @@ class DiskRollbacks:
         that the violation concerns. And that server then took part in the protocol without having
         noticed the rollback.
         """
-        current_server = self._cluster.servers[self._cluster.acting]
+        current_server = self._cluster.servers[self._cluster.acting]  # It handled the last event.
         rollback = current_server.disk.rollback
         if (
             rollback

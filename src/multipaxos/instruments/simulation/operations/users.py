@@ -27,7 +27,7 @@ class UsersFiles:
         self._cluster = cluster
         self._file_versions: dict[PeerID, int] = {}
         self._watchers: dict[PeerID, _SimulatedUsersWatcher] = {}
-        cluster.watch(self)
+        cluster.watch(self)  # The cluster will call process_began and process_ended.
 
     def put(self, uid: PeerID, version: int) -> None:
         """Copy the file with this *version* to the host *uid*."""
@@ -58,13 +58,13 @@ class _SimulatedUsersWatcher(UsersReloader):
     """The real reloader, which generates the file for *version* instead of reading a disk."""
 
     def __init__(self, server: SimulatedServer, version: int) -> None:
-        requests = server.requests
+        requests = server.requests  # Submits commands to the cluster.
         assert requests is not None, "runs with an operator use the real server's requests"
         self.file_version = version
         self.active_version = 0
         logins: Any = self
         super().__init__(
-            built_in_config(1),
+            built_in_config(servers=1),
             logins,
             requests.reactor,
             lambda _warning: None,
@@ -82,7 +82,7 @@ class _SimulatedUsersWatcher(UsersReloader):
     def _load(self, path: Path | None, *, is_first: bool) -> None:
         if self._local_users is None or self._local_users.file.number != self.file_version:
             text = format_users_file({str(self.file_version): User()})
-            # A file's version stamp is a timestamp, so pass the version as the time.
+            # A users file is stamped with a time as its version (edition), so pass ours as that.
             stamped_text = with_new_stamp(text, old_text="", now_milliseconds=self.file_version)
             self._local_users = edition_of(stamped_text)
             self._withdraw_proposal()

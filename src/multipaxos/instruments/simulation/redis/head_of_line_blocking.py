@@ -33,14 +33,14 @@ from multipaxos.instruments.simulation.workloads.redis.scripts import (
 from multipaxos.machines.pipelines import SCRIPT
 
 BLOCKED_CLIENTS = 6
-"""How many clients wait for the script. This exceeds every limit that a run may have lowered."""
+"""How many clients wait for the script: more than any concurrency limit that a run has lowered."""
 ARRIVAL_INTERVAL_SECONDS = 0.02
 """The time between two clients' requests."""
 REPLY_SECONDS_MAX = 1.0
 """How long an unrelated client may have to wait."""
 
 Send = Callable[[Endpoint, str, Sequence[RawCommand]], RecordedConnection]
-"""Sends requests to a server or proxy. The string is the operation kind: "alone" is one command."""
+"""Sends requests to a server or our Redis proxy. The string says how: "alone" is one command."""
 
 
 class HeadOfLineCheck:
@@ -72,7 +72,8 @@ class HeadOfLineCheck:
 
     def _send_write(self, endpoint: Endpoint, key: bytes, number: int) -> RecordedConnection:
         """Send a write directly or in a script, because separate limits apply to scripts."""
-        script = self._rng.choice((None, SCRIPTS[0], SCRIPTS[0]))
+        short_script = SCRIPTS[0]
+        script = self._rng.choice((None, short_script, short_script))
         return self._send(endpoint, "alone", [_write_command(key, number, script)])
 
     def _send_unrelated_write(self, number: int, endpoint: Endpoint) -> None:
@@ -94,7 +95,8 @@ class HeadOfLineCheck:
         """
         Return whether the master itself defers a request on *key*.
 
-        It does so if that request is slow too, or if no thread is free for it.
+        Its script runner (``evaluator``) holds a queued request (``Update``) if that request is
+        slow too, or if no thread is free for it.
         """
         return any(
             key in _keys_or_arguments(update) and replica.evaluator.is_held(update)

@@ -27,7 +27,7 @@ class ServerCommands(StageBase):
         if not when:
             self.cluster.crash(uid)
         elif when in (crash_point.value for crash_point in CrashPoint):
-            self.cluster.cut_at_save(uid, CrashPoint(when))
+            self.cluster.cut_at_save(uid, CrashPoint(when))  # Schedules the crash.
         else:
             raise BadCommandError("write: crash B, crash B before save, or: ... after save")
 
@@ -71,7 +71,12 @@ class ServerCommands(StageBase):
         match rest.split():
             case [uid, duration, "at", "reading", count]:
                 self._parse_uid(uid)
-                number = self._parse_int(count, 1, CLOCK_READINGS_MAX, "the number of a reading")
+                number = self._parse_int(
+                    count,
+                    minimum=1,
+                    maximum=CLOCK_READINGS_MAX,
+                    description="the number of a reading",
+                )
                 self.cluster.stall_at_reading(uid, number, self._parse_seconds(duration))
             case _:
                 raise BadCommandError("write: stall SERVER 12s at reading 2")

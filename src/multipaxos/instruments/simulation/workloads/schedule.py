@@ -115,6 +115,9 @@ def replace_with_mset(request: Request, machine: StateMachine, key_count: int) -
 
 def maybe_replace_with_flushdb(request: Request, machine: StateMachine) -> Request:
     """Turn one write in three into FLUSHDB, which changes keys without naming them."""
-    if request.number % 3 or "FLUSHDB" not in machine.forms or machine.is_read(request.command):
+    supported_commands = machine.forms
+    if request.number % 3 or "FLUSHDB" not in supported_commands:
+        return request
+    if machine.is_read(request.command):
         return request
     return replace(request, command=with_database(machine, ("FLUSHDB",), request.number))

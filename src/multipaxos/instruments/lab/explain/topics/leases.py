@@ -24,13 +24,14 @@ RECENT_CHOICES = 64
 _MASTER = "multipaxos.strategies.master:MasterLease"
 _LEASE = "multipaxos.strategies.lease:LeaseRespect"
 
+# The UI shows the source of each rule's *function*, and highlights the line that contains *mark*.
 RULES = (
     Rule(
         id="bid",
         title="A lease is counted from the bid",
         text="A lease's timer starts when the bid is sent. The others learn later that the bid "
         "won, and respect the lease from then on, so the master's own time ends first.",
-        invariant=ONE_READER,
+        invariant=ONE_READER,  # At most one server serves reads under a lease.
         paper="Paxos Made Live, 5.2",
         function="multipaxos.chain.leader_hooks:LeaderHooks._start_next_lease_timer",
         mark="self.settings.held_lease_seconds",
@@ -118,7 +119,7 @@ def why_lease_began(context: EventContext) -> RuleExplanation:
     since = context.fields["from"]
     until = context.fields["until"]
     age_clause = remaining_clause = ""
-    if context.cluster.is_timed:
+    if context.cluster.is_timed:  # The trace counts seconds, not logical steps.
         age_clause = f", {format_duration(max(0.0, context.event.seconds - since))} ago"
         remaining_clause = f", so {format_duration(until - context.event.seconds)} are left"
     message = context.trigger_message
@@ -211,7 +212,7 @@ def why_forwarded(context: EventContext) -> RuleExplanation:
     master = format_name(context.fields["master"])
     if context.cluster.has_leases:
         reason = f"The lease of {master} runs"
-    else:
+    else:  # Without leases, servers take turns as the proposer.
         reason = f"It is {master}'s turn"
     return "forward", (
         f"{reason}, so {context.server_name} must not propose request "

@@ -59,10 +59,12 @@ def check_backup(
 
 def _check_refusal(call: RecordedCall, allowed_errors: AllowedErrors) -> None:
     error = str(call.replies[0])
+    # "limited" is the simulated ACL user who may read only some keys.
     lacks_permission = error.startswith("NOPERM") and call.connection.route.user == "limited"
     if not (
         lacks_permission or error.startswith(_REFUSALS) or allowed_errors.find_allowed_error(call)
     ):
+        # This invariant forbids errors that no injected fault explains.
         raise wrong_reply_violation(NO_INTERRUPTION, call)
 
 
