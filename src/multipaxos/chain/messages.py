@@ -114,6 +114,7 @@ class WhereAreYou:
 
     birth: str
     release: int = 0
+    # A "derived" field is never saved or sent.
     asked_at: float | None = field(default=None, compare=False, metadata={"derived": True})
 
 
@@ -179,7 +180,7 @@ class Envelope:
 
     *cluster* is the configured name; *chain_id* is empty until the sender knows link 0.
     *decided_by* is the proposal that decided the link before *instance*, if the sender reports it.
-    Only the runtime uses *save_count*: see :mod:`multipaxos.runtime.rollback_detection`.
+    *save_count* lets the runtime detect disk rollbacks: (incarnation id, run id, number of saves).
     """
 
     cluster: str

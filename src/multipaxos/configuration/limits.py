@@ -21,7 +21,7 @@ TOP_KEYS = ("cluster", "client_user", "hold_version", *FILE_KEYS, *TABLES)
 """The keys at the top level of a configuration."""
 
 END_OF_LINK = 2**53 - 1
-"""In the position of a watch, the index that comes after all changes of a link."""
+"""A watch's position is a link and the index of a change in it. This index follows all changes."""
 
 
 def is_uid(text: str) -> bool:

@@ -17,7 +17,9 @@ def read_config(config: Config | Path | str | None) -> Config:
     """Return the configuration that a program has given, or raise ConfigError."""
     if isinstance(config, Config):
         return normalize_config(config)
-    return built_in_config() if config is None else load_config(config)
+    if config is None:
+        return built_in_config()  # The default cluster of three servers.
+    return load_config(config)
 
 
 def state_directory(config: Config, uid: str) -> Path:

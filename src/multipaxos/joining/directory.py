@@ -1,5 +1,5 @@
 """
-The locks and files in the state directory of ``join``.
+The locks and files in the state directory of ``join()``, which makes an application a member.
 
 Through them, the processes of one application instance (a replica) coordinate with each other and
 with the server that they run in the background.
@@ -119,7 +119,7 @@ class ServerStatus(NamedTuple):
     has_ended: bool = True
     """False while it runs, and after it was killed."""
     is_retired: bool = False
-    """Whether it has exited because it is neither on the peer list nor a cluster member."""
+    """Whether it has exited because it is neither a configured peer nor a cluster member."""
     network: int = 0
     """The network namespace in which it runs; 0 if that is unknown."""
 

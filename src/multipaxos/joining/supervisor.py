@@ -1,9 +1,10 @@
 """
-The thread that keeps the background server of ``join`` running, in each application process.
+The thread that keeps the background server of ``join()`` running, in each application process.
 
-All processes of one application instance (a replica) share one server, and coordinate through file
-locks in its directory. A replica runs a server if it has an entry on the peer list. A store is the
-client object that ``join`` returns, and a fingerprint is a hash of the settings.
+With ``join()``, the instances (replicas) of an application form a cluster. All processes of one
+replica share one server, and coordinate through file locks in its directory. A replica runs a
+server if its address (``settings.me``) is an entry on the peer list. A store is the client object
+that ``join()`` returns, and a fingerprint is a hash of the settings.
 
 The application may fork at any moment. So the thread imports nothing, and takes no lock that a
 child would inherit.
@@ -88,6 +89,7 @@ class Supervisor:
         self._child_pids: list[int] = []
         self._proxy = ProxySupervisor(self._directory)
         self._caches = CacheDatabases(self._directory)
+        """Evicts keys from the Redis databases that the application uses as caches."""
         self._has_server = False
         self._is_log_forwarder = False
         self._has_launched = False
@@ -134,7 +136,7 @@ class Supervisor:
         return isinstance(pool, SessionPool) and pool in self._pools and not pool.is_closed
 
     def start_proxy(self, database: int, cache_mib: float | None) -> JoinSettings:
-        """Keep a proxy running from now on, and return its settings. Raises ConfigError."""
+        """Keep our local Redis proxy running, and return its settings. Raises ConfigError."""
         self._caches.declare(database, cache_mib)
         self._proxy.start(self._settings)
         self._caches.start(self._settings)

@@ -1,5 +1,5 @@
 """
-Finds out whether the target of a migration already has the source's keys and values.
+Finds out whether the target of a Redis data migration already has the source's keys and values.
 
 A value is compared in chunks, each small enough for one request; see :mod:`.chunks`.
 """
@@ -39,7 +39,7 @@ def compare(
     """Return what *target* has at each key of *batch*."""
     if not batch:
         return []
-    if batch[0].value is None:
+    if batch[0].value is None:  # The value is too large to be read in one request.
         return [_compare_large(batch[0], source, target)]
     keys = [entry.key for entry in batch]
     # The target often has none of these keys. Check for that first, with cheap commands.
@@ -134,4 +134,6 @@ def _classify(
         is_expiry_equal = expires_at == entry.expires_at
     else:
         is_expiry_equal = abs(expires_at - entry.expires_at) <= EXPIRY_TOLERANCE_SECONDS
-    return TargetStatus.EQUAL if is_value_equal and is_expiry_equal else TargetStatus.DIFFERENT
+    if is_value_equal and is_expiry_equal:
+        return TargetStatus.EQUAL
+    return TargetStatus.DIFFERENT

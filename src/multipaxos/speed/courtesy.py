@@ -20,6 +20,7 @@ class PlainFallback(SpeedHooks):
     value, and lack ``decided_by``. Optimized servers adapt to plain servers, never the reverse.
     """
 
+    # Only for clusters with a master; not textbook Paxos; model-checked only on request.
     strategy = Strategy("courtesy", for_masters=True, is_plain=False, is_explored=False)
 
     def __init__(self, **arguments: Any) -> None:
@@ -29,18 +30,19 @@ class PlainFallback(SpeedHooks):
 
     @override
     def take_hint(self, envelope: Envelope) -> None:
+        # This hook inspects what is piggybacked on an incoming envelope.
         message = envelope.message
         if envelope.decided_by is not None or envelope.sender not in self.voters:
             self._textbook_peers.discard(envelope.sender)
         elif isinstance(message, Accepted) and message.value is not None:
             if envelope.sender not in self._textbook_peers and envelope.instance == self.instance:
-                self.found_plain(envelope.sender)
+                self.found_plain(envelope.sender)  # Sends it the acceptance that it has missed.
             self._textbook_peers.add(envelope.sender)
         super().take_hint(envelope)
 
     @override
     def is_steady(self) -> bool:
-        # The fast path sends only the short messages.
+        # This hook enables the fast path, which sends only acceptances without values.
         return not self._textbook_peers and super().is_steady()
 
     @override

@@ -31,6 +31,7 @@ class HandingOver(BaseReplicatedValue):
     own), and no server competes with it.
     """
 
+    # Not part of textbook ("plain") Paxos. The "rejoin" strategy provides the position polls.
     strategy = Strategy("hand-over", needs=("master", "rejoin"), for_masters=True, is_plain=False)
 
     def __init__(self, **arguments: Any) -> None:
@@ -87,6 +88,7 @@ class HandingOver(BaseReplicatedValue):
         """Return the link that elects the successor. Without a successor, defer to super()."""
         if self._successor is None:
             return super().next_link()
+        # The *bid* field is a random id for this proposal.
         self._hand_over_link = NewMaster(
             uid=self._successor, lease_seconds=self.settings.lease_seconds, bid=self.draw_name()
         )
@@ -110,7 +112,8 @@ class HandingOver(BaseReplicatedValue):
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
         if self._hand_over_link is not None and learned == self._hand_over_link:
-            # Everybody waits for the successor now, and it may not know that yet.
+            # Everybody waits for the successor now, and it may not know that yet. Report our
+            # position (and the first link that we may vote on), so that it catches up.
             self.send(self._hand_over_link.uid, Sync(votes_from=self.votes_from))
 
     def _is_eligible_successor(self, envelope: Envelope, message: IAmAt) -> bool:

@@ -8,6 +8,9 @@ from its files, even after a restart.
 
 The operator imports that file. No keeper does so by itself, because it cannot tell whether a later
 primary has had more writes.
+
+The head is the cluster's record that lists the chunks of the snapshot (``parts``) and of the log
+(``pieces``). An offset is a position in Valkey's replication stream.
 """
 
 import asyncio
@@ -179,6 +182,7 @@ class DeletionRecovery:
         key = self._stored_log.keys.deletion_notice
         (published,) = await self._stored_log.get(key)
         if published is None or _parse_notice(notice) > _parse_notice(published):
+            # With a TTL, the notice may use the reserve space beyond the storage quota.
             await self._stored_log.set_if_space(key, notice, *RESERVE_TTL_OPTION)
 
     def _report_problem(self, problem: str) -> None:

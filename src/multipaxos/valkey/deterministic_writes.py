@@ -115,17 +115,27 @@ _COPY_COMMANDS = (*_OVERWRITE_COMMANDS, "TYPE k", "HLEN k", "SELECT 0", "DEL k",
 FIELD_EXPIRY_COMMAND = "HPERSIST"
 """Without this command, hash fields cannot expire, and only SORT needs a wrapper."""
 WRAPPERS = {
-    SORT: ScriptWrapper(_OVERWRITE_SORTED, 6, _OVERWRITE_COMMANDS, first_line=_NEEDS_MEMORY),
-    b"COPY": ScriptWrapper(
-        _OVERWRITE_COPY, 3, _COPY_COMMANDS, key_count=b"2", first_line=_NEEDS_MEMORY
+    SORT: ScriptWrapper(
+        _OVERWRITE_SORTED,
+        arguments_min=6,
+        required_commands=_OVERWRITE_COMMANDS,
+        first_line=_NEEDS_MEMORY,
     ),
-    b"HDEL": ScriptWrapper(_SEPARATE_MISSING, 4, _FIELD_COMMANDS),
+    b"COPY": ScriptWrapper(
+        _OVERWRITE_COPY,
+        arguments_min=3,
+        required_commands=_COPY_COMMANDS,
+        key_count=b"2",
+        first_line=_NEEDS_MEMORY,
+    ),
+    b"HDEL": ScriptWrapper(_SEPARATE_MISSING, arguments_min=4, required_commands=_FIELD_COMMANDS),
     **dict.fromkeys(
-        (b"HGETDEL", b"HPERSIST"), ScriptWrapper(_SEPARATE_MISSING, 6, _FIELD_COMMANDS)
+        (b"HGETDEL", b"HPERSIST"),
+        ScriptWrapper(_SEPARATE_MISSING, arguments_min=6, required_commands=_FIELD_COMMANDS),
     ),
     **dict.fromkeys(
         (b"HEXPIRE", b"HPEXPIRE", b"HEXPIREAT", b"HPEXPIREAT"),
-        ScriptWrapper(_SEPARATE_MISSING, 7, _FIELD_COMMANDS),
+        ScriptWrapper(_SEPARATE_MISSING, arguments_min=7, required_commands=_FIELD_COMMANDS),
     ),
 }
 

@@ -4,7 +4,7 @@ Compacts a Valkey's log in the cluster into snapshots, so that the data stays sm
 A snapshot is due when the log is long, when its replay would be slow, when a standby has failed to
 load the data, and when somebody has deleted a chunk. It replaces the log only after a second Valkey
 has loaded it. The head record lists the snapshot's chunks as ``parts``, and the log's chunks as
-``pieces``.
+``pieces``. Their cost is the bytes that they take of the cluster's storage quota.
 """
 
 import asyncio
@@ -77,7 +77,7 @@ class Snapshotter:
         return head.snapshot is None or head.offset > head.snapshot.offset
 
     async def run(self) -> None:
-        """Work until a KeeperError ends the term."""
+        """Work until an error ends the term."""
         await until_one_ends(self._snapshot_loop(), self._watch_replay_time(), self._watch_keys())
 
     async def replace_log(self) -> None:
@@ -174,7 +174,7 @@ class Snapshotter:
         async for chunk in file.chunks():
             await term.add_snapshot_chunk(chunk)
         while term.head.offset < dump.offset:
-            if self._quota.pause_offset is not None:
+            if self._quota.pause_offset is not None:  # Valkey is refusing all writes.
                 raise ClusterFullError
             await asyncio.sleep(CHECK_SECONDS)
         snapshot = ValkeySnapshot(size=dump.size, offset=dump.offset, log_start=old_head.end)

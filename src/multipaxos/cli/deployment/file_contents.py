@@ -30,6 +30,7 @@ CLIENTS = "clients"
 CERTIFICATE = ("server.crt", "server.key")
 REQUIREMENTS = "requirements.txt"
 REVISIONS = "revisions"
+"""The file with the folder's revision history, by which hosts detect an outdated copy."""
 WHEEL = re.compile(r"multipaxos-[\w.+-]+\.whl")
 STATE_DIRECTORY = "/var/lib/multipaxos"
 ETC = "/etc/multipaxos"
@@ -64,7 +65,8 @@ def new_files(cluster: str, servers: Iterable[ServerConfig]) -> Files:
     ca = make_ca(cluster)
     admin_password = make_password()
     app_password = make_password()
-    writer = partial(users.User, write=("",), databases=tuple(DATABASES))
+    all_key_prefixes = ("",)
+    writer = partial(users.User, write=all_key_prefixes, databases=tuple(DATABASES))
     first_users = {
         "admin": writer(passwords=(hash_password(admin_password),), admin=True),
         "app": writer(passwords=(hash_password(app_password),)),
@@ -106,7 +108,7 @@ def server_files(uid: str, reloaded: Files, read_at_start: Files, wheel: str, us
 
 
 def proxy_files(name: str, proxy: ProxyHost, reloaded: Files, wheel: str) -> Files:
-    """Return the *reloaded* files of the proxy *name*, with its systemd unit and install script."""
+    """Return the *reloaded* files of our Redis proxy *name*, with its unit and install script."""
     installer = install_script(
         NAME=[name], ROLE=["proxy"], WHEEL=[wheel], USERS=[], RELOADED=reloaded, READ_AT_START=[]
     )

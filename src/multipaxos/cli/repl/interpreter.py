@@ -31,7 +31,7 @@ SHELL_USAGES: Mapping[str, str] = {
 
 
 class Interpreter:
-    """Executes lines on the *store* of the servers in *targets*."""
+    """Executes lines through the client *store*. *targets* has the servers and the CLI options."""
 
     def __init__(self, targets: Targets, store: Value) -> None:
         self.targets = targets
@@ -70,13 +70,14 @@ class Interpreter:
 
     def _execute(self, words: Sequence[str]) -> int:
         check_arguments(self.targets, *words)
-        chosen = execute_any(self.targets, self.store, words, hint=' Type "help" for the list.')
+        reply = execute_any(self.targets, self.store, words, hint=' Type "help" for the list.')
         if self.targets.as_json:
-            result = result_to_json(chosen.result)
-            print_result(self.targets, "", done="It was done", link=chosen.link, result=result)
+            result = result_to_json(reply.result)
+            # The *done* text is for the error message, in case printing fails.
+            print_result(self.targets, "", done="It was done", link=reply.link, result=result)
         else:
-            self._show(result_lines(chosen.result), chosen.link)
-        return EXIT_NOT_DONE if chosen.result is False else 0
+            self._show(result_lines(reply.result), reply.link)
+        return EXIT_NOT_DONE if reply.result is False else 0
 
     def _show(self, lines: Sequence[str], link: int) -> None:
         link_label = (f"link {link}", "dim")

@@ -1,5 +1,5 @@
 """
-Converts pydantic's types to JSON and back for a ``ReplicatedDict``, which otherwise uses msgspec.
+Converts pydantic's types to JSON and back for our typed dict client, which otherwise uses msgspec.
 
 pydantic is optional: a program that has such a type has imported it.
 """

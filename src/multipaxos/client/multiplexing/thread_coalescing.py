@@ -95,7 +95,7 @@ class ThreadCoalescer(CallCoalescer[ThreadQueuedCall]):
         self, queue: BatchQueue[ThreadQueuedCall], calls: Sequence[QueuedCall] = ()
     ) -> None:
         for call in calls:
-            call.deliver(INTERRUPTED)
+            call.deliver(INTERRUPTED)  # Calls that already have an answer ignore this.
         with self._lock:
             queue.in_flight -= 1
             if queue.waiting and queue.may_send:

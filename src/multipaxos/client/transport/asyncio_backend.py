@@ -40,8 +40,9 @@ async def connect_streams(server: Endpoint, **options: Any) -> Streams:
 
 async def none_on_timeout(seconds: float, awaitable: Awaitable[A]) -> A | None:
     """Return the result of *awaitable*. If it takes over *seconds*, cancel it and return None."""
+    timeout_seconds = None if seconds == inf else seconds
     with suppress(TimeoutError):
-        async with asyncio.timeout(None if seconds == inf else seconds):
+        async with asyncio.timeout(timeout_seconds):
             return await awaitable
     return None
 

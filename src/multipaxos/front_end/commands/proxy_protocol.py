@@ -1,5 +1,5 @@
 """
-The messages between a proxy and a server.
+The messages between our Redis proxy, which hides failovers from its clients, and a server.
 
 The proxy sends ``MULTIPAXOS PROXY`` with a list of messages in MessagePack. The server sends bulk
 strings, each a :class:`Status` or an :class:`Answer`, in any order.
@@ -64,7 +64,7 @@ FORWARDED_COMMANDS = (
     "WAIT",
     "MULTIPAXOS|STATUS",
 )
-"""The commands that a proxy forwards in a :class:`Question`, as prefixes of their names."""
+"""The commands that a proxy forwards in a :class:`Question`, as prefixes of COMMAND|SUBCOMMAND."""
 _RESULT_PLACEHOLDER = b"\xc1"
 """
 A placeholder for a long result in an encoded answer. No MessagePack value starts with this byte.
@@ -106,6 +106,7 @@ class Status(ProxyMessage):
     is_master: bool
     has_master: bool
     machine: str
+    """The kind of state machine that the cluster runs."""
     value_bytes_max: int
     rights: Rights
     is_open: bool

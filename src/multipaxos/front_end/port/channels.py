@@ -1,5 +1,5 @@
 """
-Delivers Pub/Sub messages to the subscribers of one server or proxy.
+Delivers Pub/Sub messages to the subscribers of one server, or of one of our Redis proxies.
 
 A message is delivered once the entry of the replicated log that holds its PUBLISH has been applied.
 The delivery is done by *jobs*: generators that run for a few milliseconds at a time, and yield
@@ -455,4 +455,5 @@ def pattern_limit_error(patterns: Collection[str]) -> str | None:
 
 def may_read(rights: Rights, channel: str) -> bool:
     """Return whether a user with these *rights* may get the messages on *channel*."""
-    return channel.startswith(rights.read) or channel in SENTINEL_CHANNELS
+    readable_prefixes = rights.read
+    return channel.startswith(readable_prefixes) or channel in SENTINEL_CHANNELS

@@ -1,7 +1,8 @@
 """
 Turns a test run of ``multipaxos attack`` into a sequence diagram, with a row for each event.
 
-The tested program's messages are opaque, so their labels simply list their fields.
+That command tests a user's consensus program under faults, as Maelstrom does. The program's
+messages are opaque, so their labels simply list their fields.
 """
 
 from collections import defaultdict
@@ -40,6 +41,7 @@ def build_scene(run: AttackRun) -> Scene:
 
     If the steps alone cause the failure, rows are labelled with step numbers; otherwise with times.
     """
+    # In lockstep, the nodes handle one event at a time, in virtual time.
     stepwise = run.is_lockstep and run.violation is not None and not is_liveness_failure(run)
     builder = _RowBuilder(run, stepwise=stepwise)
     for event in run.events:
@@ -87,7 +89,7 @@ def excerpt(scene: Scene, *, since: float, rows_max: int, keeps_end: bool) -> Sc
             seconds=edge.seconds,
             place=edge.place,
             lives=edge.lives,
-            words=f"{len(rows) - rows_max:,} more rows, which --lab shows",
+            words=f"{len(rows) - rows_max:,} more rows, which --lab shows",  # In the browser UI.
             kind=BannerKind.SKIPPED,
         )
         rows = [gap, *rows[-rows_max:]] if keeps_end else [*rows[:rows_max], gap]
@@ -209,7 +211,8 @@ class _RowBuilder:
         return Banner(**self._row_position(), words=_printable_label(text), kind=kind)
 
     def _add_step(self, event: Event) -> None:
-        step, node = event.step, event.node
+        step = event.step
+        node = event.node
         assert step is not None
         if step.action is Action.CRASH:
             self._add_crash(node, "crashes")
@@ -237,7 +240,8 @@ class _RowBuilder:
                 self.rows[index] = replace(row, tip=ArrowTip.LOST)
 
     def _add_output(self, event: Event) -> None:
-        message, node = event.message, event.node
+        message = event.message
+        node = event.node
         assert message is not None
         if event.step is not None:
             self._sent_in_step[event.step.packet_id] = self._step_count
@@ -281,7 +285,9 @@ class _RowBuilder:
         is_repeat: bool = False,
     ) -> None:
         is_stale = sent_in_step is not None and sent_in_step <= self._crashed_at.get(sender, -1)
-        origin = f"from step {sent_in_step}: " if is_stale and self._stepwise else ""
+        origin = ""
+        if is_stale and self._stepwise:
+            origin = f"from step {sent_in_step}: "
         if sender == message.dest:
             suffix = ""
             if tip is ArrowTip.LOST:
@@ -292,6 +298,7 @@ class _RowBuilder:
             self._add_note(sender, text, "message")
             return
         is_between_nodes = sender in self._node_states and message.dest in self._node_states
+        color_of_node = sender if is_between_nodes else None
         self.rows.append(
             Arrow(
                 **self._row_position(),
@@ -300,8 +307,8 @@ class _RowBuilder:
                 words=origin + message_label(message),
                 short=origin + message_label(message, names=False),
                 tip=tip,
-                proposer=sender if is_between_nodes else None,
-                left=sent_in_step,
+                proposer=color_of_node,
+                left=sent_in_step,  # When the message left its sender.
                 again=is_repeat,
                 by_client=not is_between_nodes,
             )

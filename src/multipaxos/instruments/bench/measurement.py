@@ -24,11 +24,12 @@ class Latency:
     @classmethod
     def from_histogram(cls, histogram: Histogram) -> "Latency":
         """Summarize *histogram*."""
+        longest_seconds = histogram.longest / 1e9 if histogram.counts else None
         return cls(
             p50=histogram.percentile(50),
             p99=histogram.percentile(99),
             p999=histogram.percentile(99.9),
-            longest=histogram.longest / 1e9 if histogram.counts else None,
+            longest=longest_seconds,
         )
 
 
@@ -99,6 +100,7 @@ class Measurement:
     writes_per_link: float | None
     cpu_seconds_per_request: float | None
     load_cpu_seconds_per_request: float
+    """The processor time of the load generators."""
     slices: Sequence[TimeSlice]
     failover: Failover | None = None
     faults: Sequence[str] = field(default=())
@@ -107,7 +109,7 @@ class Measurement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerObservation:
-    """What was observed on the servers during a load; *counts* cover the whole run."""
+    """What was observed on the servers. *counts* are their metrics' counters for the whole run."""
 
     servers: int | None = None
     before: Mapping[str, ProcessUsage] = field(default_factory=dict)
@@ -144,6 +146,7 @@ def build_measurement(
     if usages and rate:
         cpu_seconds_per_request = sum(usage.cpu for usage in usages) / rate
     load_cpu_seconds = sum(result.cpu_seconds for result in results)
+    server_reply_count = None if counts is None else counts["answers"]
     return Measurement(
         load=load,
         servers=observed.servers,
@@ -151,7 +154,7 @@ def build_measurement(
         requests_per_second=rate,
         latency=Latency.from_histogram(overall),
         seen=reply_count,
-        counted=None if counts is None else counts["answers"],
+        counted=server_reply_count,
         errors=dict(sum((Counter(result.errors) for result in results), Counter[str]())),
         unknown=unknown,
         uses=usages,

@@ -1,8 +1,9 @@
 """
 Deliberate bugs in the replicated clock, which links advance: keys expire early, or come back.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it. Class docstrings
-are shown to users; "Met" says where the mistake occurs in practice.
+Each decorator registers a bug. *plan* holds simulator arguments that expose it, and *not_explored*
+says why the model checker cannot. Class docstrings are shown to users; "Met" says where the mistake
+occurs in practice.
 """
 
 from collections.abc import Sequence
@@ -60,7 +61,7 @@ class CountsSecondsTwice(BaseReplicatedValue):
     "read-behind-the-time",
     breaks=(LINEARIZABLE,),
     master=True,
-    plan=redis_clients_plan("scripts", faults="calm"),
+    plan=redis_clients_plan("scripts", faults="calm"),  # A Lua workload, with only random delays.
     not_explored="no time passes while states are explored; multipaxos simulate has clocks.",
 )
 class ReadsBehindTheTime(BaseReplicatedValue):

@@ -3,8 +3,9 @@ Deliberate bugs that evaluate Lua scripts or WATCH against a stale state.
 
 A ``plant`` method injects its bug by patching a simulated server.
 
-Each decorator registers a bug. *plan* holds simulator arguments that expose it. Class docstrings
-are shown to users; "Met" says where the mistake occurs in practice.
+Each decorator registers a bug. *plan* holds simulator arguments that expose it, and *not_explored*
+says why the model checker (the explorer) cannot. Class docstrings are shown to users; "Met" says
+where the mistake occurs in practice.
 """
 
 from collections.abc import Sequence
@@ -58,7 +59,7 @@ class KeepsEffectsOfScripts(BaseReplicatedValue):
 @client_port_bug(
     "slow-script-unchecked",
     breaks=(LINEARIZABLE,),
-    plan=redis_clients_plan("scripts", faults="calm"),
+    plan=redis_clients_plan("scripts", faults="calm"),  # No faults but random delays.
 )
 class TrustsASlowScript:
     """
@@ -80,6 +81,7 @@ class TrustsASlowScript:
         conclude = runner._finish_slow_script  # noqa: SLF001 - a bug knows the code that it breaks
 
         def conclude_unchecked(slow_script: Any, *arguments: Any) -> Any:
+            # The workspace is the script's private copy of the state.
             slow_script.execution.workspace.has_same_reads = lambda *_: True
             return conclude(slow_script, *arguments)
 

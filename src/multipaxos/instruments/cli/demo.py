@@ -47,15 +47,14 @@ def _run(narrator: Narrator) -> int:
     verified = f"All {len(STEPS)} steps were verified by asking the servers."
     narrator.print()
     narrator.print(f"{verified} ({time.monotonic() - started_at:.0f} seconds)", f"bold {GREEN}")
-    narrator.suggest(
-        "Next, step through runs like this in your browser", f"{_program_command()} lab"
-    )
+    browser_ui_command = f"{_program_command()} lab"
+    narrator.suggest("Next, step through runs like this in your browser", browser_ui_command)
     narrator.suggest("Or read all of it in one sitting", _example_location())
     return 0
 
 
 def _example_location() -> str:
-    """Return the path of the example's guide in a checkout, else the command that copies it."""
+    """Return the path of the teaching example's guide, or else the command that copies it here."""
     guide = Path("example/README.md")
     is_here = guide.resolve().parent == example_folder()
     return str(guide) if is_here else f"{_program_command()} example my-paxos"

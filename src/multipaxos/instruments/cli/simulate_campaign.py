@@ -79,7 +79,7 @@ def simulate_many(
 
     With a *folder*, resume after the runs in it, and continue after failed runs.
     """
-    base_plan = plan.pattern
+    base_plan = plan.pattern  # The template for each run's plan.
     runs = pluralize(plan.runs, "run")
     printer.print(f"campaign of seed {plan.seed}: {runs}", style="bold")
     if folder is not None:
@@ -87,6 +87,7 @@ def simulate_many(
         printer.print(f"{folder.progress.done:,} of them are already done in {folder.folder}")
     printer.print()
     started_at = time.monotonic()
+    # The search steers later runs toward rare states, as a coverage-guided fuzzer does.
     search = GuidedSearch() if folder is None else folder.search
     totals, failed, interrupted = _run_all(
         printer, plan, search, jobs=jobs, dask=dask, folder=folder
@@ -126,7 +127,9 @@ def simulate_many(
     if interrupted:
         return EXIT_INTERRUPTED
     has_failures = folder is not None and folder.progress.found
-    return EXIT_FAILED if has_failures or not is_covered else 0
+    if has_failures or not is_covered:
+        return EXIT_FAILED
+    return 0
 
 
 def _print_undecided(printer: Printer, totals: CampaignTotals) -> None:
@@ -209,6 +212,7 @@ def _generate_reports(
     plan: CampaignPlan, search: GuidedSearch, first_run: int, *, jobs: int, dask: str | None
 ) -> Generator[RunReport, None, None]:
     """Yield the reports of all runs from number *first_run* on, as they finish."""
+    # A generation is a batch of runs, planned from the results of the earlier batches.
     generations = plan.generations(search, first_run)
     if dask is not None:
         yield from run_on_dask(dask, worker_task, generations)
@@ -266,6 +270,7 @@ def _print_totals(printer: Printer, totals: CampaignTotals) -> None:
             for name, statistics in totals.by_level.items()
         ),
         blank,
+        # One row for each combination of protocol features.
         *(_table_row(name, statistics) for name, statistics in totals.by_combination.items()),
         blank,
         _table_row("all", totals.total),
@@ -275,7 +280,8 @@ def _print_totals(printer: Printer, totals: CampaignTotals) -> None:
         lines = table(rows, numeric_columns=range(1, len(blank)), gap=" ")
     for index, line in enumerate(lines):
         is_bold = index < len(TABLE_HEADERS) or line is lines[-1]
-        printer.console.print(line, style="bold" if is_bold else "")
+        style = "bold" if is_bold else ""
+        printer.console.print(line, style=style)
 
 
 def _table_row(name: str, statistics: Statistics) -> list[str]:

@@ -20,8 +20,8 @@ class FileAttribution:
     """
     What the name of *file* says: *student* submitted it as *path*, in some *attempt*.
 
-    *layout* is the naming scheme that matched. Canvas does not name attempts. It gives each file an
-    increasing *file_number*, and marks late files.
+    *layout* is the naming scheme that matched. The platform Canvas does not name attempts. It gives
+    each file an increasing *file_number*, and marks late files.
     """
 
     file: SubmittedFile
@@ -65,6 +65,7 @@ def _split_canvas_uploads(attributions: list[FileAttribution]) -> list[list[File
     """Split Canvas files into uploads, recursively, between the last two incompatible files."""
     if len(attributions) == 1 or any(item.layout != "canvas" for item in attributions):
         return [attributions]
+    # The assignment is to write a server, so one upload has at most one.
     contains_server = [
         has_server(source_files_in(attribution.path, attribution.file))
         for attribution in attributions

@@ -67,6 +67,7 @@ class ExampleRun:
         rows: list[Row] = []
         if self.actions:
             rows = list(takewhile(lambda row: row.text != FAULT_FREE_BANNER, history))
+        # Omit the periodic Sync messages, with which servers compare their positions.
         fault_free_rows = [row for row in history[len(rows) :] if "sync" not in row.text.lower()]
         if len(fault_free_rows) > 3 * FAULT_FREE_ROWS:
             fault_free_rows[FAULT_FREE_ROWS:-FAULT_FREE_ROWS] = [
@@ -90,7 +91,7 @@ class ExampleRun:
         while (
             cluster.now < PROGRESS_TIMEOUT_SECONDS and len(cluster.checker.chain) < IDLE_RUN_LINKS
         ):
-            cluster.start().run(0.05)
+            cluster.start().run(0.05)  # Seconds of virtual time.
             masters.append(cluster.masters())
         terms = [uids for uids, _ in groupby(masters) if uids]
         is_renewed = all(term != following for term, following in pairwise(terms))
@@ -116,6 +117,7 @@ class ExampleRun:
         """Perform a nemesis action, if it is possible in the current state."""
         cluster = self.cluster
         if verb == "deliver":
+            # The message is identified by how many of its kind were sent after it.
             sender, message_type, later_count = argument
             same_kind = cluster.sent_by_route_and_type[sender, uid, message_type]
             if same_kind:
@@ -164,6 +166,7 @@ class ExampleRun:
         cluster = self.cluster
         end = cluster.now + PROGRESS_TIMEOUT_SECONDS
         while problem := next(self._unfinished_work(), ""):
+            # Each proposal number that a server has used is one round.
             rounds = sum(len(server.numbers) for server in cluster.checker.servers.values())
             require("progress", rounds < ROUNDS_MAX, f"after {ROUNDS_MAX} rounds, {problem}")
             require("progress", cluster.now < end, f"after {PROGRESS_TIMEOUT_SECONDS} s, {problem}")

@@ -1,9 +1,10 @@
 """
 Clones servers and Paxos instances for the model checker, and computes hashable keys for them.
 
-The model checker moves between thousands of states of one server, each a real instance of its
-class. An event runs on a copy that shares only immutable objects. A shared mutable object would
-leak changes from one branch of the search into another, and hide violations.
+The model checker (the explorer) moves between thousands of states of one server, each a real
+instance of a ``BaseReplicatedValue`` subclass. An event runs on a copy that shares only immutable
+objects. A shared mutable object would leak changes from one branch of the search into another, and
+hide violations.
 
 A server has some fifty attributes, and an event changes few of them. Each immutable object is
 examined once, however many states hold it.
@@ -34,9 +35,9 @@ IGNORED_ATTRIBUTES = SHARED_ATTRIBUTES | {
     "_durable",  # a copy of other attributes, kept for faster comparison
     "_fast_path_id",  # whether the fast path is open, which changes no behaviour
     "saved",  # what is on the disk
-    "outbox",  # empty between two events
+    "outbox",  # the pending saves and messages: empty between two events
     "backoff_seconds",  # how long a timer runs: here each may fire at any moment
-    "is_catch_up_pending",  # whether a Sync is in flight: see chain.process.IGNORED_TIMERS
+    "is_catch_up_pending",  # a catch-up request is in flight: see chain.process.IGNORED_TIMERS
     "deferred_prepares",  # deferred requests: the network can deliver each of them again
 }
 """Attributes that make no difference to what a server does next in this model."""
@@ -52,7 +53,9 @@ class UncopiableError(MultipaxosError, TypeError):
     """A server holds an object that the explorer cannot copy."""
 
     def __init__(self, text: str, attribute: str = "") -> None:
-        super().__init__(f"{text} (attribute {attribute!r})" if attribute else text)
+        if attribute:
+            text = f"{text} (attribute {attribute!r})"
+        super().__init__(text)
         self.attribute = attribute
 
 
@@ -137,7 +140,7 @@ def paxos_instance_key(roles: PaxosInstance) -> Hashable:
 
 
 def is_frozen(kind: type) -> bool:
-    """Return whether *kind* is a frozen dataclass, or a ``fast_dataclass`` (treated as frozen)."""
+    """Return whether *kind* is a dataclass that is frozen, or hashable and so treated as frozen."""
     parameters = getattr(kind, "__dataclass_params__", None)
     return parameters is not None and bool(parameters.frozen or parameters.unsafe_hash)
 
@@ -213,6 +216,7 @@ def _attributes_key(value: Any, builder: KeyBuilder) -> Hashable:
 
 @cache
 def _field_names(kind: type) -> tuple[str, ...]:
+    # A "derived" field is never saved or sent.
     return tuple(field.name for field in fields(kind) if "derived" not in field.metadata)
 
 

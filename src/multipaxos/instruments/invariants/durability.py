@@ -1,5 +1,5 @@
 """
-Checks invariant I8: state is durable before a message reveals it.
+Checks the invariant that state is durable before a message reveals it.
 
 A Prepare, a Promise and an Accepted reveal their sender's own vote, which must be on its disk. Any
 other message reveals which links are decided; that must be on a quorum's disks, so the sender's
@@ -69,7 +69,7 @@ def check_vote_saved(envelope: Envelope, saved: AcceptorState, uid: PeerID) -> N
 
 def check_acceptance_kept(link: int, before: ProposalID, now: ProposalID, uid: PeerID) -> None:
     """Check that *uid*, which announced the acceptance *before*, still has an acceptance *now*."""
-    if now == LOWEST < before:
+    if now == LOWEST < before:  # LOWEST means that nothing is accepted.
         action = f"had accepted {before} and announced it"
         why = ", but has forgotten it"
         raise server_violation(SAVED_BEFORE_SENT, link, uid, action, why)

@@ -1,4 +1,4 @@
-"""Checks invariant I20: a removed server receives no data from after its removal."""
+"""Checks the invariant that a removed server receives no data from after its removal."""
 
 from collections.abc import Callable
 
@@ -20,11 +20,11 @@ def check_receiver_is_member(
     match envelope.message:
         case Decided(links=links):
             newest_link = links[-1].number
-        case CatchUp():
+        case CatchUp():  # A snapshot of the state before the sender's current link.
             newest_link = envelope.instance - 1
-        case SnapshotPart(at=at):
-            newest_link = at - 1
-        case Answered(link=link):
+        case SnapshotPart(at=next_link):
+            newest_link = next_link - 1
+        case Answered(link=link):  # The result of a forwarded read.
             newest_link = link
         case _:
             return

@@ -1,4 +1,4 @@
-"""Find the exercises: the built-in ones, and those in a teacher's folder."""
+"""Find the Paxos programming exercises: the built-in ones, and those in a teacher's folder."""
 
 import os
 from collections.abc import Iterator

@@ -48,7 +48,7 @@ def narrate_votes(events: Sequence[TraceEvent]) -> list[str]:
 
 
 def narrate_script(commands: Sequence[str]) -> list[str]:
-    """Return the comments of a script, which say what its *commands* do."""
+    """Return the comments of a simulator scenario, which say what its *commands* do."""
     return _keep_last_steps([line.lstrip("# ") for line in commands if line.startswith("#")])
 
 
@@ -62,6 +62,7 @@ def _event_to_step(event: TraceEvent, chosen: Sequence[str]) -> _Step | None:
             verb = "accept"
             rest = f"{_format_value(fields['value'])} under {fields['proposal_id']}"
         case "resolved" if _format_value(fields["link"]) not in chosen:
+            # The server believes that a value is chosen, but no quorum has accepted it.
             verb = "declare"
             rest = f"{_format_value(fields['link'])} chosen"
         case "crashed":

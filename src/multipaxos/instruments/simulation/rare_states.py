@@ -30,6 +30,7 @@ class RareState(StrEnum):
     ABANDONED_ROUND_WON = "a proposer gives a round up, and hears that it was accepted by a quorum"
     QUORUM_AFTER_CRASH = "a proposer hears after a crash that it was accepted by a quorum before"
     LEASE_ENDED_MID_PROPOSAL = "a lease ends while its master's link is in flight"
+    # A bid is a server's proposal to become master.
     PREEMPTED_BY_NEW_MASTER = "a link in flight gives way to another server's bid"
     FORGOTTEN_REQUEST = "a request comes back after its client was forgotten"
     NEWER_SNAPSHOT = "a newer snapshot comes between the parts of one"
@@ -85,7 +86,7 @@ class RareStateDetector:
         """Each set of servers that has tried to create a new chain."""
 
     def saved(self, outbox: Outbox) -> None:
-        """Remember a server that has just saved, in case it dies before it sends its messages."""
+        """Remember a server that has just saved, in case it dies before it sends its *outbox*."""
         self._check_pending_sender()
         if outbox.send:
             uid = outbox.send[0].sender
@@ -167,14 +168,14 @@ class RareStateDetector:
             case EventKind.ROUND_LOST:
                 lost = (details["instance"], details["proposal_id"])
                 self._abandoned_rounds[self.cluster.acting] = lost
-            case EventKind.RESOLVED if details["acceptors"]:
+            case EventKind.RESOLVED if details["acceptors"]:  # It has counted a quorum itself.
                 won = (details["instance"], details["proposal_id"])
                 is_lost = won == self._abandoned_rounds.get(self.cluster.acting)
                 self.counts[RareState.ABANDONED_ROUND_WON] += is_lost
             case EventKind.LEASE_ENDED:
                 was_proposing = self._last_request_was_for(event, links_ago=0)
                 self.counts[RareState.LEASE_ENDED_MID_PROPOSAL] += was_proposing
-            case EventKind.FOREIGN_LEASE:
+            case EventKind.FOREIGN_LEASE:  # Another server has become master.
                 was_proposing = self._last_request_was_for(event, links_ago=1)
                 self.counts[RareState.PREEMPTED_BY_NEW_MASTER] += was_proposing
             case EventKind.CAUGHT_UP:
@@ -185,7 +186,7 @@ class RareStateDetector:
                     self.counts[RareState.OVERTAKEN_SNAPSHOT] += is_another
             case EventKind.REFUSED:
                 self.counts[RareState.ABSTAINED_FROM_VOTE] += details["reason"] in LOST_VOTE_REASONS
-            case EventKind.FOUNDED:
+            case EventKind.FOUNDED:  # It bootstraps a chain, with "founders" as the first members.
                 self._bootstrap_groups.add(details["founders"])
                 self.counts[RareState.SPLIT_BOOTSTRAP] += len(self._bootstrap_groups) > 1
 

@@ -28,6 +28,8 @@ from multipaxos.machines.state_machine import CommandFailedError, Result
 from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, REPLY_TOO_LONG
 
 COMMANDS = DeclarationTable()
+# These decorators declare commands. *is_cheap* spares a command the dry run that estimates its cost
+# (its running time). *run_batch* runs several commands on one key together.
 reads = COMMANDS.reads
 writes = COMMANDS.writes
 
@@ -68,6 +70,7 @@ def _get_many(keyspace: Keyspace, key: str, *fields: str) -> Result:
     for value in map(Hash(keyspace, key).get, fields):
         values.append(value)
         characters += len(value or "")
+        # ``encoding`` holds what differs between versions of the state machine.
         if characters > REPLY_CHARACTERS_MAX and keyspace.encoding.allows_large_requests:
             break  # Stop early: each value is a copy, and too many copies would exhaust memory.
     return tuple(values) if characters <= REPLY_CHARACTERS_MAX else REPLY_TOO_LONG

@@ -29,6 +29,8 @@ STRING_BYTES_MAX = 512 * 1024 * 1024
 EXPIRY_OPTIONS = "EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds"
 
 COMMANDS = DeclarationTable()
+# These decorators declare commands. *is_cheap* spares a command the dry run that estimates its cost
+# (its running time, in about nanoseconds).
 reads = COMMANDS.reads
 writes = COMMANDS.writes
 
@@ -257,7 +259,7 @@ def _check_memory_subcommand(argument: str) -> None:
 def _memory(keyspace: Keyspace, _: object, key: str, *_samples: object) -> Result:
     if not keyspace.exists(key):
         return None
-    header = keyspace.header(key)
+    header = keyspace.header(key)  # Only a collection has a header, which records its size.
     key_bytes = keyspace.encoding.byte_length(key)
     value_bytes = header.characters if header else keyspace.length(key)
     return key_bytes + value_bytes

@@ -68,6 +68,7 @@ def read_incrementally(
     results: list[Result] = []
     characters_left = REPLY_CHARACTERS_MAX
     keyspace.memory_bytes_max = bytes_max or keyspace.memory_bytes_max
+    # Cost is estimated running time. Old versions of the state machine have their own limits on it.
     must_be_quick = bytes_max is None and has_uniform_cost_limit(machine)
     for command in commands_of(read):
         if characters_left < 0:
@@ -84,7 +85,7 @@ def read_incrementally(
         except Exception as error:  # noqa: BLE001 - a bug must not stop the server
             result = report_bug(error)
         results.append(result)
-        keyspace.select(0)
+        keyspace.select(0)  # Back to the default database.
         # Of the memory that the command has used, only its result is still alive.
         retained_bytes = memory_before + result_memory_bytes(result)
         keyspace.memory_bytes = min(keyspace.memory_bytes, retained_bytes)

@@ -41,7 +41,8 @@ def classify_task_stage(
     """
     Classify a request by what it does in a known job queue, such as adding or retrying a task.
 
-    *commands* are the request's commands, and *keys* are the keys that they name.
+    *commands* are the request's commands, and *keys* are the keys that they name. *after* is the
+    resulting keyspace, which shows one Redis database at a time.
     """
     unprefixed_keys = []
     created = []
@@ -58,6 +59,7 @@ def classify_task_stage(
         unprefixed_keys,
         created,
         has_active_job=has_active_job,
+        # Old versions of the state machine let Python decide what is a letter or a digit.
         uses_unicode_tables=after.encoding.uses_unicode_tables,
     )
 
@@ -113,7 +115,7 @@ def _describe_collection(
     """
     Return the type, the length and the counters of the collection in *entry*.
 
-    Only a stream has counters. For any other type, the list of counters is empty.
+    Only a stream has counters: its metadata, beginning with its length. Other types have none.
     """
     header = collection_header(entry, time)
     if header is None:

@@ -108,7 +108,12 @@ all_lease_sets: "WeakSet[LeaseSet]" = WeakSet()
 
 
 class LeaseSet:
-    """The leases of one holder. Threads may share it."""
+    """
+    The leases of one holder. Threads may share it.
+
+    *runner* provides clocks and background jobs, for threads or for asyncio. A method's *call*
+    sends its requests to the cluster, within a deadline.
+    """
 
     def __init__(
         self,

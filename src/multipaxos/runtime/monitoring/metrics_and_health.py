@@ -81,11 +81,12 @@ class ServerMonitor(Collector):
         yield _gauge(
             "is_master", "Whether the server holds a master's lease: 1 or 0.", own_lease_seconds > 0
         )
+        other_masters_lease_seconds = self._seconds_left(Timer.FOREIGN_LEASE)
         yield _labelled_gauge(
             "lease_left_seconds",
             "How long the server still trusts its own lease, or respects another's.",
             "kind",
-            {"held": own_lease_seconds, "respected": self._seconds_left(Timer.FOREIGN_LEASE)},
+            {"held": own_lease_seconds, "respected": other_masters_lease_seconds},
         )
         silence_seconds = {
             uid: inf if seconds is None else seconds
@@ -142,10 +143,13 @@ class ServerMonitor(Collector):
         yield from self._counters()
         yield from self._quota()
         yield from self._disk_space()
+        expires_at = None
+        if server.certificate is not None:
+            expires_at = server.certificate.expires_at.timestamp()
         yield _gauge(
             "certificate_expiry_timestamp_seconds",
             "When the certificate that clients see expires, since unix epoch; only with TLS.",
-            None if server.certificate is None else server.certificate.expires_at.timestamp(),
+            expires_at,
         )
         yield _gauge(
             "fault_layer",

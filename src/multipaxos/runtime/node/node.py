@@ -3,6 +3,7 @@ One server of the cluster: connects the consensus protocol to the disk, the peer
 
 :class:`Node` is all of a server except the sockets for its clients, which a subclass adds. It wires
 together the replica (the protocol, without I/O) and the driver, which performs the replica's I/O.
+The protocol's optional features are mixins of the replica, called strategies.
 
 A server is reported as "cut off" if it cannot reach a majority, or stays behind its peers; see
 :mod:`.connectivity`.
@@ -184,17 +185,20 @@ class Node:
             replica.events_are_only_counted = replica.is_watched and not observer.sinks
         self.change_log = ChangeLog(self.replica.instance, partial(free_gradually, reactor))
         self.time_slicer = TimeSlicer(reactor)
+        request_trace = observer if observer.sinks else None
         self.requests = ServerRequests(
             replica,
             reactor,
             self.time_slicer,
             self.change_log,
             value_bytes_max=self.value_bytes_max,
-            trace=observer if observer.sinks else None,
+            trace=request_trace,
             stopwatch=clock.seconds,
         )
+        # If protected, a small database 0 accepts writes even when the storage quota is used up.
         self.requests.admission.protects_database_0 = options.protects_database_0
         if not self.machine.is_built_in:
+            # A command of a user-defined state machine is refused until all members support it.
             commands = PeerCommands(
                 replica, self._send_notice, self.connectivity.unresponsive_peers
             )
@@ -250,6 +254,7 @@ class Node:
             # Wait longer for the peers' replies: a peer that failed to connect while this server
             # was down backs off before it tries again.
             wait_seconds += RETRY_SECONDS_MAX
+        save_thread = SaveThread(self.reactor.callFromThread) if options.owns_process else None
         return Driver(
             self.replica,
             host=host,
@@ -257,7 +262,7 @@ class Node:
             messenger=self.fault_injector or self.messenger,
             clock=self.clock,
             observer=driver_observer,
-            worker=SaveThread(self.reactor.callFromThread) if options.owns_process else None,
+            worker=save_thread,
             rollback_detector=RollbackDetector(
                 self.replica,
                 run_id=os.urandom(6).hex(),
@@ -281,10 +286,11 @@ class Node:
                 "storage": self.options.storage,
                 "state": self.machine.kind,
                 "sessions_max": self.config.settings.sessions_max,
-                **quorums_for_header(self.replica.usual_quorums),
+                **quorums_for_header(self.replica.usual_quorums),  # Those of all links but link 0.
             },
         )
-        self.observer.started(memory=self.replica.saved is not None)
+        has_saved_state = self.replica.saved is not None
+        self.observer.started(memory=has_saved_state)
         has_crashed = self._set_running_flag(is_running=True)
         self.log.report_start(has_crashed=has_crashed)
         self.internal_errors.start()
@@ -324,7 +330,8 @@ class Node:
 
     def halt_after_error(self, error: BaseException | None) -> None:
         """Halt the server, because the unexpected *error* may have left its state half updated."""
-        self.driver.halt(OUT_OF_MEMORY if is_out_of_memory(error) else BUG_HALT_REASON)
+        reason = OUT_OF_MEMORY if is_out_of_memory(error) else BUG_HALT_REASON
+        self.driver.halt(reason)
 
     def record_save(self, seconds: float) -> None:
         """Count a save that took *seconds*, and log it if it was slow."""
@@ -373,7 +380,9 @@ class Node:
     def phase(self) -> str:
         """The server's state in words, such as "joining", "serving" or "cut off"."""
         phase = status.phase(self.replica)
-        return "cut off" if phase == "serving" and self.connectivity.why_cut_off else phase
+        if phase == "serving" and self.connectivity.why_cut_off:
+            return "cut off"
+        return phase
 
     def read_stale(self, command: Command) -> Chosen | None:
         """Read from this server's own state; return None while it has no state yet."""
@@ -455,7 +464,7 @@ class Node:
 
     def force_new_cluster(self, chain_id: str) -> str:
         """
-        Start a new chain with this server as its only member, and return the chain's id.
+        Recover from quorum loss: start a new chain with only this server, and return its id.
 
         *chain_id* must be the id of this server's current chain, and a majority of the current
         members must be unreachable. Otherwise this raises RecoveryRefusedError.
@@ -498,12 +507,16 @@ class Node:
     def role(self) -> Role:
         """Return this server's current role, as Redis clients see it."""
         master = self.replica.master
+        # This timer runs for as long as another server's lease must be respected.
         has_valid_lease = self.driver.seconds_left(Timer.FOREIGN_LEASE) > 0
-        return Role(
-            link=self.instance - 1,
+        master_address = None
+        if master not in (None, self.uid):
             # The master's address may be unknown, because the configuration may have changed since
             # its election.
-            master=None if master in (None, self.uid) else self.client_addresses().get(master),
+            master_address = self.client_addresses().get(master)
+        return Role(
+            link=self.instance - 1,
+            master=master_address,
             master_has_lease=has_valid_lease or self.connectivity.has_master_behind_partition(),
             lacks_quorum=self.connectivity.why_cut_off is not None,
         )
@@ -649,7 +662,7 @@ class Node:
             return
         for update in envelope.message.updates:
             if update.command[0] == SCRIPT and self.replica.evaluator is not None:
-                self.replica.evaluator.prepare(update.command)
+                self.replica.evaluator.prepare(update.command)  # The evaluator runs Lua scripts.
             else:
                 measure_if_large(update.command, self.replica.machine)
 

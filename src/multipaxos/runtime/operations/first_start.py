@@ -1,5 +1,5 @@
 """
-Bootstraps the built-in three-server cluster from its first server, so that any two can decide.
+Bootstraps the default three-server cluster from its first server, so that any two can decide.
 
 Bootstrapping normally needs every server, because a server without state may have voted and
 forgotten it. But servers that share a directory can see that none of them has any state. The first
@@ -31,6 +31,7 @@ from multipaxos.system.native import native
 
 BOOTSTRAP_SUFFIX = ".first"
 BACKUP_SUFFIXES = frozenset({REPLACE_SUFFIX, COPY_SUFFIX})
+"""Mark a backup to restore, either in place of its original cluster or as an independent copy."""
 PROBE_SECONDS = 5.0
 """The connect timeout. Windows retries a closed port for two seconds before it gives up."""
 

@@ -1,4 +1,4 @@
-"""Opens the TCP ports of a server or a proxy."""
+"""Opens the TCP ports of a server, or of our Redis proxy."""
 
 from typing import Any
 

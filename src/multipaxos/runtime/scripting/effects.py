@@ -150,5 +150,6 @@ def _build_transaction(execution: ScriptExecution) -> Command:
         command = pack_script_effects(execution.result().to_strings(), writes, time)
         if cost <= REQUEST_COST_MAX and fits_message(command, DATA_BYTES_MAX):
             return command
-        execution.stop_reason = AbortReason.WORK if cost > REQUEST_COST_MAX else AbortReason.DATA
+        is_too_slow = cost > REQUEST_COST_MAX
+        execution.stop_reason = AbortReason.WORK if is_too_slow else AbortReason.DATA
     return pack_script_effects(execution.result().to_strings(), ())

@@ -40,9 +40,9 @@ def admin_reply(query: LocalCommand, server: Node, rights: Rights) -> resp.Reply
                 return resp.bulk(_redact_status(rights, server.status()))
             case "MULTIPAXOS|MEMBERS":
                 return resp.bulk(server.members(probes_peers=bool(query.arguments)))
-            case "MULTIPAXOS|RECOVER":
+            case "MULTIPAXOS|RECOVER":  # Forced recovery after quorum loss.
                 return resp.bulk(server.force_new_cluster(query.arguments[0]))
-            case "MULTIPAXOS|HANDOVER":
+            case "MULTIPAXOS|HANDOVER":  # Leadership transfer.
                 refusal = server.hand_over(query.arguments[0])
                 return resp.OK if refusal is None else resp.error(f"REFUSED {refusal}")
             case _:  # MULTIPAXOS HISTORY
@@ -58,6 +58,7 @@ def admin_reply(query: LocalCommand, server: Node, rights: Rights) -> resp.Reply
                 return resp.bulk(links)
     except RecoveryRefusedError as error:
         # Clients up to release 0.8 enable error codes with MULTIPAXOS CODES, but expect none here.
+        # StillProbingError: the server does not know yet whether the quorum is lost.
         has_code = isinstance(error, StillProbingError) and query.arguments[-1].upper() == "CODES"
         code = f":{Code.BUSY}" if has_code else ""
         raise InvalidCommandError(f"REFUSED{code} {error}") from error

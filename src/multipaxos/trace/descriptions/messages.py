@@ -2,6 +2,7 @@
 Describes the protocol messages in a trace: as a brief label, a full label or a sentence.
 
 Messages come in their plain (JSON) form: a dict of their fields, with the class name as ``type``.
+A proposal id such as ``2.A`` is round 2 of server A.
 """
 
 from collections.abc import Callable, Mapping
@@ -93,6 +94,7 @@ def _describe_field(value: Any, format_value: Callable[[Any], str]) -> str:
     """Describe the plain *value* of a field in a message that has no wording of its own."""
     match value:
         case {"type": "Updates" | "NewMaster" | "Founding" | "Nothing"}:
+            # The kinds of link: client requests, an election, the bootstrap, and a no-op.
             return format_value(value)
         case {"type": "Update"}:
             return format_value({"type": "Updates", "updates": [value]})
@@ -163,6 +165,7 @@ def brief_label(message: Mapping[str, Any]) -> str:
         case "LeaseRenewed" if not message["is_granted"]:
             description += ": refused"
         case "LeaseRenewed" if not message["count"]:
+            # Count 0 answers no request: the sender offers to grant the next renewal.
             description += ": an offer"
         case "IAmAt" | "RenewLease" | "LeaseRenewed":
             pass

@@ -2,7 +2,8 @@
 One server in the model checker: its local states, and the effect of each event on them.
 
 A local state is a process and an inbox, which holds all messages to it that may still matter. An
-event's effect depends only on the process, so it is computed once and cached.
+event's effect, an outbox of saves, messages and client replies, depends only on the process. So it
+is computed once and cached.
 """
 
 from collections.abc import Iterable, Iterator
@@ -221,6 +222,7 @@ class ChainServer:
             yield FinishApplying()
         is_proposer = self.index < self.bounds.proposer_count
         for timer in sorted(process.timers):
+            # Every server may fire the timers that end a lease, or save or announce a decision.
             if is_proposer or timer in UNCOUNTED_TIMERS:
                 yield FireTimer(timer)
 
@@ -317,14 +319,16 @@ class ChainServer:
         message = envelope.message
         if isinstance(message, RenewLease):
             return message.count > self.bounds.rounds
+        # Rounds are numbered upward from the proposal number that is reserved for the master.
         return (
             isinstance(message, Prepare | Accept)
             and message.proposal_id.number > MASTERS_NUMBER + self.bounds.rounds
         )
 
     def _is_dropped(self, envelope: Envelope) -> bool:
-        """Return whether *envelope* is beyond the last link, or is a redundant Sync."""
+        """Return whether *envelope* is beyond the last link, or is a redundant position report."""
         if isinstance(envelope.message, Sync):
+            # With ``decided_by``, it also announces which proposal decided the previous link.
             return envelope.instance > 1 and envelope.decided_by is None
         return (
             isinstance(envelope.message, PAXOS_MESSAGES) and envelope.instance > self.bounds.links
@@ -357,7 +361,7 @@ class ChainServer:
         """
         comparable = envelope
         if isinstance(envelope.message, Forward | Answered):
-            # The receiver of these messages ignores which link the sender was at.
+            # A request forwarded to the master, or its reply: the sender's link is ignored.
             comparable = replace(envelope, instance=0)
         key: object = self.key_builder.key(comparable)
         if isinstance(envelope.message, (*PAXOS_MESSAGES, AcceptedEarly)):

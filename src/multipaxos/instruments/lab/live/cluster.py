@@ -126,12 +126,13 @@ class LiveCluster:
         first = events[0].seconds
         last = events[-1].seconds
         title = f"{last - first:.1f} s of the running cluster"
-        excerpt = [event for event in events if event.kind != "trace"]
+        excerpt = [event for event in events if event.kind != "trace"]  # Drop the headers.
         # The excerpt starts with the header, no matter when the server wrote it.
         preamble = [
             replace(event, seconds=first)
             for event in (header, *_events_still_in_effect(earlier_events, members))
         ]
+        # No real server records the moment when a value is chosen, so infer it from the votes.
         merged = list(infer_choices_if_absent([*preamble, *excerpt]))
         return trace_to_json(merged, title=title, source="live")
 

@@ -2,7 +2,8 @@
 Describe the effects of a reader's move in the interactive tutorial, and check its challenges.
 
 The tutorial presents requests as customers' ticket orders, and links as slots. A scene is the JSON
-for one picture. An order has its reply in ``told``, and is ``orphaned`` if its server crashed.
+for one picture. An order has its server in ``at`` and its reply in ``told``, and is ``orphaned`` if
+that server crashed. A server's ``at`` is its current slot.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -110,7 +111,8 @@ def _check_order_applied_twice(change: SceneChange) -> str | None:
     slots: dict[str, int] = {}
     for choice in change.history.choices:
         first = slots.setdefault(choice["value"], choice["slot"])
-        if "#" in choice["value"] and first != choice["slot"]:
+        has_order_id = "#" in choice["value"]
+        if has_order_id and first != choice["slot"]:
             return f"one order buys two tickets, in slots {first} and {choice['slot']}"
     return None
 
@@ -169,7 +171,7 @@ def describe_uneventful_step(change: SceneChange) -> str:
         return f"{uid} {action.format_map(event_fields)}."
     for _, event_fields in change.events_of_kind("duplicated"):
         return f"The message from {event_fields['sender']} will arrive twice."
-    if any(change.events_of_kind("called")):
+    if any(change.events_of_kind("called")):  # A client has sent a request.
         return "The request waits its turn."
     return "Nothing else changes."
 

@@ -119,7 +119,7 @@ def _memberships_to_catch_up(
 
     Stop after yielding a list that at least one voter in *uids* has already applied.
     """
-    model = cluster.invariants.applied.model
+    model = cluster.invariants.applied.model  # The checker's own replay of the chosen links.
     membership = cluster.charter
     while True:
         yield membership

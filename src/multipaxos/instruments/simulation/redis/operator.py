@@ -38,8 +38,9 @@ class RollingRestarts:
         """
         plan = self._plan
         self._has_master = not self._has_master
+        # Strategies are the protocol's optional features. ``equipment`` holds those that servers
+        # start with, and their settings, which ``swarm`` varies at random (swarm testing).
         strategies = strategy_names(master=self._has_master, without=plan.without, extra=plan.extra)
-        # ``equipment`` specifies the protocol strategies and settings that servers start with.
         self._cluster.equipment = plan.swarm.replica_specs(
             strategies, plan.sized_settings, bug=None, from_old_release=False
         )
@@ -56,6 +57,7 @@ class RollingRestarts:
         if node is not None and port.is_listening:
             self._nemesis.log_fault(f"restart of {uids[0]}, with elect_master = {self._has_master}")
             port.is_listening = False
+            # The gate defers the call while the server is paused.
             node.gate.run(partial(node.drain, partial(self._stop, port)))
 
     def _stop(self, port: SimulatedClientPort) -> None:

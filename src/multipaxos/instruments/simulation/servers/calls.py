@@ -85,8 +85,8 @@ class SimulatedRequests(ServerRequests):
         self.change_log = ChangeLog(replica.instance)
         slices = TimeSlicer(self.reactor)
         super().__init__(replica, self.reactor, slices, self.change_log, trace=trace)
-        # Use a fixed client name for the server's own requests. The usual name is random, and would
-        # make runs with the same seed differ.
+        # Use a fixed client id for the server's read barriers ("look" is their prefix). The usual
+        # id is random, and would make runs with the same seed differ.
         self.barrier_client.client_id = f"look-{name}"
 
     def submit_call(self, call: ClientCall) -> None:

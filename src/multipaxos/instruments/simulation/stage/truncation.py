@@ -26,7 +26,7 @@ def truncate_script(stage: StageBase, events: int) -> ScriptPrefix:
     step is in the middle of a command, the command is replaced by its steps up to the cut.
 
     If *events* is at least the length of the trace, the whole script is returned, because its last
-    commands may have effects that add no event (`hold`, `delay`, `crash before`).
+    commands may have effects that add no event, such as holding messages back or arming a crash.
     """
     last = next((step for step in stage.steps_taken if step.events >= events), None)
     if last is None or events >= len(stage.events):
@@ -40,6 +40,7 @@ def truncate_script(stage: StageBase, events: int) -> ScriptPrefix:
 
 
 def _ends_its_command(stage: StageBase, step: Step) -> bool:
+    # A ``whole`` record marks the end of the command whose index in the script is ``line``.
     return any(
         other.whole and other.line == step.line and other.events == step.events
         for other in stage.steps_taken
@@ -47,7 +48,7 @@ def _ends_its_command(stage: StageBase, step: Step) -> bool:
 
 
 def _merge_steps(step_commands: list[str]) -> list[str]:
-    """If all *step_commands* are ``steps 1``, merge them into one command, ``steps N``."""
+    """If each command just advances the simulator by one step, merge them into ``steps N``."""
     if all(command == "steps 1" for command in step_commands):
         return [f"steps {len(step_commands)}"]
     return step_commands

@@ -29,6 +29,7 @@ from multipaxos.trace.descriptions.values import (
 
 _DRIVER = "multipaxos.runtime.driver:Driver"
 
+# The UI shows the source of each rule's *function*, and highlights the line that contains *mark*.
 RULES = (
     Rule(
         id="start",
@@ -116,7 +117,8 @@ RULES = (
 def why_started(context: EventContext) -> RuleExplanation:
     """Explain the state that a server starts with."""
     last_save = context.server.last_save
-    if not context.fields["memory"]:
+    has_saved_state = context.fields["memory"]
+    if not has_saved_state:
         return "start", (
             f"{context.server_name} finds no state file. That is not the same as an empty one: it "
             "may have voted and forgotten. So it votes on nothing, and asks the others first where "
@@ -128,7 +130,7 @@ def why_started(context: EventContext) -> RuleExplanation:
             "ever sent, so it may vote at once."
         )
     rollback_note = ""
-    if "WhereAreYou" in context.sent_message_types:
+    if "WhereAreYou" in context.sent_message_types:  # It has asked its peers for their positions.
         rollback_note = " But the disk may be an older copy, so it asks the others about that."
     return "start", (
         f"{context.server_name} starts with what is on its disk: it is at link "

@@ -166,8 +166,10 @@ class History:
             unique_requests.setdefault(update.request_id, update.command)
         for request_id, request in unique_requests.items():
             execution = self._applied.model.applied_requests.get(request_id)
+            # MULTIPAXOS commands administer the cluster, and write no keys.
             if execution is None or execution.link != link or request[0] == MULTIPAXOS:
                 continue
+            # Conditions are a transaction's preconditions, such as its watched keys.
             conditions, commands = split_request(request)
             if conditions and execution.result is None:
                 continue  # The transaction was aborted.
@@ -187,8 +189,8 @@ class History:
         """
         Convert a *command* from the log so that it can be compared with what a client sent.
 
-        The result has the form that the reference model parses a client's request into. The form
-        in the log may differ in two ways:
+        The result has the form into which the checker parses a client's request. The form in the
+        log may differ in two ways:
 
         - A server may have added an argument: the number of bytes by which the command may exceed
           the storage quota.
